@@ -17,8 +17,8 @@
 #[path = "../tests/cluster_processes/member.rs"]
 mod member;
 #[allow(dead_code, reason = "the scenarios of the tests use more of it")]
-#[path = "../tests/cluster_processes/stage.rs"]
-mod stage;
+#[path = "../tests/cluster_processes/process_cluster.rs"]
+mod process_cluster;
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use tellwire::testkit::Process;
 use tellwire::testkit::proxy::Cut;
 use tokio::time::Instant;
 
-use crate::stage::Stage;
+use crate::process_cluster::Stage;
 
 #[tokio::main]
 async fn main() {

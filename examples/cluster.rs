@@ -20,20 +20,20 @@
     reason = "stdout is where people read how the members see each other"
 )]
 
+#[path = "common/conductor.rs"]
+mod conductor;
 #[path = "common/failure.rs"]
 mod failure;
 #[path = "common/member.rs"]
 mod member;
-#[path = "common/stage.rs"]
-mod stage;
 #[path = "common/terminal.rs"]
 mod terminal;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::conductor::Stage;
 use crate::failure::Failure;
-use crate::stage::Stage;
 
 #[tokio::main]
 async fn main() -> ExitCode {

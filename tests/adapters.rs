@@ -4,25 +4,25 @@
 //! The test actor is a till (cash register), implemented once for each framework.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "adapters/actix_till.rs"]
-mod actix_till;
+#[path = "adapters/actix_actors.rs"]
+mod actix_actors;
 #[cfg(feature = "entities")]
 #[path = "adapters/entities.rs"]
 mod entities;
-#[path = "adapters/kameo_till.rs"]
-mod kameo_till;
+#[path = "adapters/kameo_actors.rs"]
+mod kameo_actors;
 #[path = "common/log.rs"]
 mod log;
-#[path = "adapters/ractor_till.rs"]
-mod ractor_till;
+#[path = "adapters/ractor_actors.rs"]
+mod ractor_actors;
 #[path = "adapters/ring.rs"]
 mod ring;
 #[path = "adapters/singletons.rs"]
 mod singletons;
-#[path = "adapters/starts.rs"]
-mod starts;
-#[path = "adapters/tower_till.rs"]
-mod tower_till;
+#[path = "adapters/startup_failures.rs"]
+mod startup_failures;
+#[path = "adapters/tower_services.rs"]
+mod tower_services;
 
 use std::future::{Future, IntoFuture};
 use std::sync::Arc;

@@ -24,15 +24,15 @@ mod leaving;
 mod member;
 #[path = "cluster_processes/partitions.rs"]
 mod partitions;
-#[path = "cluster_processes/stage.rs"]
-mod stage;
+#[path = "cluster_processes/process_cluster.rs"]
+mod process_cluster;
 
 use std::sync::LazyLock;
 
 use tellwire::testkit::Process;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::stage::Stage;
+use crate::process_cluster::Stage;
 
 /// The entry point of the member processes that the tests start.
 #[tokio::test]

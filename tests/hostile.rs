@@ -30,8 +30,8 @@ mod messages;
 mod raw;
 #[path = "hostile/registry.rs"]
 mod registry;
-#[path = "common/words.rs"]
-mod words;
+#[path = "common/sample_pdus.rs"]
+mod sample_pdus;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

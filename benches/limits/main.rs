@@ -22,11 +22,11 @@
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
+mod baselines;
 #[path = "../common/mod.rs"]
 mod common;
 mod node;
 mod receiver;
-mod rungs;
 
 use std::time::{Duration, Instant};
 
@@ -94,9 +94,9 @@ async fn compare(shape: Shape, rungs: &[Rung]) -> Result<(), Failure> {
             let (begun, cpu_before) = (Instant::now(), cpu());
             let receiver_before = receiver_cpu(&mut second)?;
             let fairness = match rung {
-                Rung::Ready => rungs::ready(&bare, shape).await?,
-                Rung::Shared => rungs::shared(&bare, shape).await?,
-                Rung::Decoded => rungs::decoded(&bare, shape).await?,
+                Rung::Ready => baselines::ready(&bare, shape).await?,
+                Rung::Shared => baselines::shared(&bare, shape).await?,
+                Rung::Decoded => baselines::decoded(&bare, shape).await?,
                 Rung::Node => sender.send(shape).await?,
             };
             let took = begun.elapsed();

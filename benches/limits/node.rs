@@ -10,8 +10,8 @@ use tellwire::{Node, RemoteRef};
 use tokio::task::JoinSet;
 
 use crate::Shape;
+use crate::baselines::Race;
 use crate::common::Failure;
-use crate::rungs::Race;
 
 #[derive(Serialize, Deserialize)]
 struct Note {

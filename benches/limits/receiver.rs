@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use crate::baselines::{COUNT, DECODE, HEADER, Note, PREFIX};
 use crate::common::{Failure, cpu};
-use crate::rungs::{COUNT, DECODE, HEADER, Note, PREFIX};
 
 /// Prints the listen addresses, then answers each input line with the CPU time used, in
 /// nanoseconds.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 use crate::fleet::Fleet;
-use crate::grid::Grid;
+use crate::network_faults::Grid;
 use crate::plan::{Episode, Fault, Kind, Plan, Rest};
 use crate::view;
 

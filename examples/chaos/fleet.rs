@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use tellwire::testkit::processes::ProcessError;
 use tellwire::testkit::{Controller, Process};
 
+use crate::event_log;
 use crate::failure::Failure;
-use crate::grid::Grid;
-use crate::journal;
+use crate::leaks::{Patient, Vitals};
 use crate::member::{DOWNED, Role};
+use crate::network_faults::Grid;
 use crate::view::View;
-use crate::vitals::{Patient, Vitals};
 
 /// The node processes of the cluster, with a slot per node.
 pub(crate) struct Fleet {
@@ -50,7 +50,7 @@ impl Fleet {
         let controller = Controller::start((0..nodes).map(name)).await?;
         controller.put("stage", "run")?;
         let slots = (0..nodes).map(|_| Slot::default()).collect();
-        let began = journal::since(Duration::ZERO);
+        let began = event_log::since(Duration::ZERO);
         let (folder, vitals) = (folder.to_owned(), Vitals::default());
         Ok(Self { controller, slots, vitals, folder, began, seed })
     }

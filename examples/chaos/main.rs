@@ -19,20 +19,20 @@
 //! faults and checks.
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
-mod books;
+mod checker;
 mod conductor;
+mod event_log;
 #[path = "../common/failure.rs"]
 mod failure;
 mod fleet;
-mod grid;
 mod identity;
-mod journal;
+mod leaks;
+mod logs;
 mod member;
+mod network_faults;
 mod plan;
 mod report;
-mod verdict;
 mod view;
-mod vitals;
 mod workload;
 
 use std::fmt::Display;
@@ -44,9 +44,9 @@ use std::time::{Duration, Instant};
 use crate::conductor::Conductor;
 use crate::failure::Failure;
 use crate::fleet::Fleet;
-use crate::grid::Grid;
 use crate::identity::Encrypted;
 use crate::member::Role;
+use crate::network_faults::Grid;
 use crate::plan::Plan;
 use crate::report::Run;
 
@@ -132,7 +132,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
         broken.push("the run broke off, as said above".to_owned());
     }
     broken.extend(grown);
-    let verdict = verdict::judge(&books::read(&folder, nodes)?);
+    let verdict = checker::judge(&logs::read(&folder, nodes)?);
     broken.extend(verdict.broken.iter().cloned());
     let seen = &conductor.seen;
     let run = Run { seed, nodes, took, cpu, seen, verdict: &verdict, growth };

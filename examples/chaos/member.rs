@@ -19,9 +19,9 @@ use tellwire::testkit::proxy::Detours;
 use tellwire::transport::Transport;
 use tellwire::{Address, Endpoint, Node, Settings};
 
+use crate::event_log::{Entry, Journal, Way, What};
 use crate::failure::Failure;
 use crate::identity;
-use crate::journal::{Entry, Journal, Way, What};
 use crate::workload::{self, Load, Workload};
 
 /// The configuration of a node process, passed as command-line arguments.

@@ -6,9 +6,9 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::checker::Verdict;
 use crate::conductor::Seen;
-use crate::verdict::Verdict;
-use crate::vitals::Growth;
+use crate::leaks::Growth;
 
 /// The results of a run.
 pub(crate) struct Run<'a> {

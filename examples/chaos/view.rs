@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use crate::journal::Illegible;
+use crate::event_log::Illegible;
 
 /// The cluster state reported by a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

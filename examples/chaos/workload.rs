@@ -10,8 +10,8 @@ use tellwire::node::{Actor, AskError, Context, TellError};
 use tellwire::{ActorPath, Address, Node, RemoteRef};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::event_log::{Entry, Journal};
 use crate::failure::Failure;
-use crate::journal::{Entry, Journal};
 
 /// A tell, with a sequence number per sender and target node.
 #[derive(Serialize, Deserialize)]

@@ -29,7 +29,7 @@
 
 mod error;
 mod grammar;
-mod tidy;
+mod normalize;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -47,7 +47,7 @@ use self::grammar::{
     split_scheme,
 };
 #[doc(hidden)]
-pub use self::tidy::{tidy, with_scheme};
+pub use self::normalize::{tidy, with_scheme};
 
 /// A location at which a node listens, or which a node advertises, such as `tcp://0.0.0.0:0`.
 ///

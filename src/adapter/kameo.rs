@@ -43,7 +43,7 @@
 //!
 //! With the `entities` feature, `adapter::entities` runs a kameo actor for each entity key.
 
-mod witness;
+mod observer;
 
 use std::future::{Future, poll_fn, ready};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,7 +62,7 @@ use tokio::sync::oneshot;
 use tokio::task;
 use tokio::time::sleep;
 
-use self::witness::Witness;
+use self::observer::Witness;
 use super::Hearer;
 #[cfg(feature = "entities")]
 use super::bridge::Parcel;

@@ -10,12 +10,12 @@ pub mod actix;
 mod bridge;
 #[cfg(all(feature = "entities", any(feature = "actix", feature = "kameo", feature = "ractor")))]
 mod entities;
-#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-mod hearer;
 #[cfg(feature = "kameo")]
 pub mod kameo;
 #[cfg(feature = "ractor")]
 pub mod ractor;
+#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+mod reply_target;
 #[cfg(feature = "tower")]
 pub mod tower;
 
@@ -34,7 +34,7 @@ pub use self::ractor::ractor;
 pub use self::tower::tower;
 
 #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-use self::hearer::Hearer;
+use self::reply_target::Hearer;
 use crate::codec::RemoteMessage;
 use crate::node::ReplyTo;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::compat::{self, AdminErrorKind};
-use super::question::{Asked, Question, Since, misread, path_at};
+use super::query::{Asked, Question, Since, misread, path_at};
 use super::recording::Recording;
 use super::report::{
     AsideReport, Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, Recent,

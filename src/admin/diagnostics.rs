@@ -1,10 +1,10 @@
 //! Diagnostics collection: combines the problems in a node's cluster explanation with the problems
 //! visible only to the admin service.
 
-use super::answer::{is_ready, why_not_ready};
+use super::handlers::{is_ready, why_not_ready};
+use super::history::Records;
 use super::journals;
-use super::recent::Records;
-use super::silence::silent_actors;
+use super::unresponsive::silent_actors;
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate};
 use crate::membership::MemberStatus;
 use crate::membership::explain::{Explanation, list};

@@ -3,7 +3,7 @@
 use super::report::EntitiesReport;
 use crate::event::OneLine;
 use crate::node::{Node, RemoteRef};
-use crate::service::entity::figures::{self, Figures};
+use crate::service::entity::metrics::{self, Figures};
 use crate::service::group::AnyError;
 
 /// Returns a report for each entity kind that the node hosts or sends to.
@@ -16,13 +16,13 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
         moving: it.moving as u64,
         waiting: it.waiting as u64,
     };
-    figures::figures(node).into_iter().map(report).collect()
+    metrics::figures(node).into_iter().map(report).collect()
 }
 
 /// Returns the address of the node that hosts an entity, or `None` while the entity's shard has no
 /// owner.
 pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>, String> {
-    match figures::home(node, kind, key) {
+    match metrics::home(node, kind, key) {
         Ok(home) => Ok(home.map(|home| home.to_string())),
         Err(AnyError::NoHost { kind }) => Err(format!(
             "no node runs entities of the kind `{kind}`, as far as this one knows; `tellwire explain` may say why"
@@ -37,5 +37,5 @@ pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>,
 /// # Errors
 /// Returns [`AnyError::Key`] if the key is invalid.
 pub fn entity_at(kind: RemoteRef, key: &str) -> Result<RemoteRef, AnyError> {
-    figures::check_key(key).map(|()| kind.with_key(key.into()))
+    metrics::check_key(key).map(|()| kind.with_key(key.into()))
 }

@@ -12,7 +12,8 @@
 //! Requests and responses are JSON in messages of type `String`, so that nodes of different
 //! versions can exchange the fields that both versions know.
 
-mod answer;
+mod buffer;
+mod capture;
 mod client;
 mod compat;
 mod diagnostics;
@@ -21,28 +22,27 @@ mod entities;
 #[cfg(not(feature = "entities"))]
 #[path = "no_entities.rs"]
 mod entities;
-#[cfg(any(feature = "metrics", feature = "page"))]
-mod figures;
-mod joining;
+mod forward;
+mod handlers;
+mod history;
+mod join;
 #[cfg(feature = "store")]
 mod journals;
 #[cfg(not(feature = "store"))]
 #[path = "no_journals.rs"]
 mod journals;
+#[cfg(any(feature = "metrics", feature = "page"))]
+mod metrics;
+#[cfg(feature = "metrics")]
+mod metrics_export;
 #[cfg(feature = "page")]
 mod page;
-mod passing;
-mod plain;
-mod question;
-mod recent;
-mod record;
-#[cfg(feature = "metrics")]
-mod recorder;
+mod primitive_json;
+mod query;
+mod quota;
 mod recording;
 mod report;
-mod silence;
-mod taps;
-mod turns;
+mod unresponsive;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,11 +65,11 @@ pub use self::report::{
     NodeReport, Recent, RecentEntry,
 };
 
-use self::answer::answer;
-use self::passing::pass_on;
-use self::question::{Asked, PATH, Question};
-use self::recent::Records;
-use self::turns::{Turn, Turns};
+use self::forward::pass_on;
+use self::handlers::answer;
+use self::history::Records;
+use self::query::{Asked, PATH, Question};
+use self::quota::{Turn, Turns};
 use crate::address::Address;
 use crate::event::Reason;
 use crate::node::{

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::Found;
+use super::buffer::Found;
 use super::report::address_of;
 
 /// The messages that an association has carried since the previous query.

@@ -5,33 +5,33 @@
 //! stops.
 
 pub(crate) mod actor;
+pub(crate) mod admission;
 mod ask;
 pub(crate) mod builder;
 pub(crate) mod clock;
 pub mod cluster;
 pub(crate) mod core;
 pub(crate) mod diagnostics;
-pub(crate) mod door;
 mod error;
+pub(crate) mod fd_limit;
+pub(crate) mod hooks;
 mod inbound;
 mod link;
 pub(crate) mod losses;
 pub(crate) mod mailbox;
 pub(crate) mod observers;
-pub(crate) mod open_files;
-mod opening;
 mod outbox;
 pub(crate) mod peer;
 mod remote_ref;
 mod schedule;
-pub(crate) mod seats;
 mod shutdown;
 #[cfg(feature = "signal")]
 mod signals;
-mod slots;
+mod startup;
 pub(crate) mod stateful;
 mod stats;
 mod tasks;
+mod type_map;
 mod typed_ref;
 mod untyped;
 
@@ -49,11 +49,11 @@ pub use self::ask::unanswered::UnansweredAsks;
 pub use self::builder::{NodeBuilder, SettingError, StartError, VariableError};
 pub use self::cluster::Cluster;
 pub use self::cluster::seeds::SeedError;
-pub use self::door::ActorEnd;
 pub use self::error::{AskError, ResolveError, TellError};
+pub use self::hooks::ActorEnd;
+pub use self::mailbox::access::Peers;
 pub use self::mailbox::bounded::{Inbox, MailboxSender, bounded};
 pub use self::mailbox::directory::{Directory, RegisterError};
-pub use self::mailbox::peers::Peers;
 pub use self::mailbox::received::Received;
 pub use self::mailbox::sink::{DeliverError, GossipSink, InboundTell, RemoteMessageSink};
 pub use self::mailbox::{Delivery, Envelope, Mailbox, Refused, Room, WhenFull};
@@ -78,9 +78,9 @@ use crate::codec::{CodecRegistry, RemoteMessage};
 use crate::node::core::Core;
 use crate::node::mailbox::received;
 use crate::node::mailbox::route::{Acceptor, acceptor};
-use crate::node::opening::Opening;
 use crate::node::peer::input::Input;
 use crate::node::shutdown::Shutdown;
+use crate::node::startup::Opening;
 use crate::node::stateful::Stateful;
 use crate::path::{ActorPath, IntoActorPath, PathError};
 

@@ -24,7 +24,7 @@ pub mod singleton;
 pub mod state;
 pub mod watch;
 
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, StartError};
 
 /// The services that every node starts.

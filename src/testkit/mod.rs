@@ -133,7 +133,7 @@ pub use self::probe::{DeadLetters, Probe, eventually};
 pub use self::processes::Process;
 pub use self::proxy::FaultProxy;
 pub use crate::node::clock::TestClock;
-pub use crate::service::state::spread::Spread;
+pub use crate::service::state::simulation::Spread;
 
 /// A sink that records a node's incoming tells in encoded form, instead of delivering them to
 /// mailboxes.

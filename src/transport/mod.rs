@@ -25,12 +25,12 @@
 //! A transport that authenticates peers should report a rejection as a [`LinkError`], so that the
 //! node can distinguish a rejecting peer from a peer that is down.
 
-#[cfg(test)]
-pub(crate) mod certified;
 mod classify;
 pub mod in_process;
 #[cfg(feature = "tcp")]
 pub(crate) mod lookup;
+#[cfg(test)]
+pub(crate) mod mock_certificates;
 mod peer_names;
 #[cfg(feature = "quic")]
 pub mod quic;

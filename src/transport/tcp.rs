@@ -8,8 +8,8 @@
 //! are resolved on every dial, so a peer that has moved is found at its new address. The addresses
 //! of a name are tried in order, 250 ms apart, until a connection succeeds.
 
-pub(super) mod dialling;
-mod names;
+pub(super) mod happy_eyeballs;
+mod resolver;
 
 use std::{
     io,
@@ -23,8 +23,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use self::{
-    dialling::{Failures, Unanswered, no_addresses, race},
-    names::Names,
+    happy_eyeballs::{Failures, Unanswered, no_addresses, race},
+    resolver::Names,
 };
 use super::{Link, Listener, Privacy, Transport, TransportError, with_causes};
 use crate::address::{Address, Endpoint};
@@ -402,7 +402,7 @@ mod tests {
 
     use super::{
         Names, TcpAcceptor, TcpSettings, TcpTransport, Transport, TransportError,
-        is_self_connected, names::tests::Scripted, with_causes,
+        is_self_connected, resolver::tests::Scripted, with_causes,
     };
 
     const LOOPBACK: SocketAddr =

@@ -12,9 +12,9 @@ use tellwire::service::entity::{EntitiesBuilder, Entity};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
-use crate::actix_till::{ActixTill, in_a_system};
-use crate::kameo_till::KameoTill;
-use crate::ractor_till::{RactorTill, TillMsg};
+use crate::actix_actors::{ActixTill, in_a_system};
+use crate::kameo_actors::KameoTill;
+use crate::ractor_actors::{RactorTill, TillMsg};
 use crate::singletons::Books;
 use crate::{Add, Close, Count, LONG, Rest, Till, until, within};
 

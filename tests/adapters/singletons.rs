@@ -12,9 +12,9 @@ use tellwire::adapter;
 use tellwire::service::singleton::{Singleton, SingletonError};
 use tokio::sync::mpsc;
 
-use crate::actix_till::{ActixTill, in_a_system};
-use crate::kameo_till::KameoTill;
-use crate::ractor_till::{RactorTill, TillMsg};
+use crate::actix_actors::{ActixTill, in_a_system};
+use crate::kameo_actors::KameoTill;
+use crate::ractor_actors::{RactorTill, TillMsg};
 use crate::{Count, LONG, Rest, Till, start, until, within};
 
 /// The counters shared by all instances of a test's actor: handled `Rest` messages, running

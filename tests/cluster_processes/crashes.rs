@@ -1,6 +1,6 @@
 //! Tests of process crashes, and of process pauses that look like crashes.
 
-use crate::{NEVER, member, stage};
+use crate::{NEVER, member, process_cluster};
 
 #[tokio::test]
 async fn a_killed_process_becomes_unreachable_is_downed_and_removed() {

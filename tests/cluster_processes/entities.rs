@@ -1,6 +1,6 @@
 //! Tests of shard placement when a member's process is paused.
 
-use crate::{member, stage, turn};
+use crate::{member, process_cluster, turn};
 
 #[tokio::test]
 async fn a_coordinator_that_has_stood_still_moves_nothing() {

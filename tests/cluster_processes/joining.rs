@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tellwire::testkit::proxy::Cut;
 
-use crate::stage::NAMES;
-use crate::{NEVER, member, stage};
+use crate::process_cluster::NAMES;
+use crate::{NEVER, member, process_cluster};
 
 #[tokio::test]
 async fn nodes_join_all_at_once_and_in_any_order() {

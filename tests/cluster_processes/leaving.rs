@@ -2,8 +2,8 @@
 
 use tellwire::testkit::proxy::Cut;
 
-use crate::stage::NAMES;
-use crate::{NEVER, member, stage};
+use crate::process_cluster::NAMES;
+use crate::{NEVER, member, process_cluster};
 
 #[tokio::test]
 async fn the_leader_leaves_and_another_one_leads() {

@@ -13,8 +13,8 @@
 #![expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
 
 #[cfg(feature = "entities")]
-#[path = "hosted.rs"]
-mod hosted;
+#[path = "entity_host.rs"]
+mod entity_host;
 
 use std::env;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(crate) async fn run() {
     let (cluster, mut events) = (node.cluster(), node.events());
     let (mut updates, mut shown) = (cluster.subscribe(), String::new());
     #[cfg(feature = "entities")]
-    let mut entities = hosted::Hosted::start(&node);
+    let mut entities = entity_host::Hosted::start(&node);
     let mut looks = tokio::time::interval(LOOK);
     loop {
         // Biased, so that pending events are printed before the next command runs.

@@ -2,7 +2,7 @@
 
 use tellwire::testkit::proxy::Cut;
 
-use crate::{NEVER, member, stage};
+use crate::{NEVER, member, process_cluster};
 
 #[tokio::test]
 async fn a_partition_that_heals_in_time_costs_nobody() {

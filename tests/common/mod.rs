@@ -7,7 +7,7 @@ mod either;
 pub(crate) mod log;
 #[cfg(feature = "tls")]
 pub(crate) mod pki;
-pub(crate) mod words;
+pub(crate) mod sample_pdus;
 mod wrapped;
 
 use std::any::Any;

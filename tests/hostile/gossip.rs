@@ -11,7 +11,7 @@ use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
 use crate::log::Log;
 use crate::raw::{self, Control, Raw, follower, frame, soon};
-use crate::words::Words;
+use crate::sample_pdus::Words;
 
 #[tokio::test]
 async fn gossip_that_is_none_stops_no_cluster() {

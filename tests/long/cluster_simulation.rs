@@ -48,16 +48,16 @@
 //! | A paused process resumes after all members that removed it are gone | `sleepers` |
 //! | Wall clock skew; monotonic clocks jump only because of pauses | `clocks::wall_clocks_that_are_years_apart_do_no_harm` |
 
-#[path = "cluster_simulation/centres.rs"]
-mod centres;
 #[path = "cluster_simulation/chaos.rs"]
 mod chaos;
 #[path = "cluster_simulation/clocks.rs"]
 mod clocks;
+#[path = "cluster_simulation/commands.rs"]
+mod commands;
 #[path = "cluster_simulation/crashes.rs"]
 mod crashes;
-#[path = "cluster_simulation/cuts.rs"]
-mod cuts;
+#[path = "cluster_simulation/data_centres.rs"]
+mod data_centres;
 #[path = "cluster_simulation/hostile.rs"]
 mod hostile;
 #[path = "cluster_simulation/islands.rs"]
@@ -66,20 +66,20 @@ mod islands;
 mod joining;
 #[path = "cluster_simulation/leaving.rs"]
 mod leaving;
+#[path = "cluster_simulation/merging.rs"]
+mod merging;
 #[path = "cluster_simulation/newcomers.rs"]
 mod newcomers;
-#[path = "cluster_simulation/orders.rs"]
-mod orders;
+#[path = "cluster_simulation/non_members.rs"]
+mod non_members;
+#[path = "cluster_simulation/partial_partitions.rs"]
+mod partial_partitions;
 #[path = "cluster_simulation/partitions.rs"]
 mod partitions;
-#[path = "cluster_simulation/reunion.rs"]
-mod reunion;
-#[path = "cluster_simulation/sleepers.rs"]
-mod sleepers;
-#[path = "cluster_simulation/strangers.rs"]
-mod strangers;
-#[path = "../common/words.rs"]
-mod words;
+#[path = "cluster_simulation/process_pauses.rs"]
+mod process_pauses;
+#[path = "../common/sample_pdus.rs"]
+mod sample_pdus;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,12 +5,12 @@
 //! system requirements. If the requirements are not met, the tests print a notice and pass.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
-#[path = "hosts/alone.rs"]
-mod alone;
 #[path = "hosts/driver.rs"]
 mod driver;
 #[path = "hosts/faults.rs"]
 mod faults;
+#[path = "hosts/namespaces.rs"]
+mod namespaces;
 #[path = "hosts/network.rs"]
 mod network;
 #[path = "hosts/node.rs"]

@@ -85,7 +85,7 @@ mod postgres {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::stores::server;
+    use crate::store_fixtures::server;
 
     const GOLDEN: &str = "tests/golden/postgres-2.sql";
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);

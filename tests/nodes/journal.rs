@@ -18,7 +18,7 @@ use crate::common::log::Log;
 use crate::common::{LONG, Net, until, within};
 use crate::state::{cluster, join};
 use crate::store;
-use crate::stores::on_each_store;
+use crate::store_fixtures::on_each_store;
 use crate::watch::spell_end;
 
 type Heard = mpsc::UnboundedSender<u64>;

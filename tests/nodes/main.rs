@@ -4,14 +4,22 @@
 //! than running the tests. Message type names must therefore be unique across all files.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod access_control;
+#[cfg(all(feature = "page", feature = "store", feature = "tls"))]
+mod access_table;
+mod acknowledgements;
 mod actors;
 mod asks;
+#[cfg(feature = "store")]
+mod backup_restore;
+#[cfg(all(feature = "quic", feature = "tls"))]
+mod client_certificates;
 mod clients;
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 #[cfg(feature = "store")]
-mod damage;
+mod corruption;
 mod dead_letters;
 mod decoding;
 #[cfg(feature = "dns")]
@@ -26,37 +34,29 @@ mod handles;
 #[cfg(feature = "store")]
 mod journal;
 #[cfg(feature = "store")]
-mod killed;
-mod lanes;
+mod journal_crash;
+mod large_messages;
 mod lifecycle;
 mod link_errors;
-mod links;
+mod link_failures;
 #[cfg(feature = "lz4")]
 mod lz4;
-mod opening;
 mod order;
-#[cfg(all(feature = "quic", feature = "tls"))]
-mod outsiders;
-mod peers;
 #[cfg(all(feature = "postgres", unix))]
 mod postgres;
 #[cfg(feature = "quic")]
 mod quic;
-mod receipts;
 mod refusals;
-#[cfg(feature = "store")]
-mod restored;
-#[cfg(all(feature = "page", feature = "store", feature = "tls"))]
-mod rights;
 mod seeds;
+mod shutdown;
 mod singleton;
 mod sinks;
+mod startup;
 mod state;
-mod stopping;
 #[cfg(feature = "store")]
 mod store;
 #[cfg(feature = "store")]
-mod stores;
+mod store_fixtures;
 mod sync;
 #[cfg(feature = "tls")]
 mod tls;

@@ -8,7 +8,7 @@ mod libpq;
 mod pooler;
 mod processes;
 mod relay;
-mod room;
+mod resource_usage;
 mod tls;
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
-use crate::stores::{database, server};
+use crate::store_fixtures::{database, server};
 
 /// Returns the number of repetitions for a test: the value of `TELLWIRE_ROUNDS` if set, and
 /// otherwise `few`.

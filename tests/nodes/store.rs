@@ -14,7 +14,7 @@ use tracing::Level;
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
-use crate::stores::on_each_store;
+use crate::store_fixtures::on_each_store;
 
 /// Opens a store, waiting until its previous user has closed the file.
 pub(crate) async fn open(path: impl AsRef<Path>) -> Store {

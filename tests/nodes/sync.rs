@@ -12,7 +12,7 @@ use tellwire::{Node, Settings};
 use crate::common::log::Log;
 use crate::common::{Net, within};
 use crate::store::open;
-use crate::stores::on_each_store;
+use crate::store_fixtures::on_each_store;
 
 /// The number of order records that the hub answers while other sites sync.
 const ORDERS: usize = 100;
@@ -416,7 +416,7 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
 async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
-    let Some(url) = crate::stores::database() else { return };
+    let Some(url) = crate::store_fixtures::database() else { return };
     let (here, there) = (Site::in_memory().await, Site::in_memory().await);
     let numbers = Store::connect(&url).await.unwrap();
     here.node.journal::<u64>("counts", &numbers).unwrap().append(&1).await.unwrap();
@@ -440,7 +440,7 @@ async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
 #[tokio::test]
 async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
     const TURNS: u64 = 20_000;
-    let Some(url) = crate::stores::database() else { return };
+    let Some(url) = crate::store_fixtures::database() else { return };
     let (hub, site) =
         (Site::new(&Store::connect(&url).await.unwrap()).await, Site::in_memory().await);
     hub.write(&["first"]).await;
@@ -458,7 +458,7 @@ async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
         INSERT INTO tellwire.records SELECT -other, n, n, n, n, 1, '' \
             FROM generate_series(1, 1000) other, generate_series(1, 20) n; ANALYZE"
     );
-    crate::stores::server().unwrap().run(&url, &sql).unwrap();
+    crate::store_fixtures::server().unwrap().run(&url, &sql).unwrap();
     assert_eq!(site.sync(&hub).await.received, 1 + TURNS);
     assert_eq!(site.sync(&hub).await.received, 0);
 }
@@ -478,7 +478,7 @@ async fn whatever_happens_all_end_with_the_same_records() {
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
 async fn whatever_happens_to_files_and_databases_all_end_with_the_same_records() {
-    if crate::stores::server().is_none() {
+    if crate::store_fixtures::server().is_none() {
         return;
     }
     let given = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
@@ -524,7 +524,7 @@ impl Region {
     /// Returns the URL of a database, creating the database if necessary.
     #[cfg(all(feature = "postgres", unix))]
     fn database(&self, name: &str) -> String {
-        let server = crate::stores::server().unwrap();
+        let server = crate::store_fixtures::server().unwrap();
         let (name, all) = (self.name(name), server.url("postgres", "postgres"));
         let known = format!("SELECT count(*) FROM pg_database WHERE datname = '{name}'");
         if server.run(&all, &known).unwrap() == "0" {
@@ -602,7 +602,7 @@ impl Region {
         self.databases.insert(to.to_owned());
         #[cfg(all(feature = "postgres", unix))]
         {
-            let server = crate::stores::server().unwrap();
+            let server = crate::store_fixtures::server().unwrap();
             let (from, to) = (self.name(from), self.name(to));
             let run = |sql: String| server.run(&server.url("postgres", "postgres"), &sql);
             // The server refuses these statements while either database has connections.

@@ -1,10 +1,10 @@
 //! Tests of the TLS transport, whose nodes authenticate each other with certificates.
 
+mod certificate_selection;
 mod clients;
-mod copies;
 pub(crate) mod files;
-mod plain;
-mod strangers;
+mod plaintext;
+mod refusals;
 
 use std::time::Duration;
 

@@ -13,9 +13,9 @@ use tellwire::testkit::Network;
 use tellwire::testkit::proxy::Cut;
 use tokio::time::{Instant, sleep};
 
-use crate::causes::{Log, causes, undecided};
 use crate::common::{LONG, until, within};
-use crate::page::get;
+use crate::dashboard::get;
+use crate::root_causes::{Log, causes, undecided};
 use crate::{Shop, tellwire, text};
 
 /// A pattern for a group of diagnostics. Each group is displayed as a single line.

@@ -10,8 +10,8 @@ use tokio::sync::Semaphore;
 
 use crate::command_line::{fails, prints};
 use crate::common::{LONG, until, within};
+use crate::dashboard::get;
 use crate::diagnostics::{problem, wait_for};
-use crate::page::get;
 use crate::{AddItem, Added, Shop};
 
 const TEA: &str = r#"{"sku":"tea","count":3}"#;
@@ -160,7 +160,7 @@ async fn host_with_different_shard_count_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entity_kinds_with_one_cause_share_a_line() {
     let undecided =
-        |_, it: tellwire::node::NodeBuilder| it.cluster_settings(crate::causes::undecided());
+        |_, it: tellwire::node::NodeBuilder| it.cluster_settings(crate::root_causes::undecided());
     let shop = Shop::start(2, undecided).await;
     shop.when_up(2).await;
     let mut hosts = Vec::new();

@@ -10,10 +10,10 @@ use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tellwire::transport::{Identity, Tls};
 
-use crate::causes::{Log, renew};
 use crate::common::pki::Authority;
 use crate::common::{Net, until};
 use crate::diagnostics::{problem, resolutions, warnings};
+use crate::root_causes::{Log, renew};
 
 fn count(log: &Log, words: &str) -> usize {
     log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(words)).count()

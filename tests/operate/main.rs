@@ -5,22 +5,22 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod apart;
-mod askers;
+mod admin_queries;
 mod browser;
-mod causes;
 mod command_line;
-mod diagnosis;
+mod commands;
+mod dashboard;
+mod deduplication;
 mod diagnostics;
 mod entities;
-mod figures;
 mod log;
-mod once;
-mod orders;
-mod page;
+mod metrics;
+mod partitions;
 mod recording;
+mod root_causes;
 mod signals;
 mod traces;
+mod troubleshooting;
 
 use std::process::Output;
 

@@ -6,14 +6,16 @@
 #[path = "../common/failing.rs"]
 mod failing;
 
-#[cfg(all(feature = "store", feature = "admin"))]
-mod aside;
 mod barriers;
-mod centres;
 mod clocks;
+#[cfg(feature = "store")]
+mod competing_consumers;
+mod data_centres;
 mod diagnostics;
 #[cfg(feature = "entities")]
 mod entities;
+#[cfg(all(feature = "store", feature = "admin"))]
+mod inactive_followers;
 mod invariants;
 #[cfg(feature = "store")]
 mod journals;
@@ -22,17 +24,15 @@ mod leaving;
 mod members;
 mod merges;
 mod network;
-#[cfg(all(feature = "admin", feature = "entities"))]
-mod orders;
+#[cfg(all(feature = "store", feature = "admin"))]
+mod parked_records;
 mod probes;
 mod proxy;
+#[cfg(all(feature = "admin", feature = "entities"))]
+mod random_scenarios;
 mod replies;
 mod round_trips;
 #[cfg(feature = "admin")]
 mod settings;
-#[cfg(feature = "store")]
-mod shared;
 mod singletons;
-mod spread;
-#[cfg(all(feature = "store", feature = "admin"))]
-mod unfed;
+mod state_replication;

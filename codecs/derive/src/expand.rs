@@ -10,7 +10,7 @@ use syn::spanned::Spanned;
 use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
 
 use crate::manifest::flaw;
-use crate::shape;
+use crate::schema_hash;
 
 /// Expands the derive, or returns an error with the span of the invalid input.
 pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
@@ -117,7 +117,7 @@ fn older(key: &ParseNestedMeta<'_>) -> Result<(LitStr, Type)> {
 }
 
 fn shape_of(input: &DeriveInput) -> TokenStream {
-    Literal::u64_unsuffixed(shape::hash(input)).to_token_stream()
+    Literal::u64_unsuffixed(schema_hash::hash(input)).to_token_stream()
 }
 
 fn set<T>(slot: &mut Option<T>, value: T, key: &ParseNestedMeta<'_>) -> Result<()> {

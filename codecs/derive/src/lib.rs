@@ -34,7 +34,7 @@ use syn::{DeriveInput, parse_macro_input};
 
 mod expand;
 mod manifest;
-mod shape;
+mod schema_hash;
 
 /// Implements `RemoteMessage` for a message type, and registers the type.
 ///

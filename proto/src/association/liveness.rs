@@ -13,7 +13,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::association::lifetime::deadline;
+use crate::association::lifecycle::deadline;
 
 /// The liveness state of a link: when the peer was last heard from, and when the peer was last
 /// pinged.

@@ -66,7 +66,7 @@
 mod checksummed;
 pub mod control;
 pub mod handshake;
-mod lifetime;
+mod lifecycle;
 mod liveness;
 pub mod quarantine;
 mod state;
@@ -78,7 +78,7 @@ use std::time::{Duration, Instant};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Hello, Identity, Refusal, SeenActivation, Terms};
 use crate::association::handshake::{PROOF_NONCE, QUARANTINED};
-use crate::association::lifetime::deadline;
+use crate::association::lifecycle::deadline;
 use crate::association::quarantine::{FenceCause, Quarantine};
 use crate::association::state::{DialPhase, Draining, IncomingLink, KnownPeer, Pending, State};
 use crate::backoff::Backoff;

@@ -24,7 +24,7 @@
 //! The error messages of formats and types may quote the payload, and errors are logged. The guard
 //! therefore reports the expected type and its location using only identifiers from the program.
 
-mod place;
+mod location;
 
 use std::cell::{Cell, OnceCell};
 use std::fmt;
@@ -35,7 +35,7 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-use self::place::Place;
+use self::location::Place;
 use super::{CodecFault, brief};
 
 /// Deserializes a value within the default [`Budget`] for `input_len` bytes.

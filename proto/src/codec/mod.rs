@@ -21,29 +21,29 @@ use crate::event;
 
 #[doc(hidden)]
 pub use self::accepted::{Accepted, ListFault};
-#[doc(hidden)]
-pub use self::anything::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, MADE_IN_JSON};
 pub use self::bincode::Bincode;
 #[doc(hidden)]
+pub use self::builtin::PLAIN;
+#[doc(hidden)]
 pub use self::bytes::Bytes;
+#[doc(hidden)]
+pub use self::composite::MadeOf;
+pub use self::composite::{MADE, spelled};
 #[doc(hidden)]
 pub use self::encoding::AreTaken;
 pub use self::encoding::Encoding;
 #[doc(hidden)]
 pub use self::entry::Decode;
 pub use self::entry::{CodecEntry, Origin};
-#[doc(hidden)]
-pub use self::made::MadeOf;
-pub use self::made::{MADE, spelled};
 pub use self::part::Part;
-#[doc(hidden)]
-pub use self::plain::PLAIN;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
 pub use self::registry::{Mismatch, decode_reply};
 #[cfg(feature = "kameo")]
 #[doc(hidden)]
 pub use self::reply::RemoteReply;
+#[doc(hidden)]
+pub use self::wildcard::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, MADE_IN_JSON};
 
 pub mod guard;
 pub mod schema;
@@ -52,19 +52,19 @@ pub mod schema;
 pub mod macros;
 
 mod accepted;
-mod anything;
 mod bincode;
+mod builtin;
 mod bytes;
+mod composite;
 mod encoding;
 mod entry;
 mod grammar;
-mod made;
-mod named;
 mod part;
-mod plain;
 mod registry;
 #[cfg(feature = "kameo")]
 mod reply;
+mod untyped;
+mod wildcard;
 
 /// Returns whether `text` is a valid wire name, which is a format and a manifest, such as
 /// `json:shop.v1.AddItem`.

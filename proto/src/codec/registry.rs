@@ -11,7 +11,9 @@ use thiserror::Error;
 
 use super::accepted::{Accepted, MAX_NAMES, MAX_TEXT};
 use super::macros::Linked;
-use super::{Codec, CodecEntry, CodecError, MADE, RemoteMessage, brief, catch_panic, made, named};
+use super::{
+    Codec, CodecEntry, CodecError, MADE, RemoteMessage, brief, catch_panic, composite, untyped,
+};
 use crate::hash;
 
 /// The set of message types that a node accepts. Decodes messages by wire name.
@@ -78,7 +80,7 @@ impl CodecRegistry {
         let mut entries = self.entries.clone();
         for (name, schema) in names {
             if self.find(name.as_ref()).is_none() {
-                entries.push(named::entry(name.as_ref(), schema)?);
+                entries.push(untyped::entry(name.as_ref(), schema)?);
             }
         }
         Self::of(entries)
@@ -310,7 +312,7 @@ pub fn decode_reply<R: RemoteMessage>(
     let is_own = || wire_name.split_once(':') == Some((R::Codec::NAME, R::MANIFEST));
     if found.is_none() && !is_own() && wire_name.contains(MADE) {
         let other = || DecodeError::OtherReply { asked: type_name::<R>() };
-        return Ok(made::decode(wire_name, bytes).ok_or_else(other)??);
+        return Ok(composite::decode(wire_name, bytes).ok_or_else(other)??);
     }
     if found.is_some() || !is_own() {
         return decode_by(found, wire_name, bytes);

@@ -11,13 +11,13 @@
 //!            └── a host that leaves has answered ──▶ Give, for all that it has
 //! ```
 
-mod absent;
 mod plan;
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use self::absent::Absent;
+use self::takeover::Absent;
 use super::host::Offer;
 use super::pdu::{EntityAnswer, Holdings, Order};
 use super::view::{Duty, View};

@@ -16,14 +16,14 @@
 //! `holding`, in which the host waits until no entity of the shard is handling a message. Senders
 //! do not notice this phase, so a slow handler does not block the other entities of its shard.
 
-mod alone;
-mod hand_off;
+mod handoff;
+mod uncoordinated;
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use self::alone::Alone;
-use self::hand_off::HandOff;
+use self::handoff::HandOff;
+use self::uncoordinated::Alone;
 use super::pdu::{EntityAnswer, Holdings, Order, Shards};
 use super::view::View;
 use crate::address::UniqueAddress;

@@ -2,13 +2,13 @@
 //! cases.
 
 mod cases;
-mod chance;
-mod world;
+mod faults;
+mod simulation;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use self::world::World;
+use self::simulation::World;
 
 #[test]
 fn no_shard_is_open_twice_and_in_the_end_all_are_where_they_belong() {

@@ -5,7 +5,7 @@
 //! or the younger cluster on a tie, and its nodes join the other cluster. Both sides compare the
 //! same two cards, and so reach the same result. To guard against changes in the meantime, the
 //! dissolving cluster makes an offer that the other cluster must accept (see
-//! `machine/reuniting.rs`).
+//! `machine/cluster_merge.rs`).
 
 use std::cmp::Reverse;
 

@@ -34,12 +34,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-use super::answers::{Answer, Answers};
 use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
+use super::discovery_responses::{Answer, Answers};
 use super::event::JoinRefusal;
 use super::explain::{JoinProgress, list, not_counted, seconds};
-use super::returning::{Company, Returning};
+use super::rejoin_state::{Company, Returning};
 use super::seed_list::SeedList;
 use super::sets::set_of;
 use super::settings::JoinSettings;

@@ -98,8 +98,6 @@ pub mod state;
 
 // The state machine and its components. These modules are public for the test kit, fuzzing and
 // tools; applications do not need them.
-#[doc(hidden)]
-mod answers;
 pub mod card;
 #[doc(hidden)]
 pub mod centres;
@@ -109,6 +107,8 @@ pub mod cluster_id;
 pub mod convergence;
 #[doc(hidden)]
 pub mod detector;
+#[doc(hidden)]
+mod discovery_responses;
 #[doc(hidden)]
 pub mod exchange;
 #[doc(hidden)]
@@ -131,14 +131,14 @@ pub mod seed_list;
 pub mod vector_clock;
 
 mod join;
-mod removals;
-mod returning;
+mod map_union;
+mod non_members;
+mod rejoin_state;
 mod ring;
 mod send_queue;
 mod sets;
-mod shared;
-mod strangers;
-mod united;
+mod shared_settings;
+mod tombstone_expiry;
 
 #[doc(inline)]
 pub use self::cluster_id::ClusterId;

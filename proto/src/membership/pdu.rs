@@ -13,8 +13,8 @@ use super::cluster_id::ClusterId;
 use super::exchange::{Envelope, Status};
 use super::gossip::{GossipForm, MAX_TOMBSTONES, RemovalTime};
 use super::profile::Profile;
-use super::shared::MAX_SETTINGS;
-pub use super::shared::{Admission, SharedSettings, TooManySettings};
+use super::shared_settings::MAX_SETTINGS;
+pub use super::shared_settings::{Admission, SharedSettings, TooManySettings};
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, Codec, CodecFault};
 
@@ -50,7 +50,7 @@ use crate::codec::{Bincode, Codec, CodecFault};
 /// `ExitingConfirmed`. Later variants are sent only to nodes that have advertised support in an
 /// `InitJoin` or in their profile.
 ///
-/// `machine/trust.rs` defines the accepted senders of every PDU.
+/// `machine/authorization.rs` defines the accepted senders of every PDU.
 ///
 /// No PDU downs another node. Each node makes downing decisions locally, and the result spreads by
 /// gossip.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use super::united::united;
+use super::map_union::united;
 use crate::address::UniqueAddress;
 
 /// Whether an observer can reach a subject.

@@ -15,7 +15,7 @@ use super::downing::{DowningSettings, DowningStrategy, StableAfter, Unstable};
 pub use super::heartbeat::HeartbeatSettings;
 pub use super::leader::Minimum;
 use super::profile::Label;
-use super::shared::{SharedSettings, TooManySettings};
+use super::shared_settings::{SharedSettings, TooManySettings};
 use crate::hash::fnv1a;
 use crate::settings::Preset;
 
@@ -463,7 +463,7 @@ mod tests {
     use crate::membership::downing::{
         Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
     };
-    use crate::membership::shared::{Admission, VALUE};
+    use crate::membership::shared_settings::{Admission, VALUE};
 
     #[test]
     fn the_defaults_are_within_their_ranges() {

@@ -14,7 +14,7 @@ use std::fmt;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use super::united::united;
+use super::map_union::united;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 

@@ -16,7 +16,7 @@ use futures_core::Stream;
 use tokio_util::sync::ReusableBoxFuture;
 
 use super::overview::Shown;
-use crate::node::seats::{Seat, Seats};
+use crate::node::admission::{Seat, Seats};
 
 /// The connection slots for live streams.
 #[derive(Clone)]

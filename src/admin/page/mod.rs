@@ -32,12 +32,12 @@ use tokio::time::timeout;
 
 use self::live::{OpenPages, live};
 use self::overview::Shown;
-use super::answer::{is_ready, why_not_ready};
-use super::figures::{figures, prometheus};
+use super::handlers::{is_ready, why_not_ready};
+use super::metrics::{figures, prometheus};
 use crate::logging::Throttle;
 use crate::membership::Phase;
-use crate::node::open_files::within_open_files;
-use crate::node::seats::{Seat, Seats};
+use crate::node::admission::{Seat, Seats};
+use crate::node::fd_limit::within_open_files;
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
 
 impl NodeBuilder {

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::address::Address;
-use crate::admin::answer::{self, members, report};
 use crate::admin::compat::{AdminErrorKind, from_line, kind_of};
-use crate::admin::passing::pass_on;
-use crate::admin::question::{Question, Since, misread};
-use crate::admin::recent::Records;
+use crate::admin::forward::pass_on;
+use crate::admin::handlers::{self, members, report};
+use crate::admin::history::Records;
+use crate::admin::query::{Question, Since, misread};
 use crate::admin::report::{
     Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, RecentEntry, StoreReport,
 };
@@ -110,7 +110,7 @@ impl Shown {
         let problems = group(&deduplicate(report.diagnostics.iter().chain(others)));
         seen.push(MemberView {
             by: node.address().to_string(),
-            links: answer::links(&node),
+            links: handlers::links(&node),
             entities: entities::list(&node),
             stores: journals::stores(&node),
             has_answered: true,
@@ -122,9 +122,9 @@ impl Shown {
             node: report,
             problems,
             explanation: explanation.map(|known| known.to_string()).unwrap_or_default(),
-            counts: answer::counts(&node),
+            counts: handlers::counts(&node),
             seen,
-            groups: answer::groups(&node),
+            groups: handlers::groups(&node),
             events: events.into_iter().rev().take(MAX_ENTRIES).collect(),
             dead_letters: grouped(self.records.dead_letters.after(NOW).await.entries),
         })

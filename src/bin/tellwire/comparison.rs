@@ -6,9 +6,9 @@ use serde::Serialize;
 use tellwire::admin::{MessageKind, RecordedMessage};
 use tellwire::node::{AskError, Encoded, TellError};
 
+use crate::error::Trouble;
 use crate::output::{json, line};
-use crate::recorded::shown;
-use crate::trouble::Trouble;
+use crate::recording_file::shown;
 
 /// The summary of a replay.
 #[derive(Default, Serialize)]

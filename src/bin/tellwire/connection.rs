@@ -10,9 +10,9 @@ use tellwire::{Address, AssociationState, Endpoint, Node, RemoteRef, SharedSecre
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{Command, Place, split};
+use crate::error::Trouble;
 use crate::output::notice;
-use crate::trouble::Trouble;
-use crate::ways::Ways;
+use crate::transports::Ways;
 
 /// A client node, connected to the node that receives the queries.
 pub(crate) struct Connection {

@@ -10,9 +10,9 @@ use tellwire::diagnostic::{self, Code, Diagnostic, Subject, deduplicate, group};
 use tokio::time::timeout;
 
 use crate::connection::{Connection, find};
+use crate::error::Trouble;
 use crate::output::{json, line, lines};
-use crate::silence::{Silence, about, cannot_ask, closed_outsider, is_outside};
-use crate::trouble::Trouble;
+use crate::query_failure::{Silence, about, cannot_ask, closed_outsider, is_outside};
 
 /// A node's response, as printed by `--json`.
 #[derive(Default, Serialize)]

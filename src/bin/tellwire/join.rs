@@ -7,9 +7,9 @@ use tellwire::diagnostic::{Code, Diagnostic, deduplicate, lines};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, is_meant};
+use crate::error::Trouble;
 use crate::output::{json, line};
-use crate::silence::about;
-use crate::trouble::Trouble;
+use crate::query_failure::about;
 
 /// Tells the connected node to join a cluster. If the node does not join promptly, prints the
 /// reasons.

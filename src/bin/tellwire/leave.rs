@@ -9,9 +9,9 @@ use tellwire::membership::explain::list;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{Connection, find, is_named};
+use crate::error::Trouble;
 use crate::explain::is_leaving;
 use crate::output::{json, line, notice};
-use crate::trouble::Trouble;
 
 /// Tells a member to leave, and waits until the member has left.
 pub(crate) async fn leave(

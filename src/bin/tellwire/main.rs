@@ -5,21 +5,21 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
-mod ask;
 mod comparison;
 mod connection;
+mod error;
 mod explain;
 mod join;
 mod leave;
 mod output;
+mod query;
+mod query_failure;
 mod record;
-mod recorded;
+mod recording_file;
 mod replay;
-mod silence;
 mod tell;
 mod top;
-mod trouble;
-mod ways;
+mod transports;
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -29,10 +29,10 @@ use clap_complete::Shell;
 
 use self::arguments::{Arguments, Command};
 use self::connection::Connection;
+use self::error::Trouble;
 use self::record::Wanted;
-use self::recorded::Recorded;
+use self::recording_file::Recorded;
 use self::replay::Manner;
-use self::trouble::Trouble;
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -93,6 +93,6 @@ async fn carry_out(
             None => Ok(()),
         },
         Command::Top { rounds } => top::top(connection, json, rounds).await,
-        command => ask::ask(connection, command, json).await,
+        command => query::ask(connection, command, json).await,
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 use tellwire::event::OneLine;
 
-use crate::trouble::Trouble;
+use crate::error::Trouble;
 
 /// Prints a line, escaped so that untrusted text can neither start another line nor control the
 /// terminal.

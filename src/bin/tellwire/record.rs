@@ -9,9 +9,9 @@ use tellwire::admin::{Admin, RecordedMessage, RecordingHead};
 use tokio::time::timeout;
 
 use crate::connection::{Connection, is_meant, persist};
+use crate::error::Trouble;
 use crate::output::{json, line};
-use crate::recorded::{Written, create, shown, write};
-use crate::trouble::Trouble;
+use crate::recording_file::{Written, create, shown, write};
 
 /// The options of a recording: the peer, whether to include payloads, and the duration.
 pub(crate) struct Wanted {

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::comparison::{Answered, Comparison, target, wire_name};
 use crate::connection::Connection;
-use crate::recorded::Recorded;
-use crate::trouble::Trouble;
+use crate::error::Trouble;
+use crate::recording_file::Recorded;
 
 /// The options of a replay.
 #[derive(Debug, Clone, Copy)]

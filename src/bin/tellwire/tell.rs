@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use crate::arguments::Letter;
 use crate::connection::Connection;
+use crate::error::Trouble;
 use crate::output::{json, lines};
-use crate::trouble::Trouble;
 
 pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(), Trouble> {
     let (actor, (name, message)) = (actor(connection, letter)?, encode(letter)?);

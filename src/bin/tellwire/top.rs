@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::connection::Connection;
+use crate::error::Trouble;
 use crate::output::{json, table};
-use crate::trouble::Trouble;
 
 /// A member's metrics in a single refresh.
 #[derive(Default, Serialize)]

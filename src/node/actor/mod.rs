@@ -25,11 +25,11 @@ use self::task::Task;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::mailbox::WhenFull;
+use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::bounded::{Inbox, MailboxSender, bounded_by};
 use crate::node::mailbox::decode::Convert;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::paused::Paused;
-use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::route::{Acceptor, inbox_acceptor};
 use crate::path::ActorPath;
 

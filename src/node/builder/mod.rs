@@ -32,11 +32,11 @@ use crate::node::builder::listen_plan::{Bound, ListenPlan};
 use crate::node::clock::TestClock;
 use crate::node::clock::WallClock;
 use crate::node::core::{Core, CoreParts, Entropy};
-use crate::node::door::{self, ServicePlan};
+use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::sink::{GossipSink, RemoteMessageSink};
-use crate::node::opening::Opening;
+use crate::node::startup::Opening;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::path::IntoActorPath;
 use crate::secret::SharedSecret;
@@ -578,7 +578,7 @@ impl NodeBuilder {
             gossip,
         };
         let core = Core::new(parts, runtime);
-        door::open(&core, &cluster, services);
+        hooks::open(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));
         Ok(Node::new(core, cluster, Opening { listeners, membership, members_file }))
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::search::takes_place_of;
+use super::join_diagnostics::takes_place_of;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;

@@ -25,24 +25,24 @@
 //! # Ok(()) }
 //! ```
 
+pub(crate) mod address_check;
+pub(crate) mod dial_back;
+pub(crate) mod discovery;
+pub(crate) mod formation_lease;
 pub(crate) mod gossiper;
-pub(crate) mod halves;
 mod handshakes;
 pub(crate) mod inbox;
+pub(crate) mod join_diagnostics;
 pub(crate) mod leaving;
-pub(crate) mod lost;
 pub(crate) mod members_file;
-pub(crate) mod newcomers;
-pub(crate) mod one_cluster;
-pub(crate) mod one_way;
+pub(crate) mod quarantine;
+pub(crate) mod recently_removed;
 pub(crate) mod redial;
-pub(crate) mod removed;
-pub(crate) mod search;
+pub(crate) mod seed_resolver;
 pub(crate) mod seeds;
 pub(crate) mod seeds_file;
 pub(crate) mod seeds_source;
-pub(crate) mod seeker;
-pub(crate) mod spellings;
+pub(crate) mod tie_break;
 mod updates;
 mod view;
 
@@ -54,7 +54,7 @@ use parking_lot::RwLock;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 #[cfg(feature = "admin")]
-pub(crate) use self::search::link_error;
+pub(crate) use self::join_diagnostics::link_error;
 pub use self::updates::{ClusterUpdate, ClusterUpdates};
 pub(crate) use self::view::ClusterView;
 use crate::address::{Address, UniqueAddress};
@@ -69,13 +69,13 @@ use crate::membership::seed_list::SeedList;
 use crate::membership::settings::JoinSettings;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
+use crate::node::cluster::discovery::SeekerParts;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::node::cluster::leaving::Duties;
+use crate::node::cluster::seed_resolver::FoundSeeds;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
-use crate::node::cluster::seeker::SeekerParts;
-use crate::node::cluster::spellings::FoundSeeds;
 use crate::node::mailbox::sink::GossipSink;
 use crate::settings::Settings;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::event::Reason;
 use crate::node::core::Core;
-use crate::node::inbound::charges::Charges;
+use crate::node::inbound::credit::Charges;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::Registered;

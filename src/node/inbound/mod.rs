@@ -4,9 +4,9 @@
 //! gate while processing the frames of one read, so that a replacement link delivers strictly after
 //! the link that it replaces.
 
-mod answered;
 mod by_name;
-mod charges;
+mod completed_asks;
+mod credit;
 mod large;
 mod link_peer;
 pub(crate) mod loopback;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
-use self::answered::Answered;
+use self::completed_asks::Answered;
 use self::link_peer::LinkPeer;
 use self::reassembly::Reassembly;
 use self::tells::Tells;

@@ -13,7 +13,7 @@ use crate::event::Reason;
 use crate::frame::FrameFault;
 use crate::node::core::Core;
 use crate::node::inbound::by_name::{NamedTell, TellByName, deliver_by_name};
-use crate::node::inbound::charges::Charges;
+use crate::node::inbound::credit::Charges;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::inbound::routes::{Key, Routes, Unpushed};
 use crate::node::mailbox::Envelope;

@@ -21,18 +21,18 @@ use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
 use crate::backoff::Backoff;
 use crate::diagnostic::{Code, Diagnostic};
+use crate::node::admission::{Seat, Seats};
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
-use crate::node::link::doubt::Doubt;
+use crate::node::fd_limit::{are_kept_from_client, within_open_files};
+use crate::node::link::identity_check::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::Counters;
-use crate::node::open_files::{are_kept_from_client, within_open_files};
 use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
-use crate::node::seats::{Seat, Seats};
 use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 

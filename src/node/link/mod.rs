@@ -7,25 +7,25 @@
 //! thread.
 //!
 //! When either half ends, it notifies the association's driver (`driver.rs`), which owns the link.
-//! `age.rs` decides when a link expires.
+//! `expiry.rs` decides when a link expires.
 
 pub(crate) mod accept;
-mod age;
 mod bulk_stream;
+mod delayed_ack;
 mod dial;
-mod doubt;
 mod driver;
+mod expiry;
 mod hello;
+mod identity_check;
 mod peers;
 mod pongs;
+#[cfg(feature = "admin")]
+mod probe;
 mod proof;
 pub(crate) mod read_half;
 mod reader;
 mod refuse;
 mod reporter;
-mod silence;
-#[cfg(feature = "admin")]
-mod trial;
 mod writer;
 
 use std::io;
@@ -154,7 +154,7 @@ impl LinkHandle {
         let read_half = ReadHalf::new((reader, bulk_reader), decoder, handshake);
         let reading = reader::read(context.clone(), read_half);
         let watching = async move {
-            tokio::join!(age::watch_right(&context), age::watch_own_right(&context));
+            tokio::join!(expiry::watch_right(&context), expiry::watch_own_right(&context));
         };
         let all = async {
             tokio::join!(biased; reading, writing, watching);

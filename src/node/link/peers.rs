@@ -99,14 +99,14 @@ mod tests {
     use super::*;
     use crate::node::Context;
     use crate::transport::InProcessNetwork;
-    use crate::transport::certified::{self, Certified};
+    use crate::transport::mock_certificates::{self, Certified};
     use crate::{Node, Settings};
 
     #[tokio::test(start_paused = true)]
     async fn clients_that_take_all_places_leave_half_as_many_to_nodes() {
         let (net, is_of_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
         let switch = Arc::clone(&is_of_client);
-        let shown = move || switch.load(Ordering::Relaxed).then(certified::of_client);
+        let shown = move || switch.load(Ordering::Relaxed).then(mock_certificates::of_client);
         let mut settings = Settings::local();
         settings.inbound.max_peers = 4;
         let full = Node::builder("Test").listen("mem://full:1").settings(settings);

@@ -12,12 +12,12 @@ use tokio::io::AsyncReadExt;
 use super::bulk_stream::BulkReader;
 use crate::association::LinkId;
 use crate::frame::FrameFault;
+use crate::node::admission::Seat;
 use crate::node::core::Core;
 use crate::node::inbound::HEADER_ROOM;
 use crate::node::link::LINGER;
 use crate::node::peer::Peer;
 use crate::node::peer::input::LinkReader;
-use crate::node::seats::Seat;
 use crate::transport::{LinkError, LinkErrorKind};
 use crate::wire::FrameDecoder;
 #[cfg(feature = "lz4")]

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use super::age::Age;
+use super::delayed_ack::Silence;
+use super::expiry::Age;
 use super::pongs::Pongs;
 use super::proof::Answering;
 use super::read_half::ReadHalf;
-use super::silence::Silence;
 use super::{LinkContext, report};
 use crate::association::control::ControlPdu;
 use crate::frame::FrameFault;

@@ -13,7 +13,7 @@ use crate::frame;
 use crate::node::core::Core;
 use crate::node::diagnostics::{Caller, HandshakeFailure};
 use crate::node::link::dial::places;
-use crate::node::link::doubt::Doubt;
+use crate::node::link::identity_check::Doubt;
 use crate::node::observers::log_own_fault;
 use crate::node::peer::Peer;
 use crate::node::peer::input::LinkWriter;

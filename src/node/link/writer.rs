@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 
-use super::age::Age;
+use super::expiry::Age;
 use super::{LINGER, LinkContext, bulk_stream, report};
 use crate::node::outbox::{Batch, WORTH_A_WRITE};
 use crate::node::peer::input::{Input, LinkWriter};

@@ -12,8 +12,8 @@ use tokio::task;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
+use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::backlog::Backlog;
-use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::mailbox::services::Services;

@@ -3,13 +3,13 @@
 //!
 //! The built-in mailbox is in `bounded.rs`.
 
+pub(crate) mod access;
 pub(crate) mod backlog;
 pub(crate) mod bounded;
 pub(crate) mod decode;
 pub(crate) mod deferred;
 pub(crate) mod directory;
 pub(crate) mod paused;
-pub(crate) mod peers;
 pub(crate) mod queue;
 pub(crate) mod received;
 pub(crate) mod rejected;

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::codec::CodecEntry;
+use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::directory::Registered;
-use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;

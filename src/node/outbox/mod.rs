@@ -19,11 +19,11 @@
 
 pub(crate) mod acks;
 mod bulk;
-mod counts;
 mod flow;
 mod held;
 mod lanes;
 mod message;
+mod metrics;
 mod ordinary;
 mod overflow;
 pub(crate) mod send_budget;
@@ -37,12 +37,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-pub(crate) use self::counts::Counts;
-pub use self::counts::Queued;
 pub(crate) use self::lanes::Batch;
 pub(crate) use self::message::{
     AskHeader, Outgoing, OutgoingReply, ReplyName, Undelivered, WireName,
 };
+pub(crate) use self::metrics::Counts;
+pub use self::metrics::Queued;
 pub(crate) use self::undecided::Form;
 
 use self::lanes::Lanes;

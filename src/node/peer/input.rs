@@ -12,8 +12,8 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Hello, Identity, Refusal};
 use crate::association::quarantine::FenceCause;
 use crate::diagnostic::Code;
+use crate::node::admission::Seat;
 use crate::node::peer::Peer;
-use crate::node::seats::Seat;
 use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, TransportError, how_to_add};
 use crate::wire::FrameDecoder;
 

@@ -1,10 +1,10 @@
 //! Per-peer state: the outbox, pending asks, flow control, and the gate for inbound frames.
 
+mod client_certificate;
+pub(crate) mod delayed_ack;
 pub(crate) mod encode;
 pub(crate) mod input;
 pub(crate) mod negotiation;
-mod outsider;
-pub(crate) mod receipts;
 pub(crate) mod recv_window;
 pub(crate) mod refusals;
 pub(crate) mod reply_formats;
@@ -34,9 +34,9 @@ use crate::node::clock::now;
 use crate::node::observers::log_own_fault;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{IsFirst, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
+use crate::node::peer::delayed_ack::Receipts;
 use crate::node::peer::input::Input;
 use crate::node::peer::negotiation::Negotiation;
-use crate::node::peer::receipts::Receipts;
 use crate::node::peer::recv_window::RecvWindow;
 use crate::node::peer::refusals::Refusals;
 use crate::settings::Settings;

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
-use super::homes::OwnFile;
 use super::kind::Kind;
+use super::routing_table::OwnFile;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::entity::{Duty, View};
 use crate::membership::explain::list;
@@ -12,7 +12,7 @@ use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::service::group::service::OF_SERVICES;
 use crate::service::singleton::why_nowhere;
 
@@ -45,7 +45,7 @@ impl Kind {
         if states > 0 {
             tracing::warn!(kind = %self.name, states, why, "states of entities end on this node");
             if is_undone {
-                door::leave_undone(core);
+                hooks::leave_undone(core);
             }
         }
     }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::homes::Homes;
+use super::routing_table::Homes;
 use crate::address::UniqueAddress;
 use crate::diagnostic::Code;
 use crate::membership::explain::list;

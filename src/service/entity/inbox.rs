@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::kind::Kind;
 use super::reference::{EntityRef, check_key};
-use super::run::{Room, Running, Wrap};
+use super::runtime::{Room, Running, Wrap};
 use super::service::Kinds;
 use super::shard_of;
 use crate::codec::RemoteMessage;

@@ -1,8 +1,8 @@
 //! Per-node state of an entity kind: the shard routing table, the buffered messages, and the state
 //! machine that tracks the local shards.
 
-mod keeping;
 mod readiness;
+mod store_selection;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use self::readiness::Readiness;
 #[cfg(feature = "store")]
 pub(super) use self::readiness::Tenure;
 use super::diagnostics::report;
-use super::homes::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
-use super::run::Runs;
+use super::routing_table::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
+use super::runtime::Runs;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;

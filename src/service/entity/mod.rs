@@ -12,45 +12,45 @@
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
 
-mod coordinate;
+#[cfg(test)]
+mod compat_tests;
+mod coordinator;
 mod diagnostics;
+mod factory;
 mod failover_log;
-#[cfg(feature = "admin")]
-pub(crate) mod figures;
-mod hand_off;
-mod homes;
+mod handoff;
 mod idle;
 mod inbox;
-#[cfg(feature = "store")]
-mod keep;
-#[cfg(not(feature = "store"))]
-#[path = "no_keep.rs"]
-mod keep;
 mod kind;
-#[cfg(test)]
-mod older;
-mod pulse;
-mod recipe;
+#[cfg(feature = "admin")]
+pub(crate) mod metrics;
+#[cfg(feature = "store")]
+mod persistence;
+#[cfg(not(feature = "store"))]
+#[path = "no_persistence.rs"]
+mod persistence;
 mod reference;
-mod run;
+mod routing_table;
+mod runtime;
 mod service;
 #[cfg(feature = "store")]
 mod standby;
+mod suspension;
 mod untyped;
-mod watch;
-mod watching;
+mod watch_list;
+mod watchers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::factory::Recipe;
 use self::idle::Idle;
 use self::inbox::Inbox;
-#[cfg(feature = "store")]
-use self::keep::Keep;
 use self::kind::Kind;
-use self::recipe::Recipe;
+#[cfg(feature = "store")]
+use self::persistence::Keep;
 pub use self::reference::EntityRef;
-use self::run::{Bounds, Message, QueuedTell, Running, Runs, Wrap};
+use self::runtime::{Bounds, Message, QueuedTell, Running, Runs, Wrap};
 use self::service::{Kinds, StoreCheck};
 use crate::codec::RemoteMessage;
 use crate::entity::Offer;
@@ -59,13 +59,13 @@ use crate::hash::fnv1a;
 pub use crate::node::Entity;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::route::{Acceptor, rejecting_acceptor};
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Context, Mailbox, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
-use crate::service::group::keys::spread;
+use crate::service::group::rendezvous::spread;
 use crate::service::group::topic::Selector;
 #[cfg(feature = "store")]
 use crate::service::journal::{Outflows, Store};
@@ -236,7 +236,7 @@ impl Context {
     /// Cancels a [watch](Self::watch) on an entity, as [`unwatch`](Self::unwatch) does for an
     /// actor.
     pub fn unwatch_entity(&self, entity: &EntityRef) {
-        watching::end(self, entity);
+        watch_list::end(self, entity);
     }
 }
 
@@ -266,7 +266,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let end = move |actor: A| -> self::recipe::Ending { Box::pin(end(actor)) };
+        let end = move |actor: A| -> self::factory::Ending { Box::pin(end(actor)) };
         let recipe = Recipe {
             begin: Box::new(begin),
             travel: None,
@@ -454,7 +454,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             true => Some(self.host(&kind, &kinds, path)?),
             false => None,
         };
-        let coordinator = coordinate::stand_by(&node, &kinds, &kind, (selector, takes_over_after));
+        let coordinator = coordinator::stand_by(&node, &kinds, &kind, (selector, takes_over_after));
         let coordinator = coordinator.map_err(|error| match error {
             SingletonError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
             _ => EntitiesError::Stopped,
@@ -562,7 +562,7 @@ impl Entities {
             let begun = now();
             let left = || wait.saturating_sub(now() - begun);
             let kinds = std::slice::from_ref(&self.kind);
-            let is_in_time = hand_off::give_away(core, kinds, heard_by, wait).await;
+            let is_in_time = handoff::give_away(core, kinds, heard_by, wait).await;
             // Without another host, the entities drain their queues on this node.
             if self.kind.close(core) {
                 drop(tokio::time::timeout(left(), self.kind.drain()).await);

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::time::{timeout, timeout_at};
 
 use super::HANDLING;
-use super::homes::Home;
 use super::kind::Kind;
+use super::routing_table::Home;
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;

@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::failover_log::FailoverLog;
-use super::hand_off::give_away;
+use super::handoff::give_away;
 use super::kind::{Kind, PREFIX};
-use super::pulse::{Pulse, UNSURE, is_member};
-use super::watching;
+use super::suspension::{Pulse, UNSURE, is_member};
+use super::watch_list;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic};
@@ -25,12 +25,12 @@ use crate::membership::{Member, MemberStatus, Phase};
 use crate::node::ReplyTo;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
-use crate::node::cluster::lost::Lost;
+use crate::node::cluster::recently_removed::Lost;
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::service::state::service::States;
-use crate::service::watch::keyed::Keyed;
+use crate::service::watch::entity::Keyed;
 
 /// The entity kinds that this node knows, as a host or as a sender.
 pub(super) struct Kinds {
@@ -50,7 +50,7 @@ pub(super) struct Kinds {
     /// Whether a request to confirm this node's membership is in progress.
     is_asking: AtomicBool,
     /// The watches that ordinary actors of this node hold on entities.
-    pub(super) watched_by: watching::OfActors,
+    pub(super) watched_by: watch_list::OfActors,
 }
 
 /// Asks a host whether the store of a kind is reachable from that host. If so, the answer is
@@ -68,7 +68,7 @@ impl RemoteMessage for StoreCheck {
 /// Starts the service that answers [`StoreCheck`]s.
 pub(super) fn start_store_checks(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<Kinds> = core.slots.get()?;
-    door::takes(&kinds, |kinds, check: StoreCheck, _, asker| {
+    hooks::takes(&kinds, |kinds, check: StoreCheck, _, asker| {
         let kind = kinds.by_name.read().get(&*check.kind).cloned();
         if let Some(((core, kind), asker)) = kinds.core.upgrade().zip(kind).zip(asker) {
             kind.answer_store_check(&core, asker);
@@ -91,11 +91,11 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         pulse: Arc::new(Pulse::new(cluster.detection_time())),
         waiting: Arc::default(),
         is_asking: AtomicBool::new(false),
-        watched_by: watching::OfActors::default(),
+        watched_by: watch_list::OfActors::default(),
     });
     core.slots.put(Arc::clone(&kinds));
     core.slots.put(Arc::new(Keyed(Arc::new(Arc::clone(&kinds)))));
-    door::on_end(core, &kinds, Kinds::actor_ended);
+    hooks::on_end(core, &kinds, Kinds::actor_ended);
     let listener = Arc::downgrade(&kinds);
     states.listen(move |entry| {
         if entry.state.starts_with(PREFIX) {
@@ -106,10 +106,10 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     cluster.add_diagnostics(move || {
         weak.upgrade().map(|kinds| kinds.diagnostics()).unwrap_or_default()
     });
-    door::handing_over(core, &kinds, |kinds: Arc<Kinds>, time| async move {
+    hooks::handing_over(core, &kinds, |kinds: Arc<Kinds>, time| async move {
         kinds.leave(time).await;
     });
-    door::takes(&kinds, |kinds, pdu: EntityPdu, from, asker| {
+    hooks::takes(&kinds, |kinds, pdu: EntityPdu, from, asker| {
         if let Some((core, from)) = kinds.core.upgrade().zip(from.address()) {
             kinds.take(&core, pdu, from, asker);
         }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::kind::{Kind, Tenure};
-use super::run::Runs;
+use super::runtime::Runs;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
 use crate::entity::pdu::EntityAnswer;
 use crate::lease::{Lease, Taken};

@@ -11,7 +11,7 @@
 
 mod balance;
 mod changes;
-pub(super) mod keys;
+pub(super) mod rendezvous;
 pub(super) mod service;
 pub(super) mod topic;
 mod typed;
@@ -28,7 +28,7 @@ use self::topic::{GroupMember, Selector, Topic, View};
 pub use self::typed::TypedGroup;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::{Encoded, Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
 use crate::service::routing::message::{Message, Untyped};

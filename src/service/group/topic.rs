@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::keys::{Keys, spread};
+use super::rendezvous::{Keys, spread};
 use crate::address::Uid;
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;

@@ -24,12 +24,12 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::outflows::{Outflow, Passing};
+use super::link::{is_up, reach, unreached};
 use super::pdu::{Batch, Handled, Trouble};
-use super::reach::{is_up, reach, unreached};
 use super::retry::{Crashes, Verdict};
-use super::share::Shared;
 use super::source::{Feed, Source};
+use super::status::{Outflow, Passing};
+use super::worker_group::Shared;
 use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
 use crate::event::Reason;

@@ -10,14 +10,15 @@
 //! A follower receives each record at least once and in order, even across crashes. Processing is
 //! exactly once if the handler commits its effect and its offset in a single [`Transaction`].
 
-mod aside;
+mod abandoned;
 mod fold;
 mod follow;
+mod lease;
+mod link;
 mod missed;
-mod outflows;
+mod parked;
 mod pdu;
 mod queue;
-mod reach;
 mod reads;
 mod receive;
 mod records;
@@ -25,44 +26,43 @@ mod records;
 mod repair;
 mod restored;
 mod retry;
-mod share;
 mod source;
+mod status;
 mod subscriptions;
 mod sync;
 mod transaction;
-mod turn;
-mod unfed;
 mod versions;
+mod worker_group;
 
 use std::any::TypeId;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-pub use self::aside::SetAside;
 #[cfg(feature = "admin")]
-pub(crate) use self::aside::Shelf;
+pub(crate) use self::abandoned::unfed;
 pub use self::fold::Fold;
 use self::follow::Who;
 pub use self::follow::{Follow, FollowError, Follower};
-pub(crate) use self::outflows::Outflows;
-#[cfg(any(feature = "metrics", feature = "page"))]
-pub(crate) use self::outflows::Passing;
+pub use self::parked::SetAside;
+#[cfg(feature = "admin")]
+pub(crate) use self::parked::Shelf;
 use self::pdu::{Batch, Handled};
 use self::receive::Followed;
 pub use self::records::{Record, Records};
 #[cfg(feature = "entities")]
 pub use self::repair::StoredState;
+pub(crate) use self::status::Outflows;
+#[cfg(any(feature = "metrics", feature = "page"))]
+pub(crate) use self::status::Passing;
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::transaction::{Committed, Transaction};
-#[cfg(feature = "admin")]
-pub(crate) use self::unfed::unfed;
 use crate::codec::{
     Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
 };
 use crate::format;
 use crate::node::core::Core;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 pub use crate::store::{Keep, Store, StoreError};
@@ -223,7 +223,7 @@ impl Node {
         let open = open.ok_or_else(|| other_type::<M>(&name))?;
         let journal = Journal { core, store: store.clone(), name, open, message: PhantomData };
         Outflows::of(&journal.core).add_store(store);
-        unfed::watch(&journal.core);
+        abandoned::watch(&journal.core);
         Ok(journal)
     }
 }

@@ -1,23 +1,23 @@
 //! The receiving side of journal delivery: accepts batches, dispatches each batch to the
 //! [`Subscription`] of its actor, and persists the actors' positions.
 
-mod at_hand;
+mod failover;
+mod in_flight;
 mod subscription;
-mod undone;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
-pub(super) use self::at_hand::{AtHand, Noted};
+pub(super) use self::in_flight::{AtHand, Noted};
 pub(super) use self::subscription::Subscription;
 use super::MAX_NAME;
 use super::pdu::{Batch, Handled, Trouble};
 use super::restored::Remembered;
 use super::subscriptions::{Place, Subscriptions};
 #[cfg(feature = "admin")]
-use super::{follow::SLOW, outflows::stalled, source::still_has};
+use super::{follow::SLOW, source::still_has, status::stalled};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
 use crate::format;
@@ -26,7 +26,7 @@ use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
-use crate::node::{ReplyTo, door};
+use crate::node::{ReplyTo, hooks};
 use crate::store::{Position, Step, Store, is_of_any_term, of_any_term};
 
 /// The per-node state of the receiving side: the subscriptions and positions of all local actors.
@@ -54,10 +54,10 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         new_positions: AtomicUsize::new(0),
     });
     core.slots.put(Arc::clone(&followed));
-    door::on_end(core, &followed, |followed, registration, _| {
+    hooks::on_end(core, &followed, |followed, registration, _| {
         followed.subscriptions.lock().forget_actor(registration);
     });
-    door::takes(&followed, |followed, batch, from, asker| {
+    hooks::takes(&followed, |followed, batch, from, asker| {
         if let Some((node, asker)) = from.address().zip(asker) {
             followed.take(batch, node, asker);
         }

@@ -7,7 +7,7 @@
 //! the node is about to stop ─▶ nothing new is given ─▶ what is in hand ends ─▶ written ─▶ the node goes on to stop
 //! ```
 
-mod again;
+mod parked;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,16 +20,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use self::again::Again;
+use self::parked::Again;
 use super::follow::{FollowError, Follower};
+use super::lease::Turn;
+use super::link::is_silent;
 use super::missed::Missed;
-use super::outflows::{LASTING, ObstacleKind, Outflow, Outflows, Passing};
 use super::pdu::{Batch, Bytes, Trouble};
-use super::reach::is_silent;
 use super::receive::Followed;
 use super::records::Formats;
 use super::retry::RetryPolicy;
-use super::turn::Turn;
+use super::status::{LASTING, ObstacleKind, Outflow, Outflows, Passing};
 use crate::event::Reason;
 use crate::format;
 use crate::membership::Phase;

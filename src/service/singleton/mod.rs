@@ -6,18 +6,18 @@
 //! margin, which gives a partitioned node time to notice the downing. Each run has a higher number
 //! than all earlier runs.
 
-mod claim;
-mod right;
+mod election;
+mod lease;
 mod service;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::claim::{Answer, Claim};
+use self::election::{Answer, Claim};
 use self::service::{Plan, Singletons};
 use crate::codec::RemoteMessage;
 use crate::lease::OfNode;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
 use crate::service::group::topic::Selector;

@@ -16,8 +16,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
-use super::claim::{Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, Verdict, is_early};
-use super::right::{News, Right};
+use super::election::{
+    Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, Verdict, is_early,
+};
+use super::lease::{News, Right};
 use super::{SingletonError, StartRun};
 use crate::address::{Address, UniqueAddress};
 use crate::diagnostic::{Code, Diagnostic};
@@ -27,7 +29,7 @@ use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{AskError, LocalActor, Peers, RemoteRef, ReplyTo, TellError, WeakNode};
 use crate::path::ActorPath;
@@ -134,11 +136,11 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         leaves_by: OnceLock::new(),
     });
     core.slots.put(Arc::clone(&singletons));
-    door::before_leaving(core, &singletons, |singletons, _| singletons.step_down());
+    hooks::before_leaving(core, &singletons, |singletons, _| singletons.step_down());
     let weak = Arc::downgrade(&singletons);
     cluster
         .add_diagnostics(move || weak.upgrade().map(|all| all.diagnostics()).unwrap_or_default());
-    door::takes(&singletons, |singletons, claim, from, asker| {
+    hooks::takes(&singletons, |singletons, claim, from, asker| {
         if let Some((node, asker)) = from.address().zip(asker) {
             singletons.take(claim, node, asker);
         }

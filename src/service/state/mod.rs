@@ -13,13 +13,13 @@
 //! A removal leaves a tombstone for a day by default, so that a disconnected member cannot bring
 //! the value back.
 
-mod exchange;
-mod lately;
-mod past;
+mod anti_entropy;
+mod expired;
 pub(super) mod pdu;
+mod recent;
 pub(super) mod service;
 #[cfg(feature = "testkit")]
-pub(crate) mod spread;
+pub(crate) mod simulation;
 mod table;
 
 use std::fmt;
@@ -38,7 +38,7 @@ use crate::address::UniqueAddress;
 use crate::codec::{Codec, CodecError, DecodeError, Encoding, RemoteMessage, decode_reply, encode};
 use crate::event::OneLine;
 use crate::node::core::Core;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::observers::Subscription;
 use crate::node::peer::Peer;
 use crate::node::{Node, Observed, Peers};

@@ -10,9 +10,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
-use super::exchange::{Exchange, Step, choose};
-use super::lately::Lately;
+use super::anti_entropy::{Exchange, Step, choose};
 use super::pdu::{Content, Entry, Shared, StatePdu, Stored};
+use super::recent::Lately;
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
 use crate::backoff::Backoff;
@@ -20,7 +20,7 @@ use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::{Cluster, ClusterView};
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::observers::Publisher;
 use crate::node::{Peers, RemoteRef, ReplyTo};
@@ -68,10 +68,10 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         clock: core.clock.clone(),
     });
     core.slots.put(Arc::clone(&states));
-    door::before_leaving(core, &states, |states: Arc<States>, time| async move {
+    hooks::before_leaving(core, &states, |states: Arc<States>, time| async move {
         states.hand_over(time).await;
     });
-    door::takes(&states, |states, pdu, from, asker| {
+    hooks::takes(&states, |states, pdu, from, asker| {
         if let Some(node) = from.address() {
             states.take(pdu, node, asker);
         }

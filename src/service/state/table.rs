@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
-use super::past::Past;
+use super::expired::Past;
 use super::pdu::{COUNTER_BITS, Content, Entry};
 use crate::hash::fnv1a;
 use crate::node::clock::Moment;

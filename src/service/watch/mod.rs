@@ -16,13 +16,13 @@
 //! A failed node cannot report terminations. The watching node detects such failures from its own
 //! links and from cluster membership.
 
+mod barrier;
 #[cfg(feature = "entities")]
-pub(super) mod keyed;
+pub(super) mod entity;
+mod incoming;
+mod outgoing;
 mod pdu;
-mod rest;
 mod service;
-mod watched;
-mod watching;
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -32,14 +32,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::barrier::Rest;
 #[cfg(feature = "entities")]
-use self::keyed::{Keyed, Lasts};
+use self::entity::{Keyed, Lasts};
 use self::pdu::{End, WatchPdu};
-pub(super) use self::rest::Rest;
 use self::service::Watches;
 use crate::address::Address;
 use crate::codec::{Bincode, RemoteMessage};
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::node::{Context, Peers, RemoteRef};
 use crate::path::ActorPath;
 
@@ -269,7 +269,7 @@ impl RemoteMessage for Terminated {
 /// The plan from which a node starts the death watch service. The service accepts any peer, but a
 /// peer may watch only the actors to which the peer may send messages.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
-    path: Some(watching::SERVICE_PATH),
+    path: Some(outgoing::SERVICE_PATH),
     codecs: codecs![WatchPdu],
     from: Peers::Any,
     start: service::start,

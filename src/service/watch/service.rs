@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::incoming::{RemoteWatcher, Watched};
+use super::outgoing::{PeerView, SERVICE_PATH, Step, Watcher, Watching};
 use super::pdu::WatchPdu;
-use super::watched::{RemoteWatcher, Watched};
-use super::watching::{PeerView, SERVICE_PATH, Step, Watcher, Watching};
 use super::{Cause, Terminated, WatchError};
 use crate::address::Address;
 use crate::association::AssociationState;
@@ -25,7 +25,7 @@ use crate::membership::{ClusterEvent, Member, MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::node::mailbox::directory::Registered;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
@@ -68,8 +68,8 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         is_awake: AtomicBool::new(false),
     });
     core.slots.put(Arc::clone(&watches));
-    door::on_end(core, &watches, Watches::registration_ended);
-    door::takes(&watches, |watches, pdu, from, _| watches.take(pdu, from))
+    hooks::on_end(core, &watches, Watches::registration_ended);
+    hooks::takes(&watches, |watches, pdu, from, _| watches.take(pdu, from))
 }
 
 impl Watches {

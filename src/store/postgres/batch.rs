@@ -11,7 +11,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::link::Arg;
-use super::syncing::{merged, name_of};
+use super::sync::{merged, name_of};
 use crate::codec::Bytes;
 use crate::store::{Outcome, Record, Step, StoreError, Write, slot_of};
 

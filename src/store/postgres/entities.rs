@@ -15,7 +15,7 @@ use tokio_postgres::Row;
 
 use super::batch::text;
 use super::link::Arg;
-use super::reading::plain;
+use super::reads::plain;
 use super::target::TO_ANSWER;
 use super::{OUTAGE_TIMEOUT, Shared};
 use crate::store::{KeptState, MOST_WAITING, StoreError, from_thread, slot_of};

@@ -14,7 +14,7 @@ use super::Shared;
 use super::batch::text;
 use super::link::{Arg, Failure, number};
 use super::pool::Connection;
-use super::reading::plain;
+use super::reads::plain;
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::store::{StoreError, from_thread};
 

@@ -4,8 +4,8 @@
 //! nodes must be able to restart during a rolling upgrade. Therefore `version` stays at 2, and each
 //! migration records its revision in a separate row.
 
+use super::init::ABOUT;
 use super::link::{Failure, Link};
-use super::opening::ABOUT;
 use super::target::Target;
 
 /// A schema change that is compatible with older releases.

@@ -17,18 +17,18 @@
 mod batch;
 mod cache;
 mod entities;
+mod init;
 mod leases;
 mod link;
 mod migrations;
 mod notices;
-mod opening;
 mod policies;
+mod polling;
 mod pool;
-mod reading;
+mod reads;
 mod retention;
-mod syncing;
+mod sync;
 mod target;
-mod watching;
 mod writer;
 
 use std::fmt;
@@ -178,7 +178,7 @@ fn run(
         shared.runtime.spawn(entities::run::<ReadState>(Arc::clone(&shared)));
         shared.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&shared)));
         shared.runtime.spawn(retention::run(Arc::clone(&shared), Weak::clone(&journals)));
-        shared.runtime.spawn(watching::run(Arc::clone(&shared), journals, commits.clone()));
+        shared.runtime.spawn(polling::run(Arc::clone(&shared), journals, commits.clone()));
         if opened.send(Ok((Arc::clone(&shared), warnings))).is_ok() {
             let closed = async {
                 shared.closed.notified().await;

@@ -8,7 +8,7 @@ use std::{fs, mem};
 
 use redb::{DatabaseError, ReadTransaction};
 
-use super::copying::{add, lacking};
+use super::copy::{add, lacking};
 use super::io::disk::{Disk, keep_name, with_end};
 use super::recovery::State;
 use super::schema::Tables;

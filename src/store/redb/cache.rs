@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadTransaction, ReadableTable};
 
-use super::aside::optional;
 use super::exact::EXACT;
 use super::gaps::GAPS;
+use super::parked::optional;
 use super::schema::{
     ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
     number_of,

@@ -12,8 +12,8 @@ use std::io::{self, ErrorKind};
 
 use redb::{AccessGuard, Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
 
-use super::aside::{ASIDE, optional};
-use super::copying::{add, lacking};
+use super::copy::{add, lacking};
+use super::parked::{ASIDE, optional};
 use super::schema::{Failure, Head, JOURNALS, RECORDS, Tables};
 use super::writer::{SPARE, Writer};
 use crate::store::StoreError;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use redb::{Database, ReadableTable, TableDefinition};
 
-use super::aside::optional;
+use super::parked::optional;
 use super::schema::{Failure, Tables};
 use super::schema_hashes::{STATE_SCHEMAS, Value};
 use super::writer::Open;

@@ -98,7 +98,7 @@ const BACKUP: &str = "backup";
 
 #[cfg(test)]
 mod tests {
-    use super::super::copying::add;
+    use super::super::copy::add;
     use super::super::writer::Writer;
     use super::*;
     use crate::store::backend::OffsetStorage;

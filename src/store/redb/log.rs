@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::aside::optional;
+use super::parked::optional;
 use super::schema::{Head, RECORDS, SNAPSHOTS, Tables, check_next, corrupted, missing, number_of};
 use super::schema_hashes::{SNAPSHOT_SCHEMAS, Value, read_format};
 use super::terms::TERMS;

@@ -5,32 +5,32 @@
 
 mod ages;
 mod apply;
-mod aside;
 mod backup;
 mod cache;
-mod checking;
 mod compaction;
-mod copying;
+mod copy;
 mod delta;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 mod entities;
 mod exact;
 mod gaps;
+mod integrity;
 mod io;
 mod log;
 mod merge;
-mod moving;
 mod offsets;
+mod parked;
 mod positions;
+mod receive;
 mod recovery;
+mod replace;
 mod retention;
 mod schema;
 mod schema_hashes;
 mod skipped;
-mod stall;
 mod terms;
 mod version_vector;
-mod waiting;
+mod watchdog;
 mod writer;
 
 #[cfg(test)]

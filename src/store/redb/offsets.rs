@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use redb::{Key, ReadOnlyTable, TableDefinition, Value};
 
-use super::aside::{ASIDE, ASKED, DONE, optional};
+use super::parked::{ASIDE, ASKED, DONE, optional};
 use super::schema::{Failure, Tables, number_of};
 use super::skipped::SKIPPED;
 use crate::codec::Bytes;

@@ -24,9 +24,9 @@ use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, ReadableTable, StorageBackend};
 
 use super::cache::{Contents, Known};
-use super::checking::{ALTERED, Image, falls_back};
 use super::entities::enter_slots;
 use super::exact::enter_backup;
+use super::integrity::{ALTERED, Image, falls_back};
 use super::io::disk::{Disk, PAGE, keep_name, with_end};
 use super::io::guard::{Guard, Guarded};
 use super::io::mount::Mount;

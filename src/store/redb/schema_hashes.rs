@@ -15,7 +15,7 @@ use std::io;
 
 use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
-use super::aside::optional;
+use super::parked::optional;
 use super::schema::{ABOUT, FORMATS, Failure, Head};
 use super::writer::Open;
 use crate::format;

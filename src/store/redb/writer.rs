@@ -13,12 +13,12 @@ use tokio::sync::{mpsc, watch};
 
 use super::ages::{Ages, Day};
 use super::compaction::Shrinking;
+use super::receive::receive;
 use super::retention::PAUSE;
 use super::schema::{
     ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
 };
-use super::stall::Stall;
-use super::waiting::receive;
+use super::watchdog::Stall;
 use crate::store::clock::now;
 use crate::store::{Journals, Keep, Outcome, Step, StoreError, Write};
 

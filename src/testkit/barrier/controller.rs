@@ -17,8 +17,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::error::BarrierError;
 use super::lines::{LineError, LineReader};
-use super::meeting::{Arrivals, Meeting, RoundOutcome};
 use super::protocol::{Command, NumberedLine, Reply, Request, is_value, is_word};
+use super::state::{Arrivals, Meeting, RoundOutcome};
 
 /// The listen address and resource limits of a controller.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::meeting::Arrivals;
+use super::state::Arrivals;
 
 /// An error from a barrier or from another request to the controller.
 #[derive(Debug, thiserror::Error)]

@@ -47,12 +47,12 @@
 mod controller;
 mod error;
 mod lines;
-mod meeting;
 mod participant;
 mod protocol;
+mod state;
 
 pub use self::controller::{Controller, ControllerSettings};
 pub use self::error::BarrierError;
-pub use self::meeting::Arrivals;
 pub use self::participant::{Commands, Participant};
 pub use self::protocol::Command;
+pub use self::state::Arrivals;

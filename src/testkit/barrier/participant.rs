@@ -11,8 +11,8 @@ use tokio::task::AbortHandle;
 
 use super::error::BarrierError;
 use super::lines::{LineError, LineReader};
-use super::meeting::Arrivals;
 use super::protocol::{Command, NumberedLine, Reply, Request, is_value, is_word};
+use super::state::Arrivals;
 use crate::testkit::proxy::ProxyHandle;
 
 /// A node's connection to a controller.

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::meeting::Arrivals;
+use super::state::Arrivals;
 
 /// A command from the controller, for a node or for the proxy in front of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -45,6 +45,7 @@
 //!   [`AfterEnd::BeginAnew`] is set.
 //! - Connections take no time to open, and no application messages compete with gossip.
 
+mod actions;
 mod failure;
 pub mod invariants;
 mod network;
@@ -54,7 +55,6 @@ mod seeds;
 mod settings;
 mod timeline;
 mod trace;
-mod verbs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

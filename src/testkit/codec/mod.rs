@@ -22,7 +22,7 @@
 use std::any::type_name;
 use std::fmt::Debug;
 
-use self::hostile::{Sample, claims, costs_little, nests, survives, unknown_fields};
+use self::fuzz::{Sample, claims, costs_little, nests, survives, unknown_fields};
 use self::odd::{Nested, NestedLists};
 use self::zoo::{
     Blob, Choices, Floats, Less, Maps, More, NestedChoices, Numbers, SelfDescribed, Shapes,
@@ -33,7 +33,7 @@ use crate::codec::{Codec, CodecFault};
 pub use self::serde_codec::SerdeCodec;
 
 mod faulty;
-mod hostile;
+mod fuzz;
 #[doc(hidden)]
 pub mod odd;
 mod serde_codec;

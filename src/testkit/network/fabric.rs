@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::carrier::{HalfLink, carry};
 use super::checker::Checker;
 use super::conditions::{NetworkRules, Way};
+use super::forward::{HalfLink, carry};
 use super::invariants::HeldLink;
 use super::shared_rules::SharedRules;
 use super::trace::NetworkTrace;

@@ -23,12 +23,12 @@
 //! | [`set_conditions`](Network::set_conditions) | Delay, loss and corruption in one direction | Calling the method again with [`Conditions::default`] |
 
 mod builder;
-mod carrier;
 mod checker;
 mod conditions;
-mod cutter;
 mod error;
 mod fabric;
+mod forward;
+mod frame_splitter;
 pub mod invariants;
 mod shared_rules;
 mod trace;

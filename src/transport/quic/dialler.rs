@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::config;
 use super::error_text::{explain, is_refusal};
-use crate::transport::tcp::dialling::race;
+use crate::transport::tcp::happy_eyeballs::race;
 use crate::transport::tls::Identity;
 
 /// The socket for outgoing connections, bound on the first dial and shared by all clones.

@@ -12,7 +12,7 @@ use quinn::{Connecting, Incoming};
 use tokio::sync::mpsc;
 
 use super::config;
-use crate::transport::tcp::dialling::no_addresses;
+use crate::transport::tcp::happy_eyeballs::no_addresses;
 use crate::transport::tls::Identity;
 
 /// The listening sockets of a transport, shared by all clones.

@@ -13,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 use super::certificate::{self, Facts, INVALID};
 use super::keys::{Faults, Keys};
 use super::pem::{Contents, IdentityError, Sources};
-use super::reading::Reading;
+use super::reload::Reading;
 use crate::address::Address;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::transport::peer_names::is_allowed;

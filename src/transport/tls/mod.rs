@@ -29,7 +29,7 @@ pub(super) mod error_text;
 mod identity;
 pub(super) mod keys;
 mod pem;
-mod reading;
+mod reload;
 mod stream;
 mod verifier;
 

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use tellwire::membership::member::MemberStatus;
 use tellwire::testkit::cluster::{Failure, SimCluster, Start};
 
-use crate::cuts::{MOMENT, longest_apart, members};
+use crate::merging::{check, reunited};
+use crate::partial_partitions::{MOMENT, longest_apart, members};
 use crate::partitions::part;
-use crate::reunion::{check, reunited};
 use crate::{Run, draw, formed, running, secs, status, wait};
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tellwire::testkit::Process;
 use tokio::time::Instant;
 
-use crate::alone::this_test;
+use crate::namespaces::this_test;
 use crate::network::{Network, Wire, address};
 use crate::node::{self, clock};
 use crate::view::View;

@@ -8,8 +8,8 @@ use std::{env, thread};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::alone::{alone, enter, has_run};
 use crate::faults;
+use crate::namespaces::{alone, enter, has_run};
 
 /// The result of a round.
 #[derive(Debug)]

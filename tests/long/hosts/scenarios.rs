@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::alone::alone;
+use crate::namespaces::alone;
 
 #[tokio::test]
 async fn a_cut_is_seen_from_both_sides_and_a_short_one_costs_nobody() {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
 use crate::common::diagnostics::wait_for;
-use crate::stores::{database, server};
+use crate::store_fixtures::{database, server};
 
 const WAIT: Duration = Duration::from_secs(60);
 /// The message that takes an entity a second to handle.

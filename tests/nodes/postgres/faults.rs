@@ -19,7 +19,7 @@ use super::{Held, node, numbers, rounds};
 #[cfg(feature = "admin")]
 use crate::common::diagnostics::single;
 use crate::common::{LONG, until, within};
-use crate::stores::server;
+use crate::store_fixtures::server;
 
 async fn all(journal: &Journal<u64>) -> Vec<u64> {
     let (mut all, mut records) = (Vec::new(), journal.records(1));

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{node, numbers, rounds};
 use crate::common::{Net, until, within};
-use crate::stores::{database, server};
+use crate::store_fixtures::{database, server};
 
 /// An actor that appends each record to the journal `entries`, in the same transaction as its
 /// offset.

@@ -333,7 +333,7 @@ async fn connect_timeout_replaces_the_default_limit() {
 
 #[tokio::test]
 async fn missing_privileges_are_named() {
-    let Some(server) = crate::stores::server() else { return };
+    let Some(server) = crate::store_fixtures::server() else { return };
     let url = server.database().unwrap();
     let database = url.rsplit('/').next().unwrap();
     drop(Store::connect(&url).await.unwrap());

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::{node, rounds, writers};
 use crate::common::within;
-use crate::stores::server;
+use crate::store_fixtures::server;
 
 /// A PgBouncer process that is killed on drop. Its log is printed if the test fails.
 struct Pooler(Child, PathBuf);

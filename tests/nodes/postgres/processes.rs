@@ -11,7 +11,7 @@ use tellwire::testkit::processes::{self, Process};
 
 use super::rounds;
 use crate::common::within;
-use crate::stores::database;
+use crate::store_fixtures::database;
 
 /// Returns the path of libfaketime, which shifts the clock of a process, or `None` if the library
 /// is not installed.

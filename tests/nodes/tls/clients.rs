@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::{ask, builder, double, node};
 use crate::common::diagnostics::{explained, not_joined, single, wait_for};
 use crate::common::pki::Authority;
-use crate::common::words::Words;
+use crate::common::sample_pdus::Words;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, patient, until, within};
 
 #[tokio::test]

@@ -2,27 +2,27 @@
 //! shards move.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
-mod apart;
+mod allocation;
 mod backlogs;
 #[cfg(feature = "store")]
 mod commits;
 mod crashes;
-mod hand_offs;
-mod idle;
-#[cfg(feature = "store")]
-mod kept;
+mod handoffs;
 mod logs;
 mod messages;
-mod moves;
 #[cfg(feature = "store")]
 mod outages;
-mod placing;
+mod partitions;
+mod passivation;
+#[cfg(feature = "store")]
+mod persistence;
+mod random_faults;
+mod rebalancing;
 #[cfg(feature = "store")]
 mod remembered;
+mod rolling_updates;
 #[cfg(feature = "store")]
 mod simulation;
-mod storms;
-mod updates;
 mod watches;
 
 use std::collections::HashMap;

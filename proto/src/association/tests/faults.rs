@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::driver::{Effect, Packet};
+use super::invariants::is_dial;
 use super::pair::{Pair, Road};
-use super::shell::{Effect, Packet};
-use super::watch::is_dial;
 use super::{ADA, BOB, Side, address, unique};
 use crate::address::Uid;
 use crate::association::control::{ControlPdu, Refusal, SeenActivation};

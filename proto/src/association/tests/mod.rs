@@ -1,23 +1,23 @@
 //! Tests of the association state machine: scripted scenarios for each state and event, random
 //! faults, and exhaustive model checking.
 //!
-//! `shell.rs` executes the actions of a single machine without I/O. `pair.rs` connects two machines
+//! `driver.rs` executes the actions of a single machine without I/O. `pair.rs` connects two machines
 //! over simulated links in virtual time. `model.rs`, which needs the `models` feature, explores
 //! every interleaving of two machines.
 
-#[cfg(feature = "models")]
-mod digest;
+mod connect;
+mod driver;
 mod faults;
-mod fenced;
+mod invariants;
 #[cfg(feature = "models")]
 mod model;
 mod pair;
+mod quarantine;
 mod random;
-mod script;
-mod shell;
+#[cfg(feature = "models")]
+mod state_hash;
 mod stop;
-mod turns;
-mod watch;
+mod violations;
 #[cfg(feature = "models")]
 mod world;
 

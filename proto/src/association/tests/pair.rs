@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::shell::{Effect, Packet, Shell};
+use super::driver::{Effect, Packet, Shell};
 use super::{ADA, BOB, Side, unique};
 use crate::address::Uid;
 use crate::association::LinkId;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::{collection, proptest, test_runner::Config};
 
+use super::driver::{Effect, Packet, Shell};
 use super::pair::{Pair, Road};
-use super::shell::{Effect, Packet, Shell};
 use super::{ADA, BOB, Side, address, unique};
 use crate::address::Uid;
 use crate::association::control::{ControlPdu, Hello, Limits, Refusal, SeenActivation, Welcome};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::connect::{greeted, welcome};
+use super::driver::{Effect, Packet};
+use super::invariants::is_dial;
 use super::pair::{Pair, Road};
-use super::script::{greeted, welcome};
-use super::shell::{Effect, Packet};
-use super::watch::is_dial;
 use super::{ADA, BOB, address, unique};
 use crate::association::control::{ControlPdu, Refusal};
 use crate::association::{Action, AssociationState};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use super::driver::{Effect, Packet, Shell};
 use super::model::{Bounds, Step};
-use super::shell::{Effect, Packet, Shell};
 use super::{ADA, BOB, Side, unique};
 use crate::address::Uid;
 use crate::association::state::State;

@@ -31,26 +31,26 @@
 //! Nodes that cannot be sure that they have the same reachability table could choose different
 //! sets, so such nodes down both ends of each broken link.
 
-mod cover;
 mod down_all;
-mod halves;
 mod keep_majority;
 mod keep_oldest;
 mod static_quorum;
 #[cfg(test)]
 mod tests;
+mod tie_break;
 mod timer;
+mod vertex_cover;
 mod view;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 pub use self::down_all::DownAll;
-#[doc(hidden)]
-pub use self::halves::{ByLease, Halves};
 pub use self::keep_majority::KeepMajority;
 pub use self::keep_oldest::{Alone, KeepOldest};
 pub use self::static_quorum::StaticQuorum;
+#[doc(hidden)]
+pub use self::tie_break::{ByLease, Halves};
 pub use self::timer::{Cause, DowningSettings, StableAfter, Unstable};
 #[doc(hidden)]
 pub use self::timer::{Downing, Verdict};

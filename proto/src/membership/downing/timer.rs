@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::halves::Halves;
+use super::tie_break::Halves;
 use super::view::{View, ViewStatus};
 use super::{Decision, DownAll, DowningStrategy};
 use crate::address::{Address, UniqueAddress};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{Gossip, NodeKey, RemovalTime};
 use crate::address::UniqueAddress;
+use crate::membership::map_union::united;
 use crate::membership::member::Member;
-use crate::membership::united::united;
 
 impl Gossip {
     /// Returns a state that contains the changes of both states.

@@ -18,8 +18,8 @@
 //! The members, the reachability table and the tombstones are copy-on-write. Every gossip round
 //! clones and compares a state, and usually only the seen set has changed.
 
-mod form;
 mod merge;
+mod wire;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use std::time::Duration;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-pub use self::form::{FormError, GossipForm, MemberForm, ObserverForm, RowForm};
+pub use self::wire::{FormError, GossipForm, MemberForm, ObserverForm, RowForm};
 use super::member::{Member, MemberError, MemberStatus, UpNumber};
 use super::reachability::{Reachability, ReachabilityStatus};
 use super::vector_clock::{NodeKey, VectorClock};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::downing::has_vote;
-use super::outsiders::is_same_place;
+use super::non_member_diagnostics::is_same_place;
 use super::{Membership, Phase, Rounds};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;

@@ -46,27 +46,27 @@
 //! 4. If this node has stopped, or the peer was removed or belongs to another cluster, the reply
 //!    states only this fact, at most once per gossip round.
 
-mod acquaintances;
-mod bridging;
+mod authorization;
+mod bootstrap;
+mod cluster_merge;
+mod data_centres;
 mod downing;
-mod ending;
 mod events;
-mod founding;
-mod gossiping;
+mod failure_detection;
+mod gossip;
 mod interface;
-mod introducing;
-mod islands;
+mod join_commands;
 mod joining;
-mod leading;
-mod ordering;
-mod outsiders;
-mod overruling;
+mod leader_actions;
+mod manual_down;
+mod non_member_diagnostics;
+mod other_clusters;
+mod peer_discovery;
 mod probation;
-mod renewing;
+mod rejoin;
 mod reporting;
-mod reuniting;
-mod trust;
-mod watching;
+mod seed_resolution;
+mod termination;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -74,12 +74,12 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use self::acquaintances::Acquaintances;
-use self::ending::OwnEnd;
+use self::cluster_merge::Pledges;
 use self::events::ReportedState;
 pub use self::interface::{JoinError, MAX_SEEDS, Phase, RequestError, Setup, Transmit};
-use self::islands::KnownIsland;
-use self::reuniting::Pledges;
+use self::other_clusters::KnownIsland;
+use self::peer_discovery::Acquaintances;
+use self::termination::OwnEnd;
 use super::card::Card;
 use super::cluster_id::ClusterId;
 use super::convergence::Perspective;
@@ -89,14 +89,14 @@ use super::gossip::{Gossip, OwnMark, RemovalTime};
 use super::heartbeat::{Heartbeats, Signal};
 use super::join::Joiner;
 use super::member::{Member, MemberStatus};
+use super::non_members::Strangers;
 use super::pdu::{Beat, MembershipPdu, SharedSettings};
 use super::profile::Profile;
 use super::refusals::{Refusals, RefusedPdu};
-use super::removals::Removals;
 use super::send_queue::{PendingSend, SendQueue};
 use super::settings::{ClusterSettings, ClusterSettingsError};
 use super::state::ClusterState;
-use super::strangers::Strangers;
+use super::tombstone_expiry::Removals;
 use crate::address::{Address, UniqueAddress};
 
 /// The membership state machine of a single node.
@@ -175,7 +175,7 @@ pub struct Membership {
     /// When the member recorded in `refused` last refused this node.
     refused_at: Option<Instant>,
     /// The nodes that this member refuses because of their settings, each with its latest request.
-    turned_away: LiteMap<Address, outsiders::TurnedAway>,
+    turned_away: LiteMap<Address, non_member_diagnostics::TurnedAway>,
     pledges: Pledges,
     strangers: Strangers,
     acquaintances: Acquaintances,
@@ -193,7 +193,7 @@ pub struct Membership {
     /// Whether the former cluster is known only from a members file written by an earlier process.
     is_former_remembered: bool,
     /// The members of the former cluster that were downed while others were unreachable.
-    former_losses: Vec<renewing::LateLoss>,
+    former_losses: Vec<rejoin::LateLoss>,
     /// The members that were leaving the former cluster and are not known to have finished.
     former_leavers: Vec<ViewMember>,
     /// When a member of another data centre was last downed or removed.
@@ -204,7 +204,7 @@ pub struct Membership {
     /// How long after `can_form_since` this node waits for another node to form the cluster.
     turn: Duration,
     /// The basis on which this node formed a cluster to replace its former cluster.
-    claim: Option<renewing::Claim>,
+    claim: Option<rejoin::Claim>,
     /// The first heartbeat round after a process pause long enough for this node to have been
     /// removed. Cleared once enough members have answered.
     ///
@@ -225,7 +225,7 @@ pub struct Membership {
     /// Whether this node needs the driver's permission to form its first cluster.
     asks_first: bool,
     /// The cluster that this node will form once the driver gives permission.
-    forming: Option<(ClusterId, Option<renewing::Claim>)>,
+    forming: Option<(ClusterId, Option<rejoin::Claim>)>,
     /// The addresses of lost members, which are probed for other clusters.
     lost: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -536,7 +536,7 @@ impl Membership {
             // The rejoining node will send its own request once it discovers this cluster.
             MembershipPdu::Returning { .. } => {}
             MembershipPdu::Offer { from, to, card, removed } => {
-                self.take_offer(now, reuniting::Offer { from, to, card, removed });
+                self.take_offer(now, cluster_merge::Offer { from, to, card, removed });
             }
             MembershipPdu::Promise { to, card, .. } => self.take_promise(now, to, card),
             MembershipPdu::Move { into, .. } => self.take_move(now, into),

@@ -6,9 +6,9 @@
 //! quarantines the nodes that the cluster has removed, and trusts a member that reports having
 //! quarantined this node.
 
+mod commands;
+mod diagnostics;
 mod links;
-mod obstacles;
-mod orders;
 mod output;
 
 use std::collections::HashMap;
@@ -23,15 +23,15 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{self, MembershipPdu};
 use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::HandleEnds;
-use crate::node::cluster::halves::HalvesAsker;
+use crate::node::cluster::address_check::Newcomers;
+use crate::node::cluster::dial_back::OneWay;
+use crate::node::cluster::formation_lease::OneCluster;
+use crate::node::cluster::join_diagnostics::SearchWatch;
 use crate::node::cluster::leaving::Duties;
-use crate::node::cluster::lost::Lost;
-use crate::node::cluster::newcomers::Newcomers;
-use crate::node::cluster::one_cluster::OneCluster;
-use crate::node::cluster::one_way::OneWay;
+use crate::node::cluster::quarantine::PendingQuarantines;
+use crate::node::cluster::recently_removed::Lost;
 use crate::node::cluster::redial::Redial;
-use crate::node::cluster::removed::PendingQuarantines;
-use crate::node::cluster::search::SearchWatch;
+use crate::node::cluster::tie_break::HalvesAsker;
 use crate::node::core::Core;
 use crate::node::observers::{EventStream, log_error};
 use crate::node::peer::Peer;

@@ -6,8 +6,8 @@
 //! the leader.
 
 mod entry;
+mod maintenance;
 mod singletons;
-mod upkeep;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use crate::address::{Address, Uid};
 use crate::membership::profile::Profile;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
-use crate::node::door;
+use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::path::ActorPath;
 use crate::service::state::Write;
@@ -82,11 +82,11 @@ struct PresentNode {
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let groups = Groups::new(core, cluster, core.slots.get()?);
     core.slots.put(Arc::clone(&groups));
-    door::on_end(core, &groups, |groups, registration, _| groups.registration_ended(registration));
+    hooks::on_end(core, &groups, |groups, registration, _| groups.registration_ended(registration));
     // A singleton may take a long time to move, so the hook is registered several times. Each wait
     // is limited by the remaining deadline.
     for _ in 0..TURNS_TO_TELL {
-        door::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
+        hooks::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
             drop(timeout(time, groups.when_told()).await);
         });
     }
@@ -353,7 +353,7 @@ const MOST_RECENT: usize = 1_024;
 const TURNS_TO_TELL: usize = 3;
 #[cfg(test)]
 mod tests {
-    use super::upkeep::TICK_INTERVAL;
+    use super::maintenance::TICK_INTERVAL;
     use super::*;
     use crate::Node;
     use crate::node::Context;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{AtHand, Followed, send, undone};
+use super::{AtHand, Followed, failover, send};
 use crate::codec::{CodecEntry, DecodeError};
 use crate::event::Reason;
 use crate::format;
@@ -300,7 +300,7 @@ impl Subscription {
         state.at_hand = None;
         // After lost transactions, the record fails regardless of how the actor treated the commit
         // error.
-        let how = if state.is_undone { Err(undone::unhandled()) } else { how };
+        let how = if state.is_undone { Err(failover::unhandled()) } else { how };
         let record = (at_hand.time, at_hand.number);
         let may_make_up = how.is_ok() && self.is_shared && state.is_alone;
         let answer = match how {

@@ -17,10 +17,10 @@
 
 mod delta;
 mod forks;
-mod noted;
 mod pdu;
-mod serve;
+mod server;
 mod session;
+mod tracker;
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::pdu::{SyncAnswer, SyncPdu};
-use self::serve::Opened;
+use self::server::Opened;
 use self::session::Session;
 use super::Journal;
 use super::versions::v1_entry;
@@ -36,7 +36,7 @@ use crate::address::Address;
 use crate::codec::{CodecEntry, Origin, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::Peers;
-use crate::node::door::ServicePlan;
+use crate::node::hooks::ServicePlan;
 use crate::store::StoreError;
 
 /// A sync that has not started yet. Await this value to run the sync.
@@ -176,7 +176,7 @@ debug_by!(Syncing, |it| with: it.session.peer);
 /// The service definition. Any peer may send requests, because each journal checks to which peers
 /// it is [open](Journal::open_to).
 pub(crate) const SERVICE: ServicePlan =
-    ServicePlan { path: None, codecs: CODECS, from: Peers::Any, start: serve::start };
+    ServicePlan { path: None, codecs: CODECS, from: Peers::Any, start: server::start };
 
 static CODECS: &[CodecEntry] = &[
     CodecEntry::new::<SyncPdu>(Origin::new(file!(), line!(), module_path!())),

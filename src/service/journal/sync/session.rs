@@ -10,16 +10,16 @@ use tokio::time::Instant;
 
 use super::delta::{Delta, MOST, Packed, between, is_foreign, pack};
 use super::forks::{differing, splits};
-use super::noted::{Noted, warn_of_missed};
 use super::pdu::{EncodedDelta, Lack, Refusal, Request, SyncAnswer, SyncPdu};
-use super::serve::merge;
+use super::server::merge;
+use super::tracker::{Noted, warn_of_missed};
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
 use crate::service::journal::follow::{SERVICE_PATH, why_unanswered};
-use crate::service::journal::outflows::Outflows;
+use crate::service::journal::status::Outflows;
 use crate::store::{Outcome, Progress, Step, Store, StoreError, part_of};
 
 /// The caller's state of a sync.

@@ -14,8 +14,8 @@ use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
 use crate::service::pause::PauseDetector;
 use crate::service::singleton::Run;
-use crate::service::singleton::claim::OUT;
-use crate::service::singleton::right::Right;
+use crate::service::singleton::election::OUT;
+use crate::service::singleton::lease::Right;
 use crate::service::state::Members;
 use crate::service::watch::Rest;
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::disk::PAGE;
-use crate::store::redb::checking::ALTERED;
+use crate::store::redb::integrity::ALTERED;
 
 /// A file whose reads are verified against in-memory page checksums.
 #[derive(Debug)]

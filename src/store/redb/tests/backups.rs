@@ -8,8 +8,8 @@ use std::{fs, thread};
 use super::{Desk, Double};
 use crate::codec::Bytes;
 use crate::store::backend::{Backend, JournalCache};
-use crate::store::redb::checking::Image;
-use crate::store::redb::copying::{add, lacking};
+use crate::store::redb::copy::{add, lacking};
+use crate::store::redb::integrity::Image;
 use crate::store::redb::schema::Tables;
 use crate::store::{Keep, Record, Step, Store, StoreError};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{mem, panic, thread};
 
-use super::double::{Double, PAGE};
+use super::sim_disk::{Double, PAGE};
 use super::{Desk, open};
 use crate::node::{Context, Node, Peers};
 use crate::store::{Keep, Outcome, Step, Store, StoreError};

@@ -2,17 +2,17 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod backups;
-mod days;
-mod double;
+mod disk_space;
 mod failures;
-mod restored;
-mod room;
+mod random_faults;
+mod restore;
+mod sim_disk;
 
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use self::double::Double;
+use self::sim_disk::Double;
 use super::schema::Tables;
 use crate::store::{Keep, Outcome, Step, Store, StoreError};
 

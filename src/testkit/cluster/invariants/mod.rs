@@ -17,16 +17,16 @@
 #[doc(hidden)]
 pub mod agreement;
 mod distinct_ages;
-mod forward;
 mod honest_majority;
+mod monotonic_status;
 mod no_return;
 mod one_leader;
 
 use std::fmt;
 
 pub use self::distinct_ages::DistinctAges;
-pub use self::forward::Forward;
 pub use self::honest_majority::HonestMajority;
+pub use self::monotonic_status::Forward;
 pub use self::no_return::NoReturn;
 pub use self::one_leader::OneLeader;
 use super::SimCluster;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::{Decision, DowningStrategy, Marks, Unreachability, View, ViewMember, ViewStatus};
 use crate::address::UniqueAddress;
 
-mod fewest;
+mod partial_partitions;
 mod partitions;
 
 /// A test case for a strategy: the sides, additional rows, the expected decision, and the expected

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::{Unreachability, View, ViewMember, ViewStatus};
 use crate::address::UniqueAddress;
-use crate::membership::downing::cover;
+use crate::membership::downing::vertex_cover;
 
 /// The additional input of a view in which all members support minimal downing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl View {
         places.extend(order.iter().zip(0..).map(|(member, place)| (&member.address, place)));
         let place = |node| places.get(node).copied();
         let rows = table.holes.iter().filter_map(|(a, b)| Some((place(*a)?, place(*b)?)));
-        let cover = cover::smallest(&rows.collect::<Vec<_>>());
+        let cover = vertex_cover::smallest(&rows.collect::<Vec<_>>());
         let cover = cover.into_iter().filter_map(|place| order.get(place));
         cover.map(|member| &member.address).chain(going).cloned().collect()
     }

@@ -1,6 +1,6 @@
 //! Tests of joining: different start orders, late seeds, restarts and refusals.
 
-use super::explaining::run_renewing;
+use super::diagnostics::run_renewing;
 use super::{
     ClusterEvent, ClusterId, DetectorSettings, JoinError, JoinRefusal, KeepMajority, KeepOldest,
     MemberStatus, MembershipPdu, Minimum, Phase, Profile, SECOND, StopCause, Uid, UniqueAddress,

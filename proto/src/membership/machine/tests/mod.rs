@@ -1,16 +1,16 @@
 //! Test harness: runs several membership machines in virtual time. Each PDU arrives either
 //! immediately or never.
 
-mod centres;
-mod chance;
-mod ending;
-mod explaining;
-mod hostile;
+mod authorization;
+mod cluster_merge;
+mod data_centres;
+mod diagnostics;
+mod failure_detection;
 mod joining;
-mod living;
+mod random_faults;
 mod restarting;
-mod reuniting;
-mod trust;
+mod robustness;
+mod termination;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

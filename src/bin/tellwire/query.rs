@@ -1,0 +1,280 @@
+//! Subcommands that send admin queries and commands to nodes.
+
+use std::time::Duration;
+
+use tellwire::admin::{
+    Admin, AdminError, AsideReport, EntitiesReport, NodeReport, Recent, RecentEntry,
+};
+
+use crate::arguments::Command;
+use crate::connection::{Connection, persist};
+use crate::error::Trouble;
+use crate::explain::explain;
+use crate::join::join;
+use crate::leave::{down, leave};
+use crate::output::{json, line, lines, table, time};
+use crate::query_failure::{closed_outsider, is_outside};
+
+pub(crate) async fn ask(
+    connection: &Connection,
+    command: Command,
+    as_json: bool,
+) -> Result<(), Trouble> {
+    let admin = &connection.admin;
+    match command {
+        Command::Members => members(&admin.node().await?, as_json),
+        Command::Explain { nodes, full, expect } => {
+            explain(connection, &nodes, (full, expect), as_json).await
+        }
+        Command::Associations { member } => {
+            associations(&of(connection, member).await?, as_json).await
+        }
+        Command::Groups => groups(admin, as_json).await,
+        Command::Entities { member } => entities(&of(connection, member).await?, as_json).await,
+        Command::Where { kind, entity } => home(admin, &kind, &entity, as_json).await,
+        Command::DeadLetters { member, follow } => {
+            let admin = of(connection, member).await?;
+            recent(async |after, wait| admin.dead_letters(after, wait).await, follow, as_json).await
+        }
+        Command::Events { member, follow } => {
+            let admin = of(connection, member).await?;
+            recent(async |after, wait| admin.events(after, wait).await, follow, as_json).await
+        }
+        Command::Ping { member } => ping(&of(connection, member).await?, as_json).await,
+        Command::SetAside => set_aside(admin, as_json).await,
+        Command::TryAgain { journal, number } => try_again(admin, &journal, number, as_json).await,
+        Command::Forget { journal, follower } => forget(admin, &journal, &follower, as_json).await,
+        Command::Join { seeds } => join(connection, &seeds, as_json).await,
+        Command::Leave { member } => leave(connection, &member, as_json).await,
+        Command::Down { member } => down(admin, &member, as_json).await,
+        // The caller handles these subcommands.
+        Command::Top { .. }
+        | Command::Tell(_)
+        | Command::Ask(_)
+        | Command::Record { .. }
+        | Command::Replay { .. }
+        | Command::Completions { .. }
+        | Command::Man => Ok(()),
+    }
+}
+
+async fn ping(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+    let took = admin.ping().await?.as_secs_f64() * 1e3;
+    match as_json {
+        true => json(&serde_json::json!({ "ms": took })),
+        false => line(&format!("{took:.2} ms")),
+    }
+}
+
+async fn try_again(
+    admin: &Admin,
+    journal: &str,
+    number: Option<u64>,
+    as_json: bool,
+) -> Result<(), Trouble> {
+    let count = admin.try_again(journal, number).await?;
+    match (count, number) {
+        _ if as_json => json(&count),
+        (0, None) => line(&format!(
+            "nothing is set aside in `{journal}` on this node; `tellwire set-aside` shows where \
+             something is"
+        )),
+        (0, Some(number)) => {
+            line(&format!("record {number} of `{journal}` is not set aside on this node"))
+        }
+        _ => line(&format!("records that are tried again: {count}")),
+    }
+}
+
+async fn forget(
+    admin: &Admin,
+    journal: &str,
+    follower: &str,
+    as_json: bool,
+) -> Result<(), Trouble> {
+    admin.forget(journal, follower).await?;
+    match as_json {
+        true => json(&true),
+        false => line(&format!("`{journal}` keeps nothing for `{follower}` any more")),
+    }
+}
+
+/// Returns an admin client for the named node, or for the connected node if no node is named.
+async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trouble> {
+    let Some(node) = node else { return Ok(connection.admin.clone()) };
+    let report = connection.admin.node().await?;
+    let admin = connection.to(&node, &report.members).await?;
+    if is_outside(&node, &report) {
+        admin.ping().await.map_err(|error| match error {
+            AdminError::NotAllowed { node } => {
+                Trouble::Refused(closed_outsider(&node, &report).to_string())
+            }
+            error => error.into(),
+        })?;
+    }
+    Ok(admin)
+}
+
+fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
+    if as_json {
+        return json(report);
+    }
+    let rows: Vec<_> = report
+        .members
+        .iter()
+        .map(|member| {
+            let leads = if Some(&member.node) == report.leader.as_ref() { "leader" } else { "" };
+            let is_missed = !member.is_reachable && member.status != "Down";
+            let status = if is_missed { "unreachable" } else { &*member.status };
+            vec![
+                member.address().to_owned(),
+                status.to_owned(),
+                leads.to_owned(),
+                member.roles.join(","),
+                member.app_version.clone(),
+                member.data_centre.clone(),
+            ]
+        })
+        .collect();
+    match rows.is_empty() {
+        true => line(&format!("{} is in no cluster: {}", report.address(), report.phase))?,
+        false => table(&["NODE", "STATUS", "", "ROLES", "VERSION", "DATA CENTRE"], &rows)?,
+    }
+    match report.problems.len() {
+        0 => Ok(()),
+        count => lines(&format!(
+            "\nwhat is wrong: {count}; see `tellwire explain`, which asks the others too"
+        )),
+    }
+}
+
+async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+    let links = admin.associations().await?;
+    if as_json {
+        return json(&links);
+    }
+    let rows: Vec<_> = links
+        .iter()
+        .map(|link| {
+            let trip = link.round_trip_ms.map_or_else(String::new, |ms| format!("{ms:.1}"));
+            vec![
+                link.peer.clone(),
+                link.state.clone(),
+                trip,
+                link.sent.to_string(),
+                link.received.to_string(),
+                link.queued.to_string(),
+                link.refused.to_string(),
+                link.lost.to_string(),
+                last_failure(link),
+            ]
+        })
+        .collect();
+    let headings = [
+        "PEER",
+        "STATE",
+        ">MS",
+        ">SENT",
+        ">RECEIVED",
+        ">WAITING",
+        ">REFUSED",
+        ">LOST",
+        "LAST FAILURE",
+    ];
+    table(&headings, &rows)
+}
+
+/// Returns the last failure of an association, with a prefix if the link has since recovered.
+fn last_failure(link: &tellwire::admin::LinkReport) -> String {
+    let over = if link.state == "up" { "over: " } else { "" };
+    link.last_failure.as_ref().map_or_else(String::new, |why| format!("{over}{why}"))
+}
+
+async fn groups(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+    let groups = admin.groups().await?;
+    if as_json {
+        return json(&groups);
+    }
+    let row = |group: &tellwire::admin::GroupReport| {
+        vec![group.name.clone(), group.size.to_string(), group.members.join(" ")]
+    };
+    table(&["GROUP", ">MEMBERS", "WHO"], &groups.iter().map(row).collect::<Vec<_>>())
+}
+
+async fn entities(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+    let entities = admin.entities().await?;
+    if as_json {
+        return json(&entities);
+    }
+    let row = |it: &EntitiesReport| {
+        let numbers = [it.here, it.shards, it.all_shards, it.moving, it.waiting];
+        [it.kind.clone()].into_iter().chain(numbers.map(|it| it.to_string())).collect()
+    };
+    let headings = ["KIND", ">HERE", ">SHARDS", ">OF", ">MOVING AWAY", ">WAITING"];
+    table(&headings, &entities.iter().map(row).collect::<Vec<_>>())
+}
+
+async fn home(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(), Trouble> {
+    match admin.home(kind, key).await? {
+        home if as_json => json(&home),
+        Some(home) => line(&home),
+        None => line(&format!("`{key}` has no home at the moment; see `tellwire explain`")),
+    }
+}
+
+async fn set_aside(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+    let records = admin.set_aside().await?;
+    if as_json {
+        return json(&records);
+    }
+    let row = |record: &AsideReport| {
+        let AsideReport { journal, follower, number, why, .. } = record;
+        vec![journal.clone(), number.to_string(), follower.clone(), why.clone()]
+    };
+    table(&["JOURNAL", ">RECORD", "FOLLOWER", "WHY"], &records.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Prints the entries in a node's history. With `follow`, keeps printing new entries.
+async fn recent(
+    ask: impl AsyncFn(Option<u64>, Duration) -> Result<Recent, AdminError>,
+    follow: bool,
+    as_json: bool,
+) -> Result<(), Trouble> {
+    let mut latest = ask(None, Duration::ZERO).await?;
+    if as_json && !follow {
+        return json(&latest);
+    }
+    loop {
+        if latest.missed > 0 && !as_json {
+            line(&format!("… {} more", latest.missed))?;
+        }
+        for entry in &latest.entries {
+            if as_json { json(entry)? } else { line(&said(entry))? }
+        }
+        if !follow {
+            return Ok(());
+        }
+        latest = persist(async || ask(Some(latest.last), FOLLOWING).await).await?.0;
+    }
+}
+
+fn said(entry: &RecentEntry) -> String {
+    format!("{}  {}", time(entry.time_ms), entry.text)
+}
+
+/// The duration of each long poll. The wait is short, so that a dead node is noticed soon.
+const FOLLOWING: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_over_once_the_link_is_up() {
+        let said = |state: &str| {
+            let link = serde_json::json!({ "state": state, "last_failure": "refused" });
+            last_failure(&serde_json::from_value(link).unwrap())
+        };
+        assert_eq!(["up", "backoff"].map(said), ["over: refused", "refused"]);
+    }
+}

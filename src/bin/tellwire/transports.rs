@@ -1,0 +1,149 @@
+//! Transports of the command-line tool, which keep dialling a node at the address where the node
+//! was found.
+//!
+//! A node's advertised address may resolve to another host, or to no host, from the operator's
+//! machine. In addition, a node regards a client as a local user only if the client connects
+//! through the loopback interface, and not through the advertised name.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tellwire::admin::{Admin, AdminError};
+use tellwire::event::NodeEvent;
+use tellwire::node::{NodeBuilder, Observed};
+use tellwire::transport::{Link, Listener, Privacy, TcpTransport, Tls, Transport, TransportError};
+use tellwire::{Address, Endpoint, Node};
+use tokio::time::timeout;
+
+use crate::error::Trouble;
+
+/// The available transports, and the addresses at which nodes were found.
+#[derive(Debug, Clone)]
+pub(crate) struct Ways {
+    tcp: TcpTransport,
+    /// The TLS transport, or `None` if no certificates were given.
+    tls: Option<Tls>,
+    /// Maps a node's advertised address to the address to dial.
+    found: Arc<Mutex<HashMap<Address, Address>>>,
+    /// Whether the subcommand only sends messages to actors, which does not require operator
+    /// access.
+    pub(crate) is_for_actors: bool,
+}
+
+/// The transport for advertised addresses with a given scheme. The node may also listen on other
+/// schemes, and is dialled by the scheme where it was found.
+#[derive(Debug)]
+struct Scheme {
+    name: &'static str,
+    ways: Ways,
+}
+
+impl Ways {
+    pub(crate) fn new(tls: Option<Tls>) -> Self {
+        Self { tcp: TcpTransport::new(), tls, found: Arc::default(), is_for_actors: false }
+    }
+
+    /// Returns the default scheme, for node names without a scheme.
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "tls" } else { "tcp" }
+    }
+
+    /// Returns an error if the tool cannot dial the scheme.
+    pub(crate) fn check(&self, scheme: &str) -> Result<(), Trouble> {
+        match scheme {
+            "tcp" => Ok(()),
+            "tls" if self.tls.is_some() => Ok(()),
+            "tls" => Err(Trouble::usage("tls:// needs --ca, and mostly --cert and --key too")),
+            other => {
+                Err(Trouble::usage(format!("no way to {other}://; there are tcp:// and tls://")))
+            }
+        }
+    }
+
+    /// Adds the transports to a client's builder. The scheme `of` comes first, so that the client's
+    /// own address has the same scheme as the target node.
+    pub(crate) fn begin(&self, mut builder: NodeBuilder, of: &str) -> NodeBuilder {
+        let (first, others): (Vec<_>, Vec<_>) = SCHEMES.into_iter().partition(|name| *name == of);
+        for name in first.into_iter().chain(others) {
+            builder = builder.transport(Scheme { name, ways: self.clone() });
+        }
+        // The user has chosen the transport explicitly.
+        builder.allow_plaintext()
+    }
+
+    /// Returns the advertised address of the node that answers at `at`, and routes later dials of
+    /// the advertised address to `at`.
+    pub(crate) async fn meet(&self, node: &Node, at: Address) -> Result<Address, Trouble> {
+        let answered = self.who_answers(node, &at).await?;
+        if answered == at {
+            return Ok(at);
+        }
+        // A host name may resolve to several nodes, but all later queries must reach the same node.
+        let places = self.tcp.places(&at).await;
+        for place in places.into_iter().filter(|place| *place != at) {
+            if let Ok(answered) = self.who_answers(node, &place).await {
+                self.found.lock().insert(answered.clone(), place);
+                return Ok(answered);
+            }
+        }
+        self.found.lock().insert(answered.clone(), at);
+        Ok(answered)
+    }
+
+    /// Returns the advertised address of the node at `at`. A node reports its advertised address
+    /// when it is dialled by another address.
+    async fn who_answers(&self, node: &Node, at: &Address) -> Result<Address, Trouble> {
+        let mut events = node.events();
+        let answer = self.greet(node, at).await;
+        while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
+            if let Observed::Item(NodeEvent::Introduced { asked, answered }) = event {
+                if asked == *at {
+                    return Ok(answered);
+                }
+            }
+        }
+        answer.map(|()| at.clone())
+    }
+
+    /// Waits until a link is up and the node has processed all earlier messages.
+    pub(crate) async fn greet(&self, node: &Node, at: &Address) -> Result<(), Trouble> {
+        // `of_no_service` pings a path without a service, which a node does not treat as an
+        // unauthorized admin query. The path is used only where needed, because older versions turn
+        // such a ping into a dead letter.
+        let admin = if self.is_for_actors { Admin::of_no_service } else { Admin::new };
+        match admin(node, at).map_err(Trouble::usage)?.ping().await {
+            Err(error @ AdminError::Ask { .. }) => Err(error.into()),
+            // Any response, including a refusal, shows that the node is running.
+            _ => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for Scheme {
+    fn scheme(&self) -> &'static str {
+        self.name
+    }
+
+    fn privacy(&self) -> Privacy {
+        if self.name == "tcp" { Privacy::Plaintext } else { Privacy::Encrypted }
+    }
+
+    async fn listen(&self, _: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        Err(TransportError::Closed)
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        let to = self.ways.found.lock().get(to).unwrap_or(to).clone();
+        match &self.ways.tls {
+            Some(tls) if to.scheme() == "tls" => tls.dial(&to).await,
+            _ => self.ways.tcp.dial(&to).await,
+        }
+    }
+}
+
+/// The schemes that a node's advertised address can have.
+const SCHEMES: [&str; 4] = ["tcp", "tls", "quic", "unix"];

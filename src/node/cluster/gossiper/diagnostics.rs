@@ -1,0 +1,132 @@
+//! Join diagnostics: the reasons why this node is separated from its cluster, including link errors
+//! that the state machine does not see.
+
+use std::time::Instant;
+
+use super::Gossiper;
+use crate::address::Address;
+use crate::compat::phrase;
+use crate::diagnostic::{Code, Diagnostic, deduplicate};
+use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
+use crate::membership::machine::Phase;
+use crate::node::clock::now;
+use crate::node::cluster::address_check::advice;
+use crate::node::cluster::handshakes::{by_relevance, unresolved};
+use crate::node::cluster::join_diagnostics::{
+    has_no_voice, hopeless, is_unproven, link_error, silent_seeds, unheard,
+};
+use crate::node::diagnostics::HandshakeFailure;
+use crate::transport::LinkError;
+
+impl Gossiper {
+    pub(super) fn explain(&self) -> Explanation {
+        let core = &*self.core;
+        let refusals = unresolved(core, &self.machine.state());
+        let mut explanation = self.machine.explain(now());
+        // A node that has stopped is no longer asking to join.
+        explanation.turned_away.retain(|(node, _)| core.live_incarnation(node).is_some());
+        self.add_link_errors(&mut explanation);
+
+        core.check_certificates();
+        core.diagnostics().active().into_iter().for_each(|problem| explanation.report(problem));
+        let blocked = self.one_cluster.obstacle(&self.machine);
+        if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
+            forms_in.take_if(|_| blocked.is_some());
+        }
+        let unproven = self.machine.waits_for_proof().then_some(UNPROVEN);
+        for reason in blocked.as_deref().into_iter().chain(unproven) {
+            let message = format!("it {}: {reason}", phrase::FORMS_NO_CLUSTER);
+            explanation.report(Diagnostic::new(
+                Code::ClusterFormationBlocked,
+                core.address(),
+                message,
+            ));
+        }
+        if let Some(advice) = advice(core, explanation.joining.as_ref()) {
+            explanation.report(Diagnostic::new(Code::NodeNotJoined, core.address(), advice));
+        }
+        self.add_refusals(&mut explanation, refusals);
+        explanation
+    }
+
+    /// Adds the link error, if any, for each node that the explanation mentions.
+    fn add_link_errors(&self, explanation: &mut Explanation) {
+        let accused = explanation.accusations.iter().map(|accusation| accusation.subject.address());
+        let missing = explanation.missing.iter().map(|missing| &missing.node);
+        let centres = explanation.unreachable_data_centres.iter().flat_map(|lost| &lost.addresses);
+        let error = |node: &Address| Some((node.clone(), link_error(&self.core, node)?));
+        explanation.link_errors = accused.chain(missing).chain(centres).filter_map(error).collect();
+
+        let silent = silent_seeds(&self.core, &self.machine, explanation);
+        let unheard = unheard(&self.core, &self.machine);
+        let seed = |(address, error): &(Address, LinkError)| SilentSeed {
+            address: address.clone(),
+            why: error.to_string(),
+        };
+        explanation.silent = silent.iter().map(seed).collect();
+        explanation.unheard = unheard.iter().map(seed).collect();
+        for (seed, error) in silent.into_iter().chain(unheard) {
+            explanation.link_errors.entry(seed).or_insert(error);
+        }
+    }
+
+    /// Adds the failed handshakes, except failures that repeat the reason why a seed does not
+    /// answer.
+    fn add_refusals(&self, explanation: &mut Explanation, refusals: Vec<HandshakeFailure>) {
+        let state = self.machine.state();
+        let members = state.members().iter().map(|member| member.node().address());
+        let known = Vec::from_iter(members.chain(self.machine.known_elsewhere()));
+        let refusals = by_relevance(refusals, &known);
+
+        let silent = explanation.silent.iter().filter(|_| explanation.refused.is_none());
+        let silent = silent.map(|seed| {
+            let error = explanation.link_errors.get(&seed.address);
+            Diagnostic::new(Code::SeedUnreachable, &seed.address, "").with_link_error(error)
+        });
+        let distinct = deduplicate(silent.chain(refusals.iter().map(HandshakeFailure::diagnostic)));
+        for failure in refusals {
+            let diagnostic = failure.diagnostic();
+            if distinct.contains(&diagnostic) {
+                explanation.unproven.push(failure.event());
+                explanation.report(diagnostic);
+            }
+        }
+    }
+
+    /// Notifies waiting callers if no seed can ever admit this node.
+    pub(super) fn refused(&self) {
+        if self.machine.phase() != Phase::Joining {
+            return;
+        }
+        let progress = self.machine.explain(now()).joining;
+        let hopeless = hopeless(&self.core, progress.as_ref());
+        self.ends.view.send_if_modified(|view| {
+            let is_new = hopeless != view.hopeless;
+            view.hopeless = hopeless;
+            is_new
+        });
+    }
+
+    /// Tells the state machine whether authentication failures or this node's configuration prevent
+    /// contact with the seeds.
+    pub(super) fn note_proof(&mut self, now: Instant) {
+        let found = is_unproven(&self.core, &self.machine);
+        let is_voiceless = found.is_none() && has_no_voice(&self.core, &self.machine);
+        let was_voiceless = self.waits_for_voice;
+        self.waits_for_voice = is_voiceless && (was_voiceless || !self.machine.waits_for_proof());
+        if found.is_some() || is_voiceless || was_voiceless {
+            self.machine.handle_unproven(now, found.unwrap_or(is_voiceless));
+        }
+    }
+
+    /// Clears the handshake failures that are resolved. This must happen promptly, because the
+    /// evidence disappears when the peers are gone.
+    pub(super) fn forget_mended(&self) {
+        unresolved(&self.core, &self.machine.state());
+    }
+}
+
+/// The message for a first seed that forms no cluster because authentication with the other seeds
+/// fails.
+const UNPROVEN: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
+    tell it to `join` with its own address";

@@ -1,0 +1,166 @@
+//! Client-only certificates: the rules that exclude their holders (*outsiders*) from cluster
+//! membership.
+//!
+//! A certificate that is valid only for `clientAuth` allows its holder to send messages to actors.
+//! Such a node may listen on any endpoint, including a plaintext endpoint where anybody could
+//! answer. The certificate that the node presented when dialing this node is therefore decisive.
+//! The classification also applies to links without certificates, such as plaintext links that this
+//! node dials.
+//!
+//! Members ignore an outsider in cluster matters:
+//!
+//! - The outsider's gossip is dropped, and its traffic does not count as a sign of life. An
+//!   outsider that is nevertheless a member soon becomes unreachable, and is removed by downing.
+//! - [`Peers::Members`](crate::node::Peers) excludes the outsider.
+//! - The outsider is sent neither shared state nor group messages.
+//! - The outsider may not use an address that this node contacts during cluster discovery, because
+//!   the outsider's link would block the link to the node that listens at that address.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::input::Input;
+use super::{AssociationView, Peer};
+use crate::address::{Address, UniqueAddress};
+use crate::node::clock::now;
+use crate::transport::{LinkError, LinkErrorKind, PeerNames};
+
+impl Peer {
+    /// Records that this node contacts the peer's address for cluster discovery. Closes the link of
+    /// a client that claimed the address earlier.
+    pub(crate) fn seek(&self) {
+        let mut view = self.view();
+        view.sought_at = Some(now());
+        let is_of_client = view.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+        drop(view);
+        let link = self.gate().active;
+        if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_of_client) {
+            let error = LinkError::new(LinkErrorKind::Closed, "a client has had this address");
+            // If the driver's queue is full, the next discovery round retries.
+            drop(inputs.try_send(Input::Lost { link, error, is_fault: false }));
+        }
+    }
+}
+
+impl AssociationView {
+    /// Returns whether this node has recently contacted the peer's address for cluster discovery.
+    pub(crate) fn is_sought(&self) -> bool {
+        self.sought_at.is_some_and(|at| now() < at + SOUGHT_FOR)
+    }
+
+    /// Records the certificate, if any, with which `node` dialed this node.
+    pub(crate) fn note_dialler(
+        &mut self,
+        node: &UniqueAddress,
+        shown: Option<&PeerNames>,
+        is_member: bool,
+    ) {
+        match shown.map(PeerNames::are_of_client) {
+            // The dialer may be impersonating the member, and must not be able to exclude the
+            // member by claiming its address. Cluster traffic on the client's link is still
+            // ignored.
+            Some(true) if is_member => {}
+            Some(true) => self.client = Some(node.clone()),
+            Some(false) => self.client = None,
+            // A new incarnation may connect without a certificate if this node does not require
+            // certificates.
+            None => self.client = self.client.take().filter(|client| client == node),
+        }
+    }
+
+    /// Records the node that answered at the peer's address. `peer_names` must already contain the
+    /// node's certificate names.
+    pub(crate) fn note_answer(&mut self, node: &UniqueAddress) {
+        self.answered = Some(node.clone());
+        // Only a node's certificate can authenticate the accepting side, so the peer is not a
+        // client.
+        if self.peer_names.as_ref().is_some_and(PeerNames::are_proved) {
+            self.client = None;
+        }
+    }
+
+    /// Returns the IP address from which the peer dialed, if it differs from the IP address in the
+    /// peer's address `own`.
+    pub(crate) fn calls_from_elsewhere(&self, own: &Address) -> Option<IpAddr> {
+        let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let claimed = ip(own.host())?;
+        ip(self.caller.as_deref()?).filter(|caller| caller.to_canonical() != claimed)
+    }
+
+    /// Returns whether the peer is excluded from the cluster because of a client-only certificate.
+    pub(crate) fn is_outsider(&self) -> bool {
+        self.client.is_some() || self.peer_names.as_ref().is_some_and(PeerNames::are_of_client)
+    }
+}
+
+/// How long an address counts as a discovery target. Longer than the interval between discovery
+/// rounds in every preset.
+const SOUGHT_FOR: Duration = Duration::from_secs(15);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::transport::mock_certificates::{self, Certified};
+    use crate::transport::{InProcessNetwork, MayBe};
+    use crate::{Node, Settings};
+
+    fn node(uid: u8) -> UniqueAddress {
+        format!("tcp://Shop@127.0.0.1:1#{uid:016x}").parse().unwrap()
+    }
+
+    #[test]
+    fn a_client_stays_one_on_links_without_certificates_until_it_shows_that_of_a_node() {
+        let (of_client, of_node) = (PeerNames::default(), PeerNames::default());
+        of_client.note(mock_certificates::of_client());
+        of_node.prove(Vec::new(), MayBe::Named);
+        let mut view = AssociationView::default();
+        let mut is_outsider = |uid, shown, is_member| {
+            view.note_dialler(&node(uid), shown, is_member);
+            view.is_outsider()
+        };
+        assert!(!is_outsider(1, None, false));
+        assert!(!is_outsider(1, Some(&of_client), true), "a member is not shut out by its name");
+        assert!(is_outsider(1, Some(&of_client), false));
+        assert!(is_outsider(1, None, false));
+        assert!(!is_outsider(2, None, false));
+        assert!(is_outsider(2, Some(&of_client), false));
+        assert!(!is_outsider(2, Some(&of_node), false));
+        assert!(is_outsider(2, Some(&of_client), false));
+        view.peer_names = Some(of_node);
+        view.note_answer(&node(2));
+        assert!(!view.is_outsider(), "it has shown that of a node where it is dialled");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_shows_the_certificate_of_a_client_is_heard_by_nobody_and_removed() {
+        let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
+        let switch = Arc::clone(&is_client);
+        let shown = move || switch.load(Ordering::Relaxed).then(mock_certificates::of_client);
+        let certified = Certified::new(&net, shown);
+        let builder = |name: &str| {
+            let builder = Node::builder("Test").listen(format!("mem://{name}:1"));
+            builder.seeds(["mem://Test@ada:1"]).settings(Settings::local())
+        };
+        let ada = builder("ada").transport(certified.clone()).start().await.unwrap();
+        let cyd = builder("cyd").transport(certified).start().await.unwrap();
+        // Make `bob` reconnect periodically, so that new handshakes present the client certificate.
+        let mut settings = Settings::local();
+        settings.association.max_link_age = Some(Duration::from_secs(60));
+        let bob = builder("bob").transport(net).settings(settings).start().await.unwrap();
+        for node in [&ada, &bob, &cyd] {
+            node.cluster().when_up().await.unwrap();
+        }
+        let bob = bob.unique_address();
+        let knows_bob = |node: &&Node| node.cluster().members().iter().any(|it| *it.node() == bob);
+        while ![&ada, &cyd].iter().all(knows_bob) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        is_client.store(true, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_secs(5 * 60)).await;
+        assert!(![&ada, &cyd].iter().any(knows_bob), "it is neither in nor out");
+        assert!(ada.cluster().state().member(&cyd.unique_address()).is_some());
+    }
+}

@@ -1,0 +1,81 @@
+//! Node startup: starts the listeners and the membership tasks when the node opens to peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::address::Endpoint;
+use crate::node::clock::now;
+use crate::node::cluster::Cluster;
+use crate::node::cluster::discovery::{Seeker, SeekerParts};
+use crate::node::cluster::gossiper::{Gossiper, GossiperParts};
+use crate::node::cluster::members_file::{self, MembersFile};
+use crate::node::core::Core;
+use crate::node::link::accept;
+use crate::transport::{Listener, Privacy};
+
+/// The components that are started when a node opens.
+pub(super) struct Opening {
+    pub(super) listeners: Vec<Box<dyn Listener>>,
+    /// `None` if a custom gossip sink replaces the built-in membership.
+    pub(super) membership: Option<(GossiperParts, SeekerParts)>,
+    pub(super) members_file: Option<MembersFile>,
+}
+
+impl Opening {
+    /// Starts accepting peers, and joins the cluster through the node's seeds.
+    pub(super) fn run(self, core: &Arc<Core>, cluster: &Cluster) {
+        if let Some((mut gossiper, seeker)) = self.membership {
+            gossiper.machine.handle_open(now());
+            core.tasks.spawn(Seeker::new(Arc::clone(core), seeker).run());
+            core.tasks.spawn(Gossiper::new(Arc::clone(core), gossiper).run());
+        }
+        if let Some(file) = self.members_file {
+            core.tasks.spawn(members_file::run(Arc::clone(core), file, cluster.clone()));
+        }
+        let observed = Arc::clone(core);
+        core.tasks.spawn(async move { observed.observers.follow().await });
+        note_plain(core);
+        let handshakes = accept::handshakes(core);
+        for listener in self.listeners {
+            core.tasks.spawn(accept::run(Arc::clone(core), Arc::clone(&handshakes), listener));
+        }
+        // Only encrypted transports have certificates.
+        if core.transports.values().any(|network| network.privacy() == Privacy::Encrypted) {
+            // The call passes the node's address to the transports, which need the address to check
+            // their certificates.
+            drop(core.certificate_problems());
+            core.tasks.spawn(watch_certificates(Arc::clone(core)));
+        }
+    }
+}
+
+/// Logs each plaintext endpoint of a node that also has encrypted endpoints, because a plaintext
+/// endpoint admits peers without a certificate.
+fn note_plain(core: &Core) {
+    let with = |privacy: Privacy| {
+        let of = move |at: &&Endpoint| {
+            core.transports.get(at.scheme()).is_some_and(|it| it.privacy() == privacy)
+        };
+        core.bound.iter().filter(of)
+    };
+    if with(Privacy::Encrypted).next().is_none() {
+        return;
+    }
+    for endpoint in with(Privacy::Plaintext) {
+        tracing::info!(%endpoint, "in the clear, without certificates: who reaches it may do what a member may");
+    }
+}
+
+/// Periodically reports problems with this node's certificates. Polling is needed because
+/// certificates expire, and their files change, without a notification.
+async fn watch_certificates(core: Arc<Core>) {
+    // Delay the first check, so that an application that subscribes to events right after startup
+    // receives the first report.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    loop {
+        core.check_certificates();
+        tokio::time::sleep(CERTIFICATE_POLL_INTERVAL).await;
+    }
+}
+
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(10);

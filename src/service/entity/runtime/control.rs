@@ -1,0 +1,416 @@
+//! Runtime control: the type-erased interface through which a host controls the entities of a kind.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::futures::Notified;
+
+use super::Running;
+use super::gate::{Poll, Queues, Stage};
+use super::queue::{Queued, note_lost_messages, reject};
+use super::shard::{Cached, Life, Row, Shard, Step, unconfirmed};
+use super::task::Task;
+use super::transfer::Arrival;
+use crate::address::Address;
+use crate::codec::DecodeError;
+use crate::entity::pdu::Holdings;
+use crate::event::Reason;
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::node::mailbox::sink::DeliverError;
+use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, ReplyTo, TellError};
+#[cfg(feature = "store")]
+use crate::service::entity::persistence::Keep;
+use crate::service::entity::persistence::Version;
+use crate::service::entity::service::NOT_HERE;
+use crate::service::entity::shard_of;
+use crate::service::entity::watch_list::{Targets, Watchlist};
+use crate::service::watch::Terminated;
+use crate::service::watch::entity::Watched;
+
+/// The entities of a kind, with their types erased.
+pub(in crate::service::entity) trait Runs: Send + Sync {
+    /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
+    /// shards. Returns the transferred watches.
+    fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)>;
+    /// Begins to pause shards for a handoff.
+    fn pause(&self, shards: &[u16]);
+    /// Returns how to handle the queues of a shard that moves to `next_owner`.
+    fn queues_for(&self, next_owner: &Address) -> Queues;
+    /// Begins to close a shard.
+    fn close(&self, shard: u16, queues: Queues);
+    /// Advances shards towards a stage, and removes the shards that need no more polling from
+    /// `shards`.
+    fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress;
+    /// Returns a future that completes when [`poll`](Self::poll) may have more to do.
+    fn progress(&self) -> Notified<'_>;
+    /// Sets whether handoffs cancel running turns instead of waiting for them.
+    fn set_urgent(&self, is_urgent: bool);
+    /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
+    /// `None` if the shard has been reopened or ended.
+    fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed>;
+    /// Records that the next owner has definitely not accepted one attempt to transfer a shard.
+    fn transfer_failed(&self, shard: u16, next_epoch: u64);
+    /// Decodes the transferred data of shards that may open next.
+    fn unpack(&self, from: &Address, entries: Vec<(String, Encoded)>) -> Result<(), DecodeError>;
+    /// Discards the unpacked data of shards that have not opened. The old owner remains responsible
+    /// for the tells, except in the shards that the old owner considers `transferred`.
+    fn discard_arrivals(&self, transferred: &[u16]);
+    /// Ends shards immediately, cancelling any running turns. Each shard is paired with the last
+    /// epoch in which the shard is known to have been open on any node.
+    fn end(&self, shards: &[(u16, u64)]);
+    /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
+    fn active(&self) -> Vec<(u16, u32)>;
+    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
+    #[cfg(feature = "admin")]
+    fn longest_awaited(&self) -> Option<(Instant, Arc<str>)>;
+    /// Returns the number of entities in memory.
+    fn here(&self) -> usize;
+    /// Returns the number of entities whose state is only in memory.
+    fn states(&self) -> usize;
+    /// Passivates idle entities, and restarts remembered entities.
+    fn maintain(&self);
+    /// Returns whether the actors need a graceful stop instead of just being dropped.
+    fn has_end(&self) -> bool;
+    /// Returns whether a shard accepts messages on this node.
+    fn has(&self, shard: u16) -> bool;
+    /// Returns the shards for which the store has reported a later epoch.
+    fn take_overtaken(&self) -> Vec<(u16, u64)>;
+    /// Returns the store of a persistent kind.
+    #[cfg(feature = "store")]
+    fn keep(&self) -> Option<&Keep>;
+    /// Returns whether a commit has succeeded since the last call.
+    #[cfg(feature = "store")]
+    fn take_has_committed(&self) -> bool;
+    /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
+    /// node.
+    fn watch(&self, key: Arc<str>, asker: ReplyTo);
+    /// Modifies the watch list of an entity, if its shard is on this node.
+    fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist));
+    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
+    /// shard is not open on this node.
+    fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool;
+}
+
+/// The entries of a shard transfer, by entity key.
+pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, TellError>;
+
+/// The result of [`Runs::poll`].
+#[derive(Debug, Default)]
+pub(in crate::service::entity) struct Progress {
+    /// The shards that have reached the stage.
+    pub(in crate::service::entity) reached: Vec<u16>,
+    /// The latest time for the next poll.
+    pub(in crate::service::entity) deadline: Option<Instant>,
+}
+
+impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
+    fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
+        let mut watches = Vec::new();
+        let Some(core) = self.core.upgrade() else { return watches };
+        for (shard, epoch) in shards {
+            let mut arrival = self.arrivals.lock().remove(shard);
+            watches.extend(arrival.iter_mut().flat_map(|arrival| mem::take(&mut arrival.watches)));
+            self.open_shard(&core, *shard, *epoch, arrival);
+        }
+        self.progress.notify_waiters();
+        #[cfg(feature = "store")]
+        self.activate_remembered(&core, shards);
+        watches
+    }
+
+    fn pause(&self, shards: &[u16]) {
+        for shard in shards {
+            if let Some(here) = self.place(*shard).as_mut() {
+                here.gate.pause(now());
+            }
+        }
+    }
+
+    fn queues_for(&self, next_owner: &Address) -> Queues {
+        let core = self.core.upgrade();
+        let can_move = core.is_some_and(|core| self.exchanges_queues_with(&core, next_owner));
+        if can_move { Queues::Move } else { Queues::Drain }
+    }
+
+    fn close(&self, shard: u16, queues: Queues) {
+        let Some(core) = self.core.upgrade() else { return };
+        let mut place = self.place(shard);
+        let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else { return };
+        here.gate.close(queues, now());
+        here.wake_tasks(&core.tasks.interrupted);
+        if self.recipe.ends_before_move() {
+            let idle = here.rows.iter().filter(|(_, row)| matches!(row.life, Life::Idle { .. }));
+            for key in idle.map(|(key, _)| Arc::clone(key)).collect::<Vec<_>>() {
+                let task = Task::new(self, here, shard, &key, Some(Step::Stop));
+                task.into_iter().for_each(Task::spawn);
+            }
+        }
+    }
+
+    fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress {
+        let mut progress = Progress::default();
+        let core = self.core.upgrade();
+        shards.retain(|shard| {
+            match core.as_ref().map_or(Poll::Abandoned, |core| self.poll_shard(core, *shard, stage))
+            {
+                Poll::Reached => progress.reached.push(*shard),
+                Poll::Abandoned => {}
+                Poll::Resume | Poll::Cancel => return true,
+                Poll::Wait(deadline) => {
+                    progress.deadline = progress.deadline.into_iter().chain(deadline).min();
+                    return true;
+                }
+            }
+            false
+        });
+        progress
+    }
+
+    fn progress(&self) -> Notified<'_> {
+        self.progress.notified()
+    }
+
+    fn set_urgent(&self, is_urgent: bool) {
+        if self.is_urgent.swap(is_urgent, Ordering::Relaxed) != is_urgent {
+            self.progress.notify_waiters();
+        }
+    }
+
+    fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed> {
+        let mut left_behind = Vec::new();
+        let mut place = self.place(shard);
+        let here =
+            place.as_mut().filter(|here| here.gate.is_closed() && here.epoch < next_epoch)?;
+        let error = here.loss();
+        let packed = self.pack_shard(here, next_epoch, to, &mut left_behind);
+        drop(place);
+        self.dispose(left_behind, error, ());
+        Some(packed)
+    }
+
+    fn transfer_failed(&self, shard: u16, next_epoch: u64) {
+        let mut place = self.place(shard);
+        let transfer = place.as_mut().and_then(|here| here.transfer.as_mut());
+        if let Some(transfer) = transfer.filter(|transfer| transfer.next_epoch == next_epoch) {
+            transfer.in_doubt = transfer.in_doubt.saturating_sub(1);
+        }
+    }
+
+    fn unpack(&self, from: &Address, entries: Vec<(String, Encoded)>) -> Result<(), DecodeError> {
+        let Some(core) = self.core.upgrade() else { return Ok(()) };
+        *self.arrivals.lock() = self.unpack_entries(&core, from, entries)?;
+        Ok(())
+    }
+
+    fn discard_arrivals(&self, transferred: &[u16]) {
+        let arrivals = mem::take(&mut *self.arrivals.lock());
+        let Some(core) = self.core.upgrade() else { return };
+        for arrival in transferred.iter().filter_map(|shard| arrivals.get(shard)) {
+            for (_, tell) in &arrival.tells {
+                self.reject_tell(&core, &arrival.from, tell, unconfirmed());
+            }
+        }
+    }
+
+    fn end(&self, shards: &[(u16, u64)]) {
+        for (shard, last_epoch) in shards {
+            let Some(mut ended) = self.place(*shard).take() else { continue };
+            ended.cancel.cancel();
+            ended.wake.cancel();
+            // Active entities are subtracted from the count by their own tasks.
+            self.idle.ended(ended.rows.len() - ended.tasks);
+            let queued = ended.extract(|_| true);
+            let is_transferred = ended.is_in_doubt()
+                && ended.transfer.is_some_and(|transfer| transfer.next_epoch == *last_epoch);
+            if is_transferred {
+                self.dispose(Vec::new(), ended.loss(), (ended.rows, queued));
+            } else {
+                self.dispose(queued, ended.loss(), ended.rows);
+            }
+        }
+        let is_ended = |shard: u16| shards.iter().any(|(ended, _)| *ended == shard);
+        self.watchers.all_ended(|key| is_ended(shard_of(key, self.of())));
+        self.progress.notify_waiters();
+    }
+
+    #[cfg(feature = "admin")]
+    fn longest_awaited(&self) -> Option<(Instant, Arc<str>)> {
+        let of_shard =
+            |shard| self.place(shard).as_mut().filter(|here| here.tasks > 0)?.longest_awaited();
+        (0..self.of()).filter_map(of_shard).min()
+    }
+
+    fn active(&self) -> Vec<(u16, u32)> {
+        let count = |shard: u16| {
+            let place = self.place(shard);
+            let here = place.as_ref().filter(|here| !here.rows.is_empty())?;
+            let count = u32::try_from(here.rows.len()).ok();
+            let count = count.filter(|_| !here.has_turn_older_than(LONG_TURN));
+            Some((shard, count.unwrap_or(Holdings::BUSY)))
+        };
+        (0..self.of()).filter_map(count).collect()
+    }
+
+    fn here(&self) -> usize {
+        self.idle.count()
+    }
+
+    fn states(&self) -> usize {
+        if self.keep.is_none() && self.recipe.travel.is_some() { self.here() } else { 0 }
+    }
+
+    fn maintain(&self) {
+        self.passivate_due();
+        #[cfg(feature = "store")]
+        self.restart_remembered();
+    }
+
+    fn take_overtaken(&self) -> Vec<(u16, u64)> {
+        mem::take(&mut *self.overtaken.lock())
+    }
+
+    #[cfg(feature = "store")]
+    fn keep(&self) -> Option<&Keep> {
+        self.keep.as_ref()
+    }
+
+    #[cfg(feature = "store")]
+    fn take_has_committed(&self) -> bool {
+        self.has_committed.swap(false, Ordering::Relaxed)
+    }
+
+    fn watch(&self, key: Arc<str>, asker: ReplyTo) {
+        let place = self.place(shard_of(&key, self.of()));
+        // A persistent entity exists even while passivated.
+        let exists = |here: &Shard<T, A>| self.keep.is_some() || here.rows.contains_key(&key);
+        if place.as_ref().is_some_and(exists) {
+            self.watchers.add(key, asker);
+        } else {
+            asker.answer(&NOT_HERE);
+        }
+    }
+
+    fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist)) {
+        if let Some(here) = self.place(shard_of(key, self.of())).as_mut() {
+            let list = here.watching.entry(Arc::clone(key)).or_default();
+            change(list);
+            if list.is_empty() {
+                here.watching.remove(key);
+            }
+        }
+    }
+
+    fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool {
+        let shard = shard_of(key, self.of());
+        // The watch may have been created on a node whose program accepts `Terminated`, although
+        // this program does not.
+        let Some(wrap) = self.wrap_terminated.get() else { return true };
+        let mut place = self.place(shard);
+        let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else { return false };
+        here.watching.get_mut(key).into_iter().for_each(|list| list.remove(watched));
+        let sender = Some(Arc::new(end.path.clone()));
+        let envelope = Envelope { sender, ..Envelope::default() };
+        self.push_to(place, shard, key, Delivery::new(wrap(end.clone()), envelope));
+        true
+    }
+
+    fn has_end(&self) -> bool {
+        self.recipe.end.is_some()
+    }
+
+    fn has(&self, shard: u16) -> bool {
+        self.place(shard).as_ref().is_some_and(|here| !here.gate.is_closed())
+    }
+}
+
+impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+    fn open_shard(&self, core: &Core, shard: u16, epoch: u64, arrival: Option<Arrival<A>>) {
+        let (actors, tells) = arrival.map_or_else(Default::default, |arrival| {
+            let unpack = |(key, tell)| Some((key, self.unpack_tell(core, &arrival.from, &tell)?));
+            (arrival.actors, arrival.tells.into_iter().filter_map(unpack).collect::<Vec<_>>())
+        });
+        let mut place = self.place(shard);
+        if let Some(here) = place.as_mut() {
+            self.reopen(core, here);
+        }
+        let here = place.get_or_insert_with(|| {
+            let instance = self.instances.fetch_add(1, Ordering::Relaxed);
+            Shard::new(instance, &core.tasks.interrupted, Arc::clone(&self.waiting))
+        });
+        here.epoch = epoch;
+        for (key, actor) in actors {
+            if here.rows.contains_key(&key) {
+                continue;
+            }
+            let since = now();
+            self.idle.began();
+            self.idle.rests(shard, &key, since);
+            let life = Life::Idle { cached: Cached { actor, version: Version::NONE }, since };
+            here.rows.insert(key, Row { life, is_listed: self.idle.is_bounded() });
+        }
+        for (key, queued) in tells {
+            self.enqueue(here, shard, &key, queued).into_iter().for_each(Task::spawn);
+        }
+    }
+
+    /// Takes back a shard whose handoff has failed. Another node may have owned the shard in the
+    /// meantime.
+    fn reopen(&self, core: &Core, here: &mut Shard<T, A>) {
+        let in_doubt = if here.is_in_doubt() { here.extract(|_| true) } else { Vec::new() };
+        let (stale, removed_rows) =
+            if self.caches_stored_state() { here.evict() } else { Default::default() };
+        self.idle.ended(removed_rows);
+        self.dispose(in_doubt, unconfirmed(), stale);
+        here.transfer = None;
+        here.gate.reopen();
+        here.wake_tasks(&core.tasks.interrupted);
+    }
+
+    fn poll_shard(&self, core: &Core, shard: u16, stage: Stage) -> Poll {
+        let mut place = self.place(shard);
+        let Some(here) = place.as_mut() else { return Poll::Abandoned };
+        let now = now();
+        let hurried =
+            self.is_urgent.load(Ordering::Relaxed).then(|| here.gate.hurry(now)).flatten();
+        let poll = hurried.unwrap_or_else(|| {
+            let has_work = here.has_work(self.recipe.ends_before_move());
+            here.gate.poll(stage, now, has_work)
+        });
+        match poll {
+            Poll::Resume => here.wake_tasks(&core.tasks.interrupted),
+            Poll::Cancel => {
+                here.cancel_turns(&core.tasks.interrupted);
+                if let Some(held_back) = core.log.admit() {
+                    let turns = here.gate.running();
+                    tracing::warn!(kind = %self.kind, shard, turns, held_back, "cancelling running entity handlers to hand off their shard");
+                }
+            }
+            // Asks are not transferred. Their callers retry at the next owner.
+            Poll::Reached if stage == Stage::Closed => {
+                let asks = here.extract(|queued| queued.envelope.reply.is_some());
+                drop(place);
+                let askers = asks.into_iter().filter_map(|ask| ask.envelope.reply);
+                askers.for_each(|asker| asker.fail(Reason::MailboxGone));
+            }
+            Poll::Reached | Poll::Wait(_) | Poll::Abandoned => {}
+        }
+        poll
+    }
+
+    /// Rejects messages and drops `values` on a separate task, because the caller holds locks and
+    /// `Drop` runs application code. A shutdown waits for the task.
+    fn dispose(&self, lost: Vec<Queued<T>>, error: DeliverError, values: impl Send + 'static) {
+        let Some(core) = self.core.upgrade() else { return };
+        note_lost_messages(&core, &lost);
+        core.tasks.spawn_actor(async move {
+            lost.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
+            drop(values);
+        });
+    }
+}
+
+/// A shard with a turn that has been running for this long is rebalanced last.
+const LONG_TURN: Duration = Duration::from_secs(1);

@@ -1,0 +1,326 @@
+//! Local shard state: the ownership epoch, the cached actors, and the message queues.
+//!
+//! These three parts have different lifetimes. The epoch changes whenever the shard is opened, even
+//! on the same node. A state that was read from a store is dropped with the epoch. Queues outlive
+//! both, and move to the next owner.
+
+use std::collections::HashMap;
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
+
+use tokio_util::sync::CancellationToken;
+
+use super::gate::Gate;
+use super::queue::{Queue, Queued};
+use crate::event::Reason;
+use crate::node::Room;
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::node::mailbox::sink::DeliverError;
+use crate::service::entity::persistence::Version;
+use crate::service::entity::watch_list::Watchlist;
+
+/// A shard that this node owns.
+pub(super) struct Shard<T, A> {
+    /// Distinguishes this value from earlier instances of the same shard, whose tasks may still be
+    /// running.
+    pub(super) instance: u64,
+    pub(super) epoch: u64,
+    pub(super) gate: Gate,
+    /// Cancels the running turns. Replaced after use.
+    pub(super) cancel: CancellationToken,
+    /// Wakes the tasks that wait for the gate. Replaced after use.
+    pub(super) wake: CancellationToken,
+    /// The number of active entities, each of which has a task.
+    pub(super) tasks: usize,
+    pub(super) rows: HashMap<Arc<str>, Row<T, A>>,
+    /// The number of bytes queued for all entities of the node.
+    pub(super) total: Arc<AtomicUsize>,
+    /// The state of the queue transfer, after the first attempt.
+    pub(super) transfer: Option<Transfer>,
+    /// The watches of the shard's entities, including passivated persistent entities.
+    pub(super) watching: HashMap<Arc<str>, Watchlist>,
+    /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
+    /// the entity takes a message.
+    pub(super) awaited: HashMap<Arc<str>, Instant>,
+}
+
+/// The attempts to send a closed shard to its next owner.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Transfer {
+    pub(super) next_epoch: u64,
+    /// The number of attempts that the next owner may have accepted.
+    pub(super) in_doubt: u32,
+}
+
+pub(super) struct Row<T, A> {
+    pub(super) life: Life<T, A>,
+    /// Whether the entity is in the list of candidates for passivation.
+    pub(super) is_listed: bool,
+}
+
+pub(super) enum Life<T, A> {
+    Idle {
+        cached: Cached<A>,
+        since: Instant,
+    },
+    /// Boxed, so that the rows of millions of idle entities stay small.
+    Active(Box<Active<T, A>>),
+}
+
+/// An actor in memory.
+pub(super) struct Cached<A> {
+    pub(super) actor: A,
+    /// The version of the stored state that the actor was last known to match.
+    pub(super) version: Version,
+}
+
+/// An entity that has a task.
+pub(super) struct Active<T, A> {
+    pub(super) queue: Queue<T>,
+    /// The start time of the running turn. Activating or stopping the actor also counts as a turn.
+    pub(super) turn_began: Option<Instant>,
+    /// Holds the actor between turns, so that a handoff can access the actor. During a turn, the
+    /// task owns the actor.
+    pub(super) parked: Option<Cached<A>>,
+}
+
+/// The next step of an entity's task.
+pub(super) enum Step<T> {
+    Handle(Queued<T>),
+    /// Activate a remembered entity without a message.
+    #[cfg(feature = "store")]
+    Activate,
+    /// Stop the actor, because its shard is closing or the actor has ended on its own.
+    Stop,
+    /// Stop the actor to passivate the entity.
+    Passivate,
+    /// Wait until the gate changes.
+    Wait(CancellationToken),
+    /// Wait until a paused message may start, another message arrives, or the gate changes.
+    WaitForPeers(Room),
+    /// End the task, because the entity is idle. Contains the time at which the entity became idle,
+    /// unless the entity is already listed for passivation.
+    Idle(Option<Instant>),
+    /// End the task, because the entity is not in memory.
+    Gone,
+}
+
+impl<T, A> Shard<T, A> {
+    pub(super) fn new(instance: u64, node: &CancellationToken, total: Arc<AtomicUsize>) -> Self {
+        Self {
+            instance,
+            epoch: 0,
+            gate: Gate::default(),
+            cancel: node.child_token(),
+            wake: node.child_token(),
+            tasks: 0,
+            rows: HashMap::new(),
+            total,
+            transfer: None,
+            watching: HashMap::new(),
+            awaited: HashMap::new(),
+        }
+    }
+
+    /// Makes an idle or absent entity active, and parks its actor. Returns whether the entity was
+    /// absent.
+    pub(super) fn activate(&mut self, key: &Arc<str>) -> bool {
+        self.tasks += 1;
+        let active = || {
+            let queue = Queue::default();
+            Life::Active(Box::new(Active { queue, turn_began: None, parked: None }))
+        };
+        let Some(row) = self.rows.get_mut(key) else {
+            self.rows.insert(Arc::clone(key), Row { life: active(), is_listed: false });
+            return true;
+        };
+        let parked = mem::replace(&mut row.life, active()).into_cached();
+        if let Some(active) = row.life.active() {
+            active.parked = parked;
+        }
+        false
+    }
+
+    /// Begins a turn of an active entity, and returns its parked actor.
+    pub(super) fn begin_turn(&mut self, key: &str) -> Option<Cached<A>> {
+        let active = self.rows.get_mut(key)?.life.active()?;
+        active.turn_began = Some(now());
+        self.gate.turn_began();
+        active.parked.take()
+    }
+
+    /// Ends the current turn of an entity, if any, and returns the next step.
+    ///
+    /// `cached` holds the task's actor. The actor is taken out if the task waits or ends, and put
+    /// in if a turn begins.
+    pub(super) fn next(
+        &mut self,
+        core: &Core,
+        key: &Arc<str>,
+        cached: &mut Option<Cached<A>>,
+        stops_before_move: bool,
+    ) -> Step<T> {
+        let Some(row) = self.rows.get_mut(key) else { return Step::Gone };
+        let Life::Active(active) = &mut row.life else { return Step::Gone };
+        let now = now();
+        if let Some(began) = active.turn_began.take() {
+            self.gate.turn_ended(began, now);
+        }
+        if cached.is_none() {
+            *cached = active.parked.take();
+        }
+        let message = if self.gate.is_draining() {
+            // A handoff must not wait for a peer that does not read its replies.
+            active.queue.pop_any(&self.total)
+        } else {
+            self.gate.admits_turns().then(|| active.queue.pop_ready(&self.total, core)).flatten()
+        };
+        let must_stop = stops_before_move && cached.is_some() && self.gate.is_closing();
+        if let Some(step) = message.map(Step::Handle).or(must_stop.then_some(Step::Stop)) {
+            if !self.awaited.is_empty() {
+                self.awaited.remove(key);
+            }
+            active.turn_began = Some(now);
+            self.gate.turn_began();
+            return step;
+        }
+        if !active.queue.is_empty() {
+            active.parked = cached.take();
+            if self.gate.admits_turns() {
+                return Step::WaitForPeers(active.queue.ready(&self.wake));
+            }
+            return Step::Wait(self.wake.clone());
+        }
+        self.tasks -= 1;
+        let Some(cached) = cached.take() else {
+            self.rows.remove(key);
+            return Step::Gone;
+        };
+        row.life = Life::Idle { cached, since: now };
+        Step::Idle((!mem::replace(&mut row.is_listed, true)).then_some(now))
+    }
+
+    /// Returns the queue of an active entity, with the counter of all queued bytes.
+    pub(super) fn queue(&mut self, key: &str) -> Option<(&mut Queue<T>, &AtomicUsize)> {
+        Some((&mut self.rows.get_mut(key)?.life.active()?.queue, &self.total))
+    }
+
+    /// Removes all messages of an active entity.
+    pub(super) fn take_queue(&mut self, key: &str) -> Vec<Queued<T>> {
+        let mut removed = Vec::new();
+        if let Some((queue, total)) = self.queue(key) {
+            queue.extract(&mut removed, total, |_| true);
+        }
+        removed
+    }
+
+    /// Wakes the tasks that wait for the gate.
+    pub(super) fn wake_tasks(&mut self, node: &CancellationToken) {
+        mem::replace(&mut self.wake, node.child_token()).cancel();
+    }
+
+    pub(super) fn cancel_turns(&mut self, node: &CancellationToken) {
+        mem::replace(&mut self.cancel, node.child_token()).cancel();
+    }
+
+    /// Removes the queued messages that `select` picks.
+    pub(super) fn extract(&mut self, mut select: impl FnMut(&Queued<T>) -> bool) -> Vec<Queued<T>> {
+        let mut removed = Vec::new();
+        if self.tasks > 0 {
+            for active in self.rows.values_mut().filter_map(|row| row.life.active()) {
+                active.queue.extract(&mut removed, &self.total, &mut select);
+            }
+        }
+        removed
+    }
+
+    /// Removes the actors that no task is using, and returns them with the number of removed rows.
+    pub(super) fn evict(&mut self) -> (Vec<Cached<A>>, usize) {
+        let mut evicted = Vec::new();
+        let before = self.rows.len();
+        for (key, mut row) in mem::take(&mut self.rows) {
+            if let Some(active) = row.life.active() {
+                evicted.extend(active.parked.take());
+                self.rows.insert(key, row);
+            } else {
+                evicted.extend(row.life.into_cached());
+            }
+        }
+        (evicted, before - self.rows.len())
+    }
+
+    /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
+    pub(super) fn has_work(&self, stops_before_move: bool) -> bool {
+        let has_work = |row: &Row<T, A>| {
+            let has_queue = matches!(&row.life, Life::Active(active) if !active.queue.is_empty());
+            has_queue && self.gate.is_draining() || stops_before_move && row.life.cached().is_some()
+        };
+        self.gate.is_closing() && (self.gate.running() > 0 || self.rows.values().any(has_work))
+    }
+
+    /// Returns whether a turn has been running for `duration` or longer.
+    pub(super) fn has_turn_older_than(&self, duration: Duration) -> bool {
+        let now = now();
+        let is_old = |row: &Row<T, A>| match &row.life {
+            Life::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
+            Life::Idle { .. } => false,
+        };
+        self.gate.running() > 0 && self.rows.values().any(is_old)
+    }
+
+    /// Returns whether the next owner may have received the queued tells.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.transfer.is_some_and(|transfer| transfer.in_doubt > 0)
+    }
+
+    /// Returns the error for queued messages that this node will not handle.
+    pub(super) fn loss(&self) -> DeliverError {
+        if self.is_in_doubt() { unconfirmed() } else { Reason::ActorStopped.into() }
+    }
+
+    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
+    #[cfg(feature = "admin")]
+    pub(super) fn longest_awaited(&mut self) -> Option<(Instant, Arc<str>)> {
+        for (key, row) in &self.rows {
+            if matches!(&row.life, Life::Active(active) if !active.queue.is_empty()) {
+                self.awaited.entry(Arc::clone(key)).or_insert_with(now);
+            }
+        }
+        self.awaited.iter().map(|(key, since)| (*since, Arc::clone(key))).min()
+    }
+}
+
+impl<T, A> Life<T, A> {
+    pub(super) fn active(&mut self) -> Option<&mut Active<T, A>> {
+        match self {
+            Self::Active(active) => Some(active),
+            Self::Idle { .. } => None,
+        }
+    }
+
+    /// Returns the actor, unless a turn is in progress.
+    pub(super) fn cached(&self) -> Option<&Cached<A>> {
+        match self {
+            Self::Idle { cached, .. } => Some(cached),
+            Self::Active(active) => active.parked.as_ref(),
+        }
+    }
+
+    fn into_cached(self) -> Option<Cached<A>> {
+        match self {
+            Self::Idle { cached, .. } => Some(cached),
+            Self::Active(active) => active.parked,
+        }
+    }
+}
+
+/// Returns the error for a tell whose transfer has an unknown outcome. Such a tell is not retried,
+/// because a tell must not be handled twice.
+pub(super) fn unconfirmed() -> DeliverError {
+    let detail =
+        "its transfer to the entity's next owner was not confirmed; it may have been handled";
+    DeliverError { reason: Reason::LinkLost, detail: Some(detail.to_owned()) }
+}

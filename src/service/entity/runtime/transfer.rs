@@ -1,0 +1,240 @@
+//! Shard transfer: packs states, watches and queued tells on the old owner, and unpacks them on the
+//! new owner.
+//!
+//! All three are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
+//! tell therefore reaches the new owner before the shard opens there, and is handled before any
+//! message that its sender has buffered in the meantime.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use super::Running;
+use super::queue::{Message, Queued, Wrap, reject};
+use super::shard::{Shard, Transfer};
+use crate::address::Address;
+use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
+use crate::event::{DeadLetter, Reason};
+use crate::node::core::Core;
+use crate::node::mailbox::rejected::{TellOrigin, TellSource};
+use crate::node::mailbox::sink::DeliverError;
+use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, TellError};
+use crate::service::entity::shard_of;
+use crate::service::entity::watch_list::{self, Targets};
+
+/// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
+/// manifest.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::service::entity) struct QueuedTell {
+    /// The node that sent the tell, which is informed if the tell becomes a dead letter.
+    origin: Option<Address>,
+    /// The path of the sending actor.
+    sender: Option<String>,
+    wire_name: String,
+    payload: Bytes,
+}
+
+/// The received data of shards that have not opened yet.
+pub(super) type Arrivals<A> = HashMap<u16, Arrival<A>>;
+
+/// The received data of one shard, by entity key.
+pub(super) struct Arrival<A> {
+    /// The old owner.
+    pub(super) from: Address,
+    pub(super) actors: Vec<(Arc<str>, A)>,
+    pub(super) watches: Vec<(Arc<str>, Targets)>,
+    pub(super) tells: Vec<(Arc<str>, QueuedTell)>,
+}
+
+/// Decodes one of the message types that a kind accepts.
+pub(super) type Decoder<T> = Box<dyn Fn(&Core, &QueuedTell) -> Option<Message<T>> + Send>;
+
+impl RemoteMessage for QueuedTell {
+    const MANIFEST: &'static str = "tellwire.v1.QueuedTell";
+    type Codec = Bincode;
+}
+
+const QUEUED_TELL: &str = "bincode:tellwire.v1.QueuedTell";
+
+pub(super) fn decoder<M: RemoteMessage, T: 'static>(wrap: Wrap<M, T>) -> Decoder<T> {
+    Box::new(move |core, tell| {
+        let codec = core.registry.find(&tell.wire_name);
+        decode_reply::<M>(codec, &tell.wire_name, &tell.payload.0).ok().map(&*wrap)
+    })
+}
+
+impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+    /// Returns whether queues can be transferred between this node and `node`.
+    pub(super) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
+        let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
+        lists == Some(Some(true)) && self.admits(core, node)
+    }
+
+    /// Encodes a closed shard for its next owner.
+    pub(super) fn pack_shard(
+        &self,
+        here: &mut Shard<T, A>,
+        next_epoch: u64,
+        to: &RemoteRef,
+        left_behind: &mut Vec<Queued<T>>,
+    ) -> Result<Vec<(String, Encoded)>, TellError> {
+        let mut entries = self.pack_states(here, to)?;
+        let takes_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
+        let is_urgent = self.is_urgent.load(Ordering::Relaxed);
+        let mut failure = None;
+        for (key, row) in &mut here.rows {
+            let Some(active) = row.life.active() else { continue };
+            active.queue.extract(left_behind, &here.total, |queued| {
+                let unknown = TellError::UnknownToPeer { manifest: QueuedTell::MANIFEST };
+                match if takes_queues { pack_tell(queued, to) } else { Err(unknown) } {
+                    Ok(tell) => entries.push((key.to_string(), tell)),
+                    // Losing this tell is better than losing the whole shard.
+                    Err(_) if is_urgent => return true,
+                    Err(error) => failure = Some(error),
+                }
+                false
+            });
+        }
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        here.transfer.get_or_insert(Transfer { next_epoch, in_doubt: 0 }).in_doubt += 1;
+        Ok(entries)
+    }
+
+    fn pack_states(
+        &self,
+        here: &Shard<T, A>,
+        to: &RemoteRef,
+    ) -> Result<Vec<(String, Encoded)>, TellError> {
+        let Some(travel) = &self.recipe.travel else { return Ok(Vec::new()) };
+        let watches = here.watching.iter().map(|(key, list)| Ok((key.to_string(), list.pack())));
+        // The next owner reads persistent states from the store.
+        let rows = here.rows.iter().filter(|_| self.keep.is_none());
+        let states = rows.filter_map(|(key, row)| {
+            let state = (travel.pack)(&row.life.cached()?.actor, to);
+            Some(state.map(|state| (key.to_string(), state)))
+        });
+        watches.chain(states).collect()
+    }
+
+    /// Decodes the entries of a shard transfer.
+    pub(super) fn unpack_entries(
+        &self,
+        core: &Core,
+        from: &Address,
+        entries: Vec<(String, Encoded)>,
+    ) -> Result<Arrivals<A>, DecodeError> {
+        let mut arrivals = Arrivals::new();
+        for (key, entry) in entries {
+            let arrival = arrivals.entry(shard_of(&key, self.of())).or_insert_with(|| Arrival {
+                from: from.clone(),
+                actors: Vec::new(),
+                watches: Vec::new(),
+                tells: Vec::new(),
+            });
+            let key = Arc::<str>::from(key);
+            if entry.wire_name == QUEUED_TELL {
+                arrival.tells.push((key, decode_reply(None, QUEUED_TELL, &entry.payload)?));
+            } else if let Some(travel) = &self.recipe.travel {
+                if let Some(targets) = watch_list::unpack(&entry) {
+                    arrival.watches.push((key, targets));
+                } else if self.keep.is_none() {
+                    arrival.actors.push((key, (travel.unpack)(core, &entry)?));
+                }
+            }
+        }
+        Ok(arrivals)
+    }
+
+    /// Decodes a tell that has arrived from the old owner `from`. A tell that the kind does not
+    /// accept becomes a dead letter.
+    pub(super) fn unpack_tell(
+        &self,
+        core: &Core,
+        from: &Address,
+        tell: &QueuedTell,
+    ) -> Option<Queued<T>> {
+        let decode = || self.decoders.lock().iter().find_map(|decode| decode(core, tell));
+        let Some(message) = self.admits(core, from).then(decode).flatten() else {
+            self.reject_tell(core, from, tell, Reason::NotAccepted.into());
+            return None;
+        };
+        Some(Delivery::new(message, self.envelope_of(core, from, tell)))
+    }
+
+    /// Turns a tell that has arrived from the old owner `from` into a dead letter.
+    pub(super) fn reject_tell(
+        &self,
+        core: &Core,
+        from: &Address,
+        tell: &QueuedTell,
+        error: DeliverError,
+    ) {
+        let envelope = self.envelope_of(core, from, tell);
+        if envelope.source.is_some() {
+            return reject(envelope, error);
+        }
+        core.observers.dead_letter(error.reason, 1, || {
+            let mut letter = DeadLetter::new(error.reason);
+            letter.target = Some(self.path.clone());
+            letter.peer = Some(from.clone());
+            letter
+        });
+    }
+
+    fn envelope_of(&self, core: &Core, from: &Address, tell: &QueuedTell) -> Envelope {
+        let source = || {
+            let origin = tell.origin.as_ref().and_then(|origin| core.peers.get(origin));
+            let peer = origin.or_else(|| core.peers.get(from))?;
+            Some(Arc::new(TellSource {
+                codec: core.codec(self.path.local(), &tell.wire_name)?,
+                registered: Arc::clone(self.registered.get()?),
+                origin: TellOrigin::new(&core.observers, &peer),
+            }))
+        };
+        Envelope {
+            sender: tell.sender.as_ref().and_then(|sender| sender.parse().ok()).map(Arc::new),
+            bytes: tell.payload.0.len(),
+            source: source(),
+            ..Envelope::default()
+        }
+    }
+
+    /// Returns whether `only_from` lets a node send to these entities.
+    fn admits(&self, core: &Core, node: &Address) -> bool {
+        let peers = self.registered.get().and_then(|registered| registered.from());
+        peers.is_none_or(|peers| core.is_among(peers, node))
+    }
+}
+
+fn pack_tell<T: Send + 'static>(queued: &Queued<T>, to: &RemoteRef) -> Result<Encoded, TellError> {
+    let Encoded { wire_name, payload } = queued.message.encode(to)?;
+    to.encode_value(&QueuedTell {
+        origin: queued.envelope.source.as_ref().map(|source| source.origin.address().clone()),
+        sender: queued.envelope.sender.as_ref().map(ToString::to_string),
+        wire_name,
+        payload: Bytes(payload),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wire_format_of_a_queued_tell_is_stable() {
+        let tell = QueuedTell {
+            origin: Some("mem://S@a:1".parse().unwrap()),
+            sender: Some("/user/x".to_owned()),
+            wire_name: "bincode:u8".to_owned(),
+            payload: Bytes(vec![7]),
+        };
+        let mut bytes = Vec::new();
+        crate::codec::encode(&tell, &mut bytes).unwrap();
+        assert_eq!(bytes, b"\x01\x0bmem://S@a:1\x01\x07/user/x\x0abincode:u8\x01\x07");
+        assert!(decode_reply::<QueuedTell>(None, QUEUED_TELL, &bytes).is_ok());
+    }
+}

@@ -1,0 +1,209 @@
+//! Parked records: listing, retrying and discarding the records that have exhausted their delivery
+//! attempts.
+//!
+//! A parked record stays in the store until a retry succeeds or the record is discarded.
+
+use std::ops::{Bound, RangeBounds, RangeInclusive};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::records::Formats;
+#[cfg(feature = "admin")]
+use super::status::Outflows;
+use super::{Journal, JournalError};
+use crate::codec::RemoteMessage;
+#[cfg(feature = "admin")]
+use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::format;
+#[cfg(feature = "admin")]
+use crate::node::core::Core;
+#[cfg(feature = "admin")]
+use crate::store::is_snapshot_follower;
+use crate::store::{Aside, Outcome, Step, Store, StoreError};
+
+/// A parked record: a record that is excluded from delivery to a follower after too many failed
+/// attempts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SetAside<M> {
+    /// The [name](super::Follower::name) of the follower.
+    pub follower: String,
+    /// The number of the record.
+    pub number: u64,
+    /// The time at which the record was parked.
+    pub time: SystemTime,
+    /// The reason for the last failure.
+    pub why: String,
+    /// The message, or `None` if this program cannot decode the record.
+    pub message: Option<M>,
+}
+
+/// A summary of a parked record for the admin interface.
+#[cfg(feature = "admin")]
+pub(crate) struct AsideLine {
+    pub(crate) number: u64,
+    /// The time at which the record was parked, in microseconds since the Unix epoch.
+    pub(crate) at: u64,
+    pub(crate) why: String,
+}
+
+/// The admin interface's handle to the parked records of one follower of a journal.
+#[cfg(feature = "admin")]
+#[derive(Clone)]
+pub(crate) struct Shelf {
+    store: Store,
+    pub(crate) journal: Arc<str>,
+    pub(crate) follower: Arc<str>,
+}
+
+impl<M: RemoteMessage> Journal<M> {
+    /// Returns the parked records of all followers. Only the first 1,000 records are returned, or
+    /// fewer if the records are large.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JournalError::Store`] if the store cannot be read.
+    pub async fn set_aside(&self) -> Result<Vec<SetAside<M>>, JournalError> {
+        let (store, name) = (self.store.clone(), Arc::clone(&self.name));
+        let read = self
+            .store
+            .block(&self.core, move || store.tables().aside(&name, None, AT_A_TIME))
+            .await;
+        let (mut formats, mut all) = (Formats::default(), Vec::new());
+        for Aside { follower, at, why, record } in read.unwrap_or_else(|| Ok(Vec::new()))? {
+            let by = formats.name(&self.store, record.format)?;
+            let message = format::decode(&self.core.registry, &by, &record.message.0).ok();
+            let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(at));
+            let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
+            all.push(SetAside { follower, number: record.number, time, why, message });
+        }
+        Ok(all)
+    }
+}
+
+impl<M> Journal<M> {
+    /// Schedules a follower's parked records in the range `numbers` for another attempt, and
+    /// returns the number of scheduled records.
+    ///
+    /// The retries are interleaved with new records. A record that fails again is parked again.
+    /// After a crash during a retry, the follower may receive the record once more.
+    ///
+    /// ```no_run
+    /// # async fn start(photos: tellwire::service::journal::Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
+    /// for record in photos.set_aside().await? {
+    ///     println!("{} of {}: {}", record.number, record.follower, record.why);
+    ///     photos.try_again(&record.follower, record.number..=record.number).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError`] if the store cannot be written.
+    pub async fn try_again(
+        &self,
+        follower: &str,
+        numbers: impl RangeBounds<u64>,
+    ) -> Result<u64, StoreError> {
+        let (journal, follower) = (Arc::clone(&self.name), follower.into());
+        count(&self.store, Step::TryAgain { journal, follower, numbers: bounds(&numbers) }).await
+    }
+
+    /// Deletes a follower's parked records in the range `numbers`, and returns the number of
+    /// deleted records.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError`] if the store cannot be written.
+    pub async fn discard(
+        &self,
+        follower: &str,
+        numbers: impl RangeBounds<u64>,
+    ) -> Result<u64, StoreError> {
+        let (journal, follower) = (Arc::clone(&self.name), follower.into());
+        count(&self.store, Step::Discard { journal, follower, numbers: bounds(&numbers) }).await
+    }
+}
+
+#[cfg(feature = "admin")]
+impl Shelf {
+    /// Returns a handle for each follower of the node's open journals, regardless of which node
+    /// delivers to the follower. Folds are excluded.
+    pub(crate) fn all(core: &Core) -> Vec<Self> {
+        let mut all = Vec::new();
+        for store in Outflows::of(core).open_stores() {
+            let followers = store.followers().into_iter();
+            all.extend(followers.filter(|(_, name)| !is_snapshot_follower(name)).map(
+                |(journal, name)| Self { store: store.clone(), journal, follower: name.into() },
+            ));
+        }
+        all
+    }
+
+    /// Returns the follower's parked records, up to the limits of `AT_A_TIME`.
+    pub(crate) async fn records(&self, core: &Core) -> Result<Vec<AsideLine>, StoreError> {
+        let Self { store, journal, follower } = self.clone();
+        let read = move || store.tables().aside(&journal, Some(&follower), AT_A_TIME);
+        let aside = self.store.block(core, read).await.unwrap_or_else(|| Ok(Vec::new()))?;
+        let report = |Aside { at, why, record, .. }| AsideLine { number: record.number, at, why };
+        Ok(aside.into_iter().map(report).collect())
+    }
+
+    /// Returns a diagnostic with the number of parked records, or `None` if no records are parked.
+    /// The message is identical on all nodes that share the store.
+    pub(crate) async fn problem(&self, core: &Core) -> Option<Diagnostic> {
+        let Self { store, journal, follower } = self.clone();
+        let count = move || store.tables().count_aside(&journal, &follower, AT_A_TIME.0);
+        // An unreadable store has its own diagnostic.
+        let count = core.tasks.block(count).await?.ok().filter(|count| *count > 0)?;
+        let (Self { store, journal, follower }, node) = (self, core.address());
+        let records = match count {
+            1 => "record",
+            _ if count == AT_A_TIME.0 => "or more records",
+            _ => "records",
+        };
+        let mut message = format!("{follower} has failed with records, which are set aside");
+        // All nodes that share a store report the same problem.
+        if store.tables().shared().is_none() {
+            message += &format!(" on {node}");
+        }
+        let detail = format!("{count} {records}; see `tellwire set-aside` on {node}");
+        let subject = Subject::journal(journal);
+        Some(Diagnostic::new(Code::JournalRecordsParked, subject, message).with_detail(detail))
+    }
+
+    /// Schedules the parked record `number` for another attempt, or all parked records if `number`
+    /// is `None`. Returns the number of scheduled records.
+    pub(crate) async fn try_again(&self, number: Option<u64>) -> Result<u64, StoreError> {
+        let Self { store, journal, follower } = self.clone();
+        let numbers = number.map_or(0..=u64::MAX, |number| number..=number);
+        count(&store, Step::TryAgain { journal, follower, numbers }).await
+    }
+}
+
+async fn count(store: &Store, step: Step) -> Result<u64, StoreError> {
+    Ok(match store.write(vec![step]).await? {
+        Outcome::Written(count) => count,
+        Outcome::WasHandled | Outcome::Refused { .. } | Outcome::Stale | Outcome::Merged { .. } => {
+            0
+        }
+    })
+}
+
+fn bounds(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
+    let first = match numbers.start_bound() {
+        Bound::Included(first) => *first,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let last = match numbers.end_bound() {
+        Bound::Included(last) => *last,
+        Bound::Excluded(end) => end.saturating_sub(1),
+        Bound::Unbounded => u64::MAX,
+    };
+    // No record has the number 0, so `0..=0` selects nothing.
+    if first <= last { first..=last } else { 0..=0 }
+}
+
+/// The maximum number of records and bytes in a single read.
+const AT_A_TIME: (usize, usize) = (1_000, 16 << 20);

@@ -1,0 +1,71 @@
+//! Flush barrier: detects when the messages that other nodes have queued for a local actor have all
+//! arrived.
+//!
+//! The barrier watches a nonexistent actor on each node, on behalf of the local actor. The `Ended`
+//! reply is sent to the local actor's path, and therefore arrives after all messages already queued
+//! for that path.
+//!
+//! ```text
+//! actor's node                                  other node
+//!      │ ── Watch 7, where nobody is ───────────► │
+//!      │ ◄── all that it holds back for the actor │
+//!      │ ◄── Ended 7: there is no such actor ──── │  to the actor's path, so behind that
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use super::Terminated;
+use super::outgoing::Watcher;
+use super::service::{OpenWatch, Watches};
+use crate::node::RemoteRef;
+use crate::node::core::Core;
+use crate::node::peer::Peer;
+
+/// A barrier that completes when a set of nodes have delivered all messages that were queued for an
+/// actor when the request arrived.
+pub(in crate::service) struct Rest(Vec<Part>);
+
+/// The pending barrier of a single node.
+struct Part {
+    from: Arc<Peer>,
+    _watch: OpenWatch,
+    last: oneshot::Receiver<Terminated>,
+}
+
+impl Rest {
+    /// Starts a barrier for the local path `actor`. Nodes that have no link or cannot be watched
+    /// are skipped.
+    pub(in crate::service) fn of(core: &Arc<Core>, nodes: Vec<Arc<Peer>>, actor: &str) -> Self {
+        let ask = |from: Arc<Peer>| {
+            let (end, last) = oneshot::channel();
+            let watcher = Watcher::Place { path: actor.to_owned(), end };
+            let nobody = RemoteRef::to_service(core, NOBODY, &from.address)?;
+            let watch = Watches::of(core).ok()?.begin_open(&nobody, watcher, None).ok()?;
+            Some(Part { from, _watch: watch, last })
+        };
+        Self(nodes.into_iter().filter(|it| is_up(it)).filter_map(ask).collect())
+    }
+
+    /// Returns the longest round-trip time among the nodes that are still pending.
+    pub(in crate::service) fn round_trip(&self) -> Duration {
+        self.0.iter().filter_map(|part| part.from.view().round_trip).max().unwrap_or_default()
+    }
+
+    /// Returns whether the barrier is complete: every node has replied, or can no longer reply.
+    pub(in crate::service) fn has_come(&mut self) -> bool {
+        self.0.retain_mut(|it| is_up(&it.from) && it.last.try_recv() == Err(TryRecvError::Empty));
+        self.0.is_empty()
+    }
+}
+
+/// Returns whether a peer can currently send to this node. Always true for this node itself.
+fn is_up(peer: &Peer) -> bool {
+    peer.inputs.is_none() || peer.view().up_since.is_some()
+}
+
+/// A path at which no node has an actor.
+const NOBODY: &str = "/system/watch/nobody";

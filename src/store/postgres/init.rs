@@ -1,0 +1,170 @@
+//! Database initialization: validates the server's settings, and creates or upgrades the tables.
+
+use tokio_postgres::Row;
+
+use super::link::{Arg, Failure, Link};
+use super::reads::plain;
+use super::target::Target;
+use crate::store::{StoreError, slot_of};
+
+impl Target {
+    /// Opens the first connection and prepares the schema. Returns the connection, the ID of the
+    /// store, and warnings about the server's settings.
+    pub(super) async fn open(&self) -> Result<(Link, u128, Vec<&'static str>), StoreError> {
+        let away = |failure: Failure| self.away(failure.why());
+        let link = self.connect().await.map_err(away)?;
+        let settings = link.rows(self, SETTINGS, &[]).await.map_err(away)?;
+        let exists = link.rows(self, ARE_THERE, &[]).await.map_err(away)?;
+        let exists = exists.first().is_some_and(|row| row.get(0));
+        let mut warnings = Vec::new();
+        if let Some(settings) = settings.first() {
+            warnings = self.check(settings)?;
+            warnings.extend(self.check_encoding(settings.get(6), exists)?);
+        }
+        if !exists {
+            link.run(self, MAKE).await.map_err(away)?;
+        }
+        let (version, id) = self.look(&link).await.map_err(away)??;
+        if version > VERSION {
+            return Err(StoreError::Newer { path: self.name.clone().into(), version });
+        }
+        self.migrate(&link).await.map_err(away)?;
+        Ok((link, id, warnings))
+    }
+
+    async fn look(&self, link: &Link) -> Result<Result<(u32, u128), StoreError>, Failure> {
+        let mut about = link.rows(self, ABOUT, &[]).await?;
+        if about.iter().any(is_first_version) {
+            self.renew(link).await?;
+            about = link.rows(self, ABOUT, &[]).await?;
+        }
+        let value = |name: &str| {
+            let row = about.iter().find(|row| row.get::<_, &str>(0) == name);
+            row.map_or("", |row| row.get::<_, &str>(1)).to_owned()
+        };
+        let (version, id) = (value("version").parse(), u128::from_str_radix(&value("id"), 16));
+        Ok(version.ok().zip(id.ok()).ok_or_else(|| StoreError::Damaged {
+            path: self.name.clone().into(),
+            why: "its table `tellwire.about` lacks `version` or `id`".to_owned(),
+        }))
+    }
+
+    /// Upgrades the tables from version 1 to the current version in a single transaction. After a
+    /// failure, closing the connection rolls the transaction back.
+    async fn renew(&self, link: &Link) -> Result<(), Failure> {
+        link.run(self, BEGIN).await?;
+        if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
+            return link.run(self, "COMMIT").await;
+        }
+        link.run(self, "ALTER TABLE tellwire.entities ADD slot bigint").await?;
+        let mut last = (String::new(), String::new());
+        loop {
+            let behind = [Arg::text(last.0), Arg::text(last.1)];
+            let rows = link.rows(self, WITHOUT_SLOTS, &behind).await?;
+            let column = |place: usize| rows.iter().map(|row| row.get(place)).collect::<Vec<_>>();
+            let (kinds, keys): (Vec<String>, Vec<String>) = (column(0), column(1));
+            let Some(end) = kinds.last().cloned().zip(keys.last().cloned()) else { break };
+            last = end;
+            let slots = keys.iter().map(|key| slot_of(&plain(key)).into()).collect();
+            let args = [Arg::texts(kinds), Arg::texts(keys), Arg::numbers(slots)];
+            link.rows(self, ENTER_SLOTS, &args).await?;
+        }
+        link.run(self, RENEW).await
+    }
+
+    /// Returns an error for server settings that would make the store incorrect, and warnings for
+    /// settings that risk data loss.
+    fn check(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
+        let text = |column: usize| settings.get::<_, &str>(column);
+        let (version, isolation): (i32, _) = (settings.get(0), text(2));
+        if version < OLDEST {
+            return Err(self.away(format!("it is of version {}, and must be 13 or later", text(5))));
+        }
+        if isolation != "read committed" {
+            let why = format!(
+                "`default_transaction_isolation` is `{isolation}`, and has to be `read committed`"
+            );
+            return Err(self.away(why));
+        }
+        let has_standbys = settings.get::<_, i64>(4) > 0;
+        let no_fsync = (text(1) == "off")
+            .then_some("`fsync` is off: a power cut can lose or damage what was acknowledged");
+        let no_standby = (text(3).is_empty() && has_standbys).then_some(
+            "`synchronous_standby_names` is empty: a failover can lose what was acknowledged",
+        );
+        Ok(no_fsync.into_iter().chain(no_standby).collect())
+    }
+
+    /// Refuses to create a store in a database that cannot represent every key and name. An
+    /// existing store must stay usable, and therefore only causes a warning.
+    fn check_encoding(
+        &self,
+        encoding: &str,
+        exists: bool,
+    ) -> Result<Option<&'static str>, StoreError> {
+        match encoding {
+            // With `SQL_ASCII` the server stores the client's bytes unconverted.
+            "UTF8" | "SQL_ASCII" => Ok(None),
+            _ if exists => Ok(Some(
+                "`server_encoding` is not `UTF8`: keys and names with characters outside that \
+                 encoding fail; restore a dump into a database created with `ENCODING 'UTF8'`",
+            )),
+            _ => Err(self.away(format!(
+                "`server_encoding` is `{encoding}`, which cannot represent every key and name; \
+                 create the database with `ENCODING 'UTF8'`"
+            ))),
+        }
+    }
+
+    /// Registers journals and formats on the server, which assigns their numeric IDs.
+    pub(super) async fn name(
+        &self,
+        link: &Link,
+        (journals, formats): (&[(String, String)], &[String]),
+    ) -> Result<(), Failure> {
+        let (names, of): (Vec<_>, Vec<_>) = journals.iter().cloned().unzip();
+        let args = [Arg::texts(names), Arg::texts(of), Arg::texts(formats.to_vec())];
+        link.rows(self, "SELECT tellwire.name_2($1, $2, $3)", &args).await.map(drop)
+    }
+}
+
+fn is_first_version(about: &Row) -> bool {
+    about.get::<_, &str>(0) == "version" && about.get::<_, &str>(1) == "1"
+}
+
+const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
+    current_setting('fsync'), current_setting('default_transaction_isolation'), \
+    current_setting('synchronous_standby_names'), \
+    (SELECT count(*) FROM pg_stat_replication), current_setting('server_version'), \
+    current_setting('server_encoding')";
+/// Checks whether the tables exist. The query fails for a user without access to the schema.
+const ARE_THERE: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
+pub(super) const ABOUT: &str = "SELECT name, value FROM tellwire.about";
+/// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
+/// creates the tables if several nodes connect concurrently.
+const MAKE: &str = concat!(
+    "DO $make$ BEGIN PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
+     IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') THEN \
+     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA tellwire; \
+     END IF;\n",
+    include_str!("tables.sql"),
+    include_str!("functions.sql"),
+    "\nEND IF; END $make$"
+);
+/// The current schema version.
+const VERSION: u32 = 2;
+/// Starts the upgrade transaction. The table lock waits for entity writes in progress to finish.
+const BEGIN: &str = "BEGIN; \
+    SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
+    LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE";
+const WITHOUT_SLOTS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, $2) \
+    ORDER BY kind, key LIMIT 5000";
+const ENTER_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \
+    FROM unnest($1, $2, $3) new (kind, key, slot) WHERE it.kind = new.kind AND it.key = new.key";
+const RENEW: &str = concat!(
+    "ALTER TABLE tellwire.entities DROP CONSTRAINT entities_pkey, ADD PRIMARY KEY (kind, slot, key);\n",
+    include_str!("functions.sql"),
+    "\nUPDATE tellwire.about SET value = '2' WHERE name = 'version'; COMMIT"
+);
+/// The oldest supported server version (13), in the format of `server_version_num`.
+const OLDEST: i32 = 130_000;

@@ -1,0 +1,147 @@
+//! Arbitrary membership PDUs from non-members. The PDUs must neither end any membership nor admit
+//! the sender.
+
+use fastrand::Rng;
+use tellwire::membership::card::{Card, Stance};
+use tellwire::membership::cluster_id::ClusterId;
+use tellwire::membership::gossip::{Gossip, OwnMark};
+use tellwire::membership::member::{Member, MemberStatus};
+use tellwire::membership::pdu::MembershipPdu;
+use tellwire::membership::profile::Profile;
+use tellwire::testkit::cluster::{Seeds, SimCluster, address};
+use tellwire::{Address, Uid, UniqueAddress};
+
+use crate::sample_pdus::Words;
+use crate::{agreed, draw, formed, running, secs, settings, wait};
+
+#[test]
+fn strangers_end_no_membership_and_do_not_get_in() {
+    Seeds::from_environment(SEEDS).run("strangers_end_no_membership_and_do_not_get_in", |seed| {
+        let mut cluster = SimCluster::new(settings(seed));
+        let talk = Talk::begin(&mut cluster)?;
+        let members = incarnations(&cluster);
+        for turn in 0..TURNS {
+            if turn == TURNS / 2 {
+                // Also expose a joining node to the PDUs.
+                cluster.boot([6], &[1, 2]);
+            }
+            talk.go_on(&mut cluster);
+            wait(&mut cluster, 0..=600)?;
+        }
+        agreed(&mut cluster, secs(60))?;
+        let is_there = |member: &UniqueAddress| incarnations(&cluster).contains(member);
+        let are_there = members.iter().all(is_there);
+        cluster.require("all go on as they were", are_there)?;
+        cluster.require("nobody else got in", running(&cluster) == [1, 2, 3, 6])
+    });
+}
+
+#[test]
+fn what_strangers_say_takes_no_more_room_the_more_they_are() {
+    let mut cluster = SimCluster::new(settings(0));
+    let mut room = Vec::new();
+    let talk = Talk::begin(&mut cluster).unwrap_or_else(|failure| panic!("{failure}"));
+    for uid in 0..30_000 {
+        let port = u16::try_from(100 + uid % 60_000).unwrap_or_default();
+        let stranger = UniqueAddress::new(address(port), Uid::new(uid));
+        let pdu = talk.word(&mut cluster, &stranger, 1);
+        cluster.inject(&stranger, 1, pdu);
+        if uid % 100 == 99 {
+            cluster.run_for(secs(1)).unwrap_or_else(|failure| panic!("{failure}"));
+        }
+        if uid % 10_000 == 9_999 {
+            // The `Debug` output contains the entire state machine, so its length measures the
+            // memory use.
+            room.push(format!("{:?}", cluster.membership(1)).len());
+        }
+    }
+    assert!(room[2] < room[0] + room[0] / 4, "{room:?}");
+}
+
+/// A group of non-members that send PDUs, and their knowledge of the cluster.
+struct Talk {
+    /// A client, a node that never joined, a node that left, and a node that was removed.
+    strangers: Vec<UniqueAddress>,
+    members: Vec<UniqueAddress>,
+    cluster: ClusterId,
+    state: Gossip,
+}
+
+impl Talk {
+    /// Forms a cluster of five nodes, then lets one node leave and crashes another.
+    fn begin(cluster: &mut SimCluster) -> Result<Self, tellwire::testkit::cluster::Failure> {
+        formed(cluster, 5)?;
+        let state = cluster.gossip(1).cloned().unwrap_or_default();
+        let [left, removed] = [4, 5].map(|node| cluster.own(node).cloned());
+        cluster.leave(1, 4);
+        cluster.run_until("node 4 has left", secs(60), |cluster| cluster.own(4).is_none())?;
+        cluster.crash(5);
+        agreed(cluster, secs(90))?;
+        let client: Address = "mem://Sim@client-1.invalid:99".parse().unwrap_or(address(98));
+        let new = [client, address(99)].map(|address| UniqueAddress::new(address, Uid::new(99)));
+        let strangers = new.into_iter().chain(left).chain(removed).collect();
+        let id = cluster.membership(1).and_then(|membership| membership.cluster());
+        let id = id.unwrap_or(ClusterId::new(0));
+        Ok(Self { strangers, members: incarnations(cluster), cluster: id, state })
+    }
+
+    /// Sends a random PDU from each non-member to a random running node.
+    fn go_on(&self, cluster: &mut SimCluster) {
+        for stranger in &self.strangers {
+            let nodes = running(cluster);
+            let to = nodes[usize::from(draw(cluster, 0..=99)) % nodes.len()];
+            let pdu = self.word(cluster, stranger, to);
+            cluster.inject(stranger, to, pdu);
+        }
+    }
+
+    /// Returns a random PDU with plausible contents.
+    fn word(&self, cluster: &mut SimCluster, from: &UniqueAddress, to: u16) -> MembershipPdu {
+        let to = cluster.own(to).cloned().unwrap_or_else(|| from.clone());
+        let (rng, from) = (cluster.rng(), from.clone());
+        let (cluster, card) = (self.cluster_id(rng), self.card(rng, &from));
+        let (state, number) = (self.state(rng, &from), self.number(rng));
+        let mut words = Words { from, to, cluster, card, state, number }.say();
+        words.swap_remove(rng.usize(..words.len()))
+    }
+
+    /// Returns the real cluster id, or the id of a nonexistent cluster.
+    fn cluster_id(&self, rng: &mut Rng) -> ClusterId {
+        if rng.u8(..4) > 0 { self.cluster } else { ClusterId::new(rng.u64(..8)) }
+    }
+
+    /// Returns either a plausible heartbeat sequence number or an arbitrary number that could serve
+    /// as a proof.
+    fn number(&self, rng: &mut Rng) -> u64 {
+        if rng.bool() { rng.u64(..1_000) } else { rng.u64(..) }
+    }
+
+    fn card(&self, rng: &mut Rng, from: &UniqueAddress) -> Card {
+        let speakers = [from, &self.members[rng.usize(..self.members.len())]];
+        let speaker = speakers[rng.usize(..2)].clone();
+        let stances = [Stance::Ready, Stance::Unsettled, Stance::Fixed, Stance::Apart];
+        let contacts = vec![speaker.address().clone(), from.address().clone()];
+        let (cluster, stance) = (ClusterId::new(rng.u64(..8)), stances[rng.usize(..4)]);
+        let cluster = if rng.u8(..4) > 0 { cluster } else { self.cluster };
+        Card { cluster, speaker, size: rng.u32(1..100), contacts, stance }
+    }
+
+    /// Returns a state in which the sender is a member and a real member is `Down`.
+    fn state(&self, rng: &mut Rng, from: &UniqueAddress) -> Gossip {
+        let mut state = self.state.clone();
+        state.add(Member::joining(from.clone(), Profile::default())).unwrap_or_default();
+        let victim = &self.members[rng.usize(..self.members.len())];
+        state.advance(victim, MemberStatus::Down).unwrap_or_default();
+        state.stamp(from, OwnMark::Give);
+        state
+    }
+}
+
+fn incarnations(cluster: &SimCluster) -> Vec<UniqueAddress> {
+    cluster.running().filter_map(|node| cluster.own(node).cloned()).collect()
+}
+
+/// The number of PDUs that each non-member sends per run.
+const TURNS: u16 = 60;
+/// The default number of runs. Each run simulates a small cluster for about two minutes.
+const SEEDS: u64 = 200;

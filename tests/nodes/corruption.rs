@@ -1,0 +1,220 @@
+//! Store corruption. A reader must never receive data that was not written, or silently miss data
+//! that was written.
+
+use std::fs::{self, File};
+use std::io::{Seek, SeekFrom, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use redb::TableDefinition;
+use tellwire::Node;
+use tellwire::node::{Context, Peers};
+use tellwire::service::journal::{Journal, JournalError, Keep, Store, StoreError};
+
+use crate::common::log::Log;
+use crate::common::{Net, until, within};
+use crate::store::open;
+
+const RECORDS: TableDefinition<'_, (u32, u64), &[u8]> = TableDefinition::new("records");
+
+/// Creates a store with 100 records in the journal `texts`, and `large` records of 1 MiB in the
+/// journal `others`.
+async fn fill(node: &Node, path: &Path, large: usize) {
+    let store = open(path).await;
+    let texts: Vec<_> = (1..=100).map(|number| format!("text {number:<100}")).collect();
+    node.journal::<String>("texts", &store).unwrap().append_all(&texts).await.unwrap();
+    let others = node.journal::<String>("others", &store).unwrap();
+    others.append_all(&vec!["x".repeat(1 << 20); large]).await.unwrap();
+}
+
+fn place(bytes: &[u8], text: &str) -> usize {
+    bytes.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap()
+}
+
+/// Flips a bit in the first occurrence of `text` in a file. The file may be open elsewhere.
+fn alter(path: &Path, text: &str) {
+    let at = place(&fs::read(path).unwrap(), text);
+    let mut file = File::options().write(true).open(path).unwrap();
+    file.seek(SeekFrom::Start(at as u64)).unwrap();
+    file.write_all(&[text.as_bytes()[0] ^ 1]).unwrap();
+}
+
+fn is_damaged<T>(outcome: &Result<T, StoreError>) -> bool {
+    matches!(outcome, Err(StoreError::Damaged { .. }))
+}
+
+/// Reads the records starting at `from`, and returns whether reading ends with a corruption error.
+async fn is_found_damaged(journal: &Journal<String>, from: u64) -> bool {
+    let mut records = journal.records(from);
+    loop {
+        match records.next().await {
+            Ok(Some(_)) => {}
+            end => return matches!(end, Err(JournalError::Store(StoreError::Damaged { .. }))),
+        }
+    }
+}
+
+#[tokio::test]
+async fn damage_in_the_last_write_before_a_crash_is_refused() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (path, crashed) = (folder.path().join("store"), folder.path().join("crashed"));
+    let texts = node.journal::<String>("texts", &open(&path).await).unwrap();
+    for text in ["the first one", "the last one"] {
+        texts.append(&text.to_owned()).await.unwrap();
+    }
+    let refused = async {
+        loop {
+            fs::copy(&path, &crashed).unwrap();
+            alter(&crashed, "the last one");
+            let bytes = fs::read(&crashed).unwrap();
+            if is_damaged(&Store::open(&crashed)) {
+                return assert!(fs::read(&crashed).unwrap() == bytes);
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within("one more commit", refused).await;
+}
+
+#[tokio::test]
+async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
+    let (folder, node, log) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await, Log::start());
+    let (path, crashed) = (folder.path().join("store"), folder.path().join("crashed"));
+    fill(&node, &path, 0).await;
+    let database = redb::Database::open(&path).unwrap();
+    let write = database.begin_write().unwrap();
+    write.open_table(RECORDS).unwrap().insert((9, 1), &b"cut short"[..]).unwrap();
+    write.commit().unwrap();
+    for is_altered in [false, true] {
+        fs::copy(&path, &crashed).unwrap();
+        if is_altered {
+            alter(&crashed, "cut short");
+        }
+        drop(Store::open(&crashed).unwrap());
+        assert_eq!(log.text().contains("is left out"), is_altered, "{}", log.text());
+    }
+}
+
+#[tokio::test]
+async fn a_large_file_with_one_wrong_bit_is_refused_and_left_as_it_is() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = folder.path().join("store");
+    fill(&node, &path, 9).await;
+    drop(Store::open(&path).unwrap());
+    let whole = fs::read(&path).unwrap();
+    let text = place(&whole, "text 50 ");
+    // Flip a bit in a record, in the record count of its page, and in the header flag that
+    // indicates whether tables exist.
+    let has_tables = 65 + 128 * usize::from(whole[9] & 1);
+    for at in [text, text / 4_096 * 4_096 + 2, has_tables] {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1;
+        fs::write(&path, &bytes).unwrap();
+        let opened = Store::open(&path);
+        assert!(is_damaged(&opened), "{at}: {opened:?}");
+        assert!(fs::read(&path).unwrap() == bytes, "{at}");
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_was_damaged_while_it_is_open_gives_no_backup() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (path, backup) = (folder.path().join("store"), folder.path().join("backup"));
+    fill(&node, &path, 0).await;
+    let store = open(&path).await;
+    alter(&path, "text 50 ");
+    let copied = store.back_up(&backup).await;
+    assert!(is_damaged(&copied), "{copied:?}");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    assert!(texts.append(&"more".to_owned()).await.is_err());
+}
+
+#[tokio::test]
+async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = folder.path().join("store");
+    fill(&node, &path, 4).await;
+    let store = open(&path).await;
+    let busy = node.journal::<String>("busy", &store).unwrap();
+    busy.keep(Keep::Bytes(1)).await.unwrap();
+    let appends = async {
+        loop {
+            busy.append_all(&vec!["y".repeat(9_000); 30]).await.unwrap();
+        }
+    };
+    let backups = async {
+        for number in 0..10 {
+            store.back_up(folder.path().join(number.to_string())).await.unwrap();
+        }
+    };
+    tokio::select! { () = appends => {}, () = backups => {} }
+}
+
+/// Compaction must not copy corrupted data, because the data would get valid checksums in the new
+/// file.
+#[tokio::test]
+async fn damage_does_not_move_into_a_smaller_file() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = folder.path().join("store");
+    fill(&node, &path, 20).await;
+    let store = open(&path).await;
+    alter(&path, "text 50 ");
+    let others = node.journal::<String>("others", &store).unwrap();
+    others.append(&String::new()).await.unwrap();
+    others.keep(Keep::Bytes(0)).await.unwrap();
+    drop((others, store));
+    assert!(is_damaged(&Store::open(&path)));
+}
+
+/// Such gaps can exist in a backup that an earlier version made of a corrupted file.
+#[tokio::test]
+async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    for reader in ["records", "records from there", "backup", "follower", "group", "sync"] {
+        let path = folder.path().join(reader);
+        fill(&node, &path, 0).await;
+        let database = redb::Database::open(&path).unwrap();
+        let write = database.begin_write().unwrap();
+        write.open_table(RECORDS).unwrap().remove((1, 50)).unwrap();
+        write.commit().unwrap();
+        drop(database);
+        let store = open(&path).await;
+        let texts = node.journal::<String>("texts", &store).unwrap();
+        match reader {
+            "records" => assert!(is_found_damaged(&texts, 1).await),
+            "records from there" => assert!(is_found_damaged(&texts, 50).await),
+            "backup" => assert!(is_damaged(&store.back_up(folder.path().join("copy")).await)),
+            "sync" => {
+                let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
+                other.open_to(Peers::Any);
+                let refused = texts.sync(&node.address()).await.unwrap_err().to_string();
+                assert!(refused.contains("behind 49 is missing"), "{refused}");
+            }
+            _ => {
+                let follow = match reader {
+                    "group" => texts.share(&node.group("readers")),
+                    _ => texts.follow(&node.resolve("/user/reader").unwrap()),
+                };
+                let follower = follow.start().unwrap();
+                until(reader, || follower.trouble().is_some_and(|it| it.contains("damaged"))).await;
+            }
+        }
+    }
+}
+
+#[cfg(all(feature = "postgres", unix))]
+#[tokio::test]
+async fn rows_that_are_missing_between_others_are_damage() {
+    let Some((server, url)) =
+        crate::store_fixtures::server().zip(crate::store_fixtures::database())
+    else {
+        return;
+    };
+    let (node, store) = (Net::Tcp.node().await, Store::connect(&url).await.unwrap());
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    texts.append_all(&vec![String::new(); 5]).await.unwrap();
+    server.run(&url, "DELETE FROM tellwire.records WHERE number = 3").unwrap();
+    assert!(is_found_damaged(&texts, 1).await && is_found_damaged(&texts, 3).await);
+}

@@ -1,0 +1,120 @@
+//! Tests of the resource usage of the PostgreSQL store with long journals, large records and
+//! long-running transactions.
+
+use tellwire::node::Context;
+use tellwire::service::journal::Store;
+use tellwire::testkit::Postgres;
+
+use super::relay::Relay;
+use super::{Held, node, numbers, rounds};
+use crate::common::{LONG, until, within};
+use crate::store_fixtures::server;
+
+/// Appends `records` records individually, and returns the number of pages that the server
+/// accessed.
+async fn pages(server: &Postgres, url: &str, records: u64) -> u64 {
+    let looked = || {
+        let sql =
+            "SELECT blks_hit + blks_read FROM pg_stat_database WHERE datname = current_database()";
+        server.run(url, sql).unwrap().parse::<u64>().unwrap()
+    };
+    let before = looked();
+    let (node, journal) = numbers(url).await;
+    for number in 0..records {
+        journal.append(&number).await.unwrap();
+    }
+    drop((node, journal));
+    counted(server, url).await;
+    looked() - before
+}
+
+/// Waits until all store connections have closed. A connection flushes its statistics on closing.
+async fn counted(server: &Postgres, url: &str) {
+    let open = "SELECT count(*) FROM pg_stat_activity \
+        WHERE datname = current_database() AND application_name = 'tellwire'";
+    until("its connections to end", || server.run(url, open).unwrap() == "0").await;
+}
+
+#[tokio::test]
+async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_at_most() {
+    const RECORDS: u64 = 4_000;
+    let Some(server) = server() else { return };
+    let (node, url) = (node().await, server.database().unwrap());
+    let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
+    texts.append_all(&vec!["x".repeat(1_800); 4_000]).await.unwrap();
+    server.run(&url, "ANALYZE").unwrap();
+    let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
+    within("all records", follower.when_confirmed(RECORDS)).await;
+    node.shutdown(LONG).await;
+    drop((follower, actor, texts, node));
+    counted(server, &url).await;
+    let sql =
+        "SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_user_tables WHERE relname = 'records'";
+    let read: u64 = server.run(&url, sql).unwrap().parse().unwrap();
+    assert!(read <= 4 * RECORDS, "{read} rows were read");
+}
+
+#[tokio::test]
+async fn appends_cost_the_same_while_an_old_transaction_is_open() {
+    const AT_A_TIME: u64 = 500;
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    drop(Store::connect(&url).await.unwrap());
+    let old = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM tellwire.records";
+    let old = Held::begin(&url, old).await;
+    let first = pages(server, &url, AT_A_TIME).await;
+    pages(server, &url, u64::from(rounds(3)) * AT_A_TIME).await;
+    let last = pages(server, &url, AT_A_TIME).await;
+    old.end().await;
+    assert!(last <= 2 * first, "{first} pages at first, {last} at last");
+}
+
+#[tokio::test]
+async fn two_large_records_are_in_memory_at_most() {
+    const SIZE: usize = 8 << 20;
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let relay = Relay::start(server.socket(), &url).await;
+    let (node, count) = (node().await, rounds(5) as usize);
+    let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
+    for _ in 0..count {
+        texts.append(&"x".repeat(SIZE)).await.unwrap();
+    }
+    let texts = node.journal::<String>("texts", &Store::connect(relay.url()).await.unwrap());
+    let mut records = texts.unwrap().records(1);
+    for number in 1..=count {
+        let record = within("a record", records.next()).await.unwrap().unwrap();
+        assert_eq!(record.message.len(), SIZE);
+        // Records already returned belong to the caller, and do not count toward the limit.
+        let (came, returned) = (relay.said(), number * SIZE);
+        assert!(came < returned + 2 * SIZE, "{came} bytes came for {number} records");
+    }
+    assert_eq!(records.next().await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_may() {
+    let Some(server) = server() else { return };
+    let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
+    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    texts.append(&"x".repeat(2_200_000)).await.unwrap();
+    relay.slow_down();
+    let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
+    within("the record", follower.when_confirmed(1)).await;
+}
+
+#[tokio::test]
+async fn a_record_is_written_that_takes_longer_to_send_than_small_ones_may_wait() {
+    let Some(server) = server() else { return };
+    let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
+    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    texts.append(&String::new()).await.unwrap();
+    relay.slow_down();
+    let calls = relay.calls();
+    assert_eq!(texts.append(&"x".repeat(6_400_000)).await, Ok(2));
+    assert_eq!(relay.calls(), calls + 1);
+}

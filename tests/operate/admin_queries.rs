@@ -1,0 +1,71 @@
+//! Tests of admin query forwarding, and of the per-caller limit on pending queries.
+
+use std::time::Duration;
+
+use tellwire::Node;
+use tellwire::admin::{Admin, AdminError};
+use tellwire::node::Peers;
+use tellwire::testkit::proxy::Cut;
+use tokio::task::JoinSet;
+
+use crate::Shop;
+use crate::common::{until, within};
+use crate::root_causes::{client, undecided};
+
+async fn alone() -> Node {
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    builder.start().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn questions_and_orders_are_passed_on_to_members_alone() {
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(2).await;
+    let (stranger, me) = (alone().await, client().await);
+    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
+    let through = admin.of(&stranger.address());
+    let answers = [through.ping().await.map(drop), through.join([stranger.address()]).await];
+    for answer in answers {
+        let refused = answer.unwrap_err();
+        assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
+        assert!(refused.to_string().contains("is no member"), "{refused}");
+    }
+    let links = shop.nodes[0].associations();
+    assert!(!links.iter().any(|link| link.address == stranger.address()), "it was dialled");
+    assert!(stranger.cluster().members().is_empty());
+
+    // Queries are forwarded to members, including unreachable members.
+    let member = admin.of(&shop.nodes[1].address());
+    member.ping().await.unwrap();
+    shop.mesh.split(&[1], Cut::Silent);
+    let cluster = shop.nodes[0].cluster();
+    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    let silent = member.ping().await.unwrap_err();
+    assert!(!silent.to_string().contains("is no member"), "{silent}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_whose_questions_wait_keeps_nobody_out() {
+    let (node, greedy, operator) = (alone().await, client().await, client().await);
+    let [greedy, operator] =
+        [&greedy, &operator].map(|by| Admin::new(by, &node.address()).unwrap());
+    let last = greedy.events(None, Duration::ZERO).await.unwrap().last;
+    let mut waiting = JoinSet::new();
+    for _ in 0..2_000 {
+        let greedy = greedy.clone();
+        waiting.spawn(async move { greedy.events(Some(last), Duration::from_secs(30)).await });
+    }
+    let refusal = async {
+        loop {
+            if let Err(refused) = waiting.join_next().await.unwrap().unwrap() {
+                return refused;
+            }
+        }
+    };
+    let refused = within("a refusal", refusal).await;
+    assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
+    // Queries that are answered immediately do not count against the limit.
+    greedy.ping().await.unwrap();
+    operator.ping().await.unwrap();
+    operator.events(Some(last), Duration::from_millis(1)).await.unwrap();
+}

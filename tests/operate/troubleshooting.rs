@@ -1,0 +1,191 @@
+//! Troubleshooting scenarios: the command line and the dashboard must tell an operator who does not
+//! know tellwire why a cluster is unhealthy.
+
+use tellwire::diagnostic::Code;
+use tellwire::node::{Context, NodeBuilder};
+use tellwire::service::journal::Store;
+
+use crate::browser::{self, Browser};
+use crate::common::{Net, until, within};
+use crate::diagnostics::{Source, problem};
+use crate::{Shop, tellwire, text};
+
+async fn page_says(shop: &Shop, node: usize, words: &[&str]) {
+    if !browser::is_there() {
+        return;
+    }
+    let browser = Browser::open(shop.nodes[node].page_address().unwrap()).await;
+    browser.sees(words).await;
+}
+
+fn last(change: impl Fn(NodeBuilder) -> NodeBuilder) -> impl Fn(usize, NodeBuilder) -> NodeBuilder {
+    move |number, builder| if number == 4 { change(builder) } else { builder }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_seed_is_reported_by_the_joining_node() {
+    let nobody = Net::Tcp.nobody();
+    let wrong = format!("127.0.0.1:{}", nobody.address.port());
+    let shop = Shop::start(5, last(|builder| builder.seeds([&wrong]))).await;
+    shop.when_up(4).await;
+    // The four members are unaware of the fifth node, unless the operator names the node or gives
+    // the expected cluster size.
+    let first = shop.address(0);
+    let hint = "on that machine: tellwire --node HOST:PORT explain";
+    let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
+    assert!(output.contains("4 of 4") && !output.contains(hint), "{output}");
+    let missing = shop.address(4);
+    let outside = problem(Code::NodeNotJoined).about(&missing).caused_by(Code::LinkConnect);
+    let outside = outside.mentioning(&wrong).mentioning("`join`");
+    outside.wait_among(["-n", missing.rsplit('@').next().unwrap(), "explain"]).await;
+    outside.wait_among(["-n", &first, "explain", &missing]).await;
+    let output = tellwire(&["-n", &first, "explain", "--expect", "5"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    let output = text(&output.stdout);
+    assert!(output.contains("[cluster.unexpected_size]") && output.contains(hint), "{output}");
+    page_says(&shop, 4, &["Not in a cluster", "node.not_joined", &wrong]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn differing_setting_is_reported_with_both_values() {
+    let differs = |builder: NodeBuilder| {
+        let mut settings = tellwire::membership::ClusterSettings::local();
+        settings.downing.unstable = tellwire::membership::downing::Unstable::Wait;
+        builder.cluster_settings(settings)
+    };
+    let shop = Shop::start(5, last(differs)).await;
+    shop.when_up(4).await;
+    let (first, missing) = (shop.address(0), shop.address(4));
+    let refused = problem(Code::MemberJoinRefused).about(&missing);
+    let refused = refused.mentioning("downing.unstable wait").mentioning("down-all");
+    refused.wait_among(["-n", &first, "explain"]).await;
+    page_says(&shop, 0, &["Degraded", "member.join_refused", &missing]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_way_partition_names_both_members() {
+    let shop = Shop::start(5, |_, builder| {
+        // Delay downing, so that no member is downed while the test inspects the cluster.
+        let mut settings = tellwire::membership::ClusterSettings::local();
+        let long = std::time::Duration::from_secs(600);
+        settings.downing.stable_after = tellwire::membership::downing::StableAfter::Fixed(long);
+        builder.cluster_settings(settings)
+    })
+    .await;
+    shop.when_up(5).await;
+    shop.mesh.deafen(3, 1);
+    let cluster = shop.nodes[0].cluster();
+    until("somebody to be missed", || !cluster.state().unreachable().is_empty()).await;
+    let (first, one, other) = (shop.address(0), shop.address(1), shop.address(3));
+    let unreachable = problem(Code::MemberUnreachable).mentioning(&one).mentioning(&other);
+    unreachable.wait_among(["-n", &first, "explain"]).await;
+    page_says(&shop, 0, &["Degraded", "member.unreachable", &one, &other]).await;
+    shop.mesh.heal();
+    shop.when_up(5).await;
+    page_says(&shop, 0, &["Healthy: 5 of 5 members"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panicked_actor_is_reported_until_replaced() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let spawn = || {
+        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
+        node.spawn("/user/cart", cart).unwrap()
+    };
+    let cart = spawn();
+    node.resolve(cart.path()).unwrap().tell(&0_u32).unwrap();
+    problem(Code::ActorPanicked).about(cart.path()).wait_only(["-n", &at, "explain"]).await;
+    let events = text(&tellwire(&["-n", &at, "events"]).await.stdout);
+    assert!(events.contains("/user/cart panicked"), "{events}");
+    let letters = text(&tellwire(&["-n", &at, "dead-letters"]).await.stdout);
+    assert!(letters.contains("/user/cart"), "{letters}");
+
+    spawn();
+    assert_eq!(["-n", &at, "explain"].current().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_is_resolved_after_replacement_stops_normally() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let spawn = || {
+        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
+        node.spawn("/user/cart", cart).unwrap()
+    };
+    node.resolve(spawn().path()).unwrap().tell(&0_u32).unwrap();
+    problem(Code::ActorPanicked).mentioning("/user/cart").wait_only(["-n", &at, "explain"]).await;
+    let next = spawn();
+    next.stop();
+    next.stopped().await;
+    assert_eq!(["-n", &at, "explain"].current().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_journal_consumers_are_reported_with_their_backlog() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    // The actor accepts `u32`, but the records of the journal are strings.
+    node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
+    node.group("tills").join("/user/till").unwrap();
+    let orders = node.journal::<String>("orders", &Store::in_memory()).unwrap();
+    orders.append_all(&["tea".to_owned(), "milk".to_owned()]).await.unwrap();
+    let shared = orders.share(&node.group("tills")).start().unwrap();
+    let why = "not accepted by the actor";
+    let explain = ["-n", &at, "explain"];
+    let of_orders = |code| problem(code).about("orders").mentioning("2 records");
+    let stalled = || of_orders(Code::JournalFollowerStalled).mentioning(why);
+    stalled().mentioning("group tills").wait_among(explain).await;
+    page_says(&shop, 0, &["journal.follower_stalled", "`orders`", "group tills", why]).await;
+    shared.stop();
+    let followed = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
+    stalled().mentioning("/user/till").wait_among(explain).await;
+    followed.stop();
+    let nobody = Net::Tcp.nobody();
+    orders.sync(&nobody.address).await.unwrap_err();
+    of_orders(Code::JournalSyncFailed).mentioning(&nobody.address).wait_among(explain).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_member_that_fails_every_record_is_reported() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let fail =
+        async |order: u32, _: &mut Context| if order < 100 { Err("no paper") } else { Ok(()) };
+    node.spawn("/user/sick", fail).unwrap();
+    node.spawn("/user/sick-too", fail).unwrap();
+    node.spawn("/user/well", async |_: u32, _: &mut Context| {}).unwrap();
+    let tills = node.group("tills");
+    tills.join("/user/sick").unwrap();
+    tills.join("/user/sick-too").unwrap();
+    tills.join("/user/well").unwrap();
+    let orders = node.journal::<u32>("orders", &Store::in_memory()).unwrap();
+    let shared = orders.share(&tills).start().unwrap();
+    for order in 0..60 {
+        assert!(shared.when_confirmed(orders.append(&order).await.unwrap()).await);
+    }
+    for member in ["/user/sick ", "/user/sick-too "] {
+        let failing = problem(Code::JournalMemberFailing).about("orders").mentioning("no paper");
+        failing.mentioning(member).wait_among(["-n", &at, "explain"]).await;
+    }
+    let names = async |words| text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains(words);
+    tills.leave("/user/sick-too").unwrap();
+    within("who has left not to be named", async { while names("/user/sick-too").await {} }).await;
+    while names("/user/sick").await {
+        orders.append(&100).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_left_behind_a_cut_counts_nobody_as_unreachable() {
+    let shop = Shop::start(2, |number, builder| builder.data_centre(format!("c{number}"))).await;
+    shop.when_up(2).await;
+    shop.mesh.deafen(0, 1);
+    shop.mesh.deafen(1, 0);
+    let (cluster, page) = (shop.nodes[1].cluster(), shop.nodes[1].page_address().unwrap());
+    until("the other to be missed", || !cluster.state().unreachable().is_empty()).await;
+    let figures = async || crate::dashboard::get(page, "/metrics", "x").await;
+    assert!(figures().await.contains("tellwire_unreachable_members 1"));
+    cluster.leave().await.unwrap();
+    assert!(figures().await.contains("tellwire_unreachable_members 0"));
+}
