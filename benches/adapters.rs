@@ -23,7 +23,7 @@ use tellwire::adapter::ractor::Received;
 use tellwire::{Node, RemoteRef, adapter};
 use tokio::sync::Notify;
 
-use common::{Arguments, Failure, resident};
+use common::{Arguments, BoxError, resident_bytes};
 
 #[derive(Serialize, Deserialize)]
 struct Add(u64);
@@ -35,16 +35,16 @@ tellwire::remote_messages! {
 
 /// Counts messages, and notifies `done` when all messages of a round have arrived.
 struct Counter {
-    left: u64,
-    all: u64,
+    remaining: u64,
+    total: u64,
     done: Arc<Notify>,
 }
 
 impl Counter {
-    fn count(&mut self, Add(one): &Add) {
-        self.left -= one;
-        if self.left == 0 {
-            self.left = self.all;
+    fn count(&mut self, Add(amount): &Add) {
+        self.remaining -= amount;
+        if self.remaining == 0 {
+            self.remaining = self.total;
             self.done.notify_one();
         }
     }
@@ -54,8 +54,8 @@ impl kameo::Actor for Counter {
     type Args = Self;
     type Error = kameo::error::Infallible;
 
-    async fn on_start(own: Self, _: ActorRef<Self>) -> Result<Self, Self::Error> {
-        Ok(own)
+    async fn on_start(counter: Self, _: ActorRef<Self>) -> Result<Self, Self::Error> {
+        Ok(counter)
     }
 }
 
@@ -70,8 +70,8 @@ impl Message<Add> for Counter {
 struct RactorCounter;
 
 enum CounterMsg {
-    Here(Add),
-    There(Received<Add>),
+    Local(Add),
+    Remote(Received<Add>),
 }
 
 impl ractor::Actor for RactorCounter {
@@ -94,106 +94,107 @@ impl ractor::Actor for RactorCounter {
         counter: &mut Counter,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            CounterMsg::Here(add) => counter.count(&add),
-            CounterMsg::There(add) => counter.count(&add),
+            CounterMsg::Local(add) => counter.count(&add),
+            CounterMsg::Remote(add) => counter.count(&add),
         }
         Ok(())
     }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let all = Arguments::read().amount(1_000_000, 1_000);
+async fn main() -> Result<(), BoxError> {
+    let total = Arguments::read().workload_size(1_000_000, 1_000);
     let ada = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let bob = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     println!("{:>10} {:>14} {:>14} {:>7}", "actor", "task here /s", "over there /s", "ratio");
 
     let done = Arc::<Notify>::default();
-    let actor = Counter::spawn(Counter { left: all, all, done: Arc::clone(&done) });
-    let there = adapter::kameo(&actor).accept::<Add>().register(&ada, "/user/kameo")?;
-    let there = bob.resolve(there)?;
-    let here = async || {
-        for _ in 0..all {
+    let actor = Counter::spawn(Counter { remaining: total, total, done: Arc::clone(&done) });
+    let remote_ref = adapter::kameo(&actor).accept::<Add>().register(&ada, "/user/kameo")?;
+    let remote_ref = bob.resolve(remote_ref)?;
+    let send_local = async || {
+        for _ in 0..total {
             actor.tell(Add(1)).send().await?;
         }
         Ok(())
     };
-    compare("kameo", all, here, &there, &done).await?;
+    compare("kameo", total, send_local, &remote_ref, &done).await?;
 
-    let counter = Counter { left: all, all, done: Arc::clone(&done) };
+    let counter = Counter { remaining: total, total, done: Arc::clone(&done) };
     let (actor, _) = ractor::Actor::spawn(None, RactorCounter, counter).await?;
-    let there = adapter::ractor(&actor).accept(CounterMsg::There).register(&ada, "/user/ractor")?;
-    let there = bob.resolve(there)?;
-    let here = async || {
-        for _ in 0..all {
-            actor.send_message(CounterMsg::Here(Add(1))).map_err(|_| "the actor has ended")?;
+    let remote_ref =
+        adapter::ractor(&actor).accept(CounterMsg::Remote).register(&ada, "/user/ractor")?;
+    let remote_ref = bob.resolve(remote_ref)?;
+    let send_local = async || {
+        for _ in 0..total {
+            actor.send_message(CounterMsg::Local(Add(1))).map_err(|_| "the actor has ended")?;
         }
         Ok(())
     };
-    compare("ractor", all, here, &there, &done).await?;
-    watches(&ada, &bob).await
+    compare("ractor", total, send_local, &remote_ref, &done).await?;
+    measure_watches(&ada, &bob).await
 }
 
 async fn compare(
     name: &str,
-    all: u64,
-    here: impl AsyncFn() -> Result<(), Failure>,
-    there: &RemoteRef,
+    total: u64,
+    send_local: impl AsyncFn() -> Result<(), BoxError>,
+    remote_ref: &RemoteRef,
     done: &Notify,
-) -> Result<(), Failure> {
-    let (mut locals, mut remotes) = (Vec::new(), Vec::new());
+) -> Result<(), BoxError> {
+    let (mut local_rates, mut remote_rates) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        let begun = Instant::now();
-        here().await?;
+        let started = Instant::now();
+        send_local().await?;
         done.notified().await;
-        locals.push(all as f64 / begun.elapsed().as_secs_f64());
-        let begun = Instant::now();
-        for _ in 0..all {
-            there.send(&Add(1)).await?;
+        local_rates.push(total as f64 / started.elapsed().as_secs_f64());
+        let started = Instant::now();
+        for _ in 0..total {
+            remote_ref.send(&Add(1)).await?;
         }
         done.notified().await;
-        remotes.push(all as f64 / begun.elapsed().as_secs_f64());
+        remote_rates.push(total as f64 / started.elapsed().as_secs_f64());
     }
-    let [local, remote] = [locals, remotes].map(median);
+    let [local, remote] = [local_rates, remote_rates].map(median);
     println!("{name:>10} {local:>14.0} {remote:>14.0} {:>7.2}", remote / local);
     Ok(())
 }
 
 /// Measures the time and memory needed to set and complete `WATCHES` death watches on a single
 /// remote actor.
-async fn watches(ada: &Node, bob: &Node) -> Result<(), Failure> {
-    let mut took = Vec::new();
+async fn measure_watches(ada: &Node, bob: &Node) -> Result<(), BoxError> {
+    let mut durations = Vec::new();
     let mut before = 0;
     for round in 0..ROUNDS {
         let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {})?;
-        let there = bob.resolve(actor.path())?;
-        let (begun, told) = (Instant::now(), bob.stats().tells_received);
-        let ends: Vec<_> =
-            (0..WATCHES).map(|_| tokio::spawn(there.watch().into_future())).collect();
-        while bob.stats().tells_received < told + WATCHES {
+        let remote_ref = bob.resolve(actor.path())?;
+        let (started, tells_before) = (Instant::now(), bob.stats().tells_received);
+        let watches: Vec<_> =
+            (0..WATCHES).map(|_| tokio::spawn(remote_ref.watch().into_future())).collect();
+        while bob.stats().tells_received < tells_before + WATCHES {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         actor.stop();
-        for end in ends {
-            end.await??;
+        for watch in watches {
+            watch.await??;
         }
-        took.push(begun.elapsed().as_secs_f64());
+        durations.push(started.elapsed().as_secs_f64());
         if round == 1 {
-            before = resident();
+            before = resident_bytes();
         }
     }
-    let grown = resident().saturating_sub(before) / 1024;
+    let growth = resident_bytes().saturating_sub(before) / 1024;
     println!(
-        "{WATCHES} watches set and ended in {:.3} s; {grown} KiB more after {}",
-        median(took),
+        "{WATCHES} watches set and ended in {:.3} s; {growth} KiB more after {}",
+        median(durations),
         ROUNDS - 2
     );
     Ok(())
 }
 
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
+fn median(mut samples: Vec<f64>) -> f64 {
+    samples.sort_by(f64::total_cmp);
+    samples[samples.len() / 2]
 }
 
 const ROUNDS: usize = 9;

@@ -1,6 +1,6 @@
 //! Association benchmark: the cost of many idle associations, and fairness among busy peers.
 //!
-//! `cargo bench --bench associations [-- PEERS]`
+//! `cargo bench --bench associations [-- PEERS_ROLE]`
 //!
 //! A second process runs the peers. Each peer is a separate node with default settings, connected
 //! over loopback TCP.
@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::{Address, Node};
 use tokio::task::JoinSet;
 
-use common::{Arguments, Failure, Second, cpu, per_second, resident};
+use common::{Arguments, BoxError, ChildProcess, cpu_time, per_second, resident_bytes};
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -38,73 +38,78 @@ tellwire::remote_messages! {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(PEERS) {
+    if arguments.contains(PEERS_ROLE) {
         return serve().await;
     }
-    let idle = arguments.number().unwrap_or(IDLE_PEERS / arguments.divisor());
-    let quiet = IDLE_TIME / u32::try_from(arguments.divisor())?;
-    let busy = BUSY_PEERS.min(idle.max(2));
+    let idle_peers = arguments.number().unwrap_or(IDLE_PEERS / arguments.divisor());
+    let idle_time = IDLE_TIME / u32::try_from(arguments.divisor())?;
+    let busy_peers = BUSY_PEERS.min(idle_peers.max(2));
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
-    let shares: Arc<Vec<AtomicU64>> = Arc::new((0..idle.max(busy)).map(|_| 0.into()).collect());
-    let counters = Arc::clone(&shares);
+    let counts: Arc<Vec<AtomicU64>> =
+        Arc::new((0..idle_peers.max(busy_peers)).map(|_| 0.into()).collect());
+    let counters = Arc::clone(&counts);
     node.register("/user/notes", move |note: Note| {
         if let Some(count) = usize::try_from(note.from).ok().and_then(|from| counters.get(from)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     })?;
-    let mut second = Second::start(&[PEERS], None)?;
-    rest(&node, &mut second, idle, quiet).await?;
-    share(&node, &mut second, busy, &shares)?;
-    node.shutdown(WAIT).await;
+    let mut child = ChildProcess::start(&[PEERS_ROLE], None)?;
+    measure_idle(&node, &mut child, idle_peers, idle_time).await?;
+    measure_fairness(&node, &mut child, busy_peers, &counts)?;
+    node.shutdown(SHUTDOWN_TIMEOUT).await;
     Ok(())
 }
 
 /// Measures the memory and CPU cost of idle associations.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-async fn rest(
+async fn measure_idle(
     node: &Node,
-    second: &mut Second,
+    child: &mut ChildProcess,
     peers: u64,
-    quiet: Duration,
-) -> Result<(), Failure> {
-    let before = resident();
-    second.ask(&format!("connect {peers} {}", node.address()))?;
-    let memory = resident().saturating_sub(before) as f64 / peers as f64;
-    tokio::time::sleep(quiet / 10).await;
-    let (begun, cpu_before) = (Instant::now(), cpu());
-    tokio::time::sleep(quiet).await;
-    let used = (cpu() - cpu_before).as_secs_f64() / begun.elapsed().as_secs_f64();
-    println!("idle: {peers} associations, {:.0} s", quiet.as_secs_f64());
+    idle_time: Duration,
+) -> Result<(), BoxError> {
+    let before = resident_bytes();
+    child.request(&format!("connect {peers} {}", node.address()))?;
+    let memory = resident_bytes().saturating_sub(before) as f64 / peers as f64;
+    tokio::time::sleep(idle_time / 10).await;
+    let (started, cpu_before) = (Instant::now(), cpu_time());
+    tokio::time::sleep(idle_time).await;
+    let cpu_usage = (cpu_time() - cpu_before).as_secs_f64() / started.elapsed().as_secs_f64();
+    println!("idle: {peers} associations, {:.0} s", idle_time.as_secs_f64());
     println!("memory {:.1} KiB/association", memory / 1024.0);
-    println!("cpu {:.2} % of a core, {:.2} % for 1000", used * 100.0, used * 1e5 / peers as f64);
+    println!(
+        "cpu {:.2} % of a core, {:.2} % for 1000",
+        cpu_usage * 100.0,
+        cpu_usage * 1e5 / peers as f64
+    );
     Ok(())
 }
 
 /// Measures throughput and fairness while all `peers` send at full speed.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn share(
+fn measure_fairness(
     node: &Node,
-    second: &mut Second,
+    child: &mut ChildProcess,
     peers: u64,
-    shares: &[AtomicU64],
-) -> Result<(), Failure> {
-    shares.iter().for_each(|share| share.store(0, Ordering::Relaxed));
-    let begun = Instant::now();
-    second.ask(&format!("tell {peers} {}", node.address()))?;
-    let took = begun.elapsed();
-    let told: Vec<u64> = shares.iter().map(|share| share.load(Ordering::Relaxed)).collect();
-    let told = told.get(..usize::try_from(peers)?).unwrap_or_default();
-    let (sum, least) = (told.iter().sum::<u64>(), told.iter().min().copied().unwrap_or(0));
-    println!("busy: {peers} peers tell for {:.1} s", took.as_secs_f64());
-    println!("throughput {:.0} msgs/s", per_second(sum, took));
-    println!("slowest/mean {:.2}", least as f64 * peers as f64 / sum as f64);
+    counts: &[AtomicU64],
+) -> Result<(), BoxError> {
+    counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    let started = Instant::now();
+    child.request(&format!("tell {peers} {}", node.address()))?;
+    let elapsed = started.elapsed();
+    let received: Vec<u64> = counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
+    let received = received.get(..usize::try_from(peers)?).unwrap_or_default();
+    let (sum, min) = (received.iter().sum::<u64>(), received.iter().min().copied().unwrap_or(0));
+    println!("busy: {peers} peers tell for {:.1} s", elapsed.as_secs_f64());
+    println!("throughput {:.0} msgs/s", per_second(sum, elapsed));
+    println!("slowest/mean {:.2}", min as f64 * peers as f64 / sum as f64);
     Ok(())
 }
 
 /// Runs the peers in the second process, executing commands from standard input.
-async fn serve() -> Result<(), Failure> {
+async fn serve() -> Result<(), BoxError> {
     let (lines, mut commands) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
@@ -118,10 +123,10 @@ async fn serve() -> Result<(), Failure> {
         let mut words = line.split(' ');
         let mut word = || words.next().ok_or("a command is too short");
         let (command, peers) = (word()?, word()?.parse::<usize>()?);
-        let to: Address = word()?.parse()?;
+        let address: Address = word()?.parse()?;
         match command {
-            "connect" => connect(&mut nodes, peers, &to).await?,
-            "tell" => tell(nodes.get(..peers).ok_or("too few peers")?, &to).await?,
+            "connect" => connect(&mut nodes, peers, &address).await?,
+            "tell" => tell(nodes.get(..peers).ok_or("too few peers")?, &address).await?,
             _ => return Err("no such command".into()),
         }
         println!("done");
@@ -129,32 +134,33 @@ async fn serve() -> Result<(), Failure> {
     Ok(())
 }
 
-async fn connect(nodes: &mut Vec<Node>, peers: usize, to: &Address) -> Result<(), Failure> {
+async fn connect(nodes: &mut Vec<Node>, peers: usize, address: &Address) -> Result<(), BoxError> {
     while nodes.len() < peers.max(usize::try_from(BUSY_PEERS)?) {
         let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
         let from = nodes.len() as u64;
-        node.resolve(format!("{to}/user/notes"))?.tell(&Note { from, text: String::new() })?;
+        node.resolve(format!("{address}/user/notes"))?.tell(&Note { from, text: String::new() })?;
         nodes.push(node);
     }
-    let is_up = |node: &Node| node.associations().iter().any(|a| a.up_since.is_some());
+    let is_up =
+        |node: &Node| node.associations().iter().any(|association| association.up_since.is_some());
     while !nodes.iter().all(is_up) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
-async fn tell(nodes: &[Node], to: &Address) -> Result<(), Failure> {
-    let (end, mut senders) = (Instant::now() + BUSY_TIME, JoinSet::new());
+async fn tell(nodes: &[Node], address: &Address) -> Result<(), BoxError> {
+    let (deadline, mut senders) = (Instant::now() + BUSY_TIME, JoinSet::new());
     for (from, node) in (0..).zip(nodes) {
-        let notes = node.resolve(format!("{to}/user/notes"))?;
+        let notes = node.resolve(format!("{address}/user/notes"))?;
         senders.spawn(async move {
             let note = Note { from, text: "x".repeat(90) };
-            while Instant::now() < end {
+            while Instant::now() < deadline {
                 for _ in 0..64 {
                     notes.send(&note).await?;
                 }
             }
-            Ok::<_, Failure>(())
+            Ok::<_, BoxError>(())
         });
     }
     while let Some(sender) = senders.join_next().await {
@@ -163,9 +169,9 @@ async fn tell(nodes: &[Node], to: &Address) -> Result<(), Failure> {
     Ok(())
 }
 
-const PEERS: &str = "peers";
+const PEERS_ROLE: &str = "peers";
 const IDLE_PEERS: u64 = 2_000;
 const BUSY_PEERS: u64 = 64;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 const BUSY_TIME: Duration = Duration::from_secs(5);
-const WAIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

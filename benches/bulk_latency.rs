@@ -31,7 +31,7 @@ use tellwire::node::{Context, GossipSink};
 use tellwire::{Address, Node, RemoteRef, UniqueAddress};
 use tokio::sync::mpsc;
 
-use common::{Arguments, Failure, Second};
+use common::{Arguments, BoxError, ChildProcess};
 
 /// A message with a payload of any size.
 #[derive(Serialize, Deserialize)]
@@ -49,7 +49,7 @@ struct Count;
 
 /// The receiver's message counts, and its peak memory in KiB.
 #[derive(Serialize, Deserialize)]
-struct Counted {
+struct Counts {
     loads: u64,
     notes: u64,
     peak: u64,
@@ -60,25 +60,29 @@ tellwire::remote_messages! {
     "bench.v1.Load" => Load,
     "bench.v1.Note" => Note,
     "bench.v1.Count" => Count,
-    "bench.v1.Counted" => Counted,
+    "bench.v1.Counted" => Counts,
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return receive().await;
     }
-    let mebibytes = arguments.amount(MEBIBYTES, 32);
-    let mut receiver = Second::start(&[RECEIVE], None)?;
-    let sender = Arc::new(Sender::start(&receiver.line()?).await?);
-    let held = sender.compare_latency(mebibytes).await?;
+    let mebibytes = arguments.workload_size(MEBIBYTES, 32);
+    let mut receiver = ChildProcess::start(&[RECEIVE], None)?;
+    let sender = Arc::new(Sender::start(&receiver.read_line()?).await?);
+    let within_limits = sender.compare_latency(mebibytes).await?;
     sender.compare_tells(mebibytes).await?;
     for size in [KIB, 64 * KIB, MIB, 16 * MIB - KIB] {
-        sender.measure(size, mebibytes).await?;
+        sender.measure_throughput(size, mebibytes).await?;
     }
-    sender.node.shutdown(WAIT).await;
-    if held || !arguments.is("--bench") { Ok(()) } else { Err("the bar is missed".into()) }
+    sender.node.shutdown(TIMEOUT).await;
+    if within_limits || !arguments.contains("--bench") {
+        Ok(())
+    } else {
+        Err("the bar is missed".into())
+    }
 }
 
 /// The sending node, with references to the receiver's actors.
@@ -92,88 +96,97 @@ struct Sender {
 }
 
 impl Sender {
-    async fn start(receiver: &str) -> Result<Self, Failure> {
-        let (heard, echoes) = mpsc::unbounded_channel();
-        let builder = Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(Heard(heard));
+    async fn start(receiver: &str) -> Result<Self, BoxError> {
+        let (echo_sender, echoes) = mpsc::unbounded_channel();
+        let builder =
+            Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(EchoListener(echo_sender));
         let node = builder.start().await?;
-        let at = |path| node.resolve(format!("{receiver}{path}"));
-        let (load, note, count) = (at("/user/load")?, at("/user/note")?, at("/user/count")?);
+        let resolve = |path| node.resolve(format!("{receiver}{path}"));
+        let (load, note, count) =
+            (resolve("/user/load")?, resolve("/user/note")?, resolve("/user/count")?);
         let sender =
             Self { peer: receiver.parse()?, echoes: echoes.into(), load, note, count, node };
-        sender.counted().await?;
+        sender.query_counts().await?;
         Ok(sender)
     }
 
     /// Prints round-trip times on an idle link, with CPU-bound threads, and during a transfer.
     /// Returns whether the latency limits are met.
-    async fn compare_latency(self: &Arc<Self>, mebibytes: u64) -> Result<bool, Failure> {
-        let (mut idle, mut computing, mut busy) = <(Trips, Trips, Trips)>::default();
-        let mut took = Duration::ZERO;
-        for _ in 0..TURNS {
-            idle.add(self.round_trips(tokio::time::sleep(TURN)).await?);
-            let threads = Computing::start();
-            computing.add(self.round_trips(tokio::time::sleep(TURN)).await?);
+    async fn compare_latency(self: &Arc<Self>, mebibytes: u64) -> Result<bool, BoxError> {
+        let (mut idle, mut cpu_load, mut busy) = <(RoundTrips, RoundTrips, RoundTrips)>::default();
+        let mut elapsed = Duration::ZERO;
+        for _ in 0..ROUNDS {
+            idle.add(self.round_trips(tokio::time::sleep(PHASE_TIME)).await?);
+            let threads = CpuLoad::start();
+            cpu_load.add(self.round_trips(tokio::time::sleep(PHASE_TIME)).await?);
             drop(threads);
-            let begun = Instant::now();
-            busy.add(self.round_trips(self.transfer_beside(mebibytes)).await?);
-            took += begun.elapsed();
+            let started = Instant::now();
+            busy.add(self.round_trips(self.transfer_in_background(mebibytes)).await?);
+            elapsed += started.elapsed();
         }
-        let took = took.as_secs_f64() / f64::from(TURNS);
-        println!("transfer of {mebibytes} MiB in messages of 16 MiB: {took:.2} s");
-        let pings = hold_bar("ping", [idle.pings, computing.pings, busy.pings]);
-        let asks = hold_bar("ask", [idle.asks, computing.asks, busy.asks]);
+        let elapsed = elapsed.as_secs_f64() / f64::from(ROUNDS);
+        println!("transfer of {mebibytes} MiB in messages of 16 MiB: {elapsed:.2} s");
+        let pings = check_limits("ping", [idle.pings, cpu_load.pings, busy.pings]);
+        let asks = check_limits("ask", [idle.asks, cpu_load.asks, busy.asks]);
         Ok(pings && asks)
     }
 
     /// Prints the rate of small tells with and without a concurrent transfer.
-    async fn compare_tells(self: &Arc<Self>, mebibytes: u64) -> Result<(), Failure> {
-        let idle = self.notes(tokio::time::sleep(IDLE)).await?;
-        let busy = self.notes(self.transfer_beside(mebibytes)).await?;
+    async fn compare_tells(self: &Arc<Self>, mebibytes: u64) -> Result<(), BoxError> {
+        let idle = self.tell_rate(tokio::time::sleep(IDLE_TIME)).await?;
+        let busy = self.tell_rate(self.transfer_in_background(mebibytes)).await?;
         println!("small tells: alone {idle:.0}/s, during a transfer {busy:.0}/s");
         Ok(())
     }
 
-    async fn measure(&self, size: usize, mebibytes: u64) -> Result<(), Failure> {
-        let begun = Instant::now();
+    async fn measure_throughput(&self, size: usize, mebibytes: u64) -> Result<(), BoxError> {
+        let started = Instant::now();
         let bytes = self.transfer(size, mebibytes).await?;
-        let rate = figure(bytes) / begun.elapsed().as_secs_f64() / 1e9;
-        let (here, there) = (peak() / 1024, self.counted().await?.peak / 1024);
-        println!("{} KiB: {rate:.2} GB/s, peak {here} MiB here, {there} MiB there", size / KIB);
+        let rate = to_f64(bytes) / started.elapsed().as_secs_f64() / 1e9;
+        let (sender_peak, receiver_peak) =
+            (peak_memory_kib() / 1024, self.query_counts().await?.peak / 1024);
+        println!(
+            "{} KiB: {rate:.2} GB/s, peak {sender_peak} MiB here, {receiver_peak} MiB there",
+            size / KIB
+        );
         Ok(())
     }
 
     /// Transfers 16 MiB messages on a separate task, so that encoding does not delay the
     /// measurement.
-    async fn transfer_beside(self: &Arc<Self>, mebibytes: u64) -> Result<u64, Failure> {
+    async fn transfer_in_background(self: &Arc<Self>, mebibytes: u64) -> Result<u64, BoxError> {
         let this = Arc::clone(self);
         tokio::spawn(async move { this.transfer(16 * MIB - KIB, mebibytes).await }).await?
     }
 
     /// Sends `mebibytes` in messages of `size` bytes, and waits until all messages have arrived.
     /// Returns the number of bytes sent.
-    async fn transfer(&self, size: usize, mebibytes: u64) -> Result<u64, Failure> {
+    async fn transfer(&self, size: usize, mebibytes: u64) -> Result<u64, BoxError> {
         let (load, size) = (Load { text: "x".repeat(size) }, size as u64);
         let messages = (mebibytes * MIB as u64).div_ceil(size);
-        let before = self.counted().await?.loads;
+        let before = self.query_counts().await?.loads;
         for _ in 0..messages {
             self.load.send(&load).await?;
         }
-        while self.counted().await?.loads < before + messages {
+        while self.query_counts().await?.loads < before + messages {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         Ok(messages * size)
     }
 
     /// Measures the round-trip times of pings and asks, in microseconds, until `during` completes.
-    async fn round_trips<T>(&self, during: impl Future<Output = T>) -> Result<Trips, Failure> {
-        let mut trips = Trips::default();
+    async fn round_trips<T>(
+        &self,
+        during: impl Future<Output = T>,
+    ) -> Result<RoundTrips, BoxError> {
+        let mut trips = RoundTrips::default();
         let measuring = async {
             while let (Ok(ping), Ok(ask)) =
-                (micros(self.ping()).await, micros(self.counted()).await)
+                (time_micros(self.ping()).await, time_micros(self.query_counts()).await)
             {
                 trips.pings.push(ping);
                 trips.asks.push(ask);
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(PING_INTERVAL).await;
             }
         };
         tokio::select! { biased;
@@ -183,25 +196,25 @@ impl Sender {
     }
 
     /// Sends small tells until `during` completes. Returns the number received per second.
-    async fn notes<T>(&self, during: impl Future<Output = T>) -> Result<f64, Failure> {
-        let before = self.counted().await?.notes;
+    async fn tell_rate<T>(&self, during: impl Future<Output = T>) -> Result<f64, BoxError> {
+        let before = self.query_counts().await?.notes;
         let note = self.note.clone();
-        let telling = tokio::spawn(async move {
+        let tell_task = tokio::spawn(async move {
             loop {
                 if let Err(error) = note.send(&Note(0)).await {
                     return error;
                 }
             }
         });
-        let begun = Instant::now();
+        let started = Instant::now();
         during.await;
-        let arrived = self.counted().await?.notes - before;
-        let took = begun.elapsed().as_secs_f64();
-        telling.abort();
-        Ok(figure(arrived) / took)
+        let arrived = self.query_counts().await?.notes - before;
+        let elapsed = started.elapsed().as_secs_f64();
+        tell_task.abort();
+        Ok(to_f64(arrived) / elapsed)
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self) -> Result<(), BoxError> {
         let mut echoes = self.echoes.lock().await;
         // A cancelled measurement may have left an echo in the channel.
         while echoes.try_recv().is_ok() {}
@@ -209,15 +222,15 @@ impl Sender {
         echoes.recv().await.ok_or_else(|| "the node has ended".into())
     }
 
-    async fn counted(&self) -> Result<Counted, Failure> {
-        Ok(self.count.ask(&Count, WAIT).await?)
+    async fn query_counts(&self) -> Result<Counts, BoxError> {
+        Ok(self.count.ask(&Count, TIMEOUT).await?)
     }
 }
 
 /// A gossip sink that signals each echoed PDU on a channel.
-struct Heard(mpsc::UnboundedSender<()>);
+struct EchoListener(mpsc::UnboundedSender<()>);
 
-impl GossipSink for Heard {
+impl GossipSink for EchoListener {
     fn receive(&self, _: &UniqueAddress, _: &[u8]) {
         if self.0.send(()).is_err() {
             eprintln!("nobody waits for an echo");
@@ -236,61 +249,61 @@ impl GossipSink for Echo {
     }
 }
 
-async fn receive() -> Result<(), Failure> {
-    let this = Arc::new(OnceLock::new());
+async fn receive() -> Result<(), BoxError> {
+    let node_cell = Arc::new(OnceLock::new());
     let builder =
-        Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(Echo(Arc::clone(&this)));
+        Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(Echo(Arc::clone(&node_cell)));
     let node = builder.start().await?;
-    drop(this.set(node.clone()));
+    drop(node_cell.set(node.clone()));
     let (loads, notes) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (load, note) = (Arc::clone(&loads), Arc::clone(&notes));
-    node.register("/user/load", move |load_in: Load| {
-        std::hint::black_box(load_in.text);
-        load.fetch_add(1, Ordering::Relaxed);
+    let (load_count, note_count) = (Arc::clone(&loads), Arc::clone(&notes));
+    node.register("/user/load", move |load: Load| {
+        std::hint::black_box(load.text);
+        load_count.fetch_add(1, Ordering::Relaxed);
     })?;
     node.register("/user/note", move |_: Note| {
-        note.fetch_add(1, Ordering::Relaxed);
+        note_count.fetch_add(1, Ordering::Relaxed);
     })?;
     node.spawn("/user/count", move |_: Count, cx: &mut Context| {
         let (loads, notes) = (loads.load(Ordering::Relaxed), notes.load(Ordering::Relaxed));
-        std::future::ready(cx.reply(&Counted { loads, notes, peak: peak() }))
+        std::future::ready(cx.reply(&Counts { loads, notes, peak: peak_memory_kib() }))
     })?;
     println!("{}", node.address());
     tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
-    node.shutdown(WAIT).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 /// Round-trip times in microseconds.
 #[derive(Default)]
-struct Trips {
+struct RoundTrips {
     pings: Vec<f64>,
     asks: Vec<f64>,
 }
 
-impl Trips {
-    fn add(&mut self, more: Self) {
-        self.pings.extend(more.pings);
-        self.asks.extend(more.asks);
+impl RoundTrips {
+    fn add(&mut self, other: Self) {
+        self.pings.extend(other.pings);
+        self.asks.extend(other.asks);
     }
 }
 
 /// Runs CPU-bound threads until dropped. The thread count matches the load of a transfer on the
 /// sending side.
-struct Computing(Arc<AtomicBool>);
+struct CpuLoad(Arc<AtomicBool>);
 
-impl Computing {
+impl CpuLoad {
     fn start() -> Self {
-        let is_over = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::new(AtomicBool::new(false));
         for _ in 0..2 {
-            let is_over = Arc::clone(&is_over);
-            std::thread::spawn(move || while !is_over.load(Ordering::Relaxed) {});
+            let stopped = Arc::clone(&stopped);
+            std::thread::spawn(move || while !stopped.load(Ordering::Relaxed) {});
         }
-        Self(is_over)
+        Self(stopped)
     }
 }
 
-impl Drop for Computing {
+impl Drop for CpuLoad {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -298,63 +311,68 @@ impl Drop for Computing {
 
 /// Prints the round-trip times for the three conditions. Returns whether the times during a
 /// transfer are within the limits.
-fn hold_bar(what: &str, trips: [Vec<f64>; 3]) -> bool {
-    let [idle, computing, busy] = trips.map(Spread::of);
-    let (p50, p99) = (MOST_TIMES * idle.p50, MOST_MICROS.max(MOST_TIMES * computing.p99));
-    let held = busy.p50 <= p50 && busy.p99 <= p99;
-    println!("{what} idle: {idle}");
-    println!("{what} beside computing threads: {computing}");
-    println!("{what} during a transfer: {busy}");
+fn check_limits(label: &str, trips: [Vec<f64>; 3]) -> bool {
+    let [idle, cpu_load, busy] = trips.map(LatencySummary::from_samples);
+    let (p50, p99) = (MAX_FACTOR * idle.p50, P99_FLOOR_MICROS.max(MAX_FACTOR * cpu_load.p99));
+    let within_limits = busy.p50 <= p50 && busy.p99 <= p99;
+    println!("{label} idle: {idle}");
+    println!("{label} beside computing threads: {cpu_load}");
+    println!("{label} during a transfer: {busy}");
     println!(
-        "{what} ratio to idle p50 {:.1} p99 {:.1}; bar p50 {p50:.0} us, p99 {p99:.0} us: {}",
+        "{label} ratio to idle p50 {:.1} p99 {:.1}; bar p50 {p50:.0} us, p99 {p99:.0} us: {}",
         busy.p50 / idle.p50,
         busy.p99 / idle.p99,
-        if held { "held" } else { "missed" },
+        if within_limits { "held" } else { "missed" },
     );
-    held
+    within_limits
 }
 
 /// Summary statistics of round-trip times, in microseconds.
-struct Spread {
+struct LatencySummary {
     p50: f64,
     p99: f64,
-    most: f64,
+    max: f64,
     count: usize,
 }
 
-impl Spread {
-    fn of(mut figures: Vec<f64>) -> Self {
-        figures.sort_by(f64::total_cmp);
-        let at = |part: usize| {
-            let index = (figures.len() * part / 100).min(figures.len().saturating_sub(1));
-            figures.get(index).copied().unwrap_or_default()
+impl LatencySummary {
+    fn from_samples(mut samples: Vec<f64>) -> Self {
+        samples.sort_by(f64::total_cmp);
+        let percentile = |percent: usize| {
+            let index = (samples.len() * percent / 100).min(samples.len().saturating_sub(1));
+            samples.get(index).copied().unwrap_or_default()
         };
-        Self { p50: at(50), p99: at(99), most: at(100), count: figures.len() }
+        Self {
+            p50: percentile(50),
+            p99: percentile(99),
+            max: percentile(100),
+            count: samples.len(),
+        }
     }
 }
 
-impl std::fmt::Display for Spread {
+impl std::fmt::Display for LatencySummary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { p50, p99, most, count } = self;
-        write!(f, "p50 {p50:.0} us, p99 {p99:.0} us, most {most:.0} us, of {count}")
+        let Self { p50, p99, max, count } = self;
+        write!(f, "p50 {p50:.0} us, p99 {p99:.0} us, most {max:.0} us, of {count}")
     }
 }
 
-async fn micros<T>(trip: impl Future<Output = Result<T, Failure>>) -> Result<f64, Failure> {
-    let begun = Instant::now();
+async fn time_micros<T>(trip: impl Future<Output = Result<T, BoxError>>) -> Result<f64, BoxError> {
+    let started = Instant::now();
     trip.await?;
-    Ok(begun.elapsed().as_secs_f64() * 1e6)
+    Ok(started.elapsed().as_secs_f64() * 1e6)
 }
 
 /// Returns the peak resident memory of this process in KiB, or 0 if unavailable.
-fn peak() -> u64 {
+fn peak_memory_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or_default()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn figure(count: u64) -> f64 {
+fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -362,13 +380,13 @@ const RECEIVE: &str = "receive";
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const MEBIBYTES: u64 = 256;
-const IDLE: Duration = Duration::from_secs(1);
-/// The number of rounds (`TURNS`), and the duration of each phase other than the transfer (`TURN`).
-const TURNS: u32 = 8;
-const TURN: Duration = Duration::from_millis(300);
-/// The latency limits: a factor over the baseline (`MOST_TIMES`), and a p99 in microseconds that is
-/// always acceptable (`MOST_MICROS`).
-const MOST_TIMES: f64 = 5.0;
-const MOST_MICROS: f64 = 2000.0;
-const PAUSE: Duration = Duration::from_micros(200);
-const WAIT: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_secs(1);
+/// The number of rounds (`ROUNDS`), and the duration of each phase other than the transfer (`PHASE_TIME`).
+const ROUNDS: u32 = 8;
+const PHASE_TIME: Duration = Duration::from_millis(300);
+/// The latency limits: a factor over the baseline (`MAX_FACTOR`), and a p99 in microseconds that is
+/// always acceptable (`P99_FLOOR_MICROS`).
+const MAX_FACTOR: f64 = 5.0;
+const P99_FLOOR_MICROS: f64 = 2000.0;
+const PING_INTERVAL: Duration = Duration::from_micros(200);
+const TIMEOUT: Duration = Duration::from_secs(60);

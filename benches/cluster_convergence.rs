@@ -1,7 +1,7 @@
 //! Cluster convergence benchmark: time in simulated seconds, and traffic in bytes per node per
 //! second.
 //!
-//! `cargo bench --features testkit --bench cluster_convergence [-- SIZE ... | hour]`
+//! `cargo bench --features testkit --bench cluster_convergence [-- SIZE ... | run_lossy_hour]`
 //!
 //! The results are independent of the machine; only the running time varies. A run takes about half
 //! a minute for 100 members, and several minutes for 1,000.
@@ -15,11 +15,12 @@ use tellwire::membership::event::ClusterEvent;
 use tellwire::testkit::cluster::{Failure, NetworkSettings, SimCluster, SimSettings, Wire};
 
 fn main() -> Result<(), Failure> {
-    let arguments: Vec<String> = env::args().skip(1).filter(|it| !it.starts_with("--")).collect();
-    let sizes: Vec<u16> = arguments.iter().filter_map(|it| it.parse().ok()).collect();
-    if sizes.is_empty() || arguments.iter().any(|it| it == "hour") {
+    let arguments: Vec<String> =
+        env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
+    let sizes: Vec<u16> = arguments.iter().filter_map(|argument| argument.parse().ok()).collect();
+    if sizes.is_empty() || arguments.iter().any(|argument| argument == "hour") {
         for nodes in [10, 30] {
-            hour(nodes)?;
+            run_lossy_hour(nodes)?;
         }
     }
     let sizes = match (sizes.is_empty(), arguments.is_empty()) {
@@ -30,13 +31,13 @@ fn main() -> Result<(), Failure> {
         "{:>7} {:<16} {:>9} {:>12} {:>12}",
         "members", "what", "seconds", "bytes/node/s", "heartbeats"
     );
-    sizes.into_iter().try_for_each(course)
+    sizes.into_iter().try_for_each(run_scenario)
 }
 
 /// Measures four phases: all `nodes` join at once, the cluster idles, another node joins, and a
 /// node crashes.
-fn course(nodes: u16) -> Result<(), Failure> {
-    let wall = Instant::now();
+fn run_scenario(nodes: u16) -> Result<(), Failure> {
+    let started = Instant::now();
     let mut cluster = SimCluster::with_invariants(settings(7), Vec::new());
     let seeds: Vec<u16> = (1..=nodes.min(3)).collect();
     cluster.boot(1..=nodes, &seeds);
@@ -48,40 +49,42 @@ fn course(nodes: u16) -> Result<(), Failure> {
     measure(&mut cluster, nodes, "one joins", SimCluster::agrees)?;
     cluster.crash(nodes);
     measure(&mut cluster, nodes, "one crashes", SimCluster::agrees)?;
-    println!("{nodes:>7} took {:.1} s to compute", wall.elapsed().as_secs_f64());
+    println!("{nodes:>7} took {:.1} s to compute", started.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Runs the cluster until `is_there` returns true or `LONGEST` expires, then prints the elapsed
+/// Runs the cluster until `is_done` returns true or `PHASE_TIMEOUT` expires, then prints the elapsed
 /// time and the traffic.
 fn measure(
     cluster: &mut SimCluster,
     nodes: u16,
-    what: &str,
-    is_there: impl Fn(&SimCluster) -> bool,
+    phase: &str,
+    is_done: impl Fn(&SimCluster) -> bool,
 ) -> Result<(), Failure> {
-    let (since, before) = (cluster.elapsed(), sent(cluster, nodes));
-    while !is_there(cluster) && cluster.elapsed() - since < LONGEST {
-        cluster.run_for(SLICE)?;
+    let (started, before) = (cluster.elapsed(), bytes_sent(cluster, nodes));
+    while !is_done(cluster) && cluster.elapsed() - started < PHASE_TIMEOUT {
+        cluster.run_for(STEP)?;
     }
-    let seconds = (cluster.elapsed() - since).as_secs_f64();
-    let after = sent(cluster, nodes);
-    let [all, heartbeats] =
+    let seconds = (cluster.elapsed() - started).as_secs_f64();
+    let after = bytes_sent(cluster, nodes);
+    let [total, heartbeats] =
         [0, 1].map(|kind| (after[kind] - before[kind]) as f64 / f64::from(nodes) / seconds);
-    let missed = if is_there(cluster) { "" } else { " and is not there" };
-    println!("{nodes:>7} {what:<16} {seconds:>9.1} {all:>12.0} {heartbeats:>12.0}{missed}");
+    let suffix = if is_done(cluster) { "" } else { " and is not there" };
+    println!("{nodes:>7} {phase:<16} {seconds:>9.1} {total:>12.0} {heartbeats:>12.0}{suffix}");
     Ok(())
 }
 
 /// Returns the bytes sent by all nodes: first the total, then the bytes of heartbeats.
-fn sent(cluster: &SimCluster, nodes: u16) -> [u64; 2] {
+fn bytes_sent(cluster: &SimCluster, nodes: u16) -> [u64; 2] {
     let traffic = (1..=nodes + 1).map(|node| cluster.traffic(node));
-    traffic.fold([0; 2], |[all, beats], it| [all + it.bytes, beats + it.heartbeat_bytes])
+    traffic.fold([0; 2], |[total, heartbeats], traffic| {
+        [total + traffic.bytes, heartbeats + traffic.heartbeat_bytes]
+    })
 }
 
 /// Counts removals and unreachable events in a simulated hour with 5% loss, 200 ms jitter, and a 2
 /// s process pause every 10 s.
-fn hour(nodes: u16) -> Result<(), Failure> {
+fn run_lossy_hour(nodes: u16) -> Result<(), Failure> {
     let network = NetworkSettings::default()
         .with_delay(Duration::from_millis(20), Duration::from_millis(200))
         .with_loss(0.05);
@@ -94,8 +97,8 @@ fn hour(nodes: u16) -> Result<(), Failure> {
         cluster.resume(node);
         cluster.run_for(Duration::from_secs(8))?;
     }
-    let count = |is_it: fn(&ClusterEvent) -> bool| {
-        (1..=nodes).flat_map(|node| cluster.events(node)).filter(|event| is_it(event)).count()
+    let count = |predicate: fn(&ClusterEvent) -> bool| {
+        (1..=nodes).flat_map(|node| cluster.events(node)).filter(|event| predicate(event)).count()
     };
     let unreachable = count(|event| matches!(event, ClusterEvent::Unreachable(_)));
     let removed = count(|event| matches!(event, ClusterEvent::Removed { .. }));
@@ -111,6 +114,6 @@ fn settings(seed: u64) -> SimSettings {
 }
 
 /// The resolution of the time measurements.
-const SLICE: Duration = Duration::from_millis(100);
+const STEP: Duration = Duration::from_millis(100);
 /// The timeout for each phase, in simulated time.
-const LONGEST: Duration = Duration::from_secs(180);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(180);

@@ -26,7 +26,7 @@ use tellwire::testkit::Process;
 use tellwire::testkit::proxy::Cut;
 use tokio::time::Instant;
 
-use crate::process_cluster::Stage;
+use crate::process_cluster::ProcessCluster;
 
 #[tokio::main]
 async fn main() {
@@ -36,79 +36,87 @@ async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if !arguments.iter().any(|argument| argument == "--bench") {
         // Without `--bench`, run only a smoke test.
-        heals(3, Cut::Reset, 1, Duration::ZERO).await;
+        measure_heals(3, Cut::Reset, 1, Duration::ZERO).await;
         return;
     }
-    let heals_each = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(5);
-    let course = |members, cut| heals(members, cut, heals_each, LONG_ENOUGH);
+    let rounds = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(5);
+    let scenario = |members, cut| measure_heals(members, cut, rounds, MIN_PARTITION_TIME);
     let (five_silent, five_reset, nine_silent, nine_reset) = tokio::join!(
-        course(5, Cut::Silent),
-        course(5, Cut::Reset),
-        course(9, Cut::Silent),
-        course(9, Cut::Reset),
+        scenario(5, Cut::Silent),
+        scenario(5, Cut::Reset),
+        scenario(9, Cut::Silent),
+        scenario(9, Cut::Reset),
     );
     println!(
         "{:>7} {:<7} {:>8} {:>8} {:>8} {:>8}",
         "members", "cut", "median", "least", "most", "bar"
     );
-    let mut is_within = true;
-    for (members, cut, times, bar) in [
-        (5, Cut::Silent, five_silent, FIVE_WITHIN),
-        (5, Cut::Reset, five_reset, FIVE_WITHIN),
-        (9, Cut::Silent, nine_silent, NINE_WITHIN),
-        (9, Cut::Reset, nine_reset, NINE_WITHIN),
+    let mut within_limits = true;
+    for (members, cut, times, limit) in [
+        (5, Cut::Silent, five_silent, LIMIT_5_MEMBERS),
+        (5, Cut::Reset, five_reset, LIMIT_5_MEMBERS),
+        (9, Cut::Silent, nine_silent, LIMIT_9_MEMBERS),
+        (9, Cut::Reset, nine_reset, LIMIT_9_MEMBERS),
     ] {
-        is_within &= report(members, cut, times, bar);
+        within_limits &= report(members, cut, times, limit);
     }
-    assert!(is_within, "a bar is missed");
+    assert!(within_limits, "a bar is missed");
 }
 
 /// Partitions and heals a cluster `count` times, and returns the convergence time after each heal.
-async fn heals(members: usize, cut: Cut, count: u32, hold: Duration) -> Vec<Duration> {
-    let stage =
-        Stage::new(members, |name| Process::program(std::env::current_exe().unwrap(), name));
-    let mut stage = stage.await.with(member::PACE, "default").with(member::STABLE_AFTER, NEVER);
+async fn measure_heals(
+    members: usize,
+    cut: Cut,
+    count: u32,
+    partition_time: Duration,
+) -> Vec<Duration> {
+    let cluster = ProcessCluster::new(members, |name| {
+        Process::program(std::env::current_exe().unwrap(), name)
+    });
+    let mut cluster =
+        cluster.await.with(member::TIMING, "default").with(member::STABLE_AFTER, DOWNING_DELAY_MS);
     let all: Vec<usize> = (0..members).collect();
-    stage.form(0..members).await;
+    cluster.form(0..members).await;
     let mut times = Vec::new();
-    for turn in 0..count {
-        stage.mesh.split(&[0, 1], cut);
-        let parted = Instant::now();
+    for round in 0..count {
+        cluster.mesh.split(&[0, 1], cut);
+        let partitioned_at = Instant::now();
         for member in &all {
             let lost = if *member < 2 { members - 1 } else { 0 };
-            stage.lost(*member, lost).await;
+            cluster.wait_unreachable(*member, lost).await;
         }
         // Heal at a different point of the backoff interval in each round.
-        tokio::time::sleep_until(parted + hold + turn * PHASE).await;
-        let healed = Instant::now();
-        stage.mesh.heal();
-        stage.all_up(&all).await;
-        times.push(healed.elapsed());
-        println!("{members} members, {cut:?}: {:.2} s", healed.elapsed().as_secs_f64());
+        tokio::time::sleep_until(partitioned_at + partition_time + round * PARTITION_TIME_STEP)
+            .await;
+        let healed_at = Instant::now();
+        cluster.mesh.heal();
+        cluster.wait_all_up(&all).await;
+        times.push(healed_at.elapsed());
+        println!("{members} members, {cut:?}: {:.2} s", healed_at.elapsed().as_secs_f64());
     }
-    stage.nobody_downed();
+    cluster.assert_none_downed();
     times
 }
 
-/// Prints the results of a scenario, and returns whether the median is within the limit `bar`.
-fn report(members: usize, cut: Cut, mut times: Vec<Duration>, bar: Duration) -> bool {
+/// Prints the results of a scenario, and returns whether the median is within the limit `limit`.
+fn report(members: usize, cut: Cut, mut times: Vec<Duration>, limit: Duration) -> bool {
     times.sort();
     let median = times[times.len() / 2];
-    let [median_s, least, most] =
+    let [median_s, min, max] =
         [median, times[0], times[times.len() - 1]].map(|time| time.as_secs_f64());
     let cut = format!("{cut:?}");
     println!(
-        "{members:>7} {cut:<7} {median_s:>6.2} s {least:>6.2} s {most:>6.2} s {:>6.2} s",
-        bar.as_secs_f64()
+        "{members:>7} {cut:<7} {median_s:>6.2} s {min:>6.2} s {max:>6.2} s {:>6.2} s",
+        limit.as_secs_f64()
     );
-    median <= bar
+    median <= limit
 }
 
-const FIVE_WITHIN: Duration = Duration::from_secs(3);
-const NINE_WITHIN: Duration = Duration::from_secs(5);
+const LIMIT_5_MEMBERS: Duration = Duration::from_secs(3);
+const LIMIT_9_MEMBERS: Duration = Duration::from_secs(5);
 /// The time after which every backoff has reached its maximum.
-const LONG_ENOUGH: Duration = Duration::from_secs(13);
+const MIN_PARTITION_TIME: Duration = Duration::from_secs(13);
 /// The amount by which each partition lasts longer than the previous partition.
-const PHASE: Duration = Duration::from_millis(2_700);
+const PARTITION_TIME_STEP: Duration = Duration::from_millis(2_700);
 /// The downing delay in milliseconds, long enough never to expire during a run.
-const NEVER: u64 = 3_600_000;
+const DOWNING_DELAY_MS: u64 = 3_600_000;

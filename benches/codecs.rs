@@ -7,7 +7,7 @@
 //! most 1.15.
 //!
 //! This program measures the overhead in time. `benches/guard` measures the overhead in
-//! instructions, by running this program under callgrind with `--decode FORMAT guarded|bare TIMES`.
+//! instructions, by running this program under callgrind with `--decode FORMAT guarded|bare DURATION_UNITS`.
 //!
 //! Each time is the median of many rounds. Every round runs all formats, so that a slowdown of the
 //! machine affects them equally.
@@ -28,7 +28,7 @@ use tellwire_protobuf::Protobuf;
 #[path = "common/mod.rs"]
 mod common;
 
-use common::{Task, median};
+use common::{TimedOperation, median};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 struct Order {
@@ -67,9 +67,10 @@ struct Flat {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = std::env::args().skip_while(|word| word != "--decode").collect();
+    let arguments: Vec<String> =
+        std::env::args().skip_while(|argument| argument != "--decode").collect();
     match &arguments[..] {
-        [_, format, side, times] => decode_only(format, side, times.parse()?),
+        [_, format, mode, times] => decode_only(format, mode, times.parse()?),
         _ => print_table(),
     }
     Ok(())
@@ -77,80 +78,80 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn print_table() {
     let messages = [order(2), order(315)];
-    let mut contenders = [
-        Contender::new::<Bincode>("bincode", &messages),
-        Contender::new::<Postcard>("postcard", &messages),
-        Contender::new::<MessagePack>("messagepack", &messages),
-        Contender::new::<Cbor>("cbor", &messages),
-        Contender::new::<Protobuf>("protobuf", &messages),
-        Contender::new::<Json>("json", &messages),
+    let mut benches = [
+        FormatBench::new::<Bincode>("bincode", &messages),
+        FormatBench::new::<Postcard>("postcard", &messages),
+        FormatBench::new::<MessagePack>("messagepack", &messages),
+        FormatBench::new::<Cbor>("cbor", &messages),
+        FormatBench::new::<Protobuf>("protobuf", &messages),
+        FormatBench::new::<Json>("json", &messages),
     ];
     for _ in 0..ROUNDS {
-        contenders.iter_mut().for_each(Contender::take_a_turn);
+        benches.iter_mut().for_each(FormatBench::run_batch);
     }
-    let mut duels = FORMATS.map(Duel::new);
-    for _ in 0..DUEL_ROUNDS {
-        duels.iter_mut().for_each(Duel::take_a_turn);
+    let mut comparisons = FORMATS.map(GuardComparison::new);
+    for _ in 0..COMPARISON_ROUNDS {
+        comparisons.iter_mut().for_each(GuardComparison::run_batch);
     }
     println!(
         "| format | small message | encode | decode | large one | encode | decode | flat one, guarded | guarded / bare |"
     );
     println!("|---|---:|---:|---:|---:|---:|---:|---:|---:|");
-    for contender in &contenders {
-        contender.print();
-        match duels.iter().find(|duel| duel.format.name == contender.name) {
-            Some(duel) => duel.print(),
+    for bench in &benches {
+        bench.print();
+        match comparisons.iter().find(|comparison| comparison.format.name == bench.name) {
+            Some(comparison) => comparison.print(),
             None => println!(" | | no guard |"),
         }
     }
 }
 
 /// The measurements of a format, for all messages.
-struct Contender {
+struct FormatBench {
     name: &'static str,
-    tracks: Vec<Track>,
+    message_benches: Vec<MessageBench>,
 }
 
-impl Contender {
+impl FormatBench {
     fn new<C: Codec<Order>>(name: &'static str, messages: &[Order]) -> Self {
-        Self { name, tracks: messages.iter().map(Track::new::<C>).collect() }
+        Self { name, message_benches: messages.iter().map(MessageBench::new::<C>).collect() }
     }
 
-    fn take_a_turn(&mut self) {
-        for track in &mut self.tracks {
-            track.encode.take_a_turn();
-            track.decode.take_a_turn();
+    fn run_batch(&mut self) {
+        for bench in &mut self.message_benches {
+            bench.encode.run_batch();
+            bench.decode.run_batch();
         }
     }
 
     fn print(&self) {
         print!("| {}", self.name);
-        for track in &self.tracks {
-            let (encode, decode) = (track.encode.median(), track.decode.median());
-            print!(" | {} B | {encode:.0} ns | {decode:.0} ns", track.size);
+        for bench in &self.message_benches {
+            let (encode, decode) = (bench.encode.median(), bench.decode.median());
+            print!(" | {} B | {encode:.0} ns | {decode:.0} ns", bench.size);
         }
     }
 }
 
 /// The measurements of a format for a single message.
-struct Track {
+struct MessageBench {
     size: usize,
-    encode: Task<'static>,
-    decode: Task<'static>,
+    encode: TimedOperation<'static>,
+    decode: TimedOperation<'static>,
 }
 
-impl Track {
+impl MessageBench {
     fn new<C: Codec<Order>>(message: &Order) -> Self {
         let mut bytes = Vec::new();
         C::encode(message, &mut bytes).expect("the message is encodable");
         assert_eq!(C::decode(&bytes).as_ref(), Ok(message));
         let (size, message, mut out) = (bytes.len(), message.clone(), Vec::new());
-        let encode = Task::new(move || {
+        let encode = TimedOperation::new(move || {
             out.clear();
             C::encode(black_box(&message), &mut out).expect("the message is encodable");
             black_box(&out);
         });
-        let decode = Task::new(move || {
+        let decode = TimedOperation::new(move || {
             black_box(C::decode(black_box(&bytes)).expect("the bytes are a message"));
         });
         Self { size, encode, decode }
@@ -177,7 +178,7 @@ impl Format {
         Self { name, encode, guarded: |bytes| C::decode(bytes).ok(), bare }
     }
 
-    fn decoding(self, decode: Decode) -> impl FnMut() {
+    fn decode_operation(self, decode: Decode) -> impl FnMut() {
         let mut bytes = Vec::new();
         (self.encode)(&flat(), &mut bytes);
         assert_eq!(decode(&bytes), Some(flat()));
@@ -209,22 +210,22 @@ const FORMATS: [Format; 5] = [
 ];
 
 /// An interleaved comparison of a codec with its unguarded library.
-struct Duel {
+struct GuardComparison {
     format: Format,
-    guarded: Task<'static>,
-    bare: Task<'static>,
+    guarded: TimedOperation<'static>,
+    bare: TimedOperation<'static>,
 }
 
-impl Duel {
+impl GuardComparison {
     fn new(format: Format) -> Self {
-        let guarded = Task::new(format.decoding(format.guarded));
-        let bare = Task::new(format.decoding(format.bare));
+        let guarded = TimedOperation::new(format.decode_operation(format.guarded));
+        let bare = TimedOperation::new(format.decode_operation(format.bare));
         Self { format, guarded, bare }
     }
 
-    fn take_a_turn(&mut self) {
-        self.guarded.take_a_turn();
-        self.bare.take_a_turn();
+    fn run_batch(&mut self) {
+        self.guarded.run_batch();
+        self.bare.run_batch();
     }
 
     fn print(&self) {
@@ -236,9 +237,10 @@ impl Duel {
 
 /// Decodes a flat message `times` times and does nothing else, so that callgrind can count the
 /// instructions.
-fn decode_only(format: &str, side: &str, times: u32) {
+fn decode_only(format: &str, mode: &str, times: u32) {
     let format = FORMATS.into_iter().find(|known| known.name == format).expect("a guarded format");
-    let mut decode = format.decoding(if side == "bare" { format.bare } else { format.guarded });
+    let mut decode =
+        format.decode_operation(if mode == "bare" { format.bare } else { format.guarded });
     (0..times).for_each(|_| decode());
 }
 
@@ -273,4 +275,4 @@ fn flat() -> Flat {
 const ROUNDS: u32 = 201;
 
 /// The number of rounds of guarded and bare decoding, higher because the ratio must be precise.
-const DUEL_ROUNDS: u32 = 1001;
+const COMPARISON_ROUNDS: u32 = 1001;

@@ -21,7 +21,7 @@ use std::alloc::System;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use common::{Arguments, Failure, median};
+use common::{Arguments, BoxError, median};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tellwire::Node;
 use tellwire::node::Context;
@@ -32,10 +32,11 @@ use tokio::task::JoinSet;
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
     let parts = ["idle", "many", "ask", "leave"];
-    let wants = |part| !parts.iter().any(|it| arguments.is(it)) || arguments.is(part);
+    let wants =
+        |part| !parts.iter().any(|name| arguments.contains(name)) || arguments.contains(part);
     let divisor = arguments.divisor();
     if wants("idle") {
         idle(1, 1_000_000 / divisor).await?;
@@ -47,168 +48,172 @@ async fn main() -> Result<(), Failure> {
         ask(20_000 / divisor).await?;
     }
     if wants("leave") {
-        let (mut times, mut waits) = (Vec::new(), Vec::new());
+        let (mut times, mut latencies) = (Vec::new(), Vec::new());
         for _ in 0..5 {
-            let (took, longest) = leave(100_000 / divisor).await?;
-            times.push(took.as_secs_f64());
-            waits.push(1e3 * longest.as_secs_f64());
+            let (elapsed, max_latency) = leave(100_000 / divisor).await?;
+            times.push(elapsed.as_secs_f64());
+            latencies.push(1e3 * max_latency.as_secs_f64());
         }
-        let longest = waits.iter().copied().fold(0.0, f64::max);
+        let max_latency = latencies.iter().copied().fold(0.0, f64::max);
         println!(
             "{} entities of 1 KiB left a node in {:.2} s; the key that waited longest took {:.0} \
-             ms, in the worst of 5 runs {longest:.0} ms",
+             ms, in the worst of 5 runs {max_latency:.0} ms",
             100_000 / divisor,
             median(times),
-            median(waits)
+            median(latencies)
         );
     }
     Ok(())
 }
 
 /// Measures the memory per idle entity in a cluster of `nodes` nodes.
-async fn idle(nodes: usize, entities: u64) -> Result<(), Failure> {
-    let mut all = vec![node(None).await?];
+async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
+    let mut members = vec![node(None).await?];
     for _ in 1..nodes {
-        all.push(node(all.first()).await?);
+        members.push(node(members.first()).await?);
     }
     let mut hosts = Vec::new();
-    for node in &all {
+    for node in &members {
         hosts.push(host(node).await?);
     }
     let shards = || hosts.iter().map(|host| host.shards().len());
-    until(|| shards().all(|shards| shards >= 1_024 / nodes)).await;
-    let (region, begun) = (Region::new(ALLOCATOR), Instant::now());
+    wait_until(|| shards().all(|shards| shards >= 1_024 / nodes)).await;
+    let (region, started) = (Region::new(ALLOCATOR), Instant::now());
     for key in 0..entities {
-        all[0].entity("sum", &key.to_string()).send(&1_u64).await?;
+        members[0].entity("sum", &key.to_string()).send(&1_u64).await?;
     }
     let counts = || hosts.iter().map(|host| host.here() as u64);
     // The count includes the extra entity that `host` asked to confirm that a host is ready.
-    until(|| counts().sum::<u64>() > entities).await;
-    let took = begun.elapsed();
+    wait_until(|| counts().sum::<u64>() > entities).await;
+    let elapsed = started.elapsed();
     // Wait for the entities' tasks to finish.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let change = region.change();
-    let held = change.bytes_allocated - change.bytes_deallocated;
+    let allocated = change.bytes_allocated - change.bytes_deallocated;
     // Subtract the keys (a byte per digit) and the states (a `u64` in each actor).
     let keys: usize = (0..entities).map(|key| key.to_string().len()).sum();
-    let each = (held - keys) as f64 / entities as f64 - 8.0;
-    let (fewest, most) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
+    let bytes_per_entity = (allocated - keys) as f64 / entities as f64 - 8.0;
+    let (min, max) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
     println!(
-        "{entities} resting entities, {fewest} to {most} on each of {nodes} nodes, take {each:.0} \
-         bytes each, beside key and state; they began in {took:.1?}"
+        "{entities} resting entities, {min} to {max} on each of {nodes} nodes, take \
+         {bytes_per_entity:.0} bytes each, beside key and state; they began in {elapsed:.1?}"
     );
-    for node in all {
+    for node in members {
         node.shutdown(Duration::ZERO).await;
     }
     // Apply the limit only to large runs. With few entities, the fixed cost of the shard tables
     // dominates.
-    if each > 256.0 && entities >= 100_000 { Err("that is more than 256".into()) } else { Ok(()) }
+    if bytes_per_entity > 256.0 && entities >= 100_000 {
+        Err("that is more than 256".into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Compares the latency of an ask to an entity with an ask to a plain actor.
-async fn ask(asks: u64) -> Result<(), Failure> {
-    let there = node(None).await?;
-    let here = node(Some(&there)).await?;
-    let _host = host(&there).await?;
+async fn ask(asks: u64) -> Result<(), BoxError> {
+    let remote = node(None).await?;
+    let local = node(Some(&remote)).await?;
+    let _host = host(&remote).await?;
     let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
         *sum += number;
         cx.reply(sum)
     };
-    there.spawn_with("/user/sum", 0_u64, add)?;
-    let actor = here.resolve(there.path("/user/sum")?)?;
-    let entity = here.entity("sum", "ada");
-    let wait = Duration::from_secs(10);
-    let _: u64 = entity.ask(&1_u64, wait).await?;
-    let (mut plain, mut named) = (Vec::new(), Vec::new());
+    remote.spawn_with("/user/sum", 0_u64, add)?;
+    let actor = local.resolve(remote.path("/user/sum")?)?;
+    let entity = local.entity("sum", "ada");
+    let timeout = Duration::from_secs(10);
+    let _: u64 = entity.ask(&1_u64, timeout).await?;
+    let (mut actor_times, mut entity_times) = (Vec::new(), Vec::new());
     for _ in 0..11 {
-        let begun = Instant::now();
+        let started = Instant::now();
         for number in 0..asks {
-            let _: u64 = actor.ask(&number, wait).await?;
+            let _: u64 = actor.ask(&number, timeout).await?;
         }
-        plain.push(begun.elapsed().as_secs_f64());
-        let begun = Instant::now();
+        actor_times.push(started.elapsed().as_secs_f64());
+        let started = Instant::now();
         for number in 0..asks {
-            let _: u64 = entity.ask(&number, wait).await?;
+            let _: u64 = entity.ask(&number, timeout).await?;
         }
-        named.push(begun.elapsed().as_secs_f64());
+        entity_times.push(started.elapsed().as_secs_f64());
     }
-    let (plain, named) = (median(plain), median(named));
+    let (actor_time, entity_time) = (median(actor_times), median(entity_times));
     let micros = |seconds: f64| 1e6 * seconds / asks as f64;
     println!(
         "an ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
-        micros(plain),
-        micros(named),
-        named / plain
+        micros(actor_time),
+        micros(entity_time),
+        entity_time / actor_time
     );
     Ok(())
 }
 
 /// Hands off all entities to another node. Returns the duration of the handoff and the longest
 /// latency of an ask in the meantime.
-async fn leave(entities: u64) -> Result<(Duration, Duration), Failure> {
+async fn leave(entities: u64) -> Result<(Duration, Duration), BoxError> {
     let first = node(None).await?;
     let second = node(Some(&first)).await?;
-    let keep = async |state: &mut String, size: u64, cx: &mut Context| {
+    let grow = async |state: &mut String, size: u64, cx: &mut Context| {
         state.extend((state.len() as u64..size).map(|_| 'x'));
         cx.reply(&(state.len() as u64))
     };
-    let host = |node: &Node| node.entities_with("text", String::new(), keep).start();
+    let host = |node: &Node| node.entities_with("text", String::new(), grow).start();
     let leaving = host(&first)?;
-    let wait = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     let asks = |node: &Node, keys: Range<u64>, size: u64| {
         let asks = keys.map(|key| {
             let entity = node.entity("text", &key.to_string());
-            tokio::spawn(async move { entity.ask::<u64, u64>(&size, wait).await })
+            tokio::spawn(async move { entity.ask::<u64, u64>(&size, timeout).await })
         });
         asks.collect::<Vec<_>>()
     };
-    for begin in (0..entities).step_by(10_000) {
-        for asked in asks(&first, begin..entities.min(begin + 10_000), 1_024) {
-            asked.await??;
+    for start in (0..entities).step_by(10_000) {
+        for task in asks(&first, start..entities.min(start + 10_000), 1_024) {
+            task.await??;
         }
     }
     let staying = host(&second)?;
-    let has_all = async || {
+    let ask_until_moved = async || {
         let mut askers = JoinSet::new();
         // Use several askers, so that some ask is waiting from the start of each batch of shards.
         for _ in 0..32 {
-            askers.spawn(longest_wait(second.clone(), staying.clone(), entities));
+            askers.spawn(max_ask_latency(second.clone(), staying.clone(), entities));
         }
         askers.join_all().await.into_iter().max().unwrap_or_default()
     };
-    let begun = Instant::now();
-    let (longest, took) = tokio::join!(has_all(), async {
-        leaving.stop(wait).await;
-        begun.elapsed()
+    let started = Instant::now();
+    let (max_latency, elapsed) = tokio::join!(ask_until_moved(), async {
+        leaving.stop(timeout).await;
+        started.elapsed()
     });
     if staying.here() as u64 != entities {
         return Err(format!("{} have arrived", staying.here()).into());
     }
     tokio::join!(first.shutdown(Duration::ZERO), second.shutdown(Duration::ZERO));
-    Ok((took, longest))
+    Ok((elapsed, max_latency))
 }
 
 /// Asks random keys until `host` has all entities, and returns the longest latency.
-async fn longest_wait(node: Node, host: Entities, entities: u64) -> Duration {
-    let mut longest = Duration::ZERO;
+async fn max_ask_latency(node: Node, host: Entities, entities: u64) -> Duration {
+    let mut max_latency = Duration::ZERO;
     while (host.here() as u64) < entities {
         let key = fastrand::u64(..entities).to_string();
-        let (begun, entity) = (Instant::now(), node.entity("text", &key));
+        let (started, entity) = (Instant::now(), node.entity("text", &key));
         assert_eq!(entity.ask::<u64, u64>(&0, Duration::from_secs(30)).await, Ok(1_024), "{key}");
-        longest = longest.max(begun.elapsed());
+        max_latency = max_latency.max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    longest
+    max_latency
 }
 
-async fn node(seed: Option<&Node>) -> Result<Node, Failure> {
+async fn node(seed: Option<&Node>) -> Result<Node, BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     node.cluster().join([seed.unwrap_or(&node).address()]).await?;
     node.cluster().when_up().await?;
     Ok(node)
 }
 
-async fn host(node: &Node) -> Result<Entities, Failure> {
+async fn host(node: &Node) -> Result<Entities, BoxError> {
     let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
         *sum += number;
         if cx.is_ask() {
@@ -220,8 +225,8 @@ async fn host(node: &Node) -> Result<Entities, Failure> {
     Ok(host)
 }
 
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
+async fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -30,7 +30,7 @@ use tellwire::{Address, Uid, UniqueAddress};
 #[path = "common/mod.rs"]
 mod common;
 
-use common::Task;
+use common::TimedOperation;
 
 fn main() {
     println!("{:<26} {:>7} {:>10} {:>10}", "frame", "bytes", "write, ns", "read, ns");
@@ -41,7 +41,7 @@ fn main() {
     gossip("heartbeat", &MembershipPdu::Heartbeat(beat()));
     gossip("gossip of 10 members", &MembershipPdu::Gossip(envelope(10)));
     batch();
-    assert!(large <= small * MOST, "reading a tell takes longer the longer its payload is");
+    assert!(large <= small * MAX_RATIO, "reading a tell takes longer the longer its payload is");
 }
 
 /// Measures a tell with `payload` bytes, and returns the decoding time in nanoseconds.
@@ -70,38 +70,41 @@ fn gossip(name: &str, pdu: &MembershipPdu) {
 fn frame(name: &str, write: impl Fn(&mut Vec<u8>), read: impl Fn(RawFrame<'_>)) -> f64 {
     let (mut bytes, mut out) = (Vec::new(), Vec::new());
     write(&mut bytes);
-    let write = Task::new(|| {
+    let write = TimedOperation::new(|| {
         out.clear();
         write(&mut out);
         black_box(&out);
     });
-    let read = Task::new(|| read(wire::split_frame(black_box(&bytes)).unwrap().0));
-    let [written, read] = least([write, read]);
-    println!("{name:<26} {:>7} {written:>10.1} {read:>10.1}", bytes.len());
-    read
+    let read = TimedOperation::new(|| read(wire::split_frame(black_box(&bytes)).unwrap().0));
+    let [write_nanos, read_nanos] = min_times([write, read]);
+    println!("{name:<26} {:>7} {write_nanos:>10.1} {read_nanos:>10.1}", bytes.len());
+    read_nanos
 }
 
 /// Prints the cost of splitting a batch of warm tells into frames and parsing their headers.
 fn batch() {
     let mut bytes = Vec::new();
     let mut frames = 0_u32;
-    while bytes.len() < BATCH {
+    while bytes.len() < BATCH_BYTES {
         write_tell(warm(), &[7; 100], &mut bytes);
         frames += 1;
     }
     let (mut decoder, mut buffer) = (FrameDecoder::default(), vec![0; bytes.len()]);
-    let copy = Task::new(|| {
+    let copy = TimedOperation::new(|| {
         buffer.copy_from_slice(black_box(&bytes));
         black_box(&buffer);
     });
-    let whole = Task::new(|| assert_eq!(read_all(&mut decoder, black_box(&bytes)), frames));
-    let [copied, read] = least([copy, whole]);
-    let (length, each) = (bytes.len(), (read - copied) / f64::from(frames));
-    println!("{frames} tells of 100 B in {length} bytes, {each:.1} ns each without the copy:");
+    let copy_and_read =
+        TimedOperation::new(|| assert_eq!(read_all(&mut decoder, black_box(&bytes)), frames));
+    let [copy_nanos, read_nanos] = min_times([copy, copy_and_read]);
+    let (length, nanos_per_tell) = (bytes.len(), (read_nanos - copy_nanos) / f64::from(frames));
+    println!(
+        "{frames} tells of 100 B in {length} bytes, {nanos_per_tell:.1} ns each without the copy:"
+    );
     println!(
         "copied and read at {:.1} GB/s, copied alone at {:.1} GB/s",
-        gigabytes(length, read),
-        gigabytes(length, copied)
+        gigabytes_per_second(length, read_nanos),
+        gigabytes_per_second(length, copy_nanos)
     );
 }
 
@@ -110,10 +113,10 @@ fn read_all(decoder: &mut FrameDecoder, mut bytes: &[u8]) -> u32 {
     let mut frames = 0;
     while !bytes.is_empty() {
         let space = decoder.space();
-        let (now, later) = bytes.split_at(bytes.len().min(space.len()));
-        space[..now.len()].copy_from_slice(now);
-        decoder.filled(now.len());
-        bytes = later;
+        let (chunk, rest) = bytes.split_at(bytes.len().min(space.len()));
+        space[..chunk.len()].copy_from_slice(chunk);
+        decoder.filled(chunk.len());
+        bytes = rest;
         while let Some(frame) = decoder.next_frame().unwrap() {
             black_box(TellHeader::parse_plain(frame.body).unwrap());
             frames += 1;
@@ -134,15 +137,15 @@ fn write_tell(header: TellHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Runs the tasks interleaved, and returns the minimum time of each in nanoseconds.
-fn least<const N: usize>(mut tasks: [Task<'_>; N]) -> [f64; N] {
+fn min_times<const N: usize>(mut tasks: [TimedOperation<'_>; N]) -> [f64; N] {
     for _ in 0..ROUNDS {
-        tasks.iter_mut().for_each(Task::take_a_turn);
+        tasks.iter_mut().for_each(TimedOperation::run_batch);
     }
-    tasks.map(|task| task.least())
+    tasks.map(|task| task.min())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn gigabytes(bytes: usize, nanos: f64) -> f64 {
+fn gigabytes_per_second(bytes: usize, nanos: f64) -> f64 {
     bytes as f64 / nanos
 }
 
@@ -177,9 +180,9 @@ fn node(n: u16) -> UniqueAddress {
 }
 
 /// The maximum ratio between the read times of the large and the small payload.
-const MOST: f64 = 2.0;
+const MAX_RATIO: f64 = 2.0;
 
 /// The minimum size of the batch, in bytes.
-const BATCH: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 
 const ROUNDS: u32 = 1_000;

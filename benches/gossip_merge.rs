@@ -39,15 +39,15 @@ fn main() {
 }
 
 /// Repeats `run` and prints the minimum time, which is the sample least affected by noise.
-fn time<T>(members: u16, what: &str, run: impl Fn() -> T) {
-    let mut least = Duration::MAX;
-    let end = Instant::now() + Duration::from_millis(500);
-    while Instant::now() < end {
+fn time<T>(members: u16, label: &str, run: impl Fn() -> T) {
+    let mut min = Duration::MAX;
+    let deadline = Instant::now() + Duration::from_millis(500);
+    while Instant::now() < deadline {
         let start = Instant::now();
         black_box(run());
-        least = least.min(start.elapsed());
+        min = min.min(start.elapsed());
     }
-    println!("{members:>7} {what:<28} {:>12.1}", least.as_secs_f64() * 1e6);
+    println!("{members:>7} {label:<28} {:>12.1}", min.as_secs_f64() * 1e6);
 }
 
 /// Builds a state with `members` members, last modified by the member `changed_by`.

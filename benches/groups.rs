@@ -19,22 +19,24 @@ use tellwire::service::state::{Members, State};
 use tellwire::testkit::Spread;
 use tellwire::{Node, Settings};
 
-use common::{Arguments, Failure};
+use common::{Arguments, BoxError};
 
 /// A mailbox that accepts and discards every message.
-struct Nowhere;
+struct NullMailbox;
 
-impl Mailbox<u64> for Nowhere {
+impl Mailbox<u64> for NullMailbox {
     fn try_deliver(&self, _: tellwire::node::Delivery<u64>) -> Result<(), Refused<u64>> {
         Ok(())
     }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let wants =
-        |part| !["any", "state", "members"].iter().any(|it| arguments.is(it)) || arguments.is(part);
+    let wants = |part| {
+        !["any", "state", "members"].iter().any(|name| arguments.contains(name))
+            || arguments.contains(part)
+    };
     let divisor = arguments.divisor();
     if wants("any") {
         any(1_000_000 / divisor).await?;
@@ -49,44 +51,44 @@ async fn main() -> Result<(), Failure> {
 }
 
 /// Compares `send_any` to a group of 100 actors with `send` to a single actor.
-async fn any(tells: u64) -> Result<(), Failure> {
-    let (here, there) = (node(&[]).await?, node(&[]).await?);
-    here.cluster().join([here.address()]).await?;
-    there.cluster().join([here.address()]).await?;
-    there.cluster().when_up().await?;
+async fn any(tells: u64) -> Result<(), BoxError> {
+    let (local, remote) = (node(&[]).await?, node(&[]).await?);
+    local.cluster().join([local.address()]).await?;
+    remote.cluster().join([local.address()]).await?;
+    remote.cluster().when_up().await?;
     for number in 0..100 {
-        let path = there.register::<u64, _>(format!("/user/{number}"), Nowhere)?;
-        there.group("workers").join(path)?;
+        let path = remote.register::<u64, _>(format!("/user/{number}"), NullMailbox)?;
+        remote.group("workers").join(path)?;
     }
-    let group = here.group("workers");
-    let one = here.resolve(group.when_members(100).await?[0].clone())?;
-    let (mut plain, mut any) = (Vec::new(), Vec::new());
+    let group = local.group("workers");
+    let actor = local.resolve(group.when_members(100).await?[0].clone())?;
+    let (mut direct_times, mut group_times) = (Vec::new(), Vec::new());
     for _ in 0..11 {
-        let begun = Instant::now();
+        let started = Instant::now();
         for number in 0..tells {
-            one.send(&number).await?;
+            actor.send(&number).await?;
         }
-        plain.push(begun.elapsed().as_secs_f64());
-        let begun = Instant::now();
+        direct_times.push(started.elapsed().as_secs_f64());
+        let started = Instant::now();
         for number in 0..tells {
             group.send_any(&number).await?;
         }
-        any.push(begun.elapsed().as_secs_f64());
+        group_times.push(started.elapsed().as_secs_f64());
     }
-    let (plain, any) = (median(&mut plain), median(&mut any));
+    let (direct_time, group_time) = (median(&mut direct_times), median(&mut group_times));
     let nanos = |seconds: f64| 1e9 * seconds / tells as f64;
     println!(
         "a tell to one: {:.0} ns, to any of 100: {:.0} ns, ratio {:.2}",
-        nanos(plain),
-        nanos(any),
-        any / plain
+        nanos(direct_time),
+        nanos(group_time),
+        group_time / direct_time
     );
     Ok(())
 }
 
 /// Measures the replication latency of a write, the traffic while idle, and the time for a new
 /// member to catch up.
-async fn state(entries: u64, many: u64) -> Result<(), Failure> {
+async fn state(entries: u64, catch_up_entries: u64) -> Result<(), BoxError> {
     let first = node(&[]).await?;
     first.cluster().join([first.address()]).await?;
     let mut nodes = vec![first];
@@ -97,19 +99,19 @@ async fn state(entries: u64, many: u64) -> Result<(), Failure> {
     for number in 0..entries {
         stock.set(&format!("item {number}"), &number)?;
     }
-    let patience = Duration::from_secs(60);
-    stock.set("last", &0)?.reached(Members::All, patience).await?;
+    let timeout = Duration::from_secs(60);
+    stock.set("last", &0)?.reached(Members::All, timeout).await?;
     let others: Vec<State<u64>> = nodes[1..].iter().map(|node| node.state("stock")).collect();
-    settle(&others, entries + 1).await;
+    wait_for_entries(&others, entries + 1).await;
 
     let mut times = Vec::new();
     for number in 1..=25 {
-        let begun = Instant::now();
+        let started = Instant::now();
         stock.set("last", &number)?;
         while others.iter().any(|state| state.get("last") != Ok(Some(number))) {
             tokio::task::yield_now().await;
         }
-        times.push(begun.elapsed().as_secs_f64());
+        times.push(started.elapsed().as_secs_f64());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!(
@@ -123,28 +125,28 @@ async fn state(entries: u64, many: u64) -> Result<(), Failure> {
     let rate = (sent() - before) as f64 / time as f64 / nodes.len() as f64;
     println!("idle with {entries} entries: {rate:.0} bytes a second and node, membership included");
 
-    for number in entries..many {
+    for number in entries..catch_up_entries {
         stock.set(&format!("item {number}"), &number)?;
     }
-    settle(&others, many + 1).await;
-    let begun = Instant::now();
-    let late = join(&nodes[0]).await?;
-    settle(&[late.state("stock")], many + 1).await;
+    wait_for_entries(&others, catch_up_entries + 1).await;
+    let started = Instant::now();
+    let new_node = join(&nodes[0]).await?;
+    wait_for_entries(&[new_node.state("stock")], catch_up_entries + 1).await;
     println!(
-        "a new node is Up and has {many} entries after {:.1} s",
-        begun.elapsed().as_secs_f64()
+        "a new node is Up and has {catch_up_entries} entries after {:.1} s",
+        started.elapsed().as_secs_f64()
     );
     Ok(())
 }
 
-async fn settle(states: &[State<u64>], entries: u64) {
+async fn wait_for_entries(states: &[State<u64>], entries: u64) {
     while states.iter().any(|state| state.entries().count() as u64 != entries) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Measures the convergence time and traffic when `count` simulated members join a group at once.
-fn members(count: usize) -> Result<(), Failure> {
+fn members(count: usize) -> Result<(), BoxError> {
     let mut members = Spread::new(count, 7);
     for member in 0..count {
         members.write(member, "group", &format!("actor {member}"), &[0; 10])?;
@@ -162,22 +164,22 @@ fn members(count: usize) -> Result<(), Failure> {
     members.run_for(Duration::from_secs(60));
     let rate = (members.bytes() - before) / 60 / count as u64;
     println!("then each sends {rate} bytes a second");
-    let begun = members.elapsed();
+    let started = members.elapsed();
     members.write(0, "group", "one more", &[0; 10])?;
     while !members.agree() {
         members.run_for(Duration::from_millis(10));
     }
-    println!("one more is known to all after {:.2} s", (members.elapsed() - begun).as_secs_f64());
+    println!("one more is known to all after {:.2} s", (members.elapsed() - started).as_secs_f64());
     Ok(())
 }
 
-async fn join(seed: &Node) -> Result<Node, Failure> {
+async fn join(seed: &Node) -> Result<Node, BoxError> {
     let node = node(&[seed.address().to_string()]).await?;
     node.cluster().when_up().await?;
     Ok(node)
 }
 
-async fn node(seeds: &[String]) -> Result<Node, Failure> {
+async fn node(seeds: &[String]) -> Result<Node, BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").settings(Settings::lan());
     Ok(node.seeds(seeds).start().await?)
 }

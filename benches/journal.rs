@@ -28,13 +28,14 @@ use tellwire::node::{Context, Peers};
 use tellwire::service::journal::{Journal, Store};
 use tellwire::{Node, Settings};
 
-use common::{Arguments, Failure, median, per_second, resident};
+use common::{Arguments, BoxError, median, per_second, resident_bytes};
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
     let parts = ["append", "follow", "sync", "memory", "database"];
-    let wants = |part| !parts.iter().any(|it| arguments.is(it)) || arguments.is(part);
+    let wants =
+        |part| !parts.iter().any(|name| arguments.contains(name)) || arguments.contains(part);
     let divisor = arguments.divisor();
     if wants("append") {
         append(200_000 / divisor).await?;
@@ -55,38 +56,40 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-async fn node() -> Result<Node, Failure> {
+async fn node() -> Result<Node, BoxError> {
     let builder = Node::builder("Bench").listen("tcp://127.0.0.1:0").settings(Settings::local());
     Ok(builder.start().await?)
 }
 
 /// Appends 100-byte records from many concurrent tasks. Each task waits until its record is
 /// durable.
-async fn append(records: u64) -> Result<(), Failure> {
-    let (node, folder) = (node().await?, tempfile::tempdir()?);
+async fn append(records: u64) -> Result<(), BoxError> {
+    let (node, directory) = (node().await?, tempfile::tempdir()?);
     let records = records / TASKS * TASKS;
-    let (mut journals, mut databases, mut files) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut journal_rates, mut database_rates, mut file_rates) =
+        (Vec::new(), Vec::new(), Vec::new());
     for round in 0..5 {
-        let path = |name| folder.path().join(format!("{name}-{round}"));
+        let path = |name| directory.path().join(format!("{name}-{round}"));
         let journal = node.journal::<String>("records", &Store::open(path("journal"))?)?;
-        let began = Instant::now();
+        let started = Instant::now();
         let tasks = (0..TASKS).map(|_| {
             let journal = journal.clone();
             tokio::spawn(async move {
                 for _ in 0..records / TASKS {
                     journal.append(&RECORD).await?;
                 }
-                Ok::<_, Failure>(())
+                Ok::<_, BoxError>(())
             })
         });
         for task in tasks.collect::<Vec<_>>() {
             task.await??;
         }
-        journals.push(per_second(records, began.elapsed()));
-        databases.push(per_second(records, bare_database(&path("database"), records)?));
-        files.push(per_second(records, bare_file(&path("file"), records)?));
+        journal_rates.push(per_second(records, started.elapsed()));
+        database_rates.push(per_second(records, bare_database(&path("database"), records)?));
+        file_rates.push(per_second(records, bare_file(&path("file"), records)?));
     }
-    let (journal, database, file) = (median(journals), median(databases), median(files));
+    let (journal, database, file) =
+        (median(journal_rates), median(database_rates), median(file_rates));
     println!(
         "append: {journal:.0} records/s by {TASKS} tasks, {:.2} of the bare database",
         journal / database
@@ -97,10 +100,10 @@ async fn append(records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn bare_database(path: &Path, records: u64) -> Result<Duration, Failure> {
+fn bare_database(path: &Path, records: u64) -> Result<Duration, BoxError> {
     const TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
     let database = Database::create(path)?;
-    let began = Instant::now();
+    let started = Instant::now();
     for commit in 0..records / TASKS {
         let write = database.begin_write()?;
         {
@@ -111,24 +114,25 @@ fn bare_database(path: &Path, records: u64) -> Result<Duration, Failure> {
         }
         write.commit()?;
     }
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
-fn bare_file(path: &Path, records: u64) -> Result<Duration, Failure> {
+fn bare_file(path: &Path, records: u64) -> Result<Duration, BoxError> {
     let mut file = File::create(path)?;
     let batch = RECORD.repeat(usize::try_from(TASKS)?);
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..records / TASKS {
         file.write_all(batch.as_bytes())?;
         file.sync_data()?;
     }
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Measures the delivery of all stored records to a follower on another node.
-async fn follow(records: u64) -> Result<(), Failure> {
-    let (here, there, folder) = (node().await?, node().await?, tempfile::tempdir()?);
-    let journal = here.journal::<String>("records", &Store::open(folder.path().join("store"))?)?;
+async fn follow(records: u64) -> Result<(), BoxError> {
+    let (local, remote, directory) = (node().await?, node().await?, tempfile::tempdir()?);
+    let journal =
+        local.journal::<String>("records", &Store::open(directory.path().join("store"))?)?;
     fill(&journal, records).await?;
     let mut rates = Vec::new();
     for round in 0..5 {
@@ -136,11 +140,11 @@ async fn follow(records: u64) -> Result<(), Failure> {
         let counter = async |count: &mut Arc<AtomicU64>, _: String, _: &mut Context| {
             count.fetch_add(1, Ordering::Relaxed);
         };
-        let actor = there.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
-        let began = Instant::now();
-        let follower = journal.follow(&here.resolve(actor.path().clone())?).start()?;
+        let actor = remote.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
+        let started = Instant::now();
+        let follower = journal.follow(&local.resolve(actor.path().clone())?).start()?;
         follower.when_confirmed(records).await;
-        rates.push(per_second(records, began.elapsed()));
+        rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {
             return Err("it has not got each record once".into());
         }
@@ -150,52 +154,53 @@ async fn follow(records: u64) -> Result<(), Failure> {
 }
 
 /// Measures the synchronization of a whole journal into an empty store on another node.
-async fn sync(records: u64) -> Result<(), Failure> {
-    let (here, there, folder) = (node().await?, node().await?, tempfile::tempdir()?);
+async fn sync(records: u64) -> Result<(), BoxError> {
+    let (local, remote, directory) = (node().await?, node().await?, tempfile::tempdir()?);
     let texts =
         (0..records).map(|_| (0..64).map(|_| format!("{:016x}", fastrand::u64(..))).collect());
     let texts: Vec<String> = texts.collect();
-    let (mut rates, mut appended) = (Vec::new(), Vec::new());
+    let (mut rates, mut append_rates) = (Vec::new(), Vec::new());
     for round in 0..5 {
-        let path = |name| folder.path().join(format!("{name}-{round}"));
-        let mine = here.journal::<String>("records", &Store::open(path("mine"))?)?;
-        let theirs = there.journal::<String>("records", &Store::open(path("theirs"))?)?;
-        let began = Instant::now();
+        let path = |name| directory.path().join(format!("{name}-{round}"));
+        let local_journal = local.journal::<String>("records", &Store::open(path("mine"))?)?;
+        let remote_journal = remote.journal::<String>("records", &Store::open(path("theirs"))?)?;
+        let started = Instant::now();
         for texts in texts.chunks(4_000) {
-            theirs.append_all(texts).await?;
+            remote_journal.append_all(texts).await?;
         }
-        appended.push(per_second(records * 1_024, began.elapsed()) / 1e6);
-        theirs.open_to(Peers::Any);
-        let done = mine.sync(&there.address()).await?;
-        if done.received != records {
+        append_rates.push(per_second(records * 1_024, started.elapsed()) / 1e6);
+        remote_journal.open_to(Peers::Any);
+        let report = local_journal.sync(&remote.address()).await?;
+        if report.received != records {
             return Err("some records are missing".into());
         }
-        rates.push(per_second(records * 1_024, done.took) / 1e6);
+        rates.push(per_second(records * 1_024, report.took) / 1e6);
     }
-    let (synced, appended) = (median(rates), median(appended));
-    println!("sync: {synced:.0} MB/s, {records} records of 1 KiB over TCP, durable at the end");
-    println!("      {appended:.0} MB/s for appending the same, 4000 at a time");
+    let (sync_rate, append_rate) = (median(rates), median(append_rates));
+    println!("sync: {sync_rate:.0} MB/s, {records} records of 1 KiB over TCP, durable at the end");
+    println!("      {append_rate:.0} MB/s for appending the same, 4000 at a time");
     Ok(())
 }
 
 /// Writes and reads a long journal, and prints the resident memory.
-async fn memory(records: u64) -> Result<(), Failure> {
-    let (node, folder) = (node().await?, tempfile::tempdir()?);
-    let journal = node.journal::<String>("records", &Store::open(folder.path().join("store"))?)?;
-    for share in [10, 2, 1] {
-        fill(&journal, records / share).await?;
-        let (mut all, mut count) = (journal.records(1), 0);
-        while all.next().await?.is_some() {
+async fn memory(records: u64) -> Result<(), BoxError> {
+    let (node, directory) = (node().await?, tempfile::tempdir()?);
+    let journal =
+        node.journal::<String>("records", &Store::open(directory.path().join("store"))?)?;
+    for divisor in [10, 2, 1] {
+        fill(&journal, records / divisor).await?;
+        let (mut reader, mut count) = (journal.records(1), 0);
+        while reader.next().await?.is_some() {
             count += 1;
         }
-        let taken = resident() >> 20;
-        println!("memory: {taken} MiB after {count} records were written and read");
+        let resident_mib = resident_bytes() >> 20;
+        println!("memory: {resident_mib} MiB after {count} records were written and read");
     }
     Ok(())
 }
 
 /// Appends until the journal contains `records` records.
-async fn fill(journal: &Journal<String>, records: u64) -> Result<(), Failure> {
+async fn fill(journal: &Journal<String>, records: u64) -> Result<(), BoxError> {
     let batch = vec![RECORD.clone(); 10_000];
     while journal.last()? < records {
         let missing = usize::try_from(records - journal.last()?)?;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use common::{Arguments, Failure, Second, median, per_second, resident};
+use common::{Arguments, BoxError, ChildProcess, median, per_second, resident_bytes};
 use serde::{Deserialize, Serialize};
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::transport::{Identity, Link, Quic, TcpTransport, Tls, Transport};
@@ -40,63 +40,71 @@ tellwire::remote_messages! {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return receive(Path::new(&std::env::args().next_back().unwrap_or_default())).await;
     }
-    let folder = tempfile::tempdir()?;
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    std::fs::write(folder.path().join(CERTIFICATE), made.cert.pem())?;
-    std::fs::write(folder.path().join(KEY), made.signing_key.serialize_pem())?;
-    let path = folder.path().to_str().ok_or("a strange folder")?;
-    let mut second = Second::start(&[RECEIVE, path], None)?;
-    let is_alone = ENCRYPTED.iter().any(|network| arguments.is(network));
-    let mut ways = Vec::new();
-    for scheme in NETWORKS {
-        let (node, bare) = (second.line()?, second.line()?);
-        if scheme == "tcp" || !is_alone || arguments.is(scheme) {
-            ways.push(Way::new(scheme, &node, bare.parse()?, identity(folder.path())?).await?);
+    let directory = tempfile::tempdir()?;
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    std::fs::write(directory.path().join(CERTIFICATE), certified.cert.pem())?;
+    std::fs::write(directory.path().join(KEY), certified.signing_key.serialize_pem())?;
+    let path = directory.path().to_str().ok_or("a strange folder")?;
+    let mut child = ChildProcess::start(&[RECEIVE, path], None)?;
+    let has_filter = ENCRYPTED_SCHEMES.iter().any(|scheme| arguments.contains(scheme));
+    let mut benches = Vec::new();
+    for scheme in SCHEMES {
+        let (node, bare) = (child.read_line()?, child.read_line()?);
+        if scheme == "tcp" || !has_filter || arguments.contains(scheme) {
+            benches.push(
+                TransportBench::new(scheme, &node, bare.parse()?, identity(directory.path())?)
+                    .await?,
+            );
         }
     }
     println!("message     network   bare GB/s   node GB/s   node/bare   node/tcp");
     for (size, messages) in [(100, 1_000_000), (1024, 200_000), (64 * 1024, 4_000)] {
-        compare(&mut ways, size, messages / arguments.divisor()).await?;
+        compare(&mut benches, size, messages / arguments.divisor()).await?;
     }
-    let peers = IDLE / usize::try_from(arguments.divisor().min(100))?;
-    for Way { scheme, count, .. } in &ways {
-        let before: u64 = second.ask("memory")?.parse()?;
+    let peers = IDLE_PEERS / usize::try_from(arguments.divisor().min(100))?;
+    for TransportBench { scheme, count, .. } in &benches {
+        let before: u64 = child.request("memory")?.parse()?;
         let mut idle = Vec::new();
         for _ in 0..peers {
-            let node = on(scheme, identity(folder.path())?).0.start().await?;
-            node.resolve(count.path())?.ask::<_, Count>(&Count(0), WAIT).await?;
+            let node = builder_for(scheme, identity(directory.path())?).0.start().await?;
+            node.resolve(count.path())?.ask::<_, Count>(&Count(0), TIMEOUT).await?;
             idle.push(node);
         }
-        let after: u64 = second.ask("memory")?.parse()?;
+        let after: u64 = child.request("memory")?.parse()?;
         let kib = after.saturating_sub(before) / 1024 / u64::try_from(peers)?;
         println!("{scheme}: {kib} KiB for each of {peers} idle links");
     }
     Ok(())
 }
 
-async fn compare(ways: &mut [Way], size: usize, messages: u64) -> Result<(), Failure> {
+async fn compare(
+    benches: &mut [TransportBench],
+    size: usize,
+    messages: u64,
+) -> Result<(), BoxError> {
     for round in 0..=ROUNDS {
-        for way in &mut *ways {
-            let (bare, node) = (way.fill(size, messages).await?, way.tell(size, messages).await?);
+        for bench in &mut *benches {
+            let (bare, node) =
+                (bench.write_raw(size, messages).await?, bench.tell(size, messages).await?);
             // The first round is a warm-up.
             if round == 0 {
-                (way.bare, way.node) = (Vec::new(), Vec::new());
+                (bench.bare, bench.node) = (Vec::new(), Vec::new());
             } else {
-                way.bare.push(bare);
-                way.node.push(node);
+                bench.bare.push(bare);
+                bench.node.push(node);
             }
         }
     }
-    let plain = ways.first().map_or(0.0, |way| median(way.node.clone()));
-    for way in ways {
-        let (bare, node) = (median(way.bare.clone()), median(way.node.clone()));
-        let Way { scheme, .. } = way;
-        let (to_bare, to_tcp) = (node / bare, node / plain);
+    let tcp_rate = benches.first().map_or(0.0, |bench| median(bench.node.clone()));
+    for bench in benches {
+        let (bare, node) = (median(bench.bare.clone()), median(bench.node.clone()));
+        let TransportBench { scheme, .. } = bench;
+        let (to_bare, to_tcp) = (node / bare, node / tcp_rate);
         let [bare, node] = [bare, node].map(|rate| rate / 1e9);
         println!(
             "{size:>7}     {scheme:<7} {bare:>11.2} {node:>11.2} {to_bare:>11.2} {to_tcp:>10.2}"
@@ -106,11 +114,11 @@ async fn compare(ways: &mut [Way], size: usize, messages: u64) -> Result<(), Fai
 }
 
 /// A transport under test, with the state of both the baseline and the node measurement.
-struct Way {
+struct TransportBench {
     scheme: &'static str,
     transport: Arc<dyn Transport>,
     /// The address of the baseline's listener.
-    to: Address,
+    raw_address: Address,
     _node: Node,
     notes: RemoteRef,
     count: RemoteRef,
@@ -119,48 +127,48 @@ struct Way {
     node: Vec<f64>,
 }
 
-impl Way {
+impl TransportBench {
     async fn new(
         scheme: &'static str,
         node: &str,
-        to: Address,
+        raw_address: Address,
         identity: Identity,
-    ) -> Result<Self, Failure> {
-        let (builder, transport) = on(scheme, identity);
-        let own = builder.start().await?;
-        let notes = own.resolve(format!("{node}/user/notes"))?;
-        let count = own.resolve(format!("{node}/user/count"))?;
+    ) -> Result<Self, BoxError> {
+        let (builder, transport) = builder_for(scheme, identity);
+        let sender = builder.start().await?;
+        let notes = sender.resolve(format!("{node}/user/notes"))?;
+        let count = sender.resolve(format!("{node}/user/count"))?;
         let (bare, node) = (Vec::new(), Vec::new());
-        Ok(Self { scheme, transport, to, _node: own, notes, count, bare, node })
+        Ok(Self { scheme, transport, raw_address, _node: sender, notes, count, bare, node })
     }
 
     /// Writes the total size of the messages to a raw link, and returns the throughput in bytes per
     /// second.
-    async fn fill(&self, size: usize, messages: u64) -> Result<f64, Failure> {
-        let begun = Instant::now();
-        let (mut reader, mut writer) = self.transport.dial(&self.to).await?.split();
-        let (piece, wanted) = (vec![b'x'; WRITE], u64::try_from(size)? * messages);
-        for _ in 0..wanted.div_ceil(WRITE as u64) {
-            writer.write_all(&piece).await?;
+    async fn write_raw(&self, size: usize, messages: u64) -> Result<f64, BoxError> {
+        let started = Instant::now();
+        let (mut reader, mut writer) = self.transport.dial(&self.raw_address).await?.split();
+        let (chunk, total_bytes) = (vec![b'x'; WRITE_BYTES], u64::try_from(size)? * messages);
+        for _ in 0..total_bytes.div_ceil(WRITE_BYTES as u64) {
+            writer.write_all(&chunk).await?;
         }
         writer.shutdown().await?;
         let arrived = reader.read_u64().await?;
-        Ok(per_second(arrived, begun.elapsed()))
+        Ok(per_second(arrived, started.elapsed()))
     }
 
     /// Sends the messages to the actor, and returns the payload throughput in bytes per second.
-    async fn tell(&self, size: usize, messages: u64) -> Result<f64, Failure> {
-        let Count(before) = self.count.ask(&Count(0), WAIT).await?;
-        let (begun, note) = (Instant::now(), Note("x".repeat(size)));
+    async fn tell(&self, size: usize, messages: u64) -> Result<f64, BoxError> {
+        let Count(before) = self.count.ask(&Count(0), TIMEOUT).await?;
+        let (started, note) = (Instant::now(), Note("x".repeat(size)));
         for _ in 0..messages {
             self.notes.send(&note).await?;
         }
         loop {
-            let Count(arrived) = self.count.ask(&Count(0), WAIT).await?;
+            let Count(arrived) = self.count.ask(&Count(0), TIMEOUT).await?;
             if arrived >= before + messages {
-                return Ok(per_second(u64::try_from(size)? * messages, begun.elapsed()));
+                return Ok(per_second(u64::try_from(size)? * messages, started.elapsed()));
             }
-            if begun.elapsed() > WAIT {
+            if started.elapsed() > TIMEOUT {
                 return Err("some were lost".into());
             }
         }
@@ -169,10 +177,10 @@ impl Way {
 
 /// Starts a node and a baseline listener on each transport, and prints their addresses. Then
 /// answers each input line with the resident memory in bytes.
-async fn receive(folder: &Path) -> Result<(), Failure> {
+async fn receive(directory: &Path) -> Result<(), BoxError> {
     let mut nodes = Vec::new();
-    for scheme in NETWORKS {
-        let (builder, transport) = on(scheme, identity(folder)?);
+    for scheme in SCHEMES {
+        let (builder, transport) = builder_for(scheme, identity(directory)?);
         let arrived = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&arrived);
         let notes = move |note: Note, _: &mut Context| {
@@ -194,14 +202,14 @@ async fn receive(folder: &Path) -> Result<(), Failure> {
         });
     }
     let answers = tokio::task::spawn_blocking(|| {
-        std::io::stdin().lock().lines().for_each(|_| println!("{}", resident()));
+        std::io::stdin().lock().lines().for_each(|_| println!("{}", resident_bytes()));
     });
     Ok(answers.await?)
 }
 
-async fn count_bytes(link: Link) -> Result<(), Failure> {
+async fn count_bytes(link: Link) -> Result<(), BoxError> {
     let (mut reader, mut writer) = link.split();
-    let (mut buffer, mut arrived) = (vec![0; 2 * WRITE], 0);
+    let (mut buffer, mut arrived) = (vec![0; 2 * WRITE_BYTES], 0);
     loop {
         match reader.read(&mut buffer).await? {
             0 => break,
@@ -213,7 +221,7 @@ async fn count_bytes(link: Link) -> Result<(), Failure> {
 }
 
 /// Returns a node builder for `scheme`, together with the corresponding transport.
-fn on(scheme: &str, identity: Identity) -> (NodeBuilder, Arc<dyn Transport>) {
+fn builder_for(scheme: &str, identity: Identity) -> (NodeBuilder, Arc<dyn Transport>) {
     let builder = Node::builder(SYSTEM).listen(format!("{scheme}://127.0.0.1:0"));
     match scheme {
         "tls" => {
@@ -228,18 +236,18 @@ fn on(scheme: &str, identity: Identity) -> (NodeBuilder, Arc<dyn Transport>) {
     }
 }
 
-fn identity(folder: &Path) -> Result<Identity, Failure> {
-    let certificate = folder.join(CERTIFICATE);
-    Ok(Identity::from_pem_files(&certificate, folder.join(KEY), &certificate)?)
+fn identity(directory: &Path) -> Result<Identity, BoxError> {
+    let certificate = directory.join(CERTIFICATE);
+    Ok(Identity::from_pem_files(&certificate, directory.join(KEY), &certificate)?)
 }
 
 const SYSTEM: &str = "Bench";
 const RECEIVE: &str = "receive";
-const NETWORKS: [&str; 3] = ["tcp", "tls", "quic"];
-const ENCRYPTED: [&str; 2] = ["tls", "quic"];
+const SCHEMES: [&str; 3] = ["tcp", "tls", "quic"];
+const ENCRYPTED_SCHEMES: [&str; 2] = ["tls", "quic"];
 const CERTIFICATE: &str = "node.pem";
 const KEY: &str = "node.key";
 const ROUNDS: usize = 5;
-const IDLE: usize = 300;
-const WRITE: usize = 64 * 1024;
-const WAIT: Duration = Duration::from_secs(60);
+const IDLE_PEERS: usize = 300;
+const WRITE_BYTES: usize = 64 * 1024;
+const TIMEOUT: Duration = Duration::from_secs(60);

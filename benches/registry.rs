@@ -23,7 +23,7 @@ use tellwire::codec::{self, CodecEntry, CodecRegistry};
 #[path = "common/mod.rs"]
 mod common;
 
-use common::Task;
+use common::TimedOperation;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Note {
@@ -37,27 +37,30 @@ tellwire::remote_messages! {
 }
 
 fn main() {
-    let mut sides = [FEW, MANY].map(Side::new);
+    let mut benches = [FEW, MANY].map(RegistryBench::new);
     for _ in 0..ROUNDS {
-        let jobs = sides.iter_mut().flat_map(|side| &mut side.jobs);
-        jobs.for_each(|job| job.task.take_a_turn());
+        let jobs = benches.iter_mut().flat_map(|bench| &mut bench.jobs);
+        jobs.for_each(|job| job.task.run_batch());
     }
     println!("{:<28} {:>10} {:>10} {:>6}", "nanoseconds", FEW, MANY, "ratio");
-    let [few, many] = sides;
+    let [few, many] = benches;
     for (few, many) in few.jobs.iter().zip(&many.jobs) {
-        let (fast, slow) = (few.task.least(), many.task.least());
+        let (fast, slow) = (few.task.min(), many.task.min());
         let ratio = slow / fast;
         println!("{:<28} {fast:>10.1} {slow:>10.1} {ratio:>6.2}", few.name);
-        assert!(few.bar.is_none_or(|bar| ratio <= bar), "it depends on the number of manifests");
+        assert!(
+            few.max_ratio.is_none_or(|max_ratio| ratio <= max_ratio),
+            "it depends on the number of manifests"
+        );
     }
 }
 
 /// The measurements for a registry of a given size.
-struct Side {
+struct RegistryBench {
     jobs: Vec<Job>,
 }
 
-impl Side {
+impl RegistryBench {
     fn new(manifests: u64) -> Self {
         let table = common::manifests::<Note>(manifests - 1);
         let registry = CodecRegistry::from_tables(&[NOTES, table]).unwrap();
@@ -78,7 +81,7 @@ impl Side {
 
 fn encode(note: Note) -> Job {
     let mut out = Vec::new();
-    Job::new("encode 100 B", Some(MOST), move || {
+    Job::new("encode 100 B", Some(MAX_RATIO), move || {
         out.clear();
         codec::encode(black_box(&note), &mut out).unwrap();
         black_box(&out);
@@ -87,28 +90,28 @@ fn encode(note: Note) -> Job {
 
 fn decode_known(registry: &CodecRegistry, bytes: Vec<u8>) -> Job {
     let entries = names(registry).map(|name| registry.find(&name).unwrap());
-    let mut at = 0;
-    Job::new("decode by a known entry", Some(MOST), move || {
-        at = (at + 1) % entries.len();
-        black_box(entries[at].decode::<Note>(black_box(&bytes)).unwrap());
+    let mut index = 0;
+    Job::new("decode by a known entry", Some(MAX_RATIO), move || {
+        index = (index + 1) % entries.len();
+        black_box(entries[index].decode::<Note>(black_box(&bytes)).unwrap());
     })
 }
 
 fn decode_named(registry: CodecRegistry, bytes: Vec<u8>) -> Job {
     let names = names(&registry);
-    let mut at = 0;
+    let mut index = 0;
     Job::new("find and decode", None, move || {
-        at = (at + 1) % names.len();
-        black_box(registry.decode::<Note>(black_box(&names[at]), black_box(&bytes)).unwrap());
+        index = (index + 1) % names.len();
+        black_box(registry.decode::<Note>(black_box(&names[index]), black_box(&bytes)).unwrap());
     })
 }
 
 fn find(registry: CodecRegistry) -> Job {
     let names = names(&registry);
-    let mut at = 0;
+    let mut index = 0;
     Job::new("find", None, move || {
-        at = (at + 1) % names.len();
-        black_box(registry.find(black_box(&names[at])).unwrap());
+        index = (index + 1) % names.len();
+        black_box(registry.find(black_box(&names[index])).unwrap());
     })
 }
 
@@ -135,13 +138,13 @@ fn names(registry: &CodecRegistry) -> [String; 10] {
 struct Job {
     name: &'static str,
     /// The maximum cost ratio between the large and the small registry, if limited.
-    bar: Option<f64>,
-    task: Task<'static>,
+    max_ratio: Option<f64>,
+    task: TimedOperation<'static>,
 }
 
 impl Job {
-    fn new(name: &'static str, bar: Option<f64>, operation: impl FnMut() + 'static) -> Self {
-        Self { name, bar, task: Task::new(operation) }
+    fn new(name: &'static str, max_ratio: Option<f64>, operation: impl FnMut() + 'static) -> Self {
+        Self { name, max_ratio, task: TimedOperation::new(operation) }
     }
 }
 
@@ -149,6 +152,6 @@ const FEW: u64 = 10;
 const MANY: u64 = 10_000;
 
 /// The maximum ratio of the per-message cost between the large and the small registry.
-const MOST: f64 = 1.2;
+const MAX_RATIO: f64 = 1.2;
 
 const ROUNDS: u32 = 200;

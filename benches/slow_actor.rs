@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tellwire::node::{Actor, Context};
 
-use common::{Arguments, Failure, Second, resident};
+use common::{Arguments, BoxError, ChildProcess, resident_bytes};
 
 /// A message with a sequence number and 92 bytes of text.
 #[derive(Serialize, Deserialize)]
@@ -47,93 +47,93 @@ tellwire::remote_messages! {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return receive().await;
     }
-    send(arguments.amount(MESSAGES, 10_000)).await
+    send(arguments.workload_size(MESSAGES, 10_000)).await
 }
 
-async fn send(messages: u64) -> Result<(), Failure> {
-    let mut receiver = Second::start(&[RECEIVE], None)?;
-    let address = receiver.line()?;
+async fn send(messages: u64) -> Result<(), BoxError> {
+    let mut receiver = ChildProcess::start(&[RECEIVE], None)?;
+    let address = receiver.read_line()?;
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let slow = node.resolve(format!("{address}/user/slow"))?;
     let progress = node.resolve(format!("{address}/user/progress"))?;
-    let ask = async || progress.ask(&Progress::of(0, 0), WAIT).await;
-    let (begun, mut memory) = (Instant::now(), Vec::new());
+    let ask = async || progress.ask(&Progress::new(0, 0), TIMEOUT).await;
+    let (started, mut memory) = (Instant::now(), Vec::new());
     for seq in 0..messages {
         slow.send(&Note { seq, text: "x".repeat(92) }).await?;
         if seq % (messages / STEPS).max(1) == 0 {
-            let there: Progress = ask().await?;
-            memory.push((resident() / 1024, there.resident));
-            println!("  sent {seq}, handled {}, memory {:?} KiB", there.handled, memory.last());
+            let status: Progress = ask().await?;
+            memory.push((resident_bytes() / 1024, status.resident));
+            println!("  sent {seq}, handled {}, memory {:?} KiB", status.handled, memory.last());
         }
     }
-    let end = loop {
-        let there: Progress = ask().await?;
-        if there.handled == messages || node.stats().dead_letters_total() > 0 {
-            break there;
+    let last = loop {
+        let status: Progress = ask().await?;
+        if status.handled == messages || node.stats().dead_letters_total() > 0 {
+            break status;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     println!(
         "handled {} of {messages} in {seconds:.1} s, {} misplaced",
-        end.handled, end.misplaced
+        last.handled, last.misplaced
     );
-    print_range("sender", memory.iter().map(|(here, _)| *here));
-    print_range("receiver", memory.iter().map(|(_, there)| *there));
-    node.shutdown(WAIT).await;
-    let is_whole = end.handled == messages && end.misplaced == 0;
-    if is_whole { Ok(()) } else { Err("messages are lost or out of place".into()) }
+    print_range("sender", memory.iter().map(|(kib, _)| *kib));
+    print_range("receiver", memory.iter().map(|(_, kib)| *kib));
+    node.shutdown(TIMEOUT).await;
+    let is_intact = last.handled == messages && last.misplaced == 0;
+    if is_intact { Ok(()) } else { Err("messages are lost or out of place".into()) }
 }
 
 /// Prints the minimum and maximum of the second half of the samples.
-fn print_range(who: &str, figures: impl ExactSizeIterator<Item = u64>) {
-    let half = figures.len() / 2;
-    let second: Vec<u64> = figures.skip(half).collect();
-    let (least, most) = (second.iter().min(), second.iter().max());
-    println!("{who} {:?} to {:?} KiB", least.unwrap_or(&0), most.unwrap_or(&0));
+fn print_range(label: &str, samples: impl ExactSizeIterator<Item = u64>) {
+    let half = samples.len() / 2;
+    let second_half: Vec<u64> = samples.skip(half).collect();
+    let (min, max) = (second_half.iter().min(), second_half.iter().max());
+    println!("{label} {:?} to {:?} KiB", min.unwrap_or(&0), max.unwrap_or(&0));
 }
 
 /// An actor that spins for `WORK` on each message, and checks the message order.
 struct Slow {
     handled: u64,
     misplaced: u64,
-    tell: tokio::sync::watch::Sender<(u64, u64)>,
+    progress_sender: tokio::sync::watch::Sender<(u64, u64)>,
 }
 
 impl Actor<Note> for Slow {
     async fn receive(&mut self, note: Note, _: &mut Context) {
         self.misplaced += u64::from(note.seq != self.handled);
         self.handled += 1;
-        let begun = Instant::now();
-        while begun.elapsed() < WORK {
+        let started = Instant::now();
+        while started.elapsed() < WORK {
             std::hint::spin_loop();
         }
-        self.tell.send_replace((self.handled, self.misplaced));
+        self.progress_sender.send_replace((self.handled, self.misplaced));
     }
 }
 
-async fn receive() -> Result<(), Failure> {
+async fn receive() -> Result<(), BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
-    let (tell, told) = tokio::sync::watch::channel((0, 0));
-    node.spawn::<Note, _>("/user/slow", Slow { handled: 0, misplaced: 0, tell })?;
+    let (progress_sender, progress) = tokio::sync::watch::channel((0, 0));
+    node.spawn::<Note, _>("/user/slow", Slow { handled: 0, misplaced: 0, progress_sender })?;
     node.spawn("/user/progress", move |_: Progress, cx: &mut Context| {
-        let (handled, misplaced) = *told.borrow();
-        std::future::ready(cx.reply(&Progress::of(handled, misplaced)))
+        let (handled, misplaced) = *progress.borrow();
+        std::future::ready(cx.reply(&Progress::new(handled, misplaced)))
     })?;
     println!("{}", node.address());
     tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
-    node.shutdown(WAIT).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 impl Progress {
-    fn of(handled: u64, misplaced: u64) -> Self {
-        Self { handled, misplaced, resident: resident() / 1024 }
+    fn new(handled: u64, misplaced: u64) -> Self {
+        Self { handled, misplaced, resident: resident_bytes() / 1024 }
     }
 }
 
@@ -141,4 +141,4 @@ const RECEIVE: &str = "receive";
 const MESSAGES: u64 = 10_000_000;
 const STEPS: u64 = 20;
 const WORK: Duration = Duration::from_micros(2);
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -63,28 +63,28 @@ async fn measure(tables: &[&'static [CodecEntry]]) -> Result<(), Box<dyn Error>>
     let notes = sender.resolve(receiver.path("/user/notes")?)?;
 
     let mut sent = 0;
-    for _ in 0..WARM_ROUNDS {
-        sent += round(&notes, &arrived, sent).await?.told;
+    for _ in 0..WARM_UP_ROUNDS {
+        sent += round(&notes, &arrived, sent).await?.tells;
     }
-    let (mut telling, whole) = (0, Region::new(ALLOCATOR));
-    let begun = sent;
-    while sent < begun + MEASURED {
+    let (mut sender_allocations, region) = (0, Region::new(ALLOCATOR));
+    let warm_up = sent;
+    while sent < warm_up + MEASURED_TELLS {
         let round = round(&notes, &arrived, sent).await?;
-        sent += round.told;
-        telling += round.allocations;
+        sent += round.tells;
+        sender_allocations += round.allocations;
     }
-    let everybody = allocations(&whole);
-    println!("telling {:.6} allocations/tell", per_message(telling, sent - begun));
-    println!("everybody {:.6} allocations/tell", per_message(everybody, sent - begun));
+    let total = allocations(&region);
+    println!("telling {:.6} allocations/tell", per_message(sender_allocations, sent - warm_up));
+    println!("everybody {:.6} allocations/tell", per_message(total, sent - warm_up));
 
-    sender.shutdown(WAIT).await;
-    receiver.shutdown(WAIT).await;
-    if telling == 0 { Ok(()) } else { Err("a warm tell allocates".into()) }
+    sender.shutdown(SHUTDOWN_TIMEOUT).await;
+    receiver.shutdown(SHUTDOWN_TIMEOUT).await;
+    if sender_allocations == 0 { Ok(()) } else { Err("a warm tell allocates".into()) }
 }
 
 /// The number of tells in a round, and the allocations made by the `tell` calls.
 struct Round {
-    told: u64,
+    tells: u64,
     allocations: usize,
 }
 
@@ -106,7 +106,7 @@ async fn round(
     // Let the receiver grant new credit before the next round. Tells without credit are held in a
     // growing buffer, which allocates.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    Ok(Round { told: PER_ROUND, allocations })
+    Ok(Round { tells: PER_ROUND, allocations })
 }
 
 fn allocations(region: &Region<'_, System>) -> usize {
@@ -120,6 +120,6 @@ fn per_message(allocations: usize, messages: u64) -> f64 {
 }
 
 const PER_ROUND: u64 = 1_000;
-const WARM_ROUNDS: u64 = 5;
-const MEASURED: u64 = 100_000;
-const WAIT: Duration = Duration::from_secs(5);
+const WARM_UP_ROUNDS: u64 = 5;
+const MEASURED_TELLS: u64 = 100_000;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

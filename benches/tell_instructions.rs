@@ -55,14 +55,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let registry = CodecRegistry::from_tables(&[NOTES, table])?;
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     let arrived = Arc::new(AtomicU64::new(0));
-    let hub = InProcessNetwork::new();
-    let (sender, receiver) = runtime.block_on(nodes(&hub, &registry, &arrived))?;
+    let network = InProcessNetwork::new();
+    let (sender, receiver) = runtime.block_on(nodes(&network, &registry, &arrived))?;
     for path in 0..paths {
         receiver.register(format!("/user/idle-{path}"), |_: Note| {})?;
     }
-    let idle = runtime.block_on(connect(&hub, &registry, &sender, peers))?;
+    let idle = runtime.block_on(connect(&network, &registry, &sender, peers))?;
     let notes = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         sender.resolve(receiver.path("/user/notes")?)?
     };
     let note = Note { text: "x".repeat(99) };
@@ -73,7 +73,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         arrive_round(&runtime, &arrived, (round + 1) * PER_ROUND);
     }
     let echo = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         Arc::new(sender.resolve(receiver.path("/user/echo")?)?)
     };
     ask(&runtime, &echo, ASKERS, PER_ROUND)?;
@@ -87,8 +87,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("{} tells and as many asks", ROUNDS * PER_ROUND);
     drop(idle);
     runtime.block_on(async {
-        sender.shutdown(WAIT).await;
-        receiver.shutdown(WAIT).await;
+        sender.shutdown(TIMEOUT).await;
+        receiver.shutdown(TIMEOUT).await;
     });
     Ok(())
 }
@@ -103,39 +103,42 @@ fn argument(name: &str) -> Result<u64, Box<dyn Error>> {
     Ok(option(name).map_or(Ok(0), |number| number.parse())?)
 }
 
-async fn start(hub: &InProcessNetwork, registry: &CodecRegistry) -> Result<Node, Box<dyn Error>> {
-    let builder = Node::builder("Bench").listen("mem://bench:0").transport(hub.clone());
+async fn start(
+    network: &InProcessNetwork,
+    registry: &CodecRegistry,
+) -> Result<Node, Box<dyn Error>> {
+    let builder = Node::builder("Bench").listen("mem://bench:0").transport(network.clone());
     Ok(builder.registry(registry.clone()).start().await?)
 }
 
 /// Starts `peers` additional nodes, and connects `sender` to each with a single tell.
 async fn connect(
-    hub: &InProcessNetwork,
+    network: &InProcessNetwork,
     registry: &CodecRegistry,
     sender: &Node,
     peers: u64,
 ) -> Result<Vec<Node>, Box<dyn Error>> {
-    let (mut nodes, heard) = (Vec::new(), Arc::new(AtomicU64::new(0)));
+    let (mut nodes, received) = (Vec::new(), Arc::new(AtomicU64::new(0)));
     for _ in 0..peers {
-        let (node, heard) = (start(hub, registry).await?, Arc::clone(&heard));
+        let (node, received) = (start(network, registry).await?, Arc::clone(&received));
         node.register("/user/notes", move |_: Note| {
-            heard.fetch_add(1, Ordering::Relaxed);
+            received.fetch_add(1, Ordering::Relaxed);
         })?;
         sender.resolve(node.path("/user/notes")?)?.tell(&Note { text: String::new() })?;
         nodes.push(node);
     }
-    while heard.load(Ordering::Relaxed) < peers {
+    while received.load(Ordering::Relaxed) < peers {
         tokio::task::yield_now().await;
     }
     Ok(nodes)
 }
 
 async fn nodes(
-    hub: &InProcessNetwork,
+    network: &InProcessNetwork,
     registry: &CodecRegistry,
     arrived: &Arc<AtomicU64>,
 ) -> Result<(Node, Node), Box<dyn Error>> {
-    let (sender, receiver) = (start(hub, registry).await?, start(hub, registry).await?);
+    let (sender, receiver) = (start(network, registry).await?, start(network, registry).await?);
     let arrived = Arc::clone(arrived);
     receiver.spawn("/user/notes", move |note: Note, _: &mut Context| {
         std::hint::black_box(note.text);
@@ -152,8 +155,8 @@ fn tell_round(notes: &RemoteRef, note: &Note) -> Result<(), Box<dyn Error>> {
 }
 
 #[inline(never)]
-fn arrive_round(runtime: &Runtime, arrived: &AtomicU64, wanted: u64) {
-    arrive(runtime, arrived, wanted);
+fn arrive_round(runtime: &Runtime, arrived: &AtomicU64, expected: u64) {
+    arrive(runtime, arrived, expected);
 }
 
 #[inline(never)]
@@ -177,9 +180,9 @@ fn tell(notes: &RemoteRef, note: &Note) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn arrive(runtime: &Runtime, arrived: &AtomicU64, wanted: u64) {
+fn arrive(runtime: &Runtime, arrived: &AtomicU64, expected: u64) {
     runtime.block_on(async {
-        while arrived.load(Ordering::Relaxed) < wanted {
+        while arrived.load(Ordering::Relaxed) < expected {
             tokio::task::yield_now().await;
         }
     });
@@ -199,7 +202,7 @@ fn ask(
             askers.spawn(async move {
                 let note = Note { text: "x".repeat(99) };
                 for _ in 0..share {
-                    let reply: Note = echo.ask(&note, WAIT).await?;
+                    let reply: Note = echo.ask(&note, TIMEOUT).await?;
                     std::hint::black_box(reply.text);
                 }
                 Ok::<_, AskError>(())
@@ -217,4 +220,4 @@ fn ask(
 const PER_ROUND: u64 = 2_000;
 const ROUNDS: u64 = 10;
 const ASKERS: u64 = 64;
-const WAIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -38,7 +38,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use common::{Arguments, Failure, Second, median, per_second, percentile};
+use common::{Arguments, BoxError, ChildProcess, median, per_second, percentile};
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -51,16 +51,16 @@ tellwire::remote_messages! {
     "bench.v1.Note" => Note,
 }
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return runtime(&arguments)?.block_on(receive());
     }
-    if PARTS.iter().any(|part| arguments.is(part)) {
+    if PARTS.iter().any(|part| arguments.contains(part)) {
         return runtime(&arguments)?.block_on(compare(&arguments));
     }
-    if arguments.is("calls") {
-        return PARTS.into_iter().try_for_each(print_calls);
+    if arguments.contains("calls") {
+        return PARTS.into_iter().try_for_each(print_syscalls);
     }
     // Run each part in a separate process, because CPU affinity is set at process start.
     let mut rest: Vec<String> = std::env::args().skip(1).collect();
@@ -77,19 +77,19 @@ fn main() -> Result<(), Failure> {
 
 /// Prints the system calls per ask for both processes combined, computed from the difference
 /// between a long and a short run.
-fn print_calls(part: &str) -> Result<(), Failure> {
+fn print_syscalls(part: &str) -> Result<(), BoxError> {
     let calls = |asks: u32| {
         let mut perf = Command::new("perf");
         perf.args(["stat", "-x", ",", "-e", "raw_syscalls:sys_enter"]);
         let bench = perf.arg(std::env::current_exe()?).args([part, "node", &asks.to_string()]);
         let output = bench.output().map_err(|error| format!("perf does not run: {error}"))?;
-        let told = String::from_utf8(output.stderr)?;
-        let count = told.lines().find_map(|line| line.split(',').next()?.parse::<u32>().ok());
-        Ok::<_, Failure>(f64::from(count.ok_or_else(|| format!("perf counts nothing: {told}"))?))
+        let stderr = String::from_utf8(output.stderr)?;
+        let count = stderr.lines().find_map(|line| line.split(',').next()?.parse::<u32>().ok());
+        Ok::<_, BoxError>(f64::from(count.ok_or_else(|| format!("perf counts nothing: {stderr}"))?))
     };
-    let asks = CALLS_COUNTED * (u32::try_from(ROUNDS)? + 1);
-    let more = calls(2 * CALLS_COUNTED)? - calls(CALLS_COUNTED)?;
-    println!("{part}: {:.2} system calls an ask", more / f64::from(asks));
+    let asks = SYSCALL_SAMPLE_ASKS * (u32::try_from(ROUNDS)? + 1);
+    let extra_calls = calls(2 * SYSCALL_SAMPLE_ASKS)? - calls(SYSCALL_SAMPLE_ASKS)?;
+    println!("{part}: {:.2} system calls an ask", extra_calls / f64::from(asks));
     Ok(())
 }
 
@@ -99,7 +99,7 @@ fn core(part: &str) -> Option<u8> {
 }
 
 fn runtime(arguments: &Arguments) -> std::io::Result<tokio::runtime::Runtime> {
-    let mut builder = if arguments.is(ALL_CORES) {
+    let mut builder = if arguments.contains(ALL_CORES) {
         tokio::runtime::Builder::new_multi_thread()
     } else {
         tokio::runtime::Builder::new_current_thread()
@@ -107,33 +107,33 @@ fn runtime(arguments: &Arguments) -> std::io::Result<tokio::runtime::Runtime> {
     builder.enable_all().build()
 }
 
-async fn compare(arguments: &Arguments) -> Result<(), Failure> {
-    let part = PARTS.into_iter().find(|part| arguments.is(part)).unwrap_or(ALL_CORES);
+async fn compare(arguments: &Arguments) -> Result<(), BoxError> {
+    let part = PARTS.into_iter().find(|part| arguments.contains(part)).unwrap_or(ALL_CORES);
     let window = if part == ONE_CORE { 1 } else { 64 };
     let asks = arguments.number().unwrap_or(ASKS / arguments.divisor());
-    let mut second = Second::start(&[RECEIVE, part], core(part))?;
-    let (address, bare) = (second.line()?, second.line()?);
+    let mut child = ChildProcess::start(&[RECEIVE, part], core(part))?;
+    let (address, bare) = (child.read_line()?, child.read_line()?);
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let echo = Arc::new(node.resolve(format!("{address}/user/echo"))?);
     let tasks = bare.clone();
     let mut bare = TcpStream::connect(&bare).await.map(Bare)?;
     bare.0.set_nodelay(true)?;
-    let tasks = Tasks::connect(&tasks).await?;
-    let mut figures = vec![("bare", Vec::new()), ("tasks", Vec::new()), ("node", Vec::new())];
-    if figures.iter().any(|(what, _)| arguments.is(what)) {
-        figures.retain(|(what, _)| arguments.is(what));
+    let tasks = SharedSocket::connect(&tasks).await?;
+    let mut results = vec![("bare", Vec::new()), ("tasks", Vec::new()), ("node", Vec::new())];
+    if results.iter().any(|(name, _)| arguments.contains(name)) {
+        results.retain(|(name, _)| arguments.contains(name));
     }
     for round in 0..=ROUNDS {
-        for (what, runs) in &mut figures {
-            let run = match *what {
+        for (name, runs) in &mut results {
+            let run = match *name {
                 "bare" => bare.ask(asks, window).await?,
                 "tasks" => {
                     let tasks = Arc::clone(&tasks);
-                    by_tasks(asks, window, move || Arc::clone(&tasks).ask()).await?
+                    run_askers(asks, window, move || Arc::clone(&tasks).ask()).await?
                 }
                 _ => {
                     let echo = Arc::clone(&echo);
-                    by_tasks(asks, window, move || ask(Arc::clone(&echo))).await?
+                    run_askers(asks, window, move || ask(Arc::clone(&echo))).await?
                 }
             };
             if round > 0 {
@@ -141,75 +141,75 @@ async fn compare(arguments: &Arguments) -> Result<(), Failure> {
             }
         }
     }
-    print(part, window, asks, &figures);
-    node.shutdown(WAIT).await;
+    print(part, window, asks, &results);
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 /// The results of a run: asks per second, and the sorted round-trip times.
 struct Run {
     rate: f64,
-    trips: Vec<Duration>,
+    round_trips: Vec<Duration>,
 }
 
 impl Run {
-    fn new(asks: u64, took: Duration, mut trips: Vec<Duration>) -> Self {
-        trips.sort_unstable();
-        Self { rate: per_second(asks, took), trips }
+    fn new(asks: u64, elapsed: Duration, mut round_trips: Vec<Duration>) -> Self {
+        round_trips.sort_unstable();
+        Self { rate: per_second(asks, elapsed), round_trips }
     }
 }
 
 /// Runs `window` tasks that each ask sequentially.
-async fn by_tasks<F>(
+async fn run_askers<F>(
     asks: u64,
     window: u64,
     ask: impl Fn() -> F + Clone + Send + 'static,
-) -> Result<Run, Failure>
+) -> Result<Run, BoxError>
 where
-    F: Future<Output = Result<(), Failure>> + Send,
+    F: Future<Output = Result<(), BoxError>> + Send,
 {
-    let (begun, mut trips, mut askers) = (Instant::now(), Vec::new(), JoinSet::new());
+    let (started, mut round_trips, mut askers) = (Instant::now(), Vec::new(), JoinSet::new());
     for number in 0..window {
         let (ask, share) = (ask.clone(), asks / window + u64::from(number < asks % window));
         askers.spawn(async move {
-            let mut trips = Vec::new();
+            let mut round_trips = Vec::new();
             for _ in 0..share {
-                let begun = Instant::now();
+                let started = Instant::now();
                 ask().await?;
-                trips.push(begun.elapsed());
+                round_trips.push(started.elapsed());
             }
-            Ok::<_, Failure>(trips)
+            Ok::<_, BoxError>(round_trips)
         });
     }
     while let Some(asker) = askers.join_next().await {
-        trips.append(&mut asker??);
+        round_trips.append(&mut asker??);
     }
-    Ok(Run::new(asks, begun.elapsed(), trips))
+    Ok(Run::new(asks, started.elapsed(), round_trips))
 }
 
-async fn ask(echo: Arc<RemoteRef>) -> Result<(), Failure> {
-    let Note { text } = echo.ask(&Note { text: "x".repeat(PAYLOAD - 1) }, WAIT).await?;
+async fn ask(echo: Arc<RemoteRef>) -> Result<(), BoxError> {
+    let Note { text } = echo.ask(&Note { text: "x".repeat(PAYLOAD_BYTES - 1) }, TIMEOUT).await?;
     std::hint::black_box(text);
     Ok(())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn print(part: &str, window: u64, asks: u64, figures: &[(&str, Vec<Run>)]) {
+fn print(part: &str, window: u64, asks: u64, results: &[(&str, Vec<Run>)]) {
     println!("\n{part}: {asks} asks, {window} at a time, {ROUNDS} runs");
     println!("          asks/s     p50 µs     p99 µs");
     let mut medians = Vec::new();
-    for (what, runs) in figures {
-        let at = |percent| {
-            let micros = |run: &Run| percentile(&run.trips, percent).as_nanos() as f64 / 1e3;
+    for (name, runs) in results {
+        let latency = |percent| {
+            let micros = |run: &Run| percentile(&run.round_trips, percent).as_nanos() as f64 / 1e3;
             median(runs.iter().map(micros).collect())
         };
         let rate = median(runs.iter().map(|run| run.rate).collect());
-        println!("{what:<6} {rate:>10.0} {:>10.1} {:>10.1}", at(50), at(99));
-        medians.push((rate, at(50)));
+        println!("{name:<6} {rate:>10.0} {:>10.1} {:>10.1}", latency(50), latency(99));
+        medians.push((rate, latency(50)));
     }
     let Some((rate, p50)) = medians.pop() else { return };
-    for ((what, _), (bare_rate, bare_p50)) in figures.iter().zip(medians) {
-        println!("node/{what}: rate {:.2}, p50 {:.2}", rate / bare_rate, p50 / bare_p50);
+    for ((name, _), (bare_rate, bare_p50)) in results.iter().zip(medians) {
+        println!("node/{name}: rate {:.2}, p50 {:.2}", rate / bare_rate, p50 / bare_p50);
     }
 }
 
@@ -219,60 +219,62 @@ struct Bare(TcpStream);
 impl Bare {
     /// Keeps `window` frames in flight. After each read, a single write replaces the completed
     /// frames.
-    async fn ask(&mut self, asks: u64, window: u64) -> Result<Run, Failure> {
-        let (begun, mut trips, mut under_way) = (Instant::now(), Vec::new(), VecDeque::new());
-        let (mut buffer, mut filled, mut left) = (vec![0; 64 * 1024], 0, asks);
-        let mut room = window;
-        while (trips.len() as u64) < asks {
-            let next = room.min(left);
-            under_way.extend((0..next).map(|_| Instant::now()));
-            self.0.write_all(&vec![b'x'; PAYLOAD * usize::try_from(next)?]).await?;
-            left -= next;
+    async fn ask(&mut self, asks: u64, window: u64) -> Result<Run, BoxError> {
+        let (started, mut round_trips, mut in_flight) =
+            (Instant::now(), Vec::new(), VecDeque::new());
+        let (mut buffer, mut filled, mut remaining) = (vec![0; 64 * 1024], 0, asks);
+        let mut free_slots = window;
+        while (round_trips.len() as u64) < asks {
+            let next = free_slots.min(remaining);
+            in_flight.extend((0..next).map(|_| Instant::now()));
+            self.0.write_all(&vec![b'x'; PAYLOAD_BYTES * usize::try_from(next)?]).await?;
+            remaining -= next;
             filled += self.0.read(&mut buffer).await?;
-            room = (filled / PAYLOAD) as u64;
-            filled %= PAYLOAD;
-            trips.extend(under_way.drain(..usize::try_from(room)?).map(|sent| sent.elapsed()));
+            free_slots = (filled / PAYLOAD_BYTES) as u64;
+            filled %= PAYLOAD_BYTES;
+            round_trips
+                .extend(in_flight.drain(..usize::try_from(free_slots)?).map(|sent| sent.elapsed()));
         }
-        Ok(Run::new(asks, begun.elapsed(), trips))
+        Ok(Run::new(asks, started.elapsed(), round_trips))
     }
 }
 
 /// The baseline in which many tasks share a plain socket.
-struct Tasks {
-    state: Mutex<Gathered>,
-    waits: Notify,
+struct SharedSocket {
+    state: Mutex<SocketState>,
+    data_available: Notify,
 }
 
 #[derive(Default)]
-struct Gathered {
+struct SocketState {
     bytes: Vec<u8>,
     /// The waiting askers, in the order of their frames.
     askers: VecDeque<oneshot::Sender<()>>,
 }
 
-impl Tasks {
-    async fn connect(to: &str) -> Result<Arc<Self>, Failure> {
-        let stream = TcpStream::connect(to).await?;
+impl SharedSocket {
+    async fn connect(address: &str) -> Result<Arc<Self>, BoxError> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
-        let tasks = Arc::new(Self { state: Mutex::default(), waits: Notify::new() });
+        let tasks = Arc::new(Self { state: Mutex::default(), data_available: Notify::new() });
         tokio::spawn(Arc::clone(&tasks).write(writer));
         tokio::spawn(Arc::clone(&tasks).read(reader));
         Ok(tasks)
     }
 
-    async fn ask(self: Arc<Self>) -> Result<(), Failure> {
-        let (done, is_done) = oneshot::channel();
+    async fn ask(self: Arc<Self>) -> Result<(), BoxError> {
+        let (done, response) = oneshot::channel();
         let was_empty = {
             let mut state = self.lock();
-            state.bytes.extend_from_slice(&[b'x'; PAYLOAD]);
+            state.bytes.extend_from_slice(&[b'x'; PAYLOAD_BYTES]);
             state.askers.push_back(done);
-            state.bytes.len() == PAYLOAD
+            state.bytes.len() == PAYLOAD_BYTES
         };
         if was_empty {
-            self.waits.notify_one();
+            self.data_available.notify_one();
         }
-        Ok(is_done.await?)
+        Ok(response.await?)
     }
 
     async fn write(self: Arc<Self>, mut writer: OwnedWriteHalf) -> std::io::Result<()> {
@@ -280,14 +282,14 @@ impl Tasks {
         loop {
             std::mem::swap(&mut self.lock().bytes, &mut batch);
             if batch.is_empty() {
-                self.waits.notified().await;
+                self.data_available.notified().await;
             }
             writer.write_all(&batch).await?;
             batch.clear();
         }
     }
 
-    async fn read(self: Arc<Self>, mut reader: OwnedReadHalf) -> Result<(), Failure> {
+    async fn read(self: Arc<Self>, mut reader: OwnedReadHalf) -> Result<(), BoxError> {
         let (mut buffer, mut filled) = (vec![0; 64 * 1024], 0);
         loop {
             let bytes = reader.read(&mut buffer).await?;
@@ -295,20 +297,20 @@ impl Tasks {
                 return Ok(());
             }
             filled += bytes;
-            let done: Vec<_> = self.lock().askers.drain(..filled / PAYLOAD).collect();
-            filled %= PAYLOAD;
+            let done: Vec<_> = self.lock().askers.drain(..filled / PAYLOAD_BYTES).collect();
+            filled %= PAYLOAD_BYTES;
             for asker in done {
                 asker.send(()).map_err(|()| "an asker has given up")?;
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gathered> {
+    fn lock(&self) -> MutexGuard<'_, SocketState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn receive() -> Result<(), Failure> {
+async fn receive() -> Result<(), BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     node.spawn("/user/echo", async |note: Note, cx: &mut Context| cx.reply(&note))?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -319,7 +321,7 @@ async fn receive() -> Result<(), Failure> {
         }
     });
     tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
-    node.shutdown(WAIT).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
@@ -343,6 +345,6 @@ const ONE_THREAD_EACH: &str = "one_thread_each";
 const PARTS: [&str; 3] = [ONE_CORE, ALL_CORES, ONE_THREAD_EACH];
 const ROUNDS: usize = 5;
 const ASKS: u64 = 50_000;
-const CALLS_COUNTED: u32 = 10_000;
-const PAYLOAD: usize = 100;
-const WAIT: Duration = Duration::from_secs(60);
+const SYSCALL_SAMPLE_ASKS: u32 = 10_000;
+const PAYLOAD_BYTES: usize = 100;
+const TIMEOUT: Duration = Duration::from_secs(60);

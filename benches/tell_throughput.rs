@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::node::Context;
 use tellwire::{Node, RemoteRef};
 
-use common::{Arguments, Failure, Second, per_second};
+use common::{Arguments, BoxError, ChildProcess, per_second};
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -44,17 +44,17 @@ tellwire::remote_messages! {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return receive().await;
     }
-    compare(arguments.amount(MESSAGES, 10_000)).await
+    compare(arguments.workload_size(MESSAGES, 10_000)).await
 }
 
-async fn compare(messages: u64) -> Result<(), Failure> {
-    let mut receiver = Second::start(&[RECEIVE], None)?;
-    let (address, bare_address) = (receiver.line()?, receiver.line()?);
+async fn compare(messages: u64) -> Result<(), BoxError> {
+    let mut receiver = ChildProcess::start(&[RECEIVE], None)?;
+    let (address, bare_address) = (receiver.read_line()?, receiver.read_line()?);
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let notes = node.resolve(format!("{address}/user/notes"))?;
     let count = node.resolve(format!("{address}/user/count"))?;
@@ -68,26 +68,26 @@ async fn compare(messages: u64) -> Result<(), Failure> {
     println!("tells {tells:.0} msgs/s");
     println!("bare_tcp {bare:.0} msgs/s");
     println!("ratio {:.3}", tells / bare);
-    node.shutdown(WAIT).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 /// Sends the tells, polls until all have arrived, and returns the elapsed time.
-async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Duration, Failure> {
-    let Count(before) = count.ask(&Count(0), WAIT).await?;
-    let note = Note { text: "x".repeat(PAYLOAD - 1) };
-    let begun = Instant::now();
+async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Duration, BoxError> {
+    let Count(before) = count.ask(&Count(0), TIMEOUT).await?;
+    let note = Note { text: "x".repeat(PAYLOAD_BYTES - 1) };
+    let started = Instant::now();
     for _ in 0..messages {
         notes.send(&note).await?;
     }
     // The count query goes to a different actor, and can overtake notes that are waiting for
     // credit.
     loop {
-        let Count(after) = count.ask(&Count(0), WAIT).await?;
+        let Count(after) = count.ask(&Count(0), TIMEOUT).await?;
         match after - before {
-            arrived if arrived == messages => return Ok(begun.elapsed()),
+            arrived if arrived == messages => return Ok(started.elapsed()),
             arrived if arrived > messages => return Err(format!("{arrived} arrived").into()),
-            _ if begun.elapsed() > WAIT => return Err(format!("{after} arrived").into()),
+            _ if started.elapsed() > TIMEOUT => return Err(format!("{after} arrived").into()),
             _ => {}
         }
     }
@@ -95,13 +95,13 @@ async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Dur
 
 /// Writes prebuilt frames to a plain socket, and returns the time until the reader confirms their
 /// count.
-fn write(to: &str, messages: u64) -> Result<Duration, Failure> {
-    let mut stream = TcpStream::connect(to)?;
-    let frame = [&u32::try_from(PAYLOAD)?.to_be_bytes()[..], &[b'x'; PAYLOAD]].concat();
+fn write(address: &str, messages: u64) -> Result<Duration, BoxError> {
+    let mut stream = TcpStream::connect(address)?;
+    let frame = [&u32::try_from(PAYLOAD_BYTES)?.to_be_bytes()[..], &[b'x'; PAYLOAD_BYTES]].concat();
     let per_write = 64 * 1024 / frame.len();
     let frames = frame.repeat(per_write);
     let writes = messages / per_write as u64;
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..writes {
         stream.write_all(&frames)?;
     }
@@ -110,10 +110,14 @@ fn write(to: &str, messages: u64) -> Result<Duration, Failure> {
     let mut arrived = [0; 8];
     stream.read_exact(&mut arrived)?;
     let arrived = u64::from_be_bytes(arrived);
-    if arrived == messages { Ok(begun.elapsed()) } else { Err(format!("{arrived} arrived").into()) }
+    if arrived == messages {
+        Ok(started.elapsed())
+    } else {
+        Err(format!("{arrived} arrived").into())
+    }
 }
 
-async fn receive() -> Result<(), Failure> {
+async fn receive() -> Result<(), BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let arrived = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&arrived);
@@ -128,7 +132,7 @@ async fn receive() -> Result<(), Failure> {
     println!("{}\n{}", node.address(), listener.local_addr()?);
     std::thread::spawn(move || listener.incoming().try_for_each(|stream| read(stream?)));
     tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
-    node.shutdown(WAIT).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
@@ -141,31 +145,31 @@ fn read(mut stream: TcpStream) -> std::io::Result<()> {
             return stream.write_all(&frames.to_be_bytes());
         }
         filled += bytes;
-        let mut taken = 0;
-        while let Some(frame) = frame(buffer.get(taken..filled).unwrap_or_default()) {
+        let mut consumed = 0;
+        while let Some(frame) = frame(buffer.get(consumed..filled).unwrap_or_default()) {
             std::hint::black_box(frame);
-            taken += PREFIX + frame.len();
+            consumed += PREFIX_BYTES + frame.len();
             frames += 1;
         }
-        buffer.copy_within(taken..filled, 0);
-        filled -= taken;
+        buffer.copy_within(consumed..filled, 0);
+        filled -= consumed;
     }
 }
 
 fn frame(bytes: &[u8]) -> Option<&[u8]> {
-    let (length, rest) = bytes.split_first_chunk::<PREFIX>()?;
+    let (length, rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)
 }
 
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    println!("  {figures:.0?}");
-    figures.get(figures.len() / 2).copied().unwrap_or_default()
+fn median(mut samples: Vec<f64>) -> f64 {
+    samples.sort_by(f64::total_cmp);
+    println!("  {samples:.0?}");
+    samples.get(samples.len() / 2).copied().unwrap_or_default()
 }
 
 const RECEIVE: &str = "receive";
 const RUNS: usize = 5;
 const MESSAGES: u64 = 5_000_000;
-const PAYLOAD: usize = 100;
-const PREFIX: usize = 4;
-const WAIT: Duration = Duration::from_secs(60);
+const PAYLOAD_BYTES: usize = 100;
+const PREFIX_BYTES: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(60);

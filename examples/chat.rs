@@ -57,8 +57,8 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let given = std::env::args_os().skip(1).map(|given| given.to_string_lossy().into_owned());
-    let outcome = match arguments(given) {
+    let args = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned());
+    let outcome = match parse_arguments(args) {
         Ok(arguments) => chat(arguments).await,
         Err(failure) => Err(failure),
     };
@@ -71,41 +71,42 @@ async fn chat(Arguments { listen, seed, name }: Arguments) -> Result<(), Failure
         node.cluster_settings(ClusterSettings::local()).downing(KeepOldest::new(Alone::Keep));
     let node = node.seeds(&seed).start().await?;
     match &seed {
-        Some(seed) => enter(&node, seed).await?,
+        Some(seed) => wait_until_joined(&node, seed).await?,
         None => {
             node.cluster().join([node.address()]).await?;
             println!("* the room is open at {}", node.address().endpoint());
         }
     }
-    let outcome = talk(&node, &name).await;
-    node.shutdown(PATIENCE).await;
+    let outcome = run_session(&node, &name).await;
+    node.shutdown(TIMEOUT).await;
     outcome
 }
 
 /// Waits until the node has joined the seed's cluster.
-async fn enter(node: &Node, seed: &Address) -> Result<(), Failure> {
-    if let Ok(up) = timeout(2 * PATIENCE, node.cluster().when_up()).await {
+async fn wait_until_joined(node: &Node, seed: &Address) -> Result<(), Failure> {
+    if let Ok(up) = timeout(2 * TIMEOUT, node.cluster().when_up()).await {
         up?;
         return Ok(());
     }
     let associations = node.associations();
-    let there = associations.iter().find(|association| association.address == *seed);
-    let why = there.and_then(|there| there.last_failure.clone()).unwrap_or_default();
-    Err(Failure::run(format!("nobody lets this node in at {seed}: {why}")))
+    let association = associations.iter().find(|association| association.address == *seed);
+    let reason =
+        association.and_then(|association| association.last_failure.clone()).unwrap_or_default();
+    Err(Failure::run(format!("nobody lets this node in at {seed}: {reason}")))
 }
 
 /// Broadcasts typed lines and prints received lines, until the input ends.
-async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
-    let (inbox, mut heard) = mpsc::channel::<Delivery<Line>>(LINES);
+async fn run_session(node: &Node, name: &str) -> Result<(), Failure> {
+    let (inbox, mut received) = mpsc::channel::<Delivery<Line>>(INBOX_CAPACITY);
     let me = node.register::<Line, _>("/user".parse::<ActorPath>()?.child(name)?, inbox)?;
     let room = node.group("room").sent_by(&me);
     room.join(&me)?;
     println!("* you are in the room");
-    let (mut typed, mut changes) = (terminal::typed_lines(), room.changes());
+    let (mut typed, mut changes) = (terminal::stdin_lines(), room.changes());
     loop {
         // Biased, so that a participant's last lines are printed before the notice of departure.
         tokio::select! { biased;
-            Some(Delivery { message: Line(text), envelope, .. }) = heard.recv() => {
+            Some(Delivery { message: Line(text), envelope, .. }) = received.recv() => {
                 // A leaving participant sends a final ask. The reply confirms that all of the
                 // participant's earlier lines were received.
                 if let Some(asker) = envelope.reply {
@@ -123,7 +124,7 @@ async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
                 _ => {}
             },
             text = typed.recv() => match text {
-                Some(text) => say(node, (&room, &me), &Line(text)).await,
+                Some(text) => broadcast(node, (&room, &me), &Line(text)).await,
                 None => break,
             },
             _ = tokio::signal::ctrl_c() => break,
@@ -132,33 +133,33 @@ async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
     for member in room.members().into_iter().filter(|member| *member != me) {
         // Wait until each member has received all lines. Ignore errors, because a member may
         // already have left.
-        drop(node.resolve(member)?.ask_if_up::<_, ()>(&Line(String::new()), PATIENCE).await);
+        drop(node.resolve(member)?.ask_if_up::<_, ()>(&Line(String::new()), TIMEOUT).await);
     }
     room.leave(&me)?;
     Ok(())
 }
 
-/// Broadcasts a line. If a member's queue is full, waits up to `PATIENCE` for capacity.
-async fn say(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
+/// Broadcasts a line. If a member's queue is full, waits up to `TIMEOUT` for capacity.
+async fn broadcast(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
     let Err(missed) = room.tell_all(line) else { return };
     for (path, _) in missed.refused {
         let Ok(member) = node.resolve(&path) else { continue };
-        if !matches!(timeout(PATIENCE, member.sent_by(me).send(line)).await, Ok(Ok(()))) {
+        if !matches!(timeout(TIMEOUT, member.sent_by(me).send(line)).await, Ok(Ok(()))) {
             eprintln!("chat: {} misses a line", path.name());
         }
     }
 }
 
-fn arguments(mut given: impl Iterator<Item = String>) -> Result<Arguments, Failure> {
+fn parse_arguments(mut args: impl Iterator<Item = String>) -> Result<Arguments, Failure> {
     let (mut listen, mut seed, mut name) = (None, None, None);
-    while let Some(option) = given.next() {
+    while let Some(option) = args.next() {
         let slot = match option.as_str() {
             "--listen" => &mut listen,
             "--seed" => &mut seed,
             "--name" => &mut name,
             _ => return Err(Failure::usage(format!("unknown option `{option}`; {USAGE}"))),
         };
-        *slot = Some(given.next().ok_or_else(|| Failure::usage(USAGE))?);
+        *slot = Some(args.next().ok_or_else(|| Failure::usage(USAGE))?);
     }
     let name = name.ok_or_else(|| Failure::usage(USAGE))?;
     if seed.is_none() && listen.is_none() {
@@ -174,7 +175,7 @@ fn arguments(mut given: impl Iterator<Item = String>) -> Result<Arguments, Failu
 const USAGE: &str =
     "usage: chat (--listen ENDPOINT | --seed ENDPOINT [--listen ENDPOINT]) --name NAME";
 /// The timeout for sending and for leaving. Joining the room may take twice as long.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of received lines that can wait to be printed. Beyond this limit, backpressure slows
 /// the senders.
-const LINES: usize = 1_024;
+const INBOX_CAPACITY: usize = 1_024;

@@ -43,28 +43,28 @@ tellwire::remote_messages! {
 /// A clinic's child process.
 struct Clinic {
     process: Child,
-    says: Lines<BufReader<ChildStdout>>,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match given.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         // Without a timeout, the hub would wait forever for a clinic whose disk is full.
         [] => {
-            timeout(LIMIT, hub()).await.unwrap_or_else(|_| Err(Failure::run("a clinic is stuck")))
+            timeout(TIMEOUT, hub()).await.unwrap_or_else(|_| Err(Failure::run("a clinic is stuck")))
         }
-        ["--clinic", name, hub, folder] => clinic(name, hub, Path::new(folder)).await,
+        ["--clinic", name, hub, directory] => clinic(name, hub, Path::new(directory)).await,
         _ => Err(Failure::usage("usage: clinics")),
     };
     outcome.map_or_else(|failure| failure.report("clinics"), |()| ExitCode::SUCCESS)
 }
 
 async fn hub() -> Result<(), Failure> {
-    let (node, folder) = (start().await?, tempfile::tempdir()?);
-    let visits = node.journal::<Visit>("visits", &Store::open(folder.path().join("hub"))?)?;
+    let (node, directory) = (start().await?, tempfile::tempdir()?);
+    let visits = node.journal::<Visit>("visits", &Store::open(directory.path().join("hub"))?)?;
     visits.open_to(Peers::Any);
-    let start = |name| Clinic::start(name, &node.address(), folder.path());
+    let start = |name| Clinic::start(name, &node.address(), directory.path());
     let mut clinics = Vec::new();
     for name in NAMES {
         clinics.push(start(name)?);
@@ -77,14 +77,16 @@ async fn hub() -> Result<(), Failure> {
     println!("{} is killed, and starts again", NAMES[0]);
     clinics[0] = start(NAMES[0])?;
 
-    let mut all = Vec::new();
+    let mut summaries = Vec::new();
     for clinic in &mut clinics {
-        all.push(clinic.says.next_line().await?.ok_or_else(|| Failure::run("a clinic has ended"))?);
+        summaries.push(
+            clinic.stdout.next_line().await?.ok_or_else(|| Failure::run("a clinic has ended"))?,
+        );
     }
-    let same = digest(&visits).await?;
-    println!("the hub has {same}");
-    all.iter().zip(NAMES).for_each(|(has, name)| println!("{name} has {has}"));
-    if all.iter().any(|has| !has.starts_with(&same)) {
+    let expected = digest(&visits).await?;
+    println!("the hub has {expected}");
+    summaries.iter().zip(NAMES).for_each(|(summary, name)| println!("{name} has {summary}"));
+    if summaries.iter().any(|summary| !summary.starts_with(&expected)) {
         return Err(Failure::run("the clinics have different records"));
     }
     Ok(())
@@ -92,30 +94,30 @@ async fn hub() -> Result<(), Failure> {
 
 impl Clinic {
     /// Starts or restarts a clinic process. The process is killed when the `Clinic` is dropped.
-    fn start(name: &str, hub: &Address, folder: &Path) -> Result<Self, Failure> {
+    fn start(name: &str, hub: &Address, directory: &Path) -> Result<Self, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["--clinic", name, &hub.to_string()]).arg(folder);
+        command.args(["--clinic", name, &hub.to_string()]).arg(directory);
         let command = command.stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn()?;
-        let says = process.stdout.take().ok_or_else(|| Failure::run("it has no output"))?;
-        Ok(Self { process, says: BufReader::new(says).lines() })
+        let stdout = process.stdout.take().ok_or_else(|| Failure::run("it has no output"))?;
+        Ok(Self { process, stdout: BufReader::new(stdout).lines() })
     }
 }
 
-async fn clinic(name: &str, hub: &str, folder: &Path) -> Result<(), Failure> {
+async fn clinic(name: &str, hub: &str, directory: &Path) -> Result<(), Failure> {
     let (node, hub) = (start().await?, hub.parse()?);
-    let visits = node.journal::<Visit>("visits", &Store::open(folder.join(name))?)?;
+    let visits = node.journal::<Visit>("visits", &Store::open(directory.join(name))?)?;
 
     // Appends are local, so they work without a network connection.
-    for number in recorded(&visits, name).await?..VISITS {
+    for number in recorded_visits(&visits, name).await?..VISITS {
         let notes = format!("{:032x} is as well as can be expected", fastrand::u128(..));
         visits.append(&Visit { clinic: name.to_owned(), number, notes }).await?;
     }
     let (mut syncs, mut bytes) = (0, 0);
     while visits.last()? < VISITS * NAMES.len() as u64 {
-        let done = visits.sync(&hub).max_bytes(64 * 1024).await?;
-        (syncs, bytes) = (syncs + 1, bytes + done.bytes_sent + done.bytes_received);
-        if !done.is_exhausted {
+        let report = visits.sync(&hub).max_bytes(64 * 1024).await?;
+        (syncs, bytes) = (syncs + 1, bytes + report.bytes_sent + report.bytes_received);
+        if !report.is_exhausted {
             sleep(Duration::from_millis(10)).await;
         }
     }
@@ -124,7 +126,7 @@ async fn clinic(name: &str, hub: &str, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Returns the number of visits that `clinic` recorded before it was killed.
-async fn recorded(visits: &Journal<Visit>, clinic: &str) -> Result<u64, Failure> {
+async fn recorded_visits(visits: &Journal<Visit>, clinic: &str) -> Result<u64, Failure> {
     let (mut records, mut count) = (visits.records(1), 0);
     while let Some(record) = records.next().await? {
         count += u64::from(record.message.clinic == clinic);
@@ -152,4 +154,4 @@ const NAMES: [&str; 4] = ["north", "east", "south", "west"];
 /// The number of visits per clinic.
 const VISITS: u64 = 2_000;
 /// The timeout for the whole run, long enough for a slow machine.
-const LIMIT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);

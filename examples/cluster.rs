@@ -32,62 +32,62 @@ mod terminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::conductor::Stage;
+use crate::conductor::Conductor;
 use crate::failure::Failure;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let given: Vec<&str> = given.iter().map(String::as_str).collect();
-    let outcome = match given[..] {
-        [] => conduct().await,
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let outcome = match args[..] {
+        [] => run_conductor().await,
         ["--member", name, "--listen", endpoint] => member::run(name, endpoint).await,
         _ => Err(Failure::usage("usage: cluster")),
     };
     outcome.map_or_else(|failure| failure.report("cluster"), |()| ExitCode::SUCCESS)
 }
 
-async fn conduct() -> Result<(), Failure> {
-    let mut stage = Stage::default();
-    let course = tokio::time::timeout(LIMIT, play(&mut stage)).await;
-    course.unwrap_or_else(|_| Err(stage.stuck()))
+async fn run_conductor() -> Result<(), Failure> {
+    let mut conductor = Conductor::default();
+    let result = tokio::time::timeout(TIMEOUT, run_scenario(&mut conductor)).await;
+    result.unwrap_or_else(|_| Err(conductor.timeout_error()))
 }
 
 /// Starts, kills and stops members, and checks the membership events after each step.
-async fn play(stage: &mut Stage) -> Result<(), Failure> {
+async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
     println!("five processes start, and join through ada and bob:");
     for name in NAMES {
-        stage.start(name, "tcp://127.0.0.1:0").await?;
+        conductor.start(name, "tcp://127.0.0.1:0").await?;
     }
-    let seeds = [stage.address("ada")?, stage.address("bob")?];
+    let seeds = [conductor.address("ada")?, conductor.address("bob")?];
     for name in NAMES {
-        stage.join(name, &seeds).await?;
+        conductor.join(name, &seeds).await?;
     }
-    stage.until_all_up(&NAMES).await?;
+    conductor.wait_all_up(&NAMES).await?;
 
     println!("cleo is killed without warning:");
-    let address = stage.kill("cleo").await?;
-    stage.until_all_up(&["ada", "bob", "dan", "eve"]).await?;
-    stage.expect("cleo", &["Unreachable", "Downed", "Removed"])?;
+    let address = conductor.kill("cleo").await?;
+    conductor.wait_all_up(&["ada", "bob", "dan", "eve"]).await?;
+    conductor.expect_events("cleo", &["Unreachable", "Downed", "Removed"])?;
 
     println!("cleo is started again at the same address:");
-    stage.start("cleo", &address.endpoint().to_string()).await?;
-    stage.join("cleo", &seeds).await?;
-    stage.until_all_up(&NAMES).await?;
-    stage.expect("cleo", &["Joined", "Up"])?;
+    conductor.start("cleo", &address.endpoint().to_string()).await?;
+    conductor.join("cleo", &seeds).await?;
+    conductor.wait_all_up(&NAMES).await?;
+    conductor.expect_events("cleo", &["Joined", "Up"])?;
 
     println!("dan leaves:");
-    stage.leave("dan").await?;
-    stage.until_all_up(&["ada", "bob", "cleo", "eve"]).await?;
-    stage.expect("dan", &["Leaving", "Exited", "Removed"])?;
-    stage.refuse("dan", &["Unreachable", "Downed"])?;
+    conductor.leave("dan").await?;
+    conductor.wait_all_up(&["ada", "bob", "cleo", "eve"]).await?;
+    conductor.expect_events("dan", &["Leaving", "Exited", "Removed"])?;
+    conductor.expect_no_events("dan", &["Unreachable", "Downed"])?;
 
     println!("everybody goes home:");
-    stage.end().await?;
+    conductor.stop_all().await?;
     println!("everything took the expected course");
     Ok(())
 }
 
 const NAMES: [&str; 5] = ["ada", "bob", "cleo", "dan", "eve"];
 /// The timeout for the whole run.
-const LIMIT: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);

@@ -24,7 +24,7 @@ struct Reading {
 }
 
 /// A malformed reading from a faulty sender, with arbitrary text as the temperature.
-struct Feeling(&'static str);
+struct MalformedReading(&'static str);
 
 /// A codec that encodes a message as `name=value` lines.
 struct Lines;
@@ -60,15 +60,15 @@ fn take_line<'a>(text: &'a str, name: &str) -> Result<(&'a str, &'a str), CodecF
     value.ok_or_else(|| CodecFault::Decode(format!("no line `{name}`")))
 }
 
-impl Codec<Feeling> for Lines {
+impl Codec<MalformedReading> for Lines {
     const NAME: &'static str = "lines";
 
-    fn encode(feeling: &Feeling, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        out.extend_from_slice(format!("sensor=kitchen\ncelsius={}\n", feeling.0).as_bytes());
+    fn encode(reading: &MalformedReading, out: &mut Vec<u8>) -> Result<(), CodecFault> {
+        out.extend_from_slice(format!("sensor=kitchen\ncelsius={}\n", reading.0).as_bytes());
         Ok(())
     }
 
-    fn decode(_: &[u8]) -> Result<Feeling, CodecFault> {
+    fn decode(_: &[u8]) -> Result<MalformedReading, CodecFault> {
         Err(CodecFault::decode("feelings are only sent"))
     }
 }
@@ -80,12 +80,12 @@ tellwire::remote_messages! {
 
 tellwire::remote_messages! {
     table OTHERS, codec = Lines;
-    "sensors.v1.Reading" => Feeling,
+    "sensors.v1.Reading" => MalformedReading,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    bad_bytes_are_told_by_type()?;
+    check_decode_errors()?;
 
     // Two types share a wire name in this program, so each node selects its table explicitly. By
     // default, a node accepts all tables in the program.
@@ -97,7 +97,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let warmer = away.resolve(home.path("/user/warmer")?)?;
 
     let reading = Reading { sensor: "kitchen".into(), celsius: 20 };
-    let warmed: Reading = warmer.ask(&reading, WAIT).await?;
+    let warmed: Reading = warmer.ask(&reading, TIMEOUT).await?;
     println!("the {} has {} degrees", warmed.sensor, warmed.celsius);
     assert_eq!(warmed, Reading { celsius: 21, ..reading });
 
@@ -109,18 +109,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // If a message cannot be decoded, the receiver drops the message and the ask fails with the
     // reason. The link stays up.
-    let failed = warmer.ask::<_, Reading>(&Feeling("warm"), WAIT).await.expect_err("no number");
+    let failed =
+        warmer.ask::<_, Reading>(&MalformedReading("warm"), TIMEOUT).await.expect_err("no number");
     println!("{failed}");
     assert_eq!(failed, AskError::Failed(Reason::Undecodable));
-    let again: Reading = warmer.ask(&warmed, WAIT).await?;
+    let again: Reading = warmer.ask(&warmed, TIMEOUT).await?;
     assert_eq!(again.celsius, 22);
 
-    away.shutdown(WAIT).await;
-    home.shutdown(WAIT).await;
+    away.shutdown(TIMEOUT).await;
+    home.shutdown(TIMEOUT).await;
     Ok(())
 }
 
-fn bad_bytes_are_told_by_type() -> Result<(), Box<dyn Error>> {
+fn check_decode_errors() -> Result<(), Box<dyn Error>> {
     let registry = CodecRegistry::from_tables(&[SENSORS])?;
     let fault = |bytes: &[u8]| match registry.decode::<Reading>("lines:sensors.v1.Reading", bytes) {
         Err(DecodeError::Codec(error)) => error.fault().clone(),
@@ -129,9 +130,9 @@ fn bad_bytes_are_told_by_type() -> Result<(), Box<dyn Error>> {
     assert!(matches!(fault(b"sensor=kitchen\ncelsius=warm\n"), CodecFault::Decode(_)));
     assert!(matches!(fault(b"celsius=20\n"), CodecFault::Decode(_)));
     assert!(matches!(fault(b"\xff"), CodecFault::Decode(_)));
-    let more = fault(b"sensor=kitchen\ncelsius=20\nkelvin=293\n");
-    assert_eq!(more, CodecFault::Trailing { extra: 11 });
+    let trailing = fault(b"sensor=kitchen\ncelsius=20\nkelvin=293\n");
+    assert_eq!(trailing, CodecFault::Trailing { extra: 11 });
     Ok(())
 }
 
-const WAIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -68,20 +68,21 @@ mod unix {
             Privacy::Plaintext
         }
 
-        async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-            TransportError::check_scheme(SCHEME, at.scheme())?;
-            if at.port() > 0 {
-                return self.bind(at.clone());
+        async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+            TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+            if endpoint.port() > 0 {
+                return self.bind(endpoint.clone());
             }
-            let mut ports = (1..=u16::MAX).map(|port| self.bind(at.with_port(port)));
+            let mut ports = (1..=u16::MAX).map(|port| self.bind(endpoint.with_port(port)));
             let bound =
                 ports.find(|bound| !matches!(bound, Err(TransportError::AddressInUse { .. })));
-            bound.unwrap_or_else(|| Err(TransportError::AddressInUse { endpoint: at.clone() }))
+            bound
+                .unwrap_or_else(|| Err(TransportError::AddressInUse { endpoint: endpoint.clone() }))
         }
 
-        async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-            TransportError::check_scheme(SCHEME, to.scheme())?;
-            let endpoint = to.endpoint();
+        async fn dial(&self, address: &Address) -> Result<Link, TransportError> {
+            TransportError::check_scheme(SCHEME, address.scheme())?;
+            let endpoint = address.endpoint();
             match UnixStream::connect(self.socket(&endpoint)).await {
                 Ok(stream) => Ok(link(stream, endpoint.to_string())),
                 Err(source) => Err(TransportError::Unreachable { endpoint, source }),
@@ -137,26 +138,26 @@ mod unix {
         fs::create_dir_all(&directory)?;
         let sockets = UnixSockets { directory: directory.clone() };
 
-        let start =
+        let builder =
             || Node::builder("Home").listen("unix://localhost:0").transport(sockets.clone());
-        let (ada, bob) = (start().start().await?, start().start().await?);
+        let (ada, bob) = (builder().start().await?, builder().start().await?);
         println!("{} asks {}", bob.address(), ada.address());
         ada.spawn("/user/twice", async |Double(n): Double, cx: &mut Context| {
             cx.reply(&Double(n * 2))
         })?;
         let twice = bob.resolve(ada.path("/user/twice")?)?;
-        let Double(answer) = twice.ask(&Double(21), WAIT).await?;
+        let Double(answer) = twice.ask(&Double(21), TIMEOUT).await?;
         println!("twice 21 is {answer}");
         assert_eq!(answer, 42);
         assert_eq!(fs::read_dir(&directory)?.count(), 2);
 
-        bob.shutdown(WAIT).await;
-        ada.shutdown(WAIT).await;
+        bob.shutdown(TIMEOUT).await;
+        ada.shutdown(TIMEOUT).await;
         // Fails unless both listeners have removed their sockets.
         fs::remove_dir(&directory)?;
         Ok(())
     }
 
     const SCHEME: &str = "unix";
-    const WAIT: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 }

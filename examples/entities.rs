@@ -61,56 +61,57 @@ tellwire::remote_messages! {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match given.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => game().await,
-        ["--world-of", game] => world(game).await,
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => run_game().await,
+        ["--world-of", game] => run_host(game).await,
         _ => Err(Failure::usage("usage: entities")),
     };
     outcome.map_or_else(|failure| failure.report("entities"), |()| ExitCode::SUCCESS)
 }
 
-async fn game() -> Result<(), Failure> {
+async fn run_game() -> Result<(), Failure> {
     let node = start(None).await?;
     node.cluster().join([node.address()]).await?;
-    let mut worlds = vec![open(&node)?, open(&node)?, open(&node)?, open(&node)?];
+    let mut hosts =
+        vec![spawn_host(&node)?, spawn_host(&node)?, spawn_host(&node)?, spawn_host(&node)?];
     // A duplicate find counts only once, so lost asks are safe to retry.
     let hero = |number| node.entity("hero", &format!("hero {number}")).repeat_lost_asks();
-    let heroes: Vec<EntityRef> = (0..COUNT).map(hero).collect();
-    live_in(4, &heroes).await;
-    println!("{COUNT} heroes live in four processes");
+    let heroes: Vec<EntityRef> = (0..HERO_COUNT).map(hero).collect();
+    wait_for_hosts(4, &heroes).await;
+    println!("{HERO_COUNT} heroes live in four processes");
 
-    let (mut players, is_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    let (mut players, game_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
     for hero in &heroes {
-        players.spawn(play(hero.clone(), Arc::clone(&is_over)));
+        players.spawn(play(hero.clone(), Arc::clone(&game_over)));
     }
     sleep(Duration::from_secs(2)).await;
-    worlds.remove(0).kill().await?;
-    live_in(3, &heroes).await;
+    hosts.remove(0).kill().await?;
+    wait_for_hosts(3, &heroes).await;
     println!("one process was killed");
-    worlds.push(open(&node)?);
-    live_in(4, &heroes).await;
+    hosts.push(spawn_host(&node)?);
+    wait_for_hosts(4, &heroes).await;
     println!("one was added");
     // `wait` closes the child's stdin, which makes the child shut down gracefully.
-    worlds.remove(0).wait().await?;
-    worlds.push(open(&node)?);
-    live_in(4, &heroes).await;
+    hosts.remove(0).wait().await?;
+    hosts.push(spawn_host(&node)?);
+    wait_for_hosts(4, &heroes).await;
     println!("one was restarted");
-    is_over.store(true, Ordering::Relaxed);
+    game_over.store(true, Ordering::Relaxed);
 
-    let (mut found, mut has, mut anew) = (0, 0, 0);
+    let (mut found, mut held, mut state_losses) = (0, 0, 0);
     while let Some(player) = players.join_next().await {
         let (gold, purse, losses) = player??;
-        (found, has, anew) = (found + gold, has + purse.gold, anew + losses);
+        (found, held, state_losses) = (found + gold, held + purse.gold, state_losses + losses);
     }
-    println!("{anew} heroes began anew, and were told what they had found");
-    println!("all have found {found} pieces of gold, and have {has}");
-    node.shutdown(PATIENCE).await;
+    println!("{state_losses} heroes began anew, and were told what they had found");
+    println!("all have found {found} pieces of gold, and have {held}");
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 /// Waits until the heroes are spread across exactly `processes` processes.
-async fn live_in(processes: usize, heroes: &[EntityRef]) {
+async fn wait_for_hosts(processes: usize, heroes: &[EntityRef]) {
     while heroes.iter().filter_map(EntityRef::home).collect::<BTreeSet<_>>().len() != processes {
         sleep(Duration::from_millis(10)).await;
     }
@@ -118,15 +119,15 @@ async fn live_in(processes: usize, heroes: &[EntityRef]) {
 
 /// Sends finds to a hero until the game is over, and keeps a copy for resending. Returns the total
 /// gold found, the hero's final purse, and the number of times that the hero lost its state.
-async fn play(hero: EntityRef, is_over: Arc<AtomicBool>) -> Result<(u64, Purse, usize), Failure> {
+async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<(u64, Purse, usize), Failure> {
     let (mut found, mut losses) = (Vec::new(), 0);
     loop {
-        let is_last = is_over.load(Ordering::Relaxed);
+        let is_last = game_over.load(Ordering::Relaxed);
         found.push(fastrand::u64(1..=100));
         let mut number = found.len();
         let purse = loop {
             let find = Find { number, gold: found[number - 1] };
-            let purse: Purse = hero.ask(&find, PATIENCE).await?;
+            let purse: Purse = hero.ask(&find, TIMEOUT).await?;
             if purse.finds == found.len() {
                 break purse;
             }
@@ -141,14 +142,14 @@ async fn play(hero: EntityRef, is_over: Arc<AtomicBool>) -> Result<(u64, Purse, 
 }
 
 /// Starts a host process, which exits together with this process.
-fn open(node: &Node) -> Result<Child, Failure> {
+fn spawn_host(node: &Node) -> Result<Child, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--world-of", &node.address().to_string()]).stdin(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
 /// Hosts hero entities until stdin closes.
-async fn world(game: &str) -> Result<(), Failure> {
+async fn run_host(game: &str) -> Result<(), Failure> {
     let node = start(Some(game.parse()?)).await?;
     let find = async |purse: &mut Purse, find: Find, cx: &mut Context| {
         if find.number == purse.finds + 1 {
@@ -158,7 +159,7 @@ async fn world(game: &str) -> Result<(), Failure> {
     };
     node.entities_with("hero", Purse::default(), find).start()?;
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
-    node.shutdown(PATIENCE).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
@@ -169,6 +170,6 @@ async fn start(seed: Option<Address>) -> Result<Node, StartError> {
     node.require(HEROES).seeds(seed).start().await
 }
 
-const COUNT: usize = 4_000;
+const HERO_COUNT: usize = 4_000;
 /// A generous timeout for operations that normally complete quickly.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

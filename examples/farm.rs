@@ -38,7 +38,7 @@ use tokio::task::JoinSet;
 
 use crate::failure::Failure;
 
-/// A job: count the primes among the `LENGTH` numbers starting at `begin`.
+/// A job: count the primes among the `RANGE_LENGTH` numbers starting at `begin`.
 #[derive(Serialize, Deserialize)]
 struct Range {
     begin: u64,
@@ -46,7 +46,7 @@ struct Range {
 
 /// The result of a job, with the worker's process ID.
 #[derive(Serialize, Deserialize)]
-struct Counted {
+struct JobResult {
     primes: u64,
     worker: u32,
 }
@@ -54,15 +54,15 @@ struct Counted {
 tellwire::remote_messages! {
     table FARM, codec = Bincode;
     "farm.v1.Range" => Range,
-    "farm.v1.Counted" => Counted,
+    "farm.v1.Counted" => JobResult,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match given.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => farm().await,
-        ["--work-for", farmer] => work(farmer).await,
+        ["--work-for", farmer] => run_worker(farmer).await,
         _ => Err(Failure::usage("usage: farm")),
     };
     outcome.map_or_else(|failure| failure.report("farm"), |()| ExitCode::SUCCESS)
@@ -71,26 +71,26 @@ async fn main() -> ExitCode {
 async fn farm() -> Result<(), Failure> {
     let node = start(None).await?;
     node.cluster().join([node.address()]).await?;
-    let mut workers = vec![hire(&node)?, hire(&node)?, hire(&node)?];
+    let mut workers = vec![spawn_worker(&node)?, spawn_worker(&node)?, spawn_worker(&node)?];
     // Jobs are idempotent, so a failed worker's jobs can be retried on another worker.
     let group = node.group("farm").repeat_lost_asks();
     group.when_members(workers.len()).await?;
 
-    let (next, mut hands) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
-    for _ in 0..HANDS {
-        hands.spawn(hand_out(group.clone(), Arc::clone(&next)));
+    let (next, mut submitters) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+    for _ in 0..CONCURRENCY {
+        submitters.spawn(submit_jobs(group.clone(), Arc::clone(&next)));
     }
     while next.load(Ordering::Relaxed) < JOBS / 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     println!("one more worker comes, and another one is killed");
-    workers.push(hire(&node)?);
+    workers.push(spawn_worker(&node)?);
     group.when_members(workers.len()).await?;
     workers[0].kill().await?;
 
     let mut by_worker: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
-    while let Some(done) = hands.join_next().await {
-        for Counted { primes, worker } in done?? {
+    while let Some(results) = submitters.join_next().await {
+        for JobResult { primes, worker } in results?? {
             let (jobs, sum) = by_worker.entry(worker).or_default();
             (*jobs, *sum) = (*jobs + 1, *sum + primes);
         }
@@ -98,37 +98,39 @@ async fn farm() -> Result<(), Failure> {
     for (worker, (jobs, primes)) in &by_worker {
         println!("process {worker} did {jobs} jobs and found {primes} prime numbers");
     }
-    let (jobs, primes) = by_worker.values().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-    println!("all {jobs} jobs are done: {primes} prime numbers below {}", JOBS * LENGTH);
-    node.shutdown(PATIENCE).await;
+    let (jobs, primes) =
+        by_worker.values().fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
+    println!("all {jobs} jobs are done: {primes} prime numbers below {}", JOBS * RANGE_LENGTH);
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
 /// Submits jobs sequentially until none are left.
-async fn hand_out(group: Group, next: Arc<AtomicU64>) -> Result<Vec<Counted>, Failure> {
-    let mut done = Vec::new();
+async fn submit_jobs(group: Group, next: Arc<AtomicU64>) -> Result<Vec<JobResult>, Failure> {
+    let mut results = Vec::new();
     loop {
         let job = next.fetch_add(1, Ordering::Relaxed);
         if job >= JOBS {
-            return Ok(done);
+            return Ok(results);
         }
-        done.push(group.ask_any(&Range { begin: job * LENGTH }, PATIENCE).await?);
+        results.push(group.ask_any(&Range { begin: job * RANGE_LENGTH }, TIMEOUT).await?);
     }
 }
 
 /// Starts a worker process, which exits together with this process.
-fn hire(node: &Node) -> Result<Child, Failure> {
+fn spawn_worker(node: &Node) -> Result<Child, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--work-for", &node.address().to_string()]).stdin(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
 /// Runs a worker until the farmer process exits.
-async fn work(farmer: &str) -> Result<(), Failure> {
+async fn run_worker(farmer: &str) -> Result<(), Failure> {
     let node = start(Some(farmer.parse()?)).await?;
     node.spawn("/user/worker", async |Range { begin }: Range, cx: &mut Context| {
-        let primes = (begin..begin + LENGTH).filter(|number| is_prime(*number)).count() as u64;
-        cx.reply(&Counted { primes, worker: std::process::id() })
+        let primes =
+            (begin..begin + RANGE_LENGTH).filter(|number| is_prime(*number)).count() as u64;
+        cx.reply(&JobResult { primes, worker: std::process::id() })
     })?;
     node.group("farm").join("/user/worker")?;
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
@@ -144,13 +146,16 @@ async fn start(seed: Option<Address>) -> Result<Node, StartError> {
 }
 
 fn is_prime(number: u64) -> bool {
-    number > 1 && (2..).take_while(|it| it * it <= number).all(|it| number % it != 0)
+    number > 1
+        && (2..)
+            .take_while(|divisor| divisor * divisor <= number)
+            .all(|divisor| number % divisor != 0)
 }
 
 const JOBS: u64 = 10_000;
 /// The count of numbers per job.
-const LENGTH: u64 = 1_000;
+const RANGE_LENGTH: u64 = 1_000;
 /// The number of concurrent jobs.
-const HANDS: usize = 16;
+const CONCURRENCY: usize = 16;
 /// A generous timeout for operations that normally complete quickly.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

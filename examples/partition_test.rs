@@ -19,7 +19,7 @@ use tellwire::{Node, RemoteRef};
 use tokio::{runtime::Builder, time::sleep};
 
 #[derive(Serialize, Deserialize)]
-enum Said {
+enum Message {
     Add,
     /// Makes a replica resend its counts, as a periodic timer would. An earlier `Share` may have
     /// been lost with a link.
@@ -33,7 +33,7 @@ struct Total(u64);
 
 tellwire::remote_messages! {
     table COUNTER, codec = Bincode;
-    "counter.v1.Said" => Said,
+    "counter.v1.Said" => Message,
     "counter.v1.Total" => Total,
 }
 
@@ -48,34 +48,34 @@ struct Replica {
 
 impl Replica {
     fn share(&self) {
-        let share = Said::Share(self.counts.clone());
+        let share = Message::Share(self.counts.clone());
         self.peers.iter().for_each(|peer| drop(peer.tell(&share)));
     }
 }
 
-impl Actor<Said> for Replica {
-    async fn receive(&mut self, said: Said, cx: &mut Context) {
-        match said {
-            Said::Add => {
+impl Actor<Message> for Replica {
+    async fn receive(&mut self, message: Message, cx: &mut Context) {
+        match message {
+            Message::Add => {
                 self.counts[self.slot] += 1;
                 self.share();
             }
-            Said::Sync => self.share(),
-            Said::Share(theirs) => {
+            Message::Sync => self.share(),
+            Message::Share(theirs) => {
                 let pairs = self.counts.iter_mut().zip(theirs);
                 pairs.for_each(|(mine, theirs)| *mine = theirs.max(*mine));
             }
-            Said::Read => drop(cx.reply(&Total(self.counts.iter().sum()))),
+            Message::Read => drop(cx.reply(&Total(self.counts.iter().sum()))),
         }
     }
 }
 
-type Slots = fn(usize) -> usize;
+type SlotAssignment = fn(usize) -> usize;
 /// The bug: all replicas count in the same slot, so the larger count overwrites additions made on
 /// other replicas.
-const ONE_FOR_ALL: Slots = |_| 0;
+const SHARED_SLOT: SlotAssignment = |_| 0;
 /// The fix: each slot has a single writer, so the larger count is always the newer count.
-const ONE_EACH: Slots = |replica| replica;
+const SLOT_PER_REPLICA: SlotAssignment = |replica| replica;
 
 #[derive(PartialEq)]
 struct Run {
@@ -85,69 +85,77 @@ struct Run {
 
 #[derive(Clone, Copy)]
 enum Faults {
-    Spared,
-    Drawn,
+    None,
+    Random,
 }
 
 /// Makes twenty additions on three replicas, ends all faults, and then reads each replica.
-fn run(seed: u64, slots: Slots, faults: Faults) -> Result<Run, Box<dyn std::error::Error>> {
+fn run(
+    seed: u64,
+    slots: SlotAssignment,
+    faults: Faults,
+) -> Result<Run, Box<dyn std::error::Error>> {
     Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
         let network = Network::builder(REPLICAS).seed(seed).start().await?;
         let (nodes, mut random) = (network.nodes(), fastrand::Rng::with_seed(seed));
         let mut counters = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
-            node.spawn::<Said, _>("/user/counter", replica(&nodes, number, slots(number))?)?;
+            node.spawn::<Message, _>("/user/counter", replica(&nodes, number, slots(number))?)?;
             counters.push(node.resolve("/user/counter")?);
         }
         for _ in 0..ADDITIONS {
             match (faults, random.u8(..40)) {
-                (Faults::Drawn, 0) => network.isolate(random.usize(..REPLICAS))?,
-                (Faults::Drawn, 1..6) => network.recover(),
-                (Faults::Drawn | Faults::Spared, _) => {}
+                (Faults::Random, 0) => network.isolate(random.usize(..REPLICAS))?,
+                (Faults::Random, 1..6) => network.recover(),
+                (Faults::Random | Faults::None, _) => {}
             }
-            counters[random.usize(..REPLICAS)].tell(&Said::Add)?;
+            counters[random.usize(..REPLICAS)].tell(&Message::Add)?;
             sleep(Duration::from_millis(500)).await;
         }
         network.recover();
         sleep(Duration::from_secs(5)).await;
-        counters.iter().try_for_each(|counter| counter.tell(&Said::Sync))?;
+        counters.iter().try_for_each(|counter| counter.tell(&Message::Sync))?;
         sleep(Duration::from_secs(5)).await;
         let mut totals = Vec::new();
         for counter in &counters {
-            totals.push(counter.ask::<_, Total>(&Said::Read, Duration::from_secs(5)).await?.0);
+            totals.push(counter.ask::<_, Total>(&Message::Read, Duration::from_secs(5)).await?.0);
         }
-        let wrong = format!("{ADDITIONS} additions, but the replicas count {totals:?}");
-        let verdict = if totals == [ADDITIONS; REPLICAS] { Ok(()) } else { Err(wrong) };
+        let error = format!("{ADDITIONS} additions, but the replicas count {totals:?}");
+        let verdict = if totals == [ADDITIONS; REPLICAS] { Ok(()) } else { Err(error) };
         Ok(Run { trace: network.trace(), verdict })
     })
 }
 
-fn replica(nodes: &[Node], own: usize, slot: usize) -> Result<Replica, ResolveError> {
-    let others = nodes.iter().filter(|node| node.address() != nodes[own].address());
-    let peer = |node: &Node| nodes[own].resolve(format!("{}/user/counter", node.address()));
+fn replica(nodes: &[Node], index: usize, slot: usize) -> Result<Replica, ResolveError> {
+    let others = nodes.iter().filter(|node| node.address() != nodes[index].address());
+    let peer = |node: &Node| nodes[index].resolve(format!("{}/user/counter", node.address()));
     let peers = others.map(peer).collect::<Result<_, _>>()?;
     Ok(Replica { counts: vec![0; nodes.len()], slot, peers })
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut seed = 0;
-    let found = loop {
-        match run(seed, ONE_FOR_ALL, Faults::Drawn)? {
+    let failing = loop {
+        match run(seed, SHARED_SLOT, Faults::Random)? {
             run if run.verdict.is_err() => break run,
             _ => seed += 1,
         }
         assert!(seed < SEEDS, "no seed has shown the bug");
     };
-    println!("seed {seed}: {}", found.verdict.as_ref().err().map_or("", String::as_str));
+    println!("seed {seed}: {}", failing.verdict.as_ref().err().map_or("", String::as_str));
     let is_fault = |line: &&str| line.contains("cut") || line.contains("recover");
-    found.trace.lines().filter(is_fault).for_each(|line| println!("  {line}"));
-    let again = run(seed, ONE_FOR_ALL, Faults::Drawn)?;
-    assert!(again == found, "a replay is the same run, byte for byte");
-    println!("repeated: the same {} lines of trace, the same result", again.trace.lines().count());
+    failing.trace.lines().filter(is_fault).for_each(|line| println!("  {line}"));
+    let replay = run(seed, SHARED_SLOT, Faults::Random)?;
+    assert!(replay == failing, "a replay is the same run, byte for byte");
+    println!("repeated: the same {} lines of trace, the same result", replay.trace.lines().count());
 
     for seed in 0..SEEDS {
-        assert_eq!(run(seed, ONE_FOR_ALL, Faults::Spared)?.verdict, Ok(()), "without faults");
-        assert_eq!(run(seed, ONE_EACH, Faults::Drawn)?.verdict, Ok(()), "corrected, seed {seed}");
+        assert_eq!(run(seed, SHARED_SLOT, Faults::None)?.verdict, Ok(()), "without faults");
+        assert_eq!(
+            run(seed, SLOT_PER_REPLICA, Faults::Random)?.verdict,
+            Ok(()),
+            "corrected, seed {seed}"
+        );
     }
     println!(
         "{SEEDS} seeds pass without partitions, and with partitions once the bug is corrected"

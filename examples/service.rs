@@ -38,8 +38,8 @@ impl Uptimes {
     /// Publishes the current time as this node's start time, and waits until all members have the
     /// value.
     async fn announce(&self, node: &Node) -> Result<(), Box<dyn Error>> {
-        let told = self.started.set(&node.address().to_string(), &now())?;
-        told.reached(Members::All, Duration::from_secs(5)).await?;
+        let write = self.started.set(&node.address().to_string(), &now())?;
+        write.reached(Members::All, Duration::from_secs(5)).await?;
         Ok(())
     }
 

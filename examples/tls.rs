@@ -35,38 +35,39 @@ tellwire::remote_messages! {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let given: Vec<&str> = given.iter().map(String::as_str).collect();
-    match given[..] {
-        [] => conduct().await,
-        [name, folder] => member(name, Path::new(folder), None).await,
-        [name, folder, seed] => member(name, Path::new(folder), Some(seed.parse()?)).await,
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        [] => run_scenario().await,
+        [name, directory] => member(name, Path::new(directory), None).await,
+        [name, directory, seed] => member(name, Path::new(directory), Some(seed.parse()?)).await,
         _ => Err("usage: tls".into()),
     }
 }
 
 /// Creates the certificates, and starts the processes sequentially.
-async fn conduct() -> Result<(), Box<dyn Error>> {
-    let folder = Folder(std::env::temp_dir().join(format!("tellwire-tls-{}", std::process::id())));
-    fs::create_dir_all(&folder.0)?;
-    let (shop, stranger) = (authority("greetings")?, authority("somebody else")?);
-    fs::write(folder.0.join("ca.pem"), shop.pem())?;
+async fn run_scenario() -> Result<(), Box<dyn Error>> {
+    let directory =
+        TempDir(std::env::temp_dir().join(format!("tellwire-tls-{}", std::process::id())));
+    fs::create_dir_all(&directory.0)?;
+    let (trusted, untrusted) = (authority("greetings")?, authority("somebody else")?);
+    fs::write(directory.0.join("ca.pem"), trusted.pem())?;
     for name in ["ada", "bob", "cleo", "dan"] {
-        issue(&shop, name, &folder.0)?;
+        issue(&trusted, name, &directory.0)?;
     }
-    issue(&stranger, "mallory", &folder.0)?;
+    issue(&untrusted, "mallory", &directory.0)?;
 
     let mut running = Vec::new();
-    let seed = start("ada", &folder.0, None, &mut running).await?;
-    start("bob", &folder.0, Some(&seed), &mut running).await?;
-    start("cleo", &folder.0, Some(&seed), &mut running).await?;
+    let seed = start("ada", &directory.0, None, &mut running).await?;
+    start("bob", &directory.0, Some(&seed), &mut running).await?;
+    start("cleo", &directory.0, Some(&seed), &mut running).await?;
     println!("ada gets another certificate, which those see who dial her from now on:");
-    issue(&shop, "ada", &folder.0)?;
+    issue(&trusted, "ada", &directory.0)?;
     // Nodes check their certificate files for changes once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    start("dan", &folder.0, Some(&seed), &mut running).await?;
+    start("dan", &directory.0, Some(&seed), &mut running).await?;
     println!("mallory has a certificate of another authority:");
-    start("mallory", &folder.0, Some(&seed), &mut running).await?;
+    start("mallory", &directory.0, Some(&seed), &mut running).await?;
     for mut child in running {
         drop(child.stdin.take());
         child.wait().await?;
@@ -77,12 +78,12 @@ async fn conduct() -> Result<(), Box<dyn Error>> {
 /// Starts a node process, prints its status line, and returns its address.
 async fn start(
     name: &str,
-    folder: &Path,
+    directory: &Path,
     seed: Option<&str>,
     running: &mut Vec<Child>,
 ) -> Result<String, Box<dyn Error>> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(name).arg(folder).args(seed).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.arg(name).arg(directory).args(seed).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
     let address = lines.next_line().await?.ok_or("no address")?;
@@ -92,9 +93,9 @@ async fn start(
 }
 
 /// Runs a node until stdin closes.
-async fn member(name: &str, folder: &Path, seed: Option<Address>) -> Result<(), Box<dyn Error>> {
-    let file = |ending: &str| folder.join(format!("{name}.{ending}"));
-    let identity = Identity::from_pem_files(file("pem"), file("key"), folder.join("ca.pem"))?;
+async fn member(name: &str, directory: &Path, seed: Option<Address>) -> Result<(), Box<dyn Error>> {
+    let file = |extension: &str| directory.join(format!("{name}.{extension}"));
+    let identity = Identity::from_pem_files(file("pem"), file("key"), directory.join("ca.pem"))?;
     let greet =
         async |Text(guest): Text, cx: &mut Context| cx.reply(&Text(format!("hello {guest}")));
     let node = Node::builder("Greetings")
@@ -108,7 +109,7 @@ async fn member(name: &str, folder: &Path, seed: Option<Address>) -> Result<(), 
     println!("{}", node.address());
     match &seed {
         None => println!("waits for the others"),
-        Some(seed) => println!("{}", visit(&node, name, seed).await?),
+        Some(seed) => println!("{}", greet_host(&node, name, seed).await?),
     }
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     node.shutdown(Duration::from_secs(5)).await;
@@ -117,14 +118,14 @@ async fn member(name: &str, folder: &Path, seed: Option<Address>) -> Result<(), 
 
 /// Greets the node at `host`. Returns the reply with the peer's certificate names, or the reason
 /// for the link failure.
-async fn visit(node: &Node, name: &str, host: &Address) -> Result<String, Box<dyn Error>> {
+async fn greet_host(node: &Node, name: &str, host: &Address) -> Result<String, Box<dyn Error>> {
     let greeter = node.resolve(format!("{host}/user/greeter"))?;
     let reply = greeter.ask_if_up(&Text(name.to_owned()), Duration::from_secs(5)).await;
-    let with_host = node.associations().into_iter().find(|peer| peer.address == *host);
-    let with_host = with_host.ok_or("no association")?;
+    let association = node.associations().into_iter().find(|peer| peer.address == *host);
+    let association = association.ok_or("no association")?;
     Ok(match reply {
-        Ok(Text(reply)) => format!("{reply}, says {}", with_host.peer_names.join(", ")),
-        Err(_) => with_host.last_failure.unwrap_or_default(),
+        Ok(Text(reply)) => format!("{reply}, says {}", association.peer_names.join(", ")),
+        Err(_) => association.last_failure.unwrap_or_default(),
     })
 }
 
@@ -139,20 +140,20 @@ fn authority(name: &str) -> Result<Authority, rcgen::Error> {
 
 /// Writes a new certificate and key for a node. The certificate contains the node's IP address and
 /// a unique DNS name.
-fn issue(authority: &Authority, name: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
+fn issue(authority: &Authority, name: &str, directory: &Path) -> Result<(), Box<dyn Error>> {
     let serial = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis();
     let names = vec!["127.0.0.1".to_owned(), format!("{name}-{serial}.greetings")];
     let key = KeyPair::generate()?;
     let certificate = CertificateParams::new(names)?.signed_by(&key, authority)?;
-    fs::write(folder.join(format!("{name}.pem")), certificate.pem())?;
-    fs::write(folder.join(format!("{name}.key")), key.serialize_pem())?;
+    fs::write(directory.join(format!("{name}.pem")), certificate.pem())?;
+    fs::write(directory.join(format!("{name}.key")), key.serialize_pem())?;
     Ok(())
 }
 
 /// A directory that is removed on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             println!("{} stays: {error}", self.0.display());

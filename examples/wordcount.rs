@@ -40,7 +40,7 @@ use std::process::ExitCode;
 
 use crate::failure::Failure;
 use crate::job::Job;
-use crate::worker::PATIENCE;
+use crate::worker::TIMEOUT;
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -53,32 +53,33 @@ async fn main() -> ExitCode {
 async fn run() -> Result<(), Failure> {
     match input::Command::parse(std::env::args_os().skip(1))? {
         input::Command::Help => Ok(writeln!(io::stdout(), "{}", input::USAGE)?),
-        input::Command::Work { seed } => worker::work(&seed).await,
+        input::Command::Work { seed } => worker::run(&seed).await,
         input::Command::Count { files, kill_one } => coordinate(files, kill_one).await,
     }
 }
 
 async fn coordinate(files: Vec<PathBuf>, kill_one: bool) -> Result<(), Failure> {
-    let files = if files.is_empty() { input::own_files()? } else { files };
+    let files = if files.is_empty() { input::project_files()? } else { files };
     let texts = input::read(&files)?;
     let batches: Vec<&str> = texts.iter().flat_map(|text| words::batches(text)).collect();
     let node = worker::start_node(None).await?;
     let mut job = Job::new(&node, &batches);
     job.start_workers(&node).await?;
     job.run(kill_one).await?;
-    let (counts, mut figures) = job.finish().await;
-    node.shutdown(PATIENCE).await;
-    let own = node.stats();
-    let unknown = own.possibly_lost;
-    figures.insert(0, ("coordinator".to_owned(), Some(own.into())));
+    let (counts, mut node_stats) = job.finish().await;
+    node.shutdown(TIMEOUT).await;
+    let stats = node.stats();
+    let possibly_lost = stats.possibly_lost;
+    node_stats.insert(0, ("coordinator".to_owned(), Some(stats.into())));
 
     if counts != words::count(texts.iter().map(String::as_str)) {
         return Err(Failure::run("the workers' counts differ from a count in one process"));
     }
-    let mut text = words::report(&counts) + &report::table(&figures);
-    if unknown > 0 {
-        text +=
-            &format!("of these dead letters, {unknown} were not acknowledged when a link broke\n");
+    let mut text = words::report(&counts) + &report::table(&node_stats);
+    if possibly_lost > 0 {
+        text += &format!(
+            "of these dead letters, {possibly_lost} were not acknowledged when a link broke\n"
+        );
     }
     text += "checked: the same as a count in one process\n";
     Ok(io::stdout().write_all(text.as_bytes())?)

@@ -13,7 +13,7 @@ use std::path::Path;
 ///
 /// An existing file keeps its mode. On platforms without file modes, a new file inherits the
 /// permissions of its directory.
-pub(crate) fn private() -> OpenOptions {
+pub(crate) fn private_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true);
     #[cfg(unix)]
@@ -25,7 +25,7 @@ pub(crate) fn private() -> OpenOptions {
 /// whether the process was allowed to set both the owner and the group.
 ///
 /// If the group cannot be copied, the file's group gets none of the old group's permissions.
-pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
+pub(crate) fn copy_ownership(file: &File, from: &Path) -> io::Result<bool> {
     let old = from.metadata()?;
     #[cfg(unix)]
     {
@@ -34,7 +34,7 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
         let new = file.metadata()?;
         let has_group = new.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
         // The permissions are set first, while this process still owns the file.
-        inherit_rights(file, from, old.mode(), has_group)?;
+        copy_permissions(file, from, old.mode(), has_group)?;
         let has_owner = new.uid() == old.uid() || fchown(file, Some(old.uid()), None).is_ok();
         Ok(has_group && has_owner)
     }
@@ -45,36 +45,36 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
 /// Copies the permissions of `from`, whose mode is `mode`. The group's permissions are copied only
 /// if `has_group` is set.
 #[cfg(unix)]
-fn inherit_rights(file: &File, from: &Path, mode: u32, has_group: bool) -> io::Result<()> {
+fn copy_permissions(file: &File, from: &Path, mode: u32, has_group: bool) -> io::Result<()> {
     // With an ACL, the group bits hold the ACL mask, which limits all named users and groups.
-    let has_list = inherit_acl(file, from, has_group)?;
-    let mode = if has_group || has_list { mode } else { mode & !0o070 };
+    let has_acl = copy_acl(file, from, has_group)?;
+    let mode = if has_group || has_acl { mode } else { mode & !0o070 };
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))
 }
 
 #[cfg(all(unix, not(target_os = "linux")))]
-fn inherit_acl(_: &File, _: &Path, _: bool) -> io::Result<bool> {
+fn copy_acl(_: &File, _: &Path, _: bool) -> io::Result<bool> {
     Ok(false)
 }
 
 /// Copies the POSIX access control list (ACL) of `from`, or removes the file's ACL if `from` has
 /// none. Returns whether the file has an ACL.
 #[cfg(target_os = "linux")]
-fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
+fn copy_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
     use rustix::io::Errno;
 
-    let mut list = vec![0; LONGEST_ACL];
-    match getxattr(from, ACL, &mut list[..]) {
+    let mut acl = vec![0; MAX_ACL_BYTES];
+    match getxattr(from, ACL, &mut acl[..]) {
         Ok(length) => {
             // A 4-byte version precedes the entries. Each entry has a 2-byte tag, 2 bytes of
             // permissions and a 4-byte id.
-            for rule in (4..length).step_by(8) {
-                if !has_group && list[rule] == OF_OWN_GROUP {
-                    list[rule + 2] = 0;
+            for entry in (4..length).step_by(8) {
+                if !has_group && acl[entry] == ACL_GROUP_OBJ {
+                    acl[entry + 2] = 0;
                 }
             }
-            fsetxattr(file, ACL, &list[..length], XattrFlags::empty())?;
+            fsetxattr(file, ACL, &acl[..length], XattrFlags::empty())?;
             Ok(true)
         }
         Err(Errno::NODATA) => match fremovexattr(file, ACL) {
@@ -88,7 +88,7 @@ fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
 
 /// Formats a path for errors and logs. A nonexistent path that looks like a secret is redacted,
 /// because the user may have passed the secret instead of its path.
-pub(crate) fn shown(path: &Path) -> String {
+pub(crate) fn display_path(path: &Path) -> String {
     match may_be_secret(path) {
         true => "a text in place of a path".to_owned(),
         false => path.display().to_string(),
@@ -101,8 +101,8 @@ pub(crate) fn shown(path: &Path) -> String {
 /// does not exist. A slash alone proves nothing, because base64 contains slashes too.
 fn may_be_secret(path: &Path) -> bool {
     let text = path.to_string_lossy();
-    let is_long = || path.iter().any(|part| part.len() >= SHORTEST_SECRET);
-    let first = || path.ancestors().filter(|it| it.file_name().is_some()).last();
+    let is_long = || path.iter().any(|part| part.len() >= MIN_SECRET_BYTES);
+    let first = || path.ancestors().filter(|ancestor| ancestor.file_name().is_some()).last();
     text.contains("-----BEGIN")
         || (!text.contains('.') && is_long() && !first().is_some_and(Path::exists))
 }
@@ -112,12 +112,12 @@ fn may_be_secret(path: &Path) -> bool {
 const ACL: &str = "system.posix_acl_access";
 /// The tag of the ACL entry for the file's owning group.
 #[cfg(target_os = "linux")]
-const OF_OWN_GROUP: u8 = 4;
+const ACL_GROUP_OBJ: u8 = 4;
 /// The maximum size of the ACL attribute, in bytes.
 #[cfg(target_os = "linux")]
-const LONGEST_ACL: usize = 64 * 1024;
+const MAX_ACL_BYTES: usize = 64 * 1024;
 /// The minimum length, in bytes, at which a path component may be a secret.
-pub(crate) const SHORTEST_SECRET: usize = 16;
+pub(crate) const MIN_SECRET_BYTES: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -131,22 +131,24 @@ mod tests {
         // The owner and user 1000 may read and write, and the owning group has the permissions
         // `group`. Each entry is (tag, permissions, id).
         let with_group = |group| {
-            let rules = [(1, 6, u32::MAX), (2, 6, 1_000), (4, group, u32::MAX), (16, 6, u32::MAX)];
-            let mut list = 2_u32.to_le_bytes().to_vec();
-            for (tag, rights, id) in rules.into_iter().chain([(32_u8, 0_u8, u32::MAX)]) {
-                list.extend([tag, 0, rights, 0].into_iter().chain(id.to_le_bytes()));
+            let entries =
+                [(1, 6, u32::MAX), (2, 6, 1_000), (4, group, u32::MAX), (16, 6, u32::MAX)];
+            let mut acl = 2_u32.to_le_bytes().to_vec();
+            for (tag, permissions, id) in entries.into_iter().chain([(32_u8, 0_u8, u32::MAX)]) {
+                acl.extend([tag, 0, permissions, 0].into_iter().chain(id.to_le_bytes()));
             }
-            list
+            acl
         };
-        let list = with_group(4);
+        let acl = with_group(4);
         let folder = tempfile::tempdir().unwrap();
-        let make = |name: &str| private().create(true).open(folder.path().join(name)).unwrap();
-        let list_of = |name: &str| {
+        let make =
+            |name: &str| private_options().create(true).open(folder.path().join(name)).unwrap();
+        let acl_of = |name: &str| {
             let mut read = [0; 64];
             let length = getxattr(folder.path().join(name), ACL, &mut read).ok()?;
             Some(read[..length].to_vec())
         };
-        let set = |path: &Path, name| setxattr(path, name, &list, XattrFlags::empty());
+        let set = |path: &Path, name| setxattr(path, name, &acl, XattrFlags::empty());
         drop((make("plain"), make("listed")));
         if set(&folder.path().join("listed"), ACL).is_err() {
             // The file system does not support ACLs.
@@ -155,11 +157,11 @@ mod tests {
         // New files inherit the default ACL of their directory.
         set(folder.path(), "system.posix_acl_default").unwrap();
         for old in ["plain", "listed"] {
-            assert!(inherit(&make("new"), &folder.path().join(old)).unwrap());
-            assert_eq!(list_of("new"), list_of(old), "{old}");
+            assert!(copy_ownership(&make("new"), &folder.path().join(old)).unwrap());
+            assert_eq!(acl_of("new"), acl_of(old), "{old}");
         }
-        inherit_rights(&make("new"), &folder.path().join("listed"), 0o660, false).unwrap();
-        assert_eq!(list_of("new"), Some(with_group(0)), "another group gets nothing");
+        copy_permissions(&make("new"), &folder.path().join("listed"), 0o660, false).unwrap();
+        assert_eq!(acl_of("new"), Some(with_group(0)), "another group gets nothing");
     }
 
     #[test]
@@ -170,11 +172,11 @@ mod tests {
             "/k3+yRZzQv1c0bX8m2Jt5w==",
             "Subject: web-1.shop -----BEGIN PRIVATE KEY-----",
         ] {
-            assert_eq!(shown(Path::new(secret)), "a text in place of a path");
+            assert_eq!(display_path(Path::new(secret)), "a text in place of a path");
         }
         let folder = std::env::temp_dir().join("6f1ed002ab5595859014ebf0951522d9");
         for missing in ["node.key", "key", "/nowhere/at/all", folder.to_str().unwrap()] {
-            assert_eq!(shown(Path::new(missing)), missing);
+            assert_eq!(display_path(Path::new(missing)), missing);
         }
     }
 }

@@ -27,11 +27,11 @@ pub(crate) fn of<M: RemoteMessage>() -> String {
 /// Returns the format of `M` without the codec and its colon.
 pub(crate) fn manifest_with_hashes<M: RemoteMessage>() -> &'static str {
     // The leak is bounded: there is a single entry for each type that the program stores.
-    static KNOWN: RwLock<BTreeMap<TypeId, &'static str>> = RwLock::new(BTreeMap::new());
-    if let Some(known) = KNOWN.read().get(&TypeId::of::<M>()) {
-        return known;
+    static CACHE: RwLock<BTreeMap<TypeId, &'static str>> = RwLock::new(BTreeMap::new());
+    if let Some(cached) = CACHE.read().get(&TypeId::of::<M>()) {
+        return cached;
     }
-    KNOWN.write().entry(TypeId::of::<M>()).or_insert_with(|| describe::<M>().leak())
+    CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| describe::<M>().leak())
 }
 
 /// Splits a format into its wire name and its hashes, if any.
@@ -58,8 +58,8 @@ pub(crate) fn decode<M: RemoteMessage>(
     bytes: &[u8],
 ) -> Result<M, DecodeError> {
     let (wire_name, hashes) = split(format);
-    let own = (M::Codec::NAME, manifest_with_hashes::<M>());
-    if hashes.is_some() && format.split_once(':') != Some(own) {
+    let local = (M::Codec::NAME, manifest_with_hashes::<M>());
+    if hashes.is_some() && format.split_once(':') != Some(local) {
         check(registry, &of::<M>(), format)?;
     }
     decode_reply(registry.find(wire_name), wire_name, bytes)
@@ -67,13 +67,18 @@ pub(crate) fn decode<M: RemoteMessage>(
 
 /// Fails if this program has a different hash for a type named in `stored`. The program's hashes
 /// come from the format `own`, whose types need not be registered, and otherwise from the registry.
-pub(crate) fn check(registry: &CodecRegistry, own: &str, stored: &str) -> Result<(), DecodeError> {
+pub(crate) fn check(
+    registry: &CodecRegistry,
+    local_format: &str,
+    stored: &str,
+) -> Result<(), DecodeError> {
     for (wire_name, stored) in hashes(stored) {
-        let own = hashes(own).find(|(name, _)| *name == wire_name).map(|(_, hash)| hash);
-        let here = own.or_else(|| registry.find(wire_name)?.schema());
-        if let Some(here) = here.filter(|here| *here != stored) {
+        let declared =
+            hashes(local_format).find(|(name, _)| *name == wire_name).map(|(_, hash)| hash);
+        let local_hash = declared.or_else(|| registry.find(wire_name)?.schema());
+        if let Some(local_hash) = local_hash.filter(|local_hash| *local_hash != stored) {
             let wire_name = wire_name.to_owned();
-            return Err(DecodeError::SchemaMismatch { wire_name, stored, here });
+            return Err(DecodeError::SchemaMismatch { wire_name, stored, here: local_hash });
         }
     }
     Ok(())
@@ -86,8 +91,8 @@ fn hashes(format: &str) -> impl Iterator<Item = (&str, u64)> {
 }
 
 fn describe<M: RemoteMessage>() -> String {
-    let own = M::SCHEMA.map(|hash| format!("{hash:016x}"));
-    let words = RefCell::new(Vec::from_iter([M::MANIFEST.to_owned()].into_iter().chain(own)));
+    let type_hash = M::SCHEMA.map(|hash| format!("{hash:016x}"));
+    let words = RefCell::new(Vec::from_iter([M::MANIFEST.to_owned()].into_iter().chain(type_hash)));
     let newest = M::ENCODINGS.first().and_then(|formats| formats.first());
     if let Some(visit_parts) = newest.and_then(|encoding| encoding.are_taken()) {
         visit_parts(&|codec, manifest, hash| {

@@ -75,20 +75,20 @@ pub enum Taken {
 /// The error returned when a lease backend does not answer or refuses a request. The holder of the
 /// lease is then unknown.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub struct LeaseError {
-    why: String,
+    reason: String,
 }
 
 impl LeaseError {
     /// Creates an error from the backend's message, or from the reason why the backend is
     /// unreachable. The message must never contain a password.
-    pub fn new(why: impl Into<String>) -> Self {
-        Self { why: why.into() }
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into() }
     }
 
-    pub(crate) fn late(time: Duration) -> Self {
-        Self::new(format!("no answer within {time:.0?}"))
+    pub(crate) fn timed_out(timeout: Duration) -> Self {
+        Self::new(format!("no answer within {timeout:.0?}"))
     }
 }
 
@@ -99,7 +99,7 @@ impl fmt::Debug for LeaseError {
 }
 
 /// The lease backend that a node's services use.
-pub(crate) struct OfNode(pub(crate) Arc<dyn Lease>);
+pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
 
 /// A holder of a lease, or a candidate. Each holder gets a unique name, so that a former holder
 /// cannot extend its successor's lease.
@@ -113,15 +113,15 @@ pub(crate) struct Holder {
 /// An acquired lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
-    pub(crate) number: u64,
+    pub(crate) token: u64,
     /// The time at which the latest successful request was sent.
-    since: Instant,
+    requested_at: Instant,
 }
 
 impl Holder {
-    /// Creates a holder with a unique name. `who` is the human-readable part of the name.
-    pub(crate) fn new(lease: Arc<dyn Lease>, name: impl Into<Arc<str>>, who: &str) -> Self {
-        let holder = format!("{who}#{:016x}", fastrand::u64(..)).into();
+    /// Creates a holder with a unique name. `label` is the human-readable part of the name.
+    pub(crate) fn new(lease: Arc<dyn Lease>, name: impl Into<Arc<str>>, label: &str) -> Self {
+        let holder = format!("{label}#{:016x}", fastrand::u64(..)).into();
         Self { lease, name: name.into(), holder }
     }
 
@@ -130,47 +130,53 @@ impl Holder {
         Self { lease: Arc::clone(lease), name: name.into(), holder: holder.into() }
     }
 
-    /// Acquires or renews the lease for `time`, with a timeout of `TO_ANSWER`.
-    pub(crate) async fn take(&self, time: Duration) -> Result<Taken, LeaseError> {
-        self.take_until(time, Instant::now() + TO_ANSWER).await
+    /// Acquires or renews the lease for `ttl`, with a timeout of `REQUEST_TIMEOUT`.
+    pub(crate) async fn acquire_for(&self, ttl: Duration) -> Result<Taken, LeaseError> {
+        self.acquire_for_until(ttl, Instant::now() + REQUEST_TIMEOUT).await
     }
 
-    async fn take_until(&self, time: Duration, deadline: Instant) -> Result<Taken, LeaseError> {
-        let late = Err(LeaseError::late(deadline - Instant::now()));
-        timeout_at(deadline, self.lease.take(&self.name, &self.holder, time)).await.unwrap_or(late)
+    async fn acquire_for_until(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<Taken, LeaseError> {
+        let timed_out = Err(LeaseError::timed_out(deadline - Instant::now()));
+        timeout_at(deadline, self.lease.take(&self.name, &self.holder, ttl))
+            .await
+            .unwrap_or(timed_out)
     }
 
     /// Makes a single attempt to acquire the lease. Returns `None` if another holder has the lease.
-    pub(crate) async fn ask(&self) -> Result<Option<Held>, LeaseError> {
-        self.ask_until(Instant::now() + TO_ANSWER).await
+    pub(crate) async fn try_acquire(&self) -> Result<Option<Held>, LeaseError> {
+        self.try_acquire_until(Instant::now() + REQUEST_TIMEOUT).await
     }
 
-    /// Makes a first attempt to acquire the lease. The timeout is longer than for `ask`, because
+    /// Makes a first attempt to acquire the lease. The timeout is longer than for `try_acquire`, because
     /// the attempt may have to connect to the backend.
-    pub(crate) async fn ask_first(&self) -> Result<Option<Held>, LeaseError> {
-        self.ask_until(Instant::now() + 5 * TO_ANSWER).await
+    pub(crate) async fn try_acquire_first(&self) -> Result<Option<Held>, LeaseError> {
+        self.try_acquire_until(Instant::now() + 5 * REQUEST_TIMEOUT).await
     }
 
-    async fn ask_until(&self, until: Instant) -> Result<Option<Held>, LeaseError> {
+    async fn try_acquire_until(&self, deadline: Instant) -> Result<Option<Held>, LeaseError> {
         // The time is taken before the request is sent, so that the lease expires locally before it
         // expires in the backend.
-        let since = Instant::now();
-        Ok(match self.take_until(FOR, until).await? {
-            Taken::Yours { number } => Some(Held { number, since }),
+        let requested_at = Instant::now();
+        Ok(match self.acquire_for_until(TTL, deadline).await? {
+            Taken::Yours { number: token } => Some(Held { token, requested_at }),
             Taken::Others { .. } => None,
         })
     }
 
-    /// Waits until the lease is acquired. Calls `note` after each failed attempt, with the error,
+    /// Waits until the lease is acquired. Calls `on_failure` after each failed attempt, with the error,
     /// or with `None` if another holder has the lease.
     #[cfg(feature = "store")]
-    pub(crate) async fn wait(&self, mut note: impl FnMut(Option<LeaseError>)) -> Held {
+    pub(crate) async fn acquire(&self, mut on_failure: impl FnMut(Option<LeaseError>)) -> Held {
         loop {
-            let next = Instant::now() + ASK_EVERY;
-            match self.ask().await {
+            let next = Instant::now() + RETRY_INTERVAL;
+            match self.try_acquire().await {
                 Ok(Some(held)) => return held,
-                Ok(None) => note(None),
-                Err(error) => note(Some(error)),
+                Ok(None) => on_failure(None),
+                Err(error) => on_failure(Some(error)),
             }
             sleep_until(next).await;
         }
@@ -178,21 +184,24 @@ impl Holder {
 
     /// Keeps renewing a lease. Completes when the lease is lost, because another holder has
     /// acquired the lease or a renewal did not succeed in time.
-    pub(crate) fn lost(&self, mut held: Held) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn renew_until_lost(
+        &self,
+        mut held: Held,
+    ) -> impl Future<Output = ()> + Send + 'static {
         let holder = self.clone();
         async move {
-            let mut next = held.since + RENEW_EVERY;
+            let mut next = held.requested_at + RENEW_INTERVAL;
             loop {
                 sleep_until(next).await;
-                let end = held.since + STOP_AFTER;
-                next = Instant::now() + TO_ANSWER;
-                match holder.ask_until(next.min(end)).await {
-                    Ok(Some(renewed)) if renewed.number == held.number => {
-                        (held, next) = (renewed, renewed.since + RENEW_EVERY);
+                let stop_at = held.requested_at + STOP_AFTER;
+                next = Instant::now() + REQUEST_TIMEOUT;
+                match holder.try_acquire_until(next.min(stop_at)).await {
+                    Ok(Some(renewed)) if renewed.token == held.token => {
+                        (held, next) = (renewed, renewed.requested_at + RENEW_INTERVAL);
                     }
                     Ok(_) => return,
-                    Err(_) if Instant::now() >= end => return,
-                    Err(_) => next = next.min(end),
+                    Err(_) if Instant::now() >= stop_at => return,
+                    Err(_) => next = next.min(stop_at),
                 }
             }
         }
@@ -200,24 +209,24 @@ impl Holder {
 
     /// Releases the lease, so that the next holder can acquire it immediately. If the backend does
     /// not answer, the lease ends when it expires.
-    pub(crate) async fn give_back(&self) -> Result<(), LeaseError> {
-        let given = self.lease.give_back(&self.name, &self.holder);
-        timeout_at(Instant::now() + TO_ANSWER, given)
+    pub(crate) async fn release(&self) -> Result<(), LeaseError> {
+        let request = self.lease.give_back(&self.name, &self.holder);
+        timeout_at(Instant::now() + REQUEST_TIMEOUT, request)
             .await
-            .unwrap_or_else(|_| Err(LeaseError::late(TO_ANSWER)))
+            .unwrap_or_else(|_| Err(LeaseError::timed_out(REQUEST_TIMEOUT)))
     }
 }
 
 /// The duration for which a lease is acquired.
-pub(crate) const FOR: Duration = Duration::from_secs(15);
-pub(crate) const RENEW_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const TTL: Duration = Duration::from_secs(15);
+pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a renewal after which dependent work stops. This leaves the work 5 s to stop
 /// before the lease expires.
 const STOP_AFTER: Duration = Duration::from_secs(10);
 /// The interval between attempts to acquire a lease that another holder has.
-pub(crate) const ASK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a request, and the interval between retries of a failed renewal.
-const TO_ANSWER: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -229,10 +238,10 @@ mod tests {
 
     /// A backend that returns scripted responses, and then never responds.
     #[derive(Debug)]
-    struct Script(Mutex<VecDeque<Result<Taken, LeaseError>>>);
+    struct ScriptedLease(Mutex<VecDeque<Result<Taken, LeaseError>>>);
 
     #[async_trait]
-    impl Lease for Script {
+    impl Lease for ScriptedLease {
         async fn take(&self, _: &str, _: &str, _: Duration) -> Result<Taken, LeaseError> {
             let next = self.0.lock().pop_front();
             match next {
@@ -248,12 +257,12 @@ mod tests {
 
     /// Returns how long a lease is held when the backend gives these responses.
     async fn held_for(answers: impl IntoIterator<Item = Result<Taken, LeaseError>>) -> Duration {
-        let lease = Arc::new(Script(Mutex::new(answers.into_iter().collect())));
+        let lease = Arc::new(ScriptedLease(Mutex::new(answers.into_iter().collect())));
         let holder = Holder::new(lease, "name", "somebody");
-        let held = holder.wait(|_| {}).await;
-        let since = held.since;
-        holder.lost(held).await;
-        since.elapsed()
+        let held = holder.acquire(|_| {}).await;
+        let requested_at = held.requested_at;
+        holder.renew_until_lost(held).await;
+        requested_at.elapsed()
     }
 
     #[tokio::test(start_paused = true)]

@@ -51,12 +51,12 @@ struct Count {
 /// Makes the till sleep for the given milliseconds, and then increment its sum.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "()")]
-struct Rest(u64);
+struct Sleep(u64);
 
-impl Rest {
-    async fn take(&self, till: &mut Till) {
+impl Sleep {
+    async fn run(&self, till: &mut Till) {
         tokio::time::sleep(Duration::from_millis(self.0)).await;
-        till.has_rested();
+        till.finish_sleep();
     }
 }
 
@@ -71,7 +71,7 @@ tellwire::remote_messages! {
     table TILL, codec = tellwire::codec::Bincode;
     "till.v1.Add" => Add,
     "till.v1.Count" => Count,
-    "till.v1.Rest" => Rest,
+    "till.v1.Rest" => Sleep,
     "till.v1.Close" => Close,
 }
 
@@ -80,11 +80,11 @@ tellwire::remote_messages! {
 struct Till {
     sum: u32,
     last: u32,
-    /// The number of handled `Rest` messages, shared so that tests can read the count without an
+    /// The number of handled `Sleep` messages, shared so that tests can read the count without an
     /// ask.
-    rests: Arc<AtomicU32>,
+    sleeps: Arc<AtomicU32>,
     /// A guard that counts the till as running, in singleton and entity tests.
-    _running: Option<Arc<singletons::Running>>,
+    _running: Option<Arc<singletons::RunningGuard>>,
 }
 
 impl Till {
@@ -94,9 +94,9 @@ impl Till {
         self.sum += 1;
     }
 
-    fn has_rested(&mut self) {
+    fn finish_sleep(&mut self) {
         self.sum += 1;
-        self.rests.fetch_add(1, Ordering::SeqCst);
+        self.sleeps.fetch_add(1, Ordering::SeqCst);
     }
 
     fn count(&self, at_most: u32) -> Result<u32, String> {
@@ -106,30 +106,31 @@ impl Till {
 
 /// Exercises the till at `path` with tells, asks, handler errors, a journal record and a death
 /// watch.
-async fn use_till(ada: &Node, path: ActorPath) {
+async fn exercise_actor(ada: &Node, path: ActorPath) {
     let bob = start().await;
     let till = bob.resolve(&path).unwrap();
-    let count =
-        async |at_most| within(till.ask::<_, Result<u32, String>>(&Count { at_most }, LONG)).await;
+    let count = async |at_most| {
+        with_timeout(till.ask::<_, Result<u32, String>>(&Count { at_most }, TIMEOUT)).await
+    };
     assert_eq!(count(1).await, Ok(Ok(0)));
     // Send many times the mailbox capacity.
     for number in 1..=20_000 {
-        within(till.send(&Add(number))).await.unwrap();
+        with_timeout(till.send(&Add(number))).await.unwrap();
     }
     assert_eq!(count(20_000).await, Ok(Ok(20_000)));
     assert_eq!(count(1).await, Ok(Err("20000 are too many".to_owned())));
     assert_eq!(dead_letters(ada, &bob), 0);
-    fail_with_a_tell(&till).await;
-    fail_with_a_record(ada, &path).await;
-    close(ada, &bob, &till, &path).await;
+    check_failing_tell(&till).await;
+    check_failing_record(ada, &path).await;
+    check_stop(ada, &bob, &till, &path).await;
 }
 
 /// Sends a tell whose handler returns an error. No asker receives the error, so the error must be
 /// logged exactly once.
-async fn fail_with_a_tell(till: &RemoteRef) {
+async fn check_failing_tell(till: &RemoteRef) {
     let log = log::Log::start();
     till.tell(&Count { at_most: 0 }).unwrap();
-    until(|| log.text().contains("20000 are too many")).await;
+    wait_until(|| log.text().contains("20000 are too many")).await;
     let text = log.text();
     let lines: Vec<_> = text.lines().filter(|line| line.contains("till.v1.Count")).collect();
     assert!(lines.len() == 1 && lines[0].contains(till.path().local()), "{text}");
@@ -137,11 +138,11 @@ async fn fail_with_a_tell(till: &RemoteRef) {
 
 /// Delivers a journal record whose handler returns an error. The record must stay unacknowledged,
 /// and the follower must report the error.
-async fn fail_with_a_record(ada: &Node, path: &ActorPath) {
+async fn check_failing_record(ada: &Node, path: &ActorPath) {
     let jobs = ada.journal::<Count>("counts", &Store::in_memory()).unwrap();
     jobs.append(&Count { at_most: 0 }).await.unwrap();
     let follower = jobs.follow(&ada.resolve(path).unwrap()).start().unwrap();
-    until(|| follower.trouble().is_some_and(|trouble| trouble.ends_with("20000 are too many")))
+    wait_until(|| follower.trouble().is_some_and(|error| error.ends_with("20000 are too many")))
         .await;
     assert_eq!(follower.confirmed(), 0);
     follower.stop();
@@ -149,50 +150,50 @@ async fn fail_with_a_record(ada: &Node, path: &ActorPath) {
 
 /// Stops the actor, and checks that the watcher is notified, the path is unregistered and later
 /// asks fail.
-async fn close(ada: &Node, bob: &Node, there: &RemoteRef, path: &ActorPath) {
-    let end = tokio::spawn(there.watch().into_future());
+async fn check_stop(ada: &Node, bob: &Node, remote: &RemoteRef, path: &ActorPath) {
+    let watch = tokio::spawn(remote.watch().into_future());
     // Send an ask after the watch request, to ensure that the watch is registered.
-    drop(there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG).await);
+    drop(remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT).await);
     tokio::time::sleep(Duration::from_millis(50)).await;
-    there.tell(&Close { in_panic: false }).unwrap();
-    assert_eq!(within(end).await.unwrap().unwrap().cause, Cause::Stopped);
+    remote.tell(&Close { in_panic: false }).unwrap();
+    assert_eq!(with_timeout(watch).await.unwrap().unwrap().cause, Cause::Stopped);
     assert!(!ada.directory().contains(path.local()));
-    let late = there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG).await;
+    let late = remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT).await;
     assert_eq!(late, Err(AskError::Failed(Reason::UnknownPath)));
     assert!(dead_letters(ada, bob) > 0);
 }
 
 /// Waits until the actor's node has received a recently started watch. The first ask establishes
 /// the link, and the reply to the second ask confirms the arrival of the watch request.
-async fn when_watched(there: &RemoteRef) {
+async fn wait_until_watched(remote: &RemoteRef) {
     for _ in 0..2 {
-        drop(within(there.ask::<_, ()>(&Add(0), LONG)).await);
+        drop(with_timeout(remote.ask::<_, ()>(&Add(0), TIMEOUT)).await);
     }
 }
 
 /// Shuts down the node while the till at `path` has queued messages, and checks that the till
 /// handles all of them first.
-async fn shut_down_at_work(ada: &Node, path: ActorPath, rests: &AtomicU32) {
-    give_work(ada, path, 60, 5).await;
-    let report = ada.shutdown(LONG).await;
-    assert_eq!((rests.load(Ordering::SeqCst), report.unhandled), (60, 0));
+async fn check_shutdown_drains(ada: &Node, path: ActorPath, sleeps: &AtomicU32) {
+    queue_sleeps(ada, path, 60, 5).await;
+    let report = ada.shutdown(TIMEOUT).await;
+    assert_eq!((sleeps.load(Ordering::SeqCst), report.unhandled), (60, 0));
 }
 
 /// Shuts down the node while the till has more work than the timeout allows, and checks that the
 /// report counts the unhandled messages.
-async fn leave_work_behind(ada: &Node, path: ActorPath) {
-    give_work(ada, path, 10, 3_600_000).await;
+async fn check_shutdown_counts_unhandled(ada: &Node, path: ActorPath) {
+    queue_sleeps(ada, path, 10, 3_600_000).await;
     let report = ada.shutdown(Duration::from_millis(400)).await;
     assert_eq!(report.unhandled, 10);
 }
 
-async fn give_work(ada: &Node, path: ActorPath, rests: u64, millis: u64) {
+async fn queue_sleeps(ada: &Node, path: ActorPath, sleeps: u64, millis: u64) {
     let bob = start().await;
-    let there = bob.resolve(path).unwrap();
-    for _ in 0..rests {
-        there.tell(&Rest(millis)).unwrap();
+    let remote = bob.resolve(path).unwrap();
+    for _ in 0..sleeps {
+        remote.tell(&Sleep(millis)).unwrap();
     }
-    until(|| ada.stats().tells_received >= rests).await;
+    wait_until(|| ada.stats().tells_received >= sleeps).await;
 }
 
 async fn start() -> Node {
@@ -204,17 +205,17 @@ fn dead_letters(one: &Node, other: &Node) -> u64 {
     one.stats().dead_letters_total() + other.stats().dead_letters_total()
 }
 
-async fn until(done: impl Fn() -> bool) {
-    within(async {
-        while !done() {
+async fn wait_until(condition: impl Fn() -> bool) {
+    with_timeout(async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
 }
 
-async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, future).await.expect("it ends in time")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("it ends in time")
 }
 
-const LONG: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

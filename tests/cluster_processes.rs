@@ -32,7 +32,7 @@ use std::sync::LazyLock;
 use tellwire::testkit::Process;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::process_cluster::Stage;
+use crate::process_cluster::ProcessCluster;
 
 /// The entry point of the member processes that the tests start.
 #[tokio::test]
@@ -49,17 +49,17 @@ async fn journal_main() {
     journals::run().await;
 }
 
-/// Creates a `Stage` for `members` member processes.
-async fn stage(members: usize) -> Stage {
-    Stage::new(members, |name| Process::this_test("member_main", name)).await
+/// Creates a `ProcessCluster` for `members` member processes.
+async fn process_cluster(members: usize) -> ProcessCluster {
+    ProcessCluster::new(members, |name| Process::this_test("member_main", name)).await
 }
 
 /// Acquires a permit to run a scenario. The limit of two concurrent scenarios leaves enough
 /// resources for each on a busy machine.
-async fn turn() -> SemaphorePermit<'static> {
-    static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
-    TURNS.acquire().await.unwrap()
+async fn acquire_permit() -> SemaphorePermit<'static> {
+    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
+    PERMITS.acquire().await.unwrap()
 }
 
 /// A downing delay in milliseconds, long enough never to expire during a test.
-const NEVER: u64 = 600_000;
+const NEVER_MS: u64 = 600_000;

@@ -23,7 +23,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each top-level module. The basic modules in layer 0 may import each other.
-const FLOORS: &[(&str, u8)] = &[
+const LAYERS: &[(&str, u8)] = &[
     ("address", 0),
     ("backoff", 0),
     ("compat", 0),
@@ -61,7 +61,7 @@ const FLOORS: &[(&str, u8)] = &[
 ];
 
 /// The layer of each module within `node/`. A module imports only from lower layers.
-const ROOMS: &[(&str, u8)] = &[
+const NODE_LAYERS: &[(&str, u8)] = &[
     ("clock", 0),
     ("type_map", 0),
     ("error", 0),
@@ -95,7 +95,7 @@ const ROOMS: &[(&str, u8)] = &[
 ];
 
 /// The layer of each module within `service/`. A module imports only from lower layers.
-const SERVICES: &[(&str, u8)] = &[
+const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("pause", 0),
     ("routing", 0),
     ("state", 1),
@@ -113,79 +113,82 @@ const FORBIDDEN_IN_PROTO: &[&str] =
     &["Instant::now", "SystemTime", "fastrand::Rng::new()", "thread::sleep"];
 
 /// Protocol-internal terms, which mean nothing to a user who reads a log.
-const FORBIDDEN_IN_TEXTS: &[&str] =
+const FORBIDDEN_IN_MESSAGES: &[&str] =
     &["Hello", "Welcome", "Activate", "Refuse", "PDU", "PDUs", "incarnation", "tombstone", "card"];
 
 #[test]
 fn modules_import_only_from_lower_floors() {
-    let floors: BTreeMap<&str, u8> = FLOORS.iter().copied().collect();
-    let mut wrong = Vec::new();
+    let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
+    let mut violations = Vec::new();
     for (module, file, code) in library() {
-        let Some(own) = floors.get(module.as_str()) else {
+        let Some(own_layer) = layers.get(module.as_str()) else {
             assert!(["lib", "prelude"].contains(&module.as_str()), "{module} has no floor");
             continue;
         };
         for used in paths_in(&code, "crate::") {
-            let Some(floor) = floors.get(used.as_str()) else { continue };
-            let is_allowed = used == module || floor < own || (*floor == 0 && *own == 0);
+            let Some(layer) = layers.get(used.as_str()) else { continue };
+            let is_allowed =
+                used == module || layer < own_layer || (*layer == 0 && *own_layer == 0);
             if !is_allowed {
-                wrong.push(format!("{}: {module} uses crate::{used}", file.display()));
+                violations.push(format!("{}: {module} uses crate::{used}", file.display()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn rooms_import_only_from_lower_rooms() {
-    let mut wrong = Vec::new();
-    for (house, rooms) in [("node", ROOMS), ("service", SERVICES)] {
-        let floors: BTreeMap<&str, u8> = rooms.iter().copied().collect();
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(house);
-        for (_, file, code) in library().into_iter().filter(|(module, ..)| module == house) {
-            let room = first_module(&file, &root);
-            let own = *floors.get(room.as_str()).unwrap_or_else(|| panic!("{room} has no floor"));
-            for used in paths_in(&code, &format!("crate::{house}::")) {
+    let mut violations = Vec::new();
+    for (parent, submodules) in [("node", NODE_LAYERS), ("service", SERVICE_LAYERS)] {
+        let layers: BTreeMap<&str, u8> = submodules.iter().copied().collect();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(parent);
+        for (_, file, code) in library().into_iter().filter(|(module, ..)| module == parent) {
+            let submodule = first_module(&file, &root);
+            let own_layer = *layers
+                .get(submodule.as_str())
+                .unwrap_or_else(|| panic!("{submodule} has no floor"));
+            for used in paths_in(&code, &format!("crate::{parent}::")) {
                 // A name that is not a listed module is an item exported by the parent's `mod.rs`.
-                let floor = floors.get(used.as_str()).or(floors.get("mod"));
-                if used != room && floor.is_some_and(|floor| *floor >= own) {
-                    wrong.push(format!("{}: {room} uses {used}", file.display()));
+                let layer = layers.get(used.as_str()).or(layers.get("mod"));
+                if used != submodule && layer.is_some_and(|layer| *layer >= own_layer) {
+                    violations.push(format!("{}: {submodule} uses {used}", file.display()));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn the_protocol_has_no_clock_and_no_randomness() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (_, file, code) in files_in("proto/src") {
         for forbidden in FORBIDDEN_IN_PROTO.iter().filter(|forbidden| code.contains(**forbidden)) {
-            wrong.push(format!("{}: {forbidden}", file.display()));
+            violations.push(format!("{}: {forbidden}", file.display()));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn the_time_of_day_comes_from_the_clock_of_a_node() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (_, file, code) in library() {
         let name = file.to_string_lossy().replace('\\', "/");
         // Stores and certificates can exist before any node, so they cannot use a node's clock.
-        let may_ask = ["node/clock.rs", "store/clock.rs", "transport/tls/"];
-        let asks = code.contains("SystemTime::now");
-        if asks && !may_ask.iter().any(|place| name.contains(place)) {
-            wrong.push(file);
+        let allowed = ["node/clock.rs", "store/clock.rs", "transport/tls/"];
+        let reads_clock = code.contains("SystemTime::now");
+        if reads_clock && !allowed.iter().any(|path| name.contains(path)) {
+            violations.push(file);
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
 fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (module, file, code) in library() {
         // All QUIC links share a UDP socket, which needs a task to drive it.
         let is_quic = file.components().any(|part| part.as_os_str() == "quic");
@@ -199,10 +202,10 @@ fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
             || ["node", "testkit"].contains(&module.as_str());
         if !may_spawn && ["tokio::spawn(", "spawn_blocking("].iter().any(|call| code.contains(call))
         {
-            wrong.push(file);
+            violations.push(file);
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 /// Checks the width of comments, which rustfmt does not wrap. Tables, examples and lines with
@@ -223,17 +226,17 @@ fn comments_are_no_wider_than_code() {
 
 #[test]
 fn texts_are_in_words_of_the_user() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (_, file, code) in library().into_iter().filter(|(module, ..)| module != "testkit") {
         for text in code.lines().flat_map(|line| line.split('"').skip(1).step_by(2)) {
             // A string without spaces is a name rather than a message.
             let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-            if text.contains(' ') && words.any(|word| FORBIDDEN_IN_TEXTS.contains(&word)) {
-                wrong.push(format!("{}: {text}", file.display()));
+            if text.contains(' ') && words.any(|word| FORBIDDEN_IN_MESSAGES.contains(&word)) {
+                violations.push(format!("{}: {text}", file.display()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 /// Returns the source files of both library crates.
@@ -241,13 +244,13 @@ fn library() -> Vec<(String, PathBuf, String)> {
     [files_in("proto/src"), files_in("src")].concat()
 }
 
-/// Returns the top-level module, the path and the code of each source file under `folder`. The code
+/// Returns the top-level module, the path and the code of each source file under `directory`. The code
 /// excludes tests and comments.
-fn files_in(folder: &str) -> Vec<(String, PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+fn files_in(directory: &str) -> Vec<(String, PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let mut files = Vec::new();
     collect(&root, &mut files);
-    assert!(files.len() > 20, "{folder} was not found");
+    assert!(files.len() > 20, "{directory} was not found");
     let describe = |file: PathBuf| {
         let module = first_module(&file, &root);
         let code = code(&fs::read_to_string(&file).unwrap());
@@ -262,8 +265,8 @@ fn first_module(file: &Path, root: &Path) -> String {
     Path::new(first.as_os_str()).file_stem().unwrap().to_str().unwrap().to_owned()
 }
 
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let is_test = path.file_stem().is_some_and(|stem| stem == "tests");
         if path.is_dir() && !is_test {

@@ -45,7 +45,7 @@ use tellwire::node::{
 use tellwire::{Node, Settings, UniqueAddress};
 use tokio::sync::mpsc;
 
-use crate::raw::{PATIENCE, soon};
+use crate::raw::{WAIT_TIMEOUT, with_timeout};
 
 /// A valid message, which the node must always deliver.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -71,11 +71,11 @@ struct Counted;
 
 /// A message whose decoder panics.
 #[derive(Serialize)]
-struct Bomb;
+struct PanicsOnDecode;
 
 /// A message whose conversion to the actor's message type panics.
 #[derive(Serialize, Deserialize)]
-struct Fuse;
+struct PanicsOnConversion;
 
 impl<'de> Deserialize<'de> for Counted {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
@@ -84,22 +84,22 @@ impl<'de> Deserialize<'de> for Counted {
     }
 }
 
-impl<'de> Deserialize<'de> for Bomb {
+impl<'de> Deserialize<'de> for PanicsOnDecode {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
         panic!("a decoder that panics")
     }
 }
 
-impl From<Fuse> for Note {
-    fn from(_: Fuse) -> Self {
+impl From<PanicsOnConversion> for Note {
+    fn from(_: PanicsOnConversion) -> Self {
         panic!("a conversion that panics")
     }
 }
 
 /// A gossip sink that panics on the input `scandal`.
-struct Gossiper;
+struct PanickingGossipSink;
 
-impl GossipSink for Gossiper {
+impl GossipSink for PanickingGossipSink {
     fn receive(&self, _: &UniqueAddress, pdu: &[u8]) {
         assert_ne!(pdu, b"scandal", "a gossip sink that panics");
     }
@@ -112,8 +112,8 @@ tellwire::remote_messages! {
     "hostile.v1.Units" => Units,
     "hostile.v1.Texts" => Texts,
     "hostile.v1.Counted" => Counted,
-    "hostile.v1.Bomb" => Bomb,
-    "hostile.v1.Fuse" => Fuse,
+    "hostile.v1.Bomb" => PanicsOnDecode,
+    "hostile.v1.Fuse" => PanicsOnConversion,
 }
 
 static DECODED: AtomicU32 = AtomicU32::new(0);
@@ -125,7 +125,7 @@ const NOTES: &str = "/user/notes";
 struct Target {
     node: Node,
     notes: mpsc::Receiver<Delivery<Note>>,
-    dead: DeadLetterStream,
+    dead_letters: DeadLetterStream,
     events: EventStream,
 }
 
@@ -134,44 +134,44 @@ impl Target {
         Self::start_with(|_| {}).await
     }
 
-    async fn start_with(set: impl FnOnce(&mut Settings)) -> Self {
-        Self::start_as(raw::builder(), set).await
+    async fn start_with(configure: impl FnOnce(&mut Settings)) -> Self {
+        Self::start_from(raw::builder(), configure).await
     }
 
     /// Starts a node with a mailbox for notes and an echo actor.
-    async fn start_as(builder: NodeBuilder, set: impl FnOnce(&mut Settings)) -> Self {
+    async fn start_from(builder: NodeBuilder, configure: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings::default();
-        set(&mut settings);
-        let builder = builder.settings(settings).gossip(Gossiper);
+        configure(&mut settings);
+        let builder = builder.settings(settings).gossip(PanickingGossipSink);
         let node = builder.codecs(HOSTILE).start().await.expect("a node on loopback");
         let (sender, notes) = mpsc::channel(4096);
         node.register::<Note, _>(NOTES, sender).expect("a free path");
         let echo = async |note: Note, cx: &mut Context| cx.reply(&note);
         node.spawn("/user/echo", echo).expect("a free path");
-        let (dead, events) = (node.dead_letters(), node.events());
-        Self { node, notes, dead, events }
+        let (dead_letters, events) = (node.dead_letters(), node.events());
+        Self { node, notes, dead_letters, events }
     }
 
     /// Waits for the next note, and asserts that its text is `text`.
-    async fn hears(&mut self, text: &str) -> Delivery<Note> {
-        let delivery = soon(self.notes.recv()).await.expect("the node runs");
+    async fn expect_note(&mut self, text: &str) -> Delivery<Note> {
+        let delivery = with_timeout(self.notes.recv()).await.expect("the node runs");
         assert_eq!(delivery.message.text, text);
         delivery
     }
 
     /// Waits for the next dead letter.
     async fn dead_letter(&mut self) -> DeadLetter {
-        match soon(self.dead.next()).await {
+        match with_timeout(self.dead_letters.next()).await {
             Some(Observed::Item(letter)) => letter,
             other => panic!("a dead letter was due, not {other:?}"),
         }
     }
 
-    /// Waits for the next event that satisfies `wanted`.
-    async fn event(&mut self, wanted: impl Fn(&NodeEvent) -> bool) -> NodeEvent {
+    /// Waits for the next event that satisfies `predicate`.
+    async fn event(&mut self, predicate: impl Fn(&NodeEvent) -> bool) -> NodeEvent {
         loop {
-            match soon(self.events.next()).await {
-                Some(Observed::Item(event)) if wanted(&event) => return event,
+            match with_timeout(self.events.next()).await {
+                Some(Observed::Item(event)) if predicate(&event) => return event,
                 Some(_) => {}
                 None => panic!("the node runs"),
             }
@@ -179,22 +179,22 @@ impl Target {
     }
 
     /// Returns the number of dead letters with the given reason.
-    fn dead(&self, reason: Reason) -> u64 {
+    fn dead_letter_count(&self, reason: Reason) -> u64 {
         self.node.stats().dead_letters_for(reason)
     }
 
     /// Asserts that a well-behaved peer gets a reply, regardless of how often the peer has to
     /// redial.
-    async fn serves_a_healthy_peer(&self) {
-        let healthy = Healthy::start().await;
-        healthy.asks(&self.node, 1).await;
+    async fn assert_serves_healthy_peer(&self) {
+        let healthy = HealthyPeer::start().await;
+        healthy.ask_echo(&self.node, 1).await;
     }
 }
 
 /// A well-behaved peer.
-struct Healthy(Node);
+struct HealthyPeer(Node);
 
-impl Healthy {
+impl HealthyPeer {
     async fn start() -> Self {
         let mut settings = Settings::default();
         settings.association.backoff_min = Duration::from_millis(5);
@@ -204,11 +204,11 @@ impl Healthy {
     }
 
     /// Sends `times` asks to the node's echo actor, and checks every reply.
-    async fn asks(&self, node: &Node, times: u32) {
+    async fn ask_echo(&self, node: &Node, times: u32) {
         let echo = self.0.resolve(node.path("/user/echo")).expect("a path");
         for number in 0..times {
             let note = Note { text: number.to_string() };
-            let reply: Note = echo.ask(&note, PATIENCE).await.expect("a reply");
+            let reply: Note = echo.ask(&note, WAIT_TIMEOUT).await.expect("a reply");
             assert_eq!(reply, note);
         }
     }
@@ -230,15 +230,15 @@ fn again_over_quic() {
 #[cfg(feature = "tls")]
 fn again_over(scheme: &str) {
     let skipped = ["again_over", "descriptors", "pongs_for_a_peer_that_does_not_read"];
-    let mut all = std::process::Command::new(std::env::current_exe().expect("this program"));
-    let all = all.args(skipped.iter().flat_map(|test| ["--skip", test]));
-    let ended = all.env(raw::TRANSPORT, scheme).output().expect("a process");
-    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stdout));
+    let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));
+    let command = command.args(skipped.iter().flat_map(|test| ["--skip", test]));
+    let output = command.env(raw::TRANSPORT, scheme).output().expect("a process");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
 /// Returns the address of an unrelated node.
-fn elsewhere() -> String {
-    raw::at(9).replace("127.0.0.1", "127.0.0.9")
+fn unrelated_address() -> String {
+    raw::address_at(9).replace("127.0.0.1", "127.0.0.9")
 }
 
 /// Encodes a tell of a note to the mailbox of the node under test.

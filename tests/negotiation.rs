@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{LONG, Net, collector, event, letter, on_each, until, within};
+use common::{LONG, Net, collector, event, next_dead_letter, on_each_transport, until, within};
 use serde::{Deserialize, Serialize};
 use tellwire::address::Address;
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry, RemoteMessage};
@@ -96,7 +96,7 @@ mod new {
 }
 
 /// A build with version 1 of `Item`, which reads and writes only JSON.
-mod scripted {
+mod json_only {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ mod scripted {
 }
 
 /// A build that prefers bincode, and also accepts JSON.
-mod bilingual {
+mod bincode_and_json {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -130,7 +130,7 @@ mod bilingual {
 }
 
 /// A build that has changed version 1 of `Item` without a new manifest.
-mod careless {
+mod changed_schema {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -149,7 +149,7 @@ mod careless {
 }
 
 /// A build that prefers JSON, and also accepts bincode.
-mod wordy {
+mod json_preferred {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ mod wordy {
 }
 
 /// A build that accepts only bincode.
-mod terse {
+mod bincode_only {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -189,15 +189,16 @@ async fn difference(events: &mut EventStream) -> RegistryDifference {
 
 #[tokio::test]
 async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
-    use bilingual::Item;
-    on_each(async |net| {
-        let (ada, bob) = (node(&net, bilingual::SHOP).await, node(&net, bilingual::SHOP).await);
+    use bincode_and_json::Item;
+    on_each_transport(async |net| {
+        let (ada, bob) =
+            (node(&net, bincode_and_json::SHOP).await, node(&net, bincode_and_json::SHOP).await);
         let next = async |item: Item, cx: &mut Context| cx.reply(&Item { seq: item.seq + 1 });
         let mut last = ada.spawn("/user/last", next).unwrap().path().clone();
         // Forward the ask to another node, back to the first node, and then within that node.
         for (name, node) in [("/user/a", &ada), ("/user/b", &bob), ("/user/c", &ada)] {
             let forward =
-                async |to: &mut RemoteRef, it: Item, cx: &mut Context| cx.forward(to, &it);
+                async |to: &mut RemoteRef, item: Item, cx: &mut Context| cx.forward(to, &item);
             let actor = node.spawn_with(name, node.resolve(last).unwrap(), forward);
             last = actor.unwrap().path().clone();
         }
@@ -215,27 +216,27 @@ async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
 
 #[tokio::test]
 async fn a_peer_that_has_only_json_tells_and_is_told_in_json() {
-    on_each(async |net| {
-        let ada = node(&net, bilingual::SHOP).await;
-        let bob = node(&net, scripted::SHOP).await;
-        let (mut at_ada, mut at_bob) = (ada.events(), bob.events());
-        let (take, mut taken) = collector::<bilingual::Item>();
-        let (take_back, mut taken_back) = collector::<scripted::Item>();
-        let to_ada = bob.resolve(ada.register("/user/shop", take).unwrap()).unwrap();
-        let to_bob = ada.resolve(bob.register("/user/shop", take_back).unwrap()).unwrap();
+    on_each_transport(async |net| {
+        let ada = node(&net, bincode_and_json::SHOP).await;
+        let bob = node(&net, json_only::SHOP).await;
+        let (mut ada_events, mut bob_events) = (ada.events(), bob.events());
+        let (mailbox, mut received) = collector::<bincode_and_json::Item>();
+        let (bob_mailbox, mut bob_received) = collector::<json_only::Item>();
+        let to_ada = bob.resolve(ada.register("/user/shop", mailbox).unwrap()).unwrap();
+        let to_bob = ada.resolve(bob.register("/user/shop", bob_mailbox).unwrap()).unwrap();
 
-        to_ada.tell(&scripted::Item { seq: 1 }).unwrap();
-        assert_eq!(taken.next().await, bilingual::Item { seq: 1 });
-        let at_ada = difference(&mut at_ada).await;
-        assert_eq!(at_ada.unknown_there, ["bincode:shop.v1.Item", "json:shop.v1.Receipt"]);
-        assert_eq!((at_ada.unknown_here.len(), at_ada.mismatches.len()), (0, 0));
-        let at_bob = difference(&mut at_bob).await;
-        assert_eq!(at_bob.unknown_here, ["bincode:shop.v1.Item", "json:shop.v1.Receipt"]);
+        to_ada.tell(&json_only::Item { seq: 1 }).unwrap();
+        assert_eq!(received.next().await, bincode_and_json::Item { seq: 1 });
+        let ada_difference = difference(&mut ada_events).await;
+        assert_eq!(ada_difference.unknown_there, ["bincode:shop.v1.Item", "json:shop.v1.Receipt"]);
+        assert_eq!((ada_difference.unknown_here.len(), ada_difference.mismatches.len()), (0, 0));
+        let bob_difference = difference(&mut bob_events).await;
+        assert_eq!(bob_difference.unknown_here, ["bincode:shop.v1.Item", "json:shop.v1.Receipt"]);
 
-        to_bob.tell(&bilingual::Item { seq: 2 }).unwrap();
-        assert_eq!(taken_back.next().await, scripted::Item { seq: 2 });
-        to_ada.tell(&scripted::Item { seq: 3 }).unwrap();
-        assert_eq!(taken.next().await, bilingual::Item { seq: 3 });
+        to_bob.tell(&bincode_and_json::Item { seq: 2 }).unwrap();
+        assert_eq!(bob_received.next().await, json_only::Item { seq: 2 });
+        to_ada.tell(&json_only::Item { seq: 3 }).unwrap();
+        assert_eq!(received.next().await, bincode_and_json::Item { seq: 3 });
         assert_eq!(ada.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
     })
     .await;
@@ -243,30 +244,30 @@ async fn a_peer_that_has_only_json_tells_and_is_told_in_json() {
 
 #[tokio::test]
 async fn the_first_messages_to_a_peer_arrive_in_a_format_that_it_takes() {
-    on_each(async |net| {
-        let bob = node(&net, terse::SHOP).await;
-        let (take, mut taken) = collector::<terse::Picture>();
-        let shop = bob.register("/user/shop", take).unwrap();
-        let echo = async |picture: terse::Picture, cx: &mut Context| cx.reply(&picture);
+    on_each_transport(async |net| {
+        let bob = node(&net, bincode_only::SHOP).await;
+        let (mailbox, mut received) = collector::<bincode_only::Picture>();
+        let shop = bob.register("/user/shop", mailbox).unwrap();
+        let echo = async |picture: bincode_only::Picture, cx: &mut Context| cx.reply(&picture);
         let echo = bob.spawn("/user/echo", echo).unwrap();
 
         // The large message is sent in chunks, and later messages to the same actor must not
         // overtake it.
         let texts = ["one".to_owned(), "two".repeat(100_000), "three".to_owned()];
-        let teller = node(&net, wordy::SHOP).await;
-        let to_shop = teller.resolve(shop).unwrap();
+        let sender = node(&net, json_preferred::SHOP).await;
+        let to_shop = sender.resolve(shop).unwrap();
         for text in &texts {
-            to_shop.tell(&wordy::Picture(text.clone())).unwrap();
+            to_shop.tell(&json_preferred::Picture(text.clone())).unwrap();
         }
-        assert_eq!(taken.take(3).await, texts.clone().map(terse::Picture));
+        assert_eq!(received.take(3).await, texts.clone().map(bincode_only::Picture));
 
         for text in texts {
-            let asker = node(&net, wordy::SHOP).await;
+            let asker = node(&net, json_preferred::SHOP).await;
             let to_echo = asker.resolve(echo.path().clone()).unwrap();
-            let answer = to_echo.ask(&wordy::Picture(text.clone()), common::LONG).await;
-            assert_eq!(answer, Ok(wordy::Picture(text)));
+            let answer = to_echo.ask(&json_preferred::Picture(text.clone()), common::LONG).await;
+            assert_eq!(answer, Ok(json_preferred::Picture(text)));
         }
-        assert_eq!(teller.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
+        assert_eq!(sender.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
     })
     .await;
 }
@@ -287,90 +288,97 @@ async fn states_of_entities_reach_each_build_as_the_type_that_it_has() {
         item.seq += number;
         cx.reply(&format!("{} {}", item.seq, item.note))
     };
-    let at_ada = || ada.entities_with("item", old::Item { seq: 0 }, add_old).start().unwrap();
-    let all_say = async |expected: &str| {
+    let start_on_ada = || ada.entities_with("item", old::Item { seq: 0 }, add_old).start().unwrap();
+    let assert_all_reply = async |expected: &str| {
         for key in 0..50 {
-            let said = ada.entity("item", &key.to_string()).ask(&1_u64, common::LONG).await;
-            assert_eq!(said, Ok(expected.to_owned()), "{key}");
+            let reply = ada.entity("item", &key.to_string()).ask(&1_u64, common::LONG).await;
+            assert_eq!(reply, Ok(expected.to_owned()), "{key}");
         }
     };
-    let before = at_ada();
-    all_say("1 before").await;
+    let before = start_on_ada();
+    assert_all_reply("1 before").await;
     let first = new::Item { seq: 0, count: 0, note: "new".to_owned() };
     let after = bob.entities_with("item", first, add_new).start().unwrap();
     until("some to move", || !after.shards().is_empty()).await;
     before.stop(common::LONG).await;
-    all_say("2 old").await;
-    let before = at_ada();
+    assert_all_reply("2 old").await;
+    let before = start_on_ada();
     until("some to move back", || !before.shards().is_empty()).await;
     after.stop(common::LONG).await;
-    all_say("3 before").await;
+    assert_all_reply("3 before").await;
 }
 
-type Take = Arc<dyn Fn(terse::Picture) + Send + Sync>;
+type PictureSink = Arc<dyn Fn(bincode_only::Picture) + Send + Sync>;
 
 #[tokio::test]
 async fn what_waits_for_a_peer_arrives_although_another_build_takes_its_place() {
-    on_each(async |net| {
-        let ada = node(&net, wordy::SHOP).await;
-        let (take, mut taken) = collector::<wordy::Picture>();
-        let bob = node(&net, wordy::SHOP).await;
-        let to_bob = ada.resolve(bob.register("/user/shop", take).unwrap()).unwrap();
-        to_bob.tell(&wordy::Picture("first".to_owned())).unwrap();
-        assert_eq!(taken.next().await, wordy::Picture("first".to_owned()));
+    on_each_transport(async |net| {
+        let ada = node(&net, json_preferred::SHOP).await;
+        let (mailbox, mut received) = collector::<json_preferred::Picture>();
+        let bob = node(&net, json_preferred::SHOP).await;
+        let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
+        to_bob.tell(&json_preferred::Picture("first".to_owned())).unwrap();
+        assert_eq!(received.next().await, json_preferred::Picture("first".to_owned()));
         let (address, mut events) = (bob.address(), ada.events());
         within("the end", bob.shutdown(common::LONG)).await;
         let is_down = |event| matches!(event, NodeEvent::AssociationDown { .. }).then_some(());
         event(&mut events, is_down).await;
 
-        to_bob.tell(&wordy::Picture("second".to_owned())).unwrap();
-        let (take, mut taken) = collector::<terse::Picture>();
-        let take: Take = Arc::new(take);
-        let keep = async |take: &mut Take, picture: terse::Picture, _: &mut Context| take(picture);
-        let with = |builder: NodeBuilder| {
-            builder.codecs(terse::SHOP).spawn_with("/user/shop", Arc::clone(&take), keep)
+        to_bob.tell(&json_preferred::Picture("second".to_owned())).unwrap();
+        let (mailbox, mut received) = collector::<bincode_only::Picture>();
+        let mailbox: PictureSink = Arc::new(mailbox);
+        let handler = async |mailbox: &mut PictureSink,
+                             picture: bincode_only::Picture,
+                             _: &mut Context| mailbox(picture);
+        let configure = |builder: NodeBuilder| {
+            builder.codecs(bincode_only::SHOP).spawn_with(
+                "/user/shop",
+                Arc::clone(&mailbox),
+                handler,
+            )
         };
-        let _bob = net.restart_with(&address, with).await;
-        assert_eq!(taken.next().await, terse::Picture("second".to_owned()));
+        let _bob = net.restart_with(&address, configure).await;
+        assert_eq!(received.next().await, bincode_only::Picture("second".to_owned()));
     })
     .await;
 }
 
 #[tokio::test]
 async fn replies_are_sent_in_the_askers_format() {
-    on_each(async |net| {
-        let ada = node(&net, bilingual::SHOP).await;
-        let bob = node(&net, scripted::SHOP).await;
-        let echo = async |item: bilingual::Item, cx: &mut Context| cx.reply(&item);
+    on_each_transport(async |net| {
+        let ada = node(&net, bincode_and_json::SHOP).await;
+        let bob = node(&net, json_only::SHOP).await;
+        let echo = async |item: bincode_and_json::Item, cx: &mut Context| cx.reply(&item);
         let shop = ada.spawn("/user/shop", echo).unwrap();
         let shop = bob.resolve(shop.path().clone()).unwrap();
-        let answer = shop.ask(&scripted::Item { seq: 4 }, common::LONG).await;
-        assert_eq!(answer, Ok(scripted::Item { seq: 4 }));
+        let answer = shop.ask(&json_only::Item { seq: 4 }, common::LONG).await;
+        assert_eq!(answer, Ok(json_only::Item { seq: 4 }));
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_type_that_the_peer_does_not_know_is_refused_where_it_is_told() {
-    on_each(async |net| {
-        let ada = node(&net, bilingual::SHOP).await;
-        let bob = node(&net, scripted::SHOP).await;
-        let (mut events, (take, mut taken)) = (ada.events(), collector::<scripted::Item>());
-        let to_bob = ada.resolve(bob.register("/user/shop", take).unwrap()).unwrap();
+    on_each_transport(async |net| {
+        let ada = node(&net, bincode_and_json::SHOP).await;
+        let bob = node(&net, json_only::SHOP).await;
+        let (mut events, (mailbox, mut received)) = (ada.events(), collector::<json_only::Item>());
+        let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
 
         // The tell succeeds, because the sender has not received the peer's registry yet.
         let mut letters = bob.dead_letters();
-        to_bob.tell(&bilingual::Receipt).unwrap();
-        assert_eq!(letter(&mut letters).await.reason, Reason::UnknownManifest);
+        to_bob.tell(&bincode_and_json::Receipt).unwrap();
+        assert_eq!(next_dead_letter(&mut letters).await.reason, Reason::UnknownManifest);
         difference(&mut events).await;
 
         let unknown = TellError::UnknownToPeer { manifest: "shop.v1.Receipt" };
-        assert_eq!(to_bob.tell(&bilingual::Receipt), Err(unknown.clone()));
+        assert_eq!(to_bob.tell(&bincode_and_json::Receipt), Err(unknown.clone()));
         assert!(unknown.to_string().contains("shop.v1.Receipt"), "{unknown}");
-        let asked = to_bob.ask::<_, bilingual::Item>(&bilingual::Receipt, common::LONG).await;
+        let asked =
+            to_bob.ask::<_, bincode_and_json::Item>(&bincode_and_json::Receipt, common::LONG).await;
         assert_eq!(asked, Err(AskError::Tell(unknown)));
-        to_bob.tell(&bilingual::Item { seq: 1 }).unwrap();
-        assert_eq!(taken.next().await, scripted::Item { seq: 1 });
+        to_bob.tell(&bincode_and_json::Item { seq: 1 }).unwrap();
+        assert_eq!(received.next().await, json_only::Item { seq: 1 });
         assert_eq!(bob.stats().dead_letters, [(Reason::UnknownManifest, 1)]);
     })
     .await;
@@ -381,56 +389,56 @@ async fn a_type_that_the_peer_does_not_know_is_refused_where_it_is_told() {
 async fn schema_mismatch_is_reported_while_both_nodes_are_linked() {
     let builder = |table| Net::Tcp.builder().codecs(table).admin(tellwire::node::Peers::Trusted);
     let ada = builder(old::SHOP).start().await.unwrap();
-    let bob = builder(careless::SHOP).start().await.unwrap();
+    let bob = builder(changed_schema::SHOP).start().await.unwrap();
     let events = [ada.events(), bob.events()];
     ada.resolve(bob.path("/user/shop").unwrap()).unwrap().tell(&old::Item { seq: 0 }).unwrap();
     for mut events in events {
         difference(&mut events).await;
     }
     for (node, other) in [(&ada, &bob), (&bob, &ada)] {
-        let problems = problems(node).await;
-        let [problem] = &problems[..] else { panic!("{problems:?}") };
-        assert_eq!(problem.code, Code::MessageSchemaMismatch);
-        assert_eq!(problem.subject, Subject::new(SubjectKind::Message, "bincode:shop.v1.Item"));
-        assert!(problem.to_string().contains(other.address().as_str()), "{problem}");
+        let diagnostics = node_diagnostics(node).await;
+        let [diagnostic] = &diagnostics[..] else { panic!("{diagnostics:?}") };
+        assert_eq!(diagnostic.code, Code::MessageSchemaMismatch);
+        assert_eq!(diagnostic.subject, Subject::new(SubjectKind::Message, "bincode:shop.v1.Item"));
+        assert!(diagnostic.to_string().contains(other.address().as_str()), "{diagnostic}");
     }
     bob.shutdown(common::LONG).await;
     until("bob to be gone", || common::association(&ada, &bob.address()).up_since.is_none()).await;
-    assert_eq!(problems(&ada).await, []);
+    assert_eq!(node_diagnostics(&ada).await, []);
 }
 
 /// Returns a node's diagnostics through the admin API.
 #[cfg(feature = "admin")]
-async fn problems(node: &Node) -> Vec<Diagnostic> {
+async fn node_diagnostics(node: &Node) -> Vec<Diagnostic> {
     tellwire::admin::Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap()
 }
 
 #[tokio::test]
 async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = node(&net, old::SHOP).await;
-        let bob = node(&net, careless::SHOP).await;
-        let (mut at_ada, mut at_bob, mut letters) =
+        let bob = node(&net, changed_schema::SHOP).await;
+        let (mut ada_events, mut bob_events, mut letters) =
             (ada.events(), bob.events(), ada.dead_letters());
         let to_ada = bob.resolve(ada.register("/user/shop", |_: old::Item| {}).unwrap()).unwrap();
         let to_bob =
-            ada.resolve(bob.register("/user/shop", |_: careless::Item| {}).unwrap()).unwrap();
+            ada.resolve(bob.register("/user/shop", |_: changed_schema::Item| {}).unwrap()).unwrap();
 
         // Before the schemas are exchanged, the tell succeeds and the receiver refuses to decode
         // the message.
-        to_ada.tell(&careless::Item { seq: "x".to_owned() }).unwrap();
-        let refused = letter(&mut letters).await;
+        to_ada.tell(&changed_schema::Item { seq: "x".to_owned() }).unwrap();
+        let refused = next_dead_letter(&mut letters).await;
         assert_eq!(refused.reason, Reason::SchemaMismatch);
         let detail = refused.detail.unwrap();
         for part in ["bincode:shop.v1.Item", "0000000000000001 here", "0000000000000bad at"] {
             assert!(detail.contains(part), "{detail}");
         }
-        let told = difference(&mut at_ada).await;
-        let [mismatch] = &told.mismatches[..] else { panic!("{told:?}") };
+        let reported = difference(&mut ada_events).await;
+        let [mismatch] = &reported.mismatches[..] else { panic!("{reported:?}") };
         assert_eq!((mismatch.here, mismatch.there), (0x01, 0xbad));
-        assert_eq!(told.unknown_here, ["bincode:shop.v1.Ping"]);
-        let told = difference(&mut at_bob).await;
-        assert_eq!((told.mismatches[0].here, told.mismatches[0].there), (0xbad, 0x01));
+        assert_eq!(reported.unknown_here, ["bincode:shop.v1.Ping"]);
+        let reported = difference(&mut bob_events).await;
+        assert_eq!((reported.mismatches[0].here, reported.mismatches[0].there), (0xbad, 0x01));
 
         // After the schemas are exchanged, the tell fails at the sender.
         let manifest = "shop.v1.Item";
@@ -438,7 +446,7 @@ async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
         let expected = TellError::SchemaMismatch { manifest, here: one, there: other };
         assert_eq!(to_bob.tell(&old::Item { seq: 1 }), Err(expected));
         let expected = TellError::SchemaMismatch { manifest, here: other, there: one };
-        assert_eq!(to_ada.tell(&careless::Item { seq: String::new() }), Err(expected));
+        assert_eq!(to_ada.tell(&changed_schema::Item { seq: String::new() }), Err(expected));
         assert_eq!(ada.stats().dead_letters, [(Reason::SchemaMismatch, 1)]);
         until("the refusal at the sender's node", || !bob.stats().refused_by_peers.is_empty())
             .await;
@@ -449,51 +457,52 @@ async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
 
 #[tokio::test]
 async fn an_actor_takes_old_versions_as_the_newest() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
-        let (take, mut taken) = collector::<new::Item>();
-        let to_ada = bob.resolve(ada.register("/user/shop", take).unwrap()).unwrap();
+        let (mailbox, mut received) = collector::<new::Item>();
+        let to_ada = bob.resolve(ada.register("/user/shop", mailbox).unwrap()).unwrap();
         let mut letters = ada.dead_letters();
         for seq in [1, new::POISON, 2] {
             to_ada.tell(&old::Item { seq }).unwrap();
         }
         let item = |seq| new::Item { seq, count: 1, note: "old".to_owned() };
-        assert_eq!(taken.take(2).await, [item(1), item(2)]);
-        assert_eq!(letter(&mut letters).await.reason, Reason::Panicked);
+        assert_eq!(received.take(2).await, [item(1), item(2)]);
+        assert_eq!(next_dead_letter(&mut letters).await.reason, Reason::Panicked);
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_reply_made_of_messages_has_them_in_the_versions_that_the_asker_takes() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
-        let (given, taken) = (new_item, old_item);
-        assert_eq!(replied(&ada, Some(given(1)), &bob).await, Ok(Some(taken(1))));
+        let (sent, expected) = (new_item, old_item);
+        assert_eq!(ask_for_reply(&ada, Some(sent(1)), &bob).await, Ok(Some(expected(1))));
         assert_eq!(
-            replied(&ada, vec![given(1), given(2)], &bob).await,
-            Ok(vec![taken(1), taken(2)])
+            ask_for_reply(&ada, vec![sent(1), sent(2)], &bob).await,
+            Ok(vec![expected(1), expected(2)])
         );
-        let good = replied::<Result<_, String>, Result<_, String>>(&ada, Ok(given(1)), &bob);
-        assert_eq!(good.await, Ok(Ok(taken(1))));
-        let nested: Result<Vec<Option<new::Item>>, new::Item> = Ok(vec![None, Some(given(1))]);
+        let good = ask_for_reply::<Result<_, String>, Result<_, String>>(&ada, Ok(sent(1)), &bob);
+        assert_eq!(good.await, Ok(Ok(expected(1))));
+        let nested: Result<Vec<Option<new::Item>>, new::Item> = Ok(vec![None, Some(sent(1))]);
         assert_eq!(
-            replied(&ada, nested, &bob).await,
-            Ok(Ok::<_, old::Item>(vec![None, Some(taken(1))]))
+            ask_for_reply(&ada, nested, &bob).await,
+            Ok(Ok::<_, old::Item>(vec![None, Some(expected(1))]))
         );
 
-        let (given, taken) = (old_item, |seq| new::Item { seq, count: 1, note: "old".to_owned() });
-        assert_eq!(replied(&bob, Some(given(1)), &ada).await, Ok(Some(taken(1))));
+        let (sent, expected) =
+            (old_item, |seq| new::Item { seq, count: 1, note: "old".to_owned() });
+        assert_eq!(ask_for_reply(&bob, Some(sent(1)), &ada).await, Ok(Some(expected(1))));
         assert_eq!(
-            replied(&bob, vec![given(1), given(2)], &ada).await,
-            Ok(vec![taken(1), taken(2)])
+            ask_for_reply(&bob, vec![sent(1), sent(2)], &ada).await,
+            Ok(vec![expected(1), expected(2)])
         );
-        let bad = replied::<Result<u8, _>, Result<u8, _>>(&bob, Err(given(1)), &ada);
-        assert_eq!(bad.await, Ok(Err(taken(1))));
-        let nested: Result<Vec<Option<old::Item>>, old::Item> = Ok(vec![None, Some(given(1))]);
+        let bad = ask_for_reply::<Result<u8, _>, Result<u8, _>>(&bob, Err(sent(1)), &ada);
+        assert_eq!(bad.await, Ok(Err(expected(1))));
+        let nested: Result<Vec<Option<old::Item>>, old::Item> = Ok(vec![None, Some(sent(1))]);
         assert_eq!(
-            replied(&bob, nested, &ada).await,
-            Ok(Ok::<_, new::Item>(vec![None, Some(taken(1))]))
+            ask_for_reply(&bob, nested, &ada).await,
+            Ok(Ok::<_, new::Item>(vec![None, Some(expected(1))]))
         );
     })
     .await;
@@ -516,51 +525,51 @@ async fn entities_move_between_builds_that_know_their_state_in_different_version
         item.seq += seq;
         cx.reply(&item.seq)
     };
-    let begin_new = || ada.entities_with("item", new_item(0), add_new).shards(16).start().unwrap();
-    let begin_old = || bob.entities_with("item", old_item(0), add_old).shards(16).start().unwrap();
-    let mut present = begin_old();
+    let start_new = || ada.entities_with("item", new_item(0), add_new).shards(16).start().unwrap();
+    let start_old = || bob.entities_with("item", old_item(0), add_old).shards(16).start().unwrap();
+    let mut current = start_old();
     for round in 1..=4 {
         for key in 0..KEYS {
             let item = ada.entity("item", &key.to_string());
             assert_eq!(item.ask::<u64, u64>(&1, common::LONG).await, Ok(round), "{key}");
         }
-        let next = if round % 2 == 1 { begin_new() } else { begin_old() };
-        present.stop(common::LONG).await;
+        let next = if round % 2 == 1 { start_new() } else { start_old() };
+        current.stop(common::LONG).await;
         until("all shards", || next.shards().len() == 16).await;
-        present = next;
+        current = next;
     }
 }
 
-/// Spawns an actor on `at` that replies with `reply`, asks the actor from the node `from`, and
+/// Spawns an actor on `replier` that replies with `reply`, asks the actor from the node `from`, and
 /// returns the result.
-async fn replied<R, T>(at: &Node, reply: R, from: &Node) -> Result<T, AskError>
+async fn ask_for_reply<R, T>(replier: &Node, reply: R, from: &Node) -> Result<T, AskError>
 where
     R: RemoteMessage + Sync,
     T: RemoteMessage,
 {
     let actor = async |reply: &mut R, _: (), cx: &mut Context| cx.reply(reply);
-    let actor = at.spawn_with("/user/replies", reply, actor).unwrap();
+    let actor = replier.spawn_with("/user/replies", reply, actor).unwrap();
     let reply = from.resolve(actor.path().clone()).unwrap().ask(&(), common::LONG).await;
-    at.unregister("/user/replies").unwrap();
+    replier.unregister("/user/replies").unwrap();
     reply
 }
 
 #[tokio::test]
 async fn an_actor_takes_messages_made_of_others_in_all_of_their_versions() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
-        let (take, mut at_ada) = collector::<Option<new::Item>>();
-        let (take_back, mut at_bob) = collector::<Option<old::Item>>();
-        let to_ada = ada.register("/user/shop", take).unwrap();
-        let to_bob = bob.register("/user/shop", take_back).unwrap();
+        let (mailbox, mut ada_received) = collector::<Option<new::Item>>();
+        let (bob_mailbox, mut bob_received) = collector::<Option<old::Item>>();
+        let to_ada = ada.register("/user/shop", mailbox).unwrap();
+        let to_bob = bob.register("/user/shop", bob_mailbox).unwrap();
 
         bob.resolve(to_ada.clone()).unwrap().tell(&Some(old_item(1))).unwrap();
         let converted = new::Item { seq: 1, count: 1, note: "old".to_owned() };
-        assert_eq!(at_ada.next().await, Some(converted));
+        assert_eq!(ada_received.next().await, Some(converted));
         ada.resolve(to_ada).unwrap().tell(&Some(new_item(2))).unwrap();
-        assert_eq!(at_ada.next().await, Some(new_item(2)));
+        assert_eq!(ada_received.next().await, Some(new_item(2)));
         ada.resolve(to_bob).unwrap().tell(&Some(new_item(3))).unwrap();
-        assert_eq!(at_bob.next().await, Some(old_item(3)));
+        assert_eq!(bob_received.next().await, Some(old_item(3)));
     })
     .await;
 }
@@ -569,8 +578,8 @@ async fn an_actor_takes_messages_made_of_others_in_all_of_their_versions() {
 async fn a_conversion_that_panics_at_the_sender_costs_the_one_tell() {
     let net = Net::Tcp;
     let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
-    let (take, mut taken) = collector::<old::Item>();
-    let to_bob = ada.resolve(bob.register("/user/shop", take).unwrap()).unwrap();
+    let (mailbox, mut received) = collector::<old::Item>();
+    let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
     let item = |seq| new::Item { seq, count: 7, note: String::new() };
     to_bob.tell(&item(1)).unwrap();
     let refused = to_bob.tell(&item(new::POISON)).unwrap_err();
@@ -579,50 +588,56 @@ async fn a_conversion_that_panics_at_the_sender_costs_the_one_tell() {
         "bincode:shop.v1.Item: the conversion code of the type panicked"
     );
     to_bob.tell(&item(2)).unwrap();
-    assert_eq!(taken.take(2).await, [old::Item { seq: 1 }, old::Item { seq: 2 }]);
+    assert_eq!(received.take(2).await, [old::Item { seq: 1 }, old::Item { seq: 2 }]);
 }
 
 /// The messages in each direction are numbered consecutively across upgrades. Each number must
 /// arrive exactly once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_loses_nothing_and_switches_to_the_new_version_by_itself() {
-    on_each(async |net| {
-        let (at_ada, at_bob) = (Shelf::default(), Shelf::default());
-        let ada = at_ada.open(&net.builder_for(old::SHOP), old_seq).await;
-        let bob = at_bob.open(&net.builder_for(old::SHOP), old_seq).await;
-        let (ada_at, bob_at) = (ada.address(), bob.address());
-        let mut to_bob = Pump::start(&ada, &bob_at, 0, old_item);
-        let mut to_ada = Pump::start(&bob, &ada_at, 0, old_item);
-        at_ada.until_more().await;
-        at_bob.until_more().await;
+    on_each_transport(async |net| {
+        let (ada_received, bob_received) = (Recorder::default(), Recorder::default());
+        let ada = ada_received.start_node(&net.builder_for(old::SHOP), old_seq).await;
+        let bob = bob_received.start_node(&net.builder_for(old::SHOP), old_seq).await;
+        let (ada_address, bob_address) = (ada.address(), bob.address());
+        let mut to_bob = Pump::start(&ada, &bob_address, 0, old_item);
+        let mut to_ada = Pump::start(&bob, &ada_address, 0, old_item);
+        ada_received.until_more().await;
+        bob_received.until_more().await;
 
         // Upgrade Ada first. Bob's earlier tells must arrive before Ada shuts down; later tells
         // wait in Bob's outbox until Ada restarts.
         let next_to_ada = to_ada.stop().await;
-        at_ada.until_all(next_to_ada).await;
+        ada_received.until_all(next_to_ada).await;
         let next_to_bob = to_bob.stop().await;
         assert_eq!(within("the end", ada.shutdown(common::LONG)).await.unflushed, 0);
-        to_ada = Pump::start(&bob, &ada_at, next_to_ada, old_item);
-        let ada = at_ada.open(&net.builder_again(new::SHOP, &ada_at), new_seq).await;
-        to_bob = Pump::start(&ada, &bob_at, next_to_bob, new_item);
-        at_ada.until_more().await;
-        at_bob.until_more().await;
-        assert_eq!(at_ada.names() + &at_bob.names(), "bincode:shop.v1.Item".repeat(2));
+        to_ada = Pump::start(&bob, &ada_address, next_to_ada, old_item);
+        let ada = ada_received
+            .start_node(&net.builder_for_restart(new::SHOP, &ada_address), new_seq)
+            .await;
+        to_bob = Pump::start(&ada, &bob_address, next_to_bob, new_item);
+        ada_received.until_more().await;
+        bob_received.until_more().await;
+        assert_eq!(ada_received.names() + &bob_received.names(), "bincode:shop.v1.Item".repeat(2));
 
         // Then upgrade Bob.
         let next_to_bob = to_bob.stop().await;
-        at_bob.until_all(next_to_bob).await;
+        bob_received.until_all(next_to_bob).await;
         let next_to_ada = to_ada.stop().await;
         assert_eq!(within("the end", bob.shutdown(common::LONG)).await.unflushed, 0);
-        to_bob = Pump::start(&ada, &bob_at, next_to_bob, new_item);
-        let bob = at_bob.open(&net.builder_again(new::SHOP, &bob_at), new_seq).await;
-        to_ada = Pump::start(&bob, &ada_at, next_to_ada, new_item);
-        let switched = "bincode:shop.v1.Itembincode:shop.v3.Item";
-        until("both to have switched", || at_ada.names() == switched && at_bob.names() == switched)
+        to_bob = Pump::start(&ada, &bob_address, next_to_bob, new_item);
+        let bob = bob_received
+            .start_node(&net.builder_for_restart(new::SHOP, &bob_address), new_seq)
             .await;
+        to_ada = Pump::start(&bob, &ada_address, next_to_ada, new_item);
+        let switched = "bincode:shop.v1.Itembincode:shop.v3.Item";
+        until("both to have switched", || {
+            ada_received.names() == switched && bob_received.names() == switched
+        })
+        .await;
 
-        at_ada.until_all(to_ada.stop().await).await;
-        at_bob.until_all(to_bob.stop().await).await;
+        ada_received.until_all(to_ada.stop().await).await;
+        bob_received.until_all(to_bob.stop().await).await;
         for node in [&ada, &bob] {
             let stats = node.stats();
             assert_eq!((stats.dead_letters_total(), stats.possibly_lost), (0, 0), "{stats:?}");
@@ -652,55 +667,54 @@ fn new_seq(registry: &CodecRegistry, tell: &InboundTell<'_>) -> Result<u64, Deli
 struct Build {
     net: Net,
     table: &'static [CodecEntry],
-    at: Option<Address>,
+    address: Option<Address>,
 }
 
 impl Net {
     fn builder_for(&self, table: &'static [CodecEntry]) -> Build {
-        Build { net: self.clone(), table, at: None }
+        Build { net: self.clone(), table, address: None }
     }
 
-    fn builder_again(&self, table: &'static [CodecEntry], at: &Address) -> Build {
-        Build { net: self.clone(), table, at: Some(at.clone()) }
+    fn builder_for_restart(&self, table: &'static [CodecEntry], address: &Address) -> Build {
+        Build { net: self.clone(), table, address: Some(address.clone()) }
     }
 }
 
 /// Records the messages that a node receives across its incarnations. Uses a sink, so that no
 /// message can arrive before an actor is registered.
 #[derive(Clone, Default)]
-struct Shelf {
+struct Recorder {
     seen: Arc<Mutex<Vec<u64>>>,
     names: Arc<Mutex<BTreeSet<String>>>,
 }
 
 type ReadSeq = fn(&CodecRegistry, &InboundTell<'_>) -> Result<u64, DeliverError>;
 
-struct Filling {
-    shelf: Shelf,
+struct RecordingSink {
+    recorder: Recorder,
     registry: CodecRegistry,
     read: ReadSeq,
 }
 
-impl RemoteMessageSink for Filling {
+impl RemoteMessageSink for RecordingSink {
     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
         let seq = (self.read)(&self.registry, &tell)?;
-        self.shelf.seen.lock().unwrap().push(seq);
-        self.shelf.names.lock().unwrap().insert(tell.wire_name.to_owned());
+        self.recorder.seen.lock().unwrap().push(seq);
+        self.recorder.names.lock().unwrap().insert(tell.wire_name.to_owned());
         Ok(())
     }
 }
 
-impl Shelf {
-    async fn open(&self, build: &Build, read: ReadSeq) -> Node {
+impl Recorder {
+    async fn start_node(&self, build: &Build, read: ReadSeq) -> Node {
         let registry = || CodecRegistry::from_tables(&[build.table]).unwrap();
-        let filling = || Filling { shelf: self.clone(), registry: registry(), read };
-        match &build.at {
-            None => build.net.builder().codecs(build.table).sink(filling()).start().await.unwrap(),
-            Some(at) => {
-                let with = |builder: tellwire::node::NodeBuilder| {
-                    builder.codecs(build.table).sink(filling())
-                };
-                build.net.restart_with(at, with).await
+        let sink = || RecordingSink { recorder: self.clone(), registry: registry(), read };
+        match &build.address {
+            None => build.net.builder().codecs(build.table).sink(sink()).start().await.unwrap(),
+            Some(address) => {
+                let configure =
+                    |builder: tellwire::node::NodeBuilder| builder.codecs(build.table).sink(sink());
+                build.net.restart_with(address, configure).await
             }
         }
     }

@@ -31,11 +31,11 @@ async fn in_process_conforms() {
 #[tokio::test]
 async fn in_process_networks_side_by_side_do_not_see_each_other() {
     let (one, other) = (InProcessNetwork::new(), InProcessNetwork::new());
-    let at = endpoint("mem://node:7");
-    let _listener = one.listen(&at).await.unwrap();
+    let listen_endpoint = endpoint("mem://node:7");
+    let _listener = one.listen(&listen_endpoint).await.unwrap();
     let to = address("mem://Test@node:7");
     assert!(matches!(other.dial(&to).await, Err(TransportError::Unreachable { .. })));
-    assert!(other.listen(&at).await.is_ok());
+    assert!(other.listen(&listen_endpoint).await.is_ok());
     assert!(one.clone().dial(&to).await.is_ok());
     assert_eq!(one.privacy(), Privacy::Local);
 }
@@ -98,15 +98,15 @@ mod tcp {
 
     #[tokio::test]
     async fn tcp_conforms() {
-        let (_held, nobody) = deaf_socket("127.0.0.1:0").unwrap();
-        conforms(subject("tcp://127.0.0.1:0", &nobody)).await;
+        let (_held, unused) = non_listening_socket("127.0.0.1:0").unwrap();
+        conforms(subject("tcp://127.0.0.1:0", &unused)).await;
     }
 
     #[tokio::test]
     async fn tcp_conforms_over_ipv6() {
         // Not every machine has IPv6, and binding a socket is the only reliable check.
-        let Ok((_held, nobody)) = deaf_socket("[::1]:0") else { return };
-        conforms(subject("tcp://[::1]:0", &nobody)).await;
+        let Ok((_held, unused)) = non_listening_socket("[::1]:0") else { return };
+        conforms(subject("tcp://[::1]:0", &unused)).await;
     }
 
     #[tokio::test]
@@ -120,9 +120,9 @@ mod tcp {
         let (_reader, mut writer) = dialled.split();
         writer.write_all(b"by name").await.unwrap();
         let (mut reader, _writer) = listener.accept().await.unwrap().split();
-        let mut heard = [0; 7];
-        reader.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"by name");
+        let mut received = [0; 7];
+        reader.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"by name");
     }
 
     #[tokio::test]
@@ -144,9 +144,9 @@ mod tcp {
     #[tokio::test]
     async fn tcp_cannot_listen_on_an_address_of_another_machine() {
         // 203.0.113.0/24 is reserved for documentation (RFC 5737), so no machine has this address.
-        let at = endpoint("tcp://203.0.113.1:0");
-        match TcpTransport::new().listen(&at).await {
-            Err(TransportError::Bind { endpoint, .. }) => assert_eq!(endpoint, at),
+        let listen_endpoint = endpoint("tcp://203.0.113.1:0");
+        match TcpTransport::new().listen(&listen_endpoint).await {
+            Err(TransportError::Bind { endpoint, .. }) => assert_eq!(endpoint, listen_endpoint),
             other => panic!("expected a failed bind, got {other:?}"),
         }
     }
@@ -156,20 +156,21 @@ mod tcp {
         assert_eq!(TcpTransport::new().privacy(), Privacy::Plaintext);
     }
 
-    fn subject(anywhere: &str, nobody: &str) -> Subject {
+    fn subject(anywhere: &str, unused: &str) -> Subject {
         Subject {
             transport: Arc::new(TcpTransport::new()),
             anywhere: endpoint(anywhere),
-            nobody: address(nobody),
+            nobody: address(unused),
         }
     }
 
     /// Binds a port without listening, so that connections are refused and no other socket can take
     /// the port.
-    fn deaf_socket(at: &str) -> std::io::Result<(TcpSocket, String)> {
-        let at: std::net::SocketAddr = at.parse().unwrap();
-        let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.bind(at)?;
+    fn non_listening_socket(bind_address: &str) -> std::io::Result<(TcpSocket, String)> {
+        let bind_address: std::net::SocketAddr = bind_address.parse().unwrap();
+        let socket =
+            if bind_address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.bind(bind_address)?;
         let address = format!("tcp://Test@{}", socket.local_addr()?);
         Ok((socket, address))
     }
@@ -186,14 +187,14 @@ mod tls {
 
     #[tokio::test]
     async fn tls_conforms() {
-        let nobody = TcpSocket::new_v4().unwrap();
-        nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let unused = TcpSocket::new_v4().unwrap();
+        unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let transport = Tls::new(Authority::new("the shop").identity(&["127.0.0.1"]));
         assert_eq!(transport.privacy(), Privacy::Encrypted);
         conforms(Subject {
             transport: Arc::new(transport),
             anywhere: endpoint("tls://127.0.0.1:0"),
-            nobody: address(&format!("tls://Test@{}", nobody.local_addr().unwrap())),
+            nobody: address(&format!("tls://Test@{}", unused.local_addr().unwrap())),
         })
         .await;
     }
@@ -228,14 +229,15 @@ mod unix {
     #[tokio::test]
     async fn the_file_of_a_killed_node_is_replaced_and_that_of_a_living_one_is_not() {
         let folder = tempfile::tempdir().unwrap();
-        let (sockets, at) = (UnixSockets::new(folder.path()), endpoint("unix://node:7"));
+        let (sockets, listen_endpoint) =
+            (UnixSockets::new(folder.path()), endpoint("unix://node:7"));
         let file = folder.path().join("node-7.sock");
         // Dropping the listener leaves the socket file behind, as a killed process would.
         drop(UnixListener::bind(&file).unwrap());
         assert!(file.exists());
-        let mut listener = sockets.listen(&at).await.unwrap();
+        let mut listener = sockets.listen(&listen_endpoint).await.unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        let taken = sockets.listen(&at).await.unwrap_err();
+        let taken = sockets.listen(&listen_endpoint).await.unwrap_err();
         assert!(matches!(taken, TransportError::AddressInUse { .. }), "{taken}");
         let to = address("unix://Test@node:7");
         let (_accepted, dialled) = tokio::join!(listener.accept(), sockets.dial(&to));
@@ -252,20 +254,23 @@ mod unix {
         // Copy the test binary to a directory that the other user can access.
         let program = folder.path().join("program");
         std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
-        let mut taking = Command::new(program);
-        taking.args(["--ignored", "--exact", "unix::other_user", "--nocapture"]);
-        taking.env(TAKEN, folder.path().join("node-7.sock")).uid(NOBODY).gid(NOBODY);
+        let mut command = Command::new(program);
+        command.args(["--ignored", "--exact", "unix::other_user", "--nocapture"]);
+        command
+            .env(SOCKET_PATH_VAR, folder.path().join("node-7.sock"))
+            .uid(NOBODY_UID)
+            .gid(NOBODY_UID);
         // Only root can start a process as another user. Skip the test otherwise.
-        let Ok(mut other) = taking.stdout(Stdio::piped()).spawn() else { return };
-        let mut said = BufReader::new(other.stdout.take().unwrap()).lines().map(Result::unwrap);
-        assert!(said.any(|line| line.ends_with("listening")));
+        let Ok(mut other) = command.stdout(Stdio::piped()).spawn() else { return };
+        let mut lines = BufReader::new(other.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert!(lines.any(|line| line.ends_with("listening")));
         let dialled = UnixSockets::new(folder.path()).dial(&address("unix://Test@node:7")).await;
-        let why = match dialled.unwrap_err() {
+        let error = match dialled.unwrap_err() {
             TransportError::Unreachable { source, .. } => source.to_string(),
             other => panic!("{other}"),
         };
-        assert!(why.contains("is of user 65534"), "{why}");
-        assert!(said.any(|line| line == "heard 0 bytes"));
+        assert!(error.contains("is of user 65534"), "{error}");
+        assert!(lines.any(|line| line == "heard 0 bytes"));
         assert!(other.wait().unwrap().success());
     }
 
@@ -275,18 +280,18 @@ mod unix {
     #[ignore = "runs in a process of its own, started by its parent"]
     #[expect(clippy::print_stdout, reason = "its parent reads that")]
     fn other_user() {
-        let Some(path) = std::env::var_os(TAKEN) else { return };
+        let Some(path) = std::env::var_os(SOCKET_PATH_VAR) else { return };
         let listener = UnixListener::bind(&path).unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o777)).unwrap();
         println!("listening");
-        let mut heard = Vec::new();
-        listener.accept().unwrap().0.read_to_end(&mut heard).unwrap();
-        println!("heard {} bytes", heard.len());
+        let mut received = Vec::new();
+        listener.accept().unwrap().0.read_to_end(&mut received).unwrap();
+        println!("heard {} bytes", received.len());
     }
 
     /// The environment variable with the socket path that the other user binds.
-    const TAKEN: &str = "TELLWIRE_TAKEN_SOCKET";
-    const NOBODY: u32 = 65534;
+    const SOCKET_PATH_VAR: &str = "TELLWIRE_TAKEN_SOCKET";
+    const NOBODY_UID: u32 = 65534;
 }
 
 #[cfg(feature = "quic")]
@@ -312,10 +317,10 @@ mod quic {
     }
 }
 
-async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+async fn within<T>(description: &str, work: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(TIMEOUT, work).await {
         Ok(value) => value,
-        Err(_) => panic!("{what}: took longer than {PATIENCE:?}"),
+        Err(_) => panic!("{description}: took longer than {TIMEOUT:?}"),
     }
 }
 
@@ -327,4 +332,4 @@ fn address(text: &str) -> Address {
     text.parse().unwrap()
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);

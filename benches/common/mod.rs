@@ -12,20 +12,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tellwire::codec::{Bincode, CodecEntry, Origin};
 
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A child process that runs the same benchmark executable, controlled by a line-based protocol.
 /// The child exits when its standard input closes.
-pub(crate) struct Second {
+pub(crate) struct ChildProcess {
     child: Child,
     input: Option<ChildStdin>,
     output: Lines<BufReader<ChildStdout>>,
 }
 
-impl Second {
+impl ChildProcess {
     /// Starts the child with `arguments`, which select its role. Pins the child to `core`, if
     /// given.
-    pub(crate) fn start(arguments: &[&str], core: Option<u8>) -> Result<Self, Failure> {
+    pub(crate) fn start(arguments: &[&str], core: Option<u8>) -> Result<Self, BoxError> {
         let mut command = command(core)?;
         let command = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
@@ -34,18 +34,18 @@ impl Second {
     }
 
     /// Reads the next line of the child's output.
-    pub(crate) fn line(&mut self) -> Result<String, Failure> {
+    pub(crate) fn read_line(&mut self) -> Result<String, BoxError> {
         Ok(self.output.next().ok_or("the second process has ended")??)
     }
 
     /// Writes a line to the child and reads the response.
-    pub(crate) fn ask(&mut self, line: &str) -> Result<String, Failure> {
+    pub(crate) fn request(&mut self, line: &str) -> Result<String, BoxError> {
         writeln!(self.input.as_mut().ok_or("no input")?, "{line}")?;
-        self.line()
+        self.read_line()
     }
 }
 
-impl Drop for Second {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         drop(self.input.take());
         if let Err(error) = self.child.wait() {
@@ -56,10 +56,10 @@ impl Drop for Second {
 
 /// Returns a command that runs the current executable, pinned to `core` if given.
 pub(crate) fn command(core: Option<u8>) -> std::io::Result<Command> {
-    let own = std::env::current_exe()?;
-    let Some(core) = core else { return Ok(Command::new(own)) };
+    let executable = std::env::current_exe()?;
+    let Some(core) = core else { return Ok(Command::new(executable)) };
     let mut command = Command::new("taskset");
-    command.args(["-c", &core.to_string()]).arg(own);
+    command.args(["-c", &core.to_string()]).arg(executable);
     Ok(command)
 }
 
@@ -71,21 +71,21 @@ impl Arguments {
         Self(std::env::args().skip(1).collect())
     }
 
-    /// Returns whether `role` is among the arguments.
-    pub(crate) fn is(&self, role: &str) -> bool {
-        self.0.iter().any(|argument| argument == role)
+    /// Returns whether `name` is among the arguments.
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.0.iter().any(|argument| argument == name)
     }
 
     /// Returns the factor by which to reduce the workload. Without `--bench`, the run is only a
     /// smoke test.
     pub(crate) fn divisor(&self) -> u64 {
-        if self.is("--bench") { 1 } else { 1_000 }
+        if self.contains("--bench") { 1 } else { 1_000 }
     }
 
-    /// Returns the workload size: the first numeric argument if present, otherwise `usual`, or
-    /// `brief` in a smoke test.
-    pub(crate) fn amount(&self, usual: u64, brief: u64) -> u64 {
-        self.number().unwrap_or(if self.is("--bench") { usual } else { brief })
+    /// Returns the workload size: the first numeric argument if present, otherwise `default`, or
+    /// `smoke_test` in a smoke test.
+    pub(crate) fn workload_size(&self, default: u64, smoke_test: u64) -> u64 {
+        self.number().unwrap_or(if self.contains("--bench") { default } else { smoke_test })
     }
 
     /// Returns the first numeric argument.
@@ -108,16 +108,16 @@ pub(crate) fn manifests<M: Serialize + DeserializeOwned + 'static>(
 }
 
 /// Returns the CPU time used by this process, or zero if unavailable.
-pub(crate) fn cpu() -> Duration {
+pub(crate) fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let behind_name = stat.rsplit(')').next().unwrap_or_default();
-    let times = behind_name.split_whitespace().skip(11).take(2);
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let times = after_name.split_whitespace().skip(11).take(2);
     // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
 /// Returns the resident memory of this process in bytes, or zero if unavailable.
-pub(crate) fn resident() -> u64 {
+pub(crate) fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
 }
@@ -127,29 +127,29 @@ pub(crate) fn resident() -> u64 {
 /// A batch is long enough for the clock's resolution, but short enough to be rarely preempted. With
 /// batches as long as a scheduler time slice, background load could consistently affect the same
 /// competitor.
-pub(crate) struct Task<'a> {
+pub(crate) struct TimedOperation<'a> {
     operation: Box<dyn FnMut() + 'a>,
-    repeat: u32,
+    iterations: u32,
     /// The nanoseconds per operation, for each batch.
     pub(crate) nanos: Vec<f64>,
 }
 
-impl<'a> Task<'a> {
+impl<'a> TimedOperation<'a> {
     pub(crate) fn new(operation: impl FnMut() + 'a) -> Self {
-        let mut task = Self { operation: Box::new(operation), repeat: 1, nanos: Vec::new() };
-        while task.elapsed() < TURN {
-            task.repeat *= 2;
+        let mut timed = Self { operation: Box::new(operation), iterations: 1, nanos: Vec::new() };
+        while timed.time_batch() < MIN_BATCH_TIME {
+            timed.iterations *= 2;
         }
-        task
+        timed
     }
 
-    pub(crate) fn take_a_turn(&mut self) {
-        let nanos = self.elapsed().as_secs_f64() * 1e9 / f64::from(self.repeat);
+    pub(crate) fn run_batch(&mut self) {
+        let nanos = self.time_batch().as_secs_f64() * 1e9 / f64::from(self.iterations);
         self.nanos.push(nanos);
     }
 
     /// Returns the minimum time, which is the sample least affected by noise.
-    pub(crate) fn least(&self) -> f64 {
+    pub(crate) fn min(&self) -> f64 {
         self.nanos.iter().copied().fold(f64::MAX, f64::min)
     }
 
@@ -157,32 +157,32 @@ impl<'a> Task<'a> {
         median(self.nanos.clone())
     }
 
-    fn elapsed(&mut self) -> Duration {
-        let begun = Instant::now();
-        (0..self.repeat).for_each(|_| (self.operation)());
-        begun.elapsed()
+    fn time_batch(&mut self) -> Duration {
+        let started = Instant::now();
+        (0..self.iterations).for_each(|_| (self.operation)());
+        started.elapsed()
     }
 }
 
-const TURN: Duration = Duration::from_micros(200);
+const MIN_BATCH_TIME: Duration = Duration::from_micros(200);
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-pub(crate) fn per_second(count: u64, took: Duration) -> f64 {
-    count as f64 / took.as_secs_f64()
+pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
+    count as f64 / elapsed.as_secs_f64()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-pub(crate) fn nanos_each(time: Duration, count: u64) -> f64 {
+pub(crate) fn nanos_per_item(time: Duration, count: u64) -> f64 {
     time.as_nanos() as f64 / count as f64
 }
 
-pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or_default()
+pub(crate) fn median(mut samples: Vec<f64>) -> f64 {
+    samples.sort_by(f64::total_cmp);
+    samples.get(samples.len() / 2).copied().unwrap_or_default()
 }
 
 /// Returns the given percentile of the `sorted` durations.
 pub(crate) fn percentile(sorted: &[Duration], percent: usize) -> Duration {
-    let at = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
-    sorted.get(at).copied().unwrap_or_default()
+    let index = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
+    sorted.get(index).copied().unwrap_or_default()
 }

@@ -11,36 +11,36 @@ use tellwire::testkit::Postgres;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
 
-use super::common::{Failure, median, per_second};
+use super::common::{BoxError, median, per_second};
 use super::{RECORD, TASKS, fill, node};
 
 /// Runs all PostgreSQL benchmarks. `divisor` reduces the workload for a smoke test.
-pub(crate) async fn run(divisor: u64) -> Result<(), Failure> {
+pub(crate) async fn run(divisor: u64) -> Result<(), BoxError> {
     let Some(server) = Postgres::start_with(&["fsync=on"])? else {
         println!("database: there is no PostgreSQL on this machine");
         return Ok(());
     };
     append(&server, 200_000 / divisor).await?;
     follow(&server, 1_000_000 / divisor).await?;
-    side_by_side(&server, 100_000 / divisor).await
+    concurrent_transactions(&server, 100_000 / divisor).await
 }
 
 /// Appends 100-byte records from many concurrent tasks. Rounds alternate with a baseline that
 /// inserts equivalent rows directly, `TASKS` rows per transaction.
-async fn append(server: &Postgres, records: u64) -> Result<(), Failure> {
+async fn append(server: &Postgres, records: u64) -> Result<(), BoxError> {
     let (node, url) = (node().await?, server.database()?);
     let journal = node.journal::<String>("records", &Store::connect(&url).await?)?;
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
     tokio::spawn(connection);
-    client.batch_execute(BARE).await?;
+    client.batch_execute(CREATE_BASELINE_TABLE).await?;
     let (mut ratios, mut rates, mut bare_rates, mut commits) =
         (Vec::new(), Vec::new(), Vec::new(), 0);
     for _ in 0..5 {
-        let before = batches(server, &url)?;
-        let began = Instant::now();
-        append_by_tasks(&journal, records / TASKS).await?;
-        let rate = per_second(records, began.elapsed());
-        commits += batches(server, &url)? - before;
+        let before = count_batches(server, &url)?;
+        let started = Instant::now();
+        append_concurrently(&journal, records / TASKS).await?;
+        let rate = per_second(records, started.elapsed());
+        commits += count_batches(server, &url)? - before;
         let bare = per_second(records, insert(&client, records / TASKS).await?);
         ratios.push(rate / bare);
         rates.push(rate);
@@ -56,18 +56,21 @@ async fn append(server: &Postgres, records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn batches(server: &Postgres, url: &str) -> Result<u64, Failure> {
+fn count_batches(server: &Postgres, url: &str) -> Result<u64, BoxError> {
     Ok(server.run(url, "SELECT count(*) FROM tellwire.batches")?.parse()?)
 }
 
-async fn append_by_tasks(journal: &Journal<String>, each: u64) -> Result<(), Failure> {
+async fn append_concurrently(
+    journal: &Journal<String>,
+    records_per_task: u64,
+) -> Result<(), BoxError> {
     let tasks = (0..TASKS).map(|_| {
         let journal = journal.clone();
         tokio::spawn(async move {
-            for _ in 0..each {
+            for _ in 0..records_per_task {
                 journal.append(&RECORD).await?;
             }
-            Ok::<_, Failure>(())
+            Ok::<_, BoxError>(())
         })
     });
     for task in tasks.collect::<Vec<_>>() {
@@ -76,23 +79,23 @@ async fn append_by_tasks(journal: &Journal<String>, each: u64) -> Result<(), Fai
     Ok(())
 }
 
-async fn insert(client: &Client, commits: u64) -> Result<Duration, Failure> {
+async fn insert(client: &Client, commits: u64) -> Result<Duration, BoxError> {
     let messages = vec![RECORD.as_bytes(); usize::try_from(TASKS)?];
     let newest = client.query_one("SELECT coalesce(max(number), 0) FROM bare", &[]).await?;
     let mut number: i64 = newest.get(0);
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..commits {
         let args = [(&number as _, Type::INT8), (&messages as _, Type::BYTEA_ARRAY)];
         client.query_typed(INSERT, &args).await?;
         number += i64::try_from(TASKS)?;
     }
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Measures the delivery of all stored records to a follower on another node.
-async fn follow(server: &Postgres, records: u64) -> Result<(), Failure> {
-    let (here, there, url) = (node().await?, node().await?, server.database()?);
-    let journal = here.journal::<String>("records", &Store::connect(&url).await?)?;
+async fn follow(server: &Postgres, records: u64) -> Result<(), BoxError> {
+    let (local, remote, url) = (node().await?, node().await?, server.database()?);
+    let journal = local.journal::<String>("records", &Store::connect(&url).await?)?;
     fill(&journal, records).await?;
     let mut rates = Vec::new();
     for round in 0..5 {
@@ -100,11 +103,11 @@ async fn follow(server: &Postgres, records: u64) -> Result<(), Failure> {
         let counter = async |count: &mut Arc<AtomicU64>, _: String, _: &mut Context| {
             count.fetch_add(1, Ordering::Relaxed);
         };
-        let actor = there.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
-        let began = Instant::now();
-        let follower = journal.follow(&here.resolve(actor.path().clone())?).start()?;
+        let actor = remote.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
+        let started = Instant::now();
+        let follower = journal.follow(&local.resolve(actor.path().clone())?).start()?;
         follower.when_confirmed(records).await;
-        rates.push(per_second(records, began.elapsed()));
+        rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {
             return Err("it has not got each record once".into());
         }
@@ -115,10 +118,10 @@ async fn follow(server: &Postgres, records: u64) -> Result<(), Failure> {
 
 /// Measures concurrent transactions from two nodes. Each transaction appends to two journals chosen
 /// at random from 100.
-async fn side_by_side(server: &Postgres, transactions: u64) -> Result<(), Failure> {
+async fn concurrent_transactions(server: &Postgres, transactions: u64) -> Result<(), BoxError> {
     let url = server.database()?;
     let mut tasks = Vec::new();
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..2 {
         let (node, store) = (node().await?, Store::connect(&url).await?);
         let journals = (0..100).map(|number| node.journal::<String>(&format!("{number}"), &store));
@@ -127,18 +130,18 @@ async fn side_by_side(server: &Postgres, transactions: u64) -> Result<(), Failur
             let (journals, store) = (Arc::clone(&journals), store.clone());
             tasks.push(tokio::spawn(async move {
                 for _ in 0..transactions / TASKS / 2 {
-                    let (one, other) = (fastrand::usize(..100), fastrand::usize(..100));
-                    let both = store.transaction().append(&journals[one], &RECORD)?;
-                    both.append(&journals[other], &RECORD)?.commit().await?;
+                    let (first, second) = (fastrand::usize(..100), fastrand::usize(..100));
+                    let transaction = store.transaction().append(&journals[first], &RECORD)?;
+                    transaction.append(&journals[second], &RECORD)?.commit().await?;
                 }
-                Ok::<_, Failure>(())
+                Ok::<_, BoxError>(())
             }));
         }
     }
     for task in tasks {
         task.await??;
     }
-    let rate = per_second(transactions, began.elapsed());
+    let rate = per_second(transactions, started.elapsed());
     let sql = "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()";
     let deadlocks = server.run(&url, sql)?;
     println!(
@@ -148,7 +151,7 @@ async fn side_by_side(server: &Postgres, transactions: u64) -> Result<(), Failur
 }
 
 /// The baseline's table, modeled on the store's table of records.
-const BARE: &str = "CREATE TABLE bare (journal integer, number bigint, time bigint NOT NULL, \
+const CREATE_BASELINE_TABLE: &str = "CREATE TABLE bare (journal integer, number bigint, time bigint NOT NULL, \
     upto bigint NOT NULL, written bigint NOT NULL, format smallint NOT NULL, \
     message bytea NOT NULL, PRIMARY KEY (journal, number)); \
     ALTER TABLE bare ALTER message SET STORAGE EXTERNAL";

@@ -30,11 +30,11 @@ mod receiver;
 
 use std::time::{Duration, Instant};
 
-use common::{Arguments, Failure, Second, cpu, median, nanos_each, per_second};
+use common::{Arguments, BoxError, ChildProcess, cpu_time, median, nanos_per_item, per_second};
 
 /// A workload: the size and number of messages, and the number of sender-receiver pairs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct Workload {
     name: &'static str,
     /// The number of sending tasks. Each task has its own receiver.
     pairs: u16,
@@ -46,9 +46,9 @@ pub(crate) struct Shape {
 
 /// The measurements of a single run of a rung.
 struct Run {
-    took: Duration,
-    sender: Duration,
-    receiver: Duration,
+    elapsed: Duration,
+    sender_cpu: Duration,
+    receiver_cpu: Duration,
     /// The message count of the slowest sender divided by the mean, sampled when the fastest sender
     /// finishes.
     fairness: f64,
@@ -56,7 +56,7 @@ struct Run {
 
 /// The implementation under test: a baseline or a real node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rung {
+enum Implementation {
     Ready,
     Shared,
     Decoded,
@@ -64,75 +64,80 @@ enum Rung {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
+async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    if arguments.is(RECEIVE) {
+    if arguments.contains(RECEIVE) {
         return receiver::run().await;
     }
-    let is_wanted = |rung: &Rung| arguments.is(&format!("{rung:?}"));
-    let mut rungs: Vec<Rung> = RUNGS.into_iter().filter(is_wanted).collect();
-    if rungs.is_empty() {
-        rungs.extend(RUNGS);
+    let is_wanted =
+        |implementation: &Implementation| arguments.contains(&format!("{implementation:?}"));
+    let mut implementations: Vec<Implementation> =
+        IMPLEMENTATIONS.into_iter().filter(is_wanted).collect();
+    if implementations.is_empty() {
+        implementations.extend(IMPLEMENTATIONS);
     }
-    let is_chosen = SHAPES.iter().any(|shape| arguments.is(shape.name));
-    for shape in SHAPES {
-        if arguments.is(shape.name) || !is_chosen {
-            let messages = arguments.number().unwrap_or(shape.messages / arguments.divisor());
-            compare(Shape { messages, ..shape }, &rungs).await?;
+    let has_filter = WORKLOADS.iter().any(|workload| arguments.contains(workload.name));
+    for workload in WORKLOADS {
+        if arguments.contains(workload.name) || !has_filter {
+            let messages = arguments.number().unwrap_or(workload.messages / arguments.divisor());
+            compare(Workload { messages, ..workload }, &implementations).await?;
         }
     }
     Ok(())
 }
 
-async fn compare(shape: Shape, rungs: &[Rung]) -> Result<(), Failure> {
-    let mut second = Second::start(&[RECEIVE], None)?;
-    let (node, bare) = (second.line()?, second.line()?);
-    let sender = node::Sender::start(&node, shape).await?;
-    let mut runs: Vec<(Rung, Vec<Run>)> = rungs.iter().map(|rung| (*rung, Vec::new())).collect();
+async fn compare(workload: Workload, implementations: &[Implementation]) -> Result<(), BoxError> {
+    let mut child = ChildProcess::start(&[RECEIVE], None)?;
+    let (node, bare) = (child.read_line()?, child.read_line()?);
+    let sender = node::Sender::start(&node, workload).await?;
+    let mut runs: Vec<(Implementation, Vec<Run>)> =
+        implementations.iter().map(|implementation| (*implementation, Vec::new())).collect();
     for round in 0..=ROUNDS {
-        for (rung, runs) in &mut runs {
-            let (begun, cpu_before) = (Instant::now(), cpu());
-            let receiver_before = receiver_cpu(&mut second)?;
-            let fairness = match rung {
-                Rung::Ready => baselines::ready(&bare, shape).await?,
-                Rung::Shared => baselines::shared(&bare, shape).await?,
-                Rung::Decoded => baselines::decoded(&bare, shape).await?,
-                Rung::Node => sender.send(shape).await?,
+        for (implementation, runs) in &mut runs {
+            let (started, cpu_before) = (Instant::now(), cpu_time());
+            let receiver_before = receiver_cpu(&mut child)?;
+            let fairness = match implementation {
+                Implementation::Ready => baselines::ready(&bare, workload).await?,
+                Implementation::Shared => baselines::shared(&bare, workload).await?,
+                Implementation::Decoded => baselines::decoded(&bare, workload).await?,
+                Implementation::Node => sender.send(workload).await?,
             };
-            let took = begun.elapsed();
-            let (sender, receiver) =
-                (cpu() - cpu_before, receiver_cpu(&mut second)? - receiver_before);
+            let elapsed = started.elapsed();
+            let (sender_cpu, receiver_cpu) =
+                (cpu_time() - cpu_before, receiver_cpu(&mut child)? - receiver_before);
             // The first round is a warm-up.
             if round > 0 {
-                runs.push(Run { took, sender, receiver, fairness });
+                runs.push(Run { elapsed, sender_cpu, receiver_cpu, fairness });
             }
         }
     }
-    print(shape, &runs);
+    print(workload, &runs);
     sender.stop().await;
     Ok(())
 }
 
-fn receiver_cpu(second: &mut Second) -> Result<Duration, Failure> {
-    Ok(Duration::from_nanos(second.ask("cpu")?.parse()?))
+fn receiver_cpu(child: &mut ChildProcess) -> Result<Duration, BoxError> {
+    Ok(Duration::from_nanos(child.request("cpu")?.parse()?))
 }
 
-fn print(shape: Shape, runs: &[(Rung, Vec<Run>)]) {
-    let Shape { name, pairs, size, messages } = shape;
+fn print(workload: Workload, runs: &[(Implementation, Vec<Run>)]) {
+    let Workload { name, pairs, size, messages } = workload;
     println!("\n{name}: {pairs} to {pairs}, {messages} messages of {size} bytes, {ROUNDS} runs");
     println!("rung     msgs/s (median)   GB/s  cpu ns sender/receiver  slowest/mean  node/rung");
-    let rate = |runs: &[Run]| median(runs.iter().map(|r| per_second(messages, r.took)).collect());
+    let rate =
+        |runs: &[Run]| median(runs.iter().map(|run| per_second(messages, run.elapsed)).collect());
     let node = runs.last().map_or(0.0, |(_, runs)| rate(runs));
-    for (rung, runs) in runs {
-        let each = |time: fn(&Run) -> Duration| {
-            median(runs.iter().map(|run| nanos_each(time(run), messages)).collect())
+    for (implementation, runs) in runs {
+        let per_message = |time: fn(&Run) -> Duration| {
+            median(runs.iter().map(|run| nanos_per_item(time(run), messages)).collect())
         };
-        let (sender, receiver) = (each(|run| run.sender), each(|run| run.receiver));
+        let (sender, receiver) =
+            (per_message(|run| run.sender_cpu), per_message(|run| run.receiver_cpu));
         let fairness = median(runs.iter().map(|run| run.fairness).collect());
         let (rate, bytes) = (rate(runs), u32::try_from(size).unwrap_or(u32::MAX));
         println!(
             "{:<8} {rate:>15.0} {:>6.2}  {sender:>12.0} / {receiver:<8.0} {fairness:>12.2} {:>10.2}",
-            format!("{rung:?}"),
+            format!("{implementation:?}"),
             rate * f64::from(bytes) / 1e9,
             node / rate,
         );
@@ -141,10 +146,11 @@ fn print(shape: Shape, runs: &[(Rung, Vec<Run>)]) {
 
 const RECEIVE: &str = "receive";
 const ROUNDS: usize = 5;
-const RUNGS: [Rung; 4] = [Rung::Ready, Rung::Shared, Rung::Decoded, Rung::Node];
-const SHAPES: [Shape; 4] = [
-    Shape { name: "one", pairs: 1, size: 100, messages: 5_000_000 },
-    Shape { name: "fan", pairs: 100, size: 100, messages: 5_000_000 },
-    Shape { name: "kib", pairs: 1, size: 1024, messages: 2_000_000 },
-    Shape { name: "chunk", pairs: 1, size: 64 * 1024, messages: 50_000 },
+const IMPLEMENTATIONS: [Implementation; 4] =
+    [Implementation::Ready, Implementation::Shared, Implementation::Decoded, Implementation::Node];
+const WORKLOADS: [Workload; 4] = [
+    Workload { name: "one", pairs: 1, size: 100, messages: 5_000_000 },
+    Workload { name: "fan", pairs: 100, size: 100, messages: 5_000_000 },
+    Workload { name: "kib", pairs: 1, size: 1024, messages: 2_000_000 },
+    Workload { name: "chunk", pairs: 1, size: 64 * 1024, messages: 50_000 },
 ];

@@ -9,9 +9,9 @@ use tellwire::node::Context;
 use tellwire::{Node, RemoteRef};
 use tokio::task::JoinSet;
 
-use crate::Shape;
-use crate::baselines::Race;
-use crate::common::Failure;
+use crate::Workload;
+use crate::baselines::FairnessTracker;
+use crate::common::BoxError;
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -29,7 +29,7 @@ tellwire::remote_messages! {
 }
 
 /// Starts the receiving node.
-pub(crate) async fn receive() -> Result<Node, Failure> {
+pub(crate) async fn receive() -> Result<Node, BoxError> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let arrived = Arc::new(AtomicU64::new(0));
     for pair in 0..PAIRS {
@@ -54,56 +54,56 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) async fn start(to: &str, shape: Shape) -> Result<Self, Failure> {
+    pub(crate) async fn start(address: &str, workload: Workload) -> Result<Self, BoxError> {
         let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
-        let resolve = |pair| node.resolve(format!("{to}/user/notes-{pair}"));
-        let notes = (0..shape.pairs).map(resolve).collect::<Result<_, _>>()?;
-        let count = node.resolve(format!("{to}/user/count"))?;
+        let resolve = |pair| node.resolve(format!("{address}/user/notes-{pair}"));
+        let notes = (0..workload.pairs).map(resolve).collect::<Result<_, _>>()?;
+        let count = node.resolve(format!("{address}/user/count"))?;
         Ok(Self { node, notes, count })
     }
 
     /// Sends each pair's share of the messages, and polls until all have arrived. Returns the
     /// fairness ratio.
-    pub(crate) async fn send(&self, shape: Shape) -> Result<f64, Failure> {
-        let Count(before) = self.count.ask(&Count(0), WAIT).await?;
-        let race = Arc::new(Race::new(shape));
-        let prefix = if shape.size > 250 { 3 } else { 1 };
+    pub(crate) async fn send(&self, workload: Workload) -> Result<f64, BoxError> {
+        let Count(before) = self.count.ask(&Count(0), TIMEOUT).await?;
+        let tracker = Arc::new(FairnessTracker::new(workload));
+        let prefix = if workload.size > 250 { 3 } else { 1 };
         let mut senders = JoinSet::new();
         for (pair, notes) in (0..).zip(&self.notes) {
-            let (race, notes) = (Arc::clone(&race), notes.clone());
-            let note = Note { text: "x".repeat(shape.size - prefix) };
+            let (tracker, notes) = (Arc::clone(&tracker), notes.clone());
+            let note = Note { text: "x".repeat(workload.size - prefix) };
             senders.spawn(async move {
-                for sent in 1..=race.share {
+                for sent in 1..=tracker.per_sender {
                     notes.send(&note).await?;
-                    race.note(pair, sent);
+                    tracker.record(pair, sent);
                 }
-                Ok::<_, Failure>(())
+                Ok::<_, BoxError>(())
             });
         }
         while let Some(sender) = senders.join_next().await {
             sender??;
         }
-        let wanted = before + race.share * u64::from(shape.pairs);
-        let (mut best, mut progress) = (before, Instant::now());
+        let expected = before + tracker.per_sender * u64::from(workload.pairs);
+        let (mut last_count, mut last_progress) = (before, Instant::now());
         loop {
-            let Count(arrived) = self.count.ask(&Count(0), WAIT).await?;
-            if arrived >= wanted {
-                return Ok(race.fairness());
+            let Count(arrived) = self.count.ask(&Count(0), TIMEOUT).await?;
+            if arrived >= expected {
+                return Ok(tracker.fairness());
             }
-            if arrived > best {
-                (best, progress) = (arrived, Instant::now());
-            } else if progress.elapsed() > STALLED {
-                return Err(format!("{} were lost", wanted - arrived).into());
+            if arrived > last_count {
+                (last_count, last_progress) = (arrived, Instant::now());
+            } else if last_progress.elapsed() > STALL_TIMEOUT {
+                return Err(format!("{} were lost", expected - arrived).into());
             }
         }
     }
 
     pub(crate) async fn stop(self) {
-        self.node.shutdown(WAIT).await;
+        self.node.shutdown(TIMEOUT).await;
     }
 }
 
 const PAIRS: u16 = 100;
 /// The time without progress after which the missing messages count as lost.
-const STALLED: Duration = Duration::from_secs(5);
-const WAIT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(60);

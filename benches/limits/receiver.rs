@@ -10,12 +10,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::baselines::{COUNT, DECODE, HEADER, Note, PREFIX};
-use crate::common::{Failure, cpu};
+use crate::baselines::{COUNT, DECODE, HEADER_BYTES, Note, PREFIX_BYTES};
+use crate::common::{BoxError, cpu_time};
 
 /// Prints the listen addresses, then answers each input line with the CPU time used, in
 /// nanoseconds.
-pub(crate) async fn run() -> Result<(), Failure> {
+pub(crate) async fn run() -> Result<(), BoxError> {
     let node = crate::node::receive().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}\n{}", node.address(), listener.local_addr()?);
@@ -30,7 +30,7 @@ pub(crate) async fn run() -> Result<(), Failure> {
     let answers = tokio::task::spawn_blocking(|| {
         for line in std::io::stdin().lock().lines() {
             line?;
-            println!("{}", cpu().as_nanos());
+            println!("{}", cpu_time().as_nanos());
         }
         Ok::<_, std::io::Error>(())
     });
@@ -38,9 +38,9 @@ pub(crate) async fn run() -> Result<(), Failure> {
     Ok(())
 }
 
-async fn serve(mut stream: TcpStream) -> Result<(), Failure> {
-    let (kind, pairs) = (stream.read_u8().await?, stream.read_u16().await?);
-    let arrived = match kind {
+async fn serve(mut stream: TcpStream) -> Result<(), BoxError> {
+    let (mode, pairs) = (stream.read_u8().await?, stream.read_u16().await?);
+    let arrived = match mode {
         COUNT => count(&mut stream).await?,
         DECODE => decode(&mut stream, pairs).await?,
         _ => return Err("no such rung".into()),
@@ -50,10 +50,10 @@ async fn serve(mut stream: TcpStream) -> Result<(), Failure> {
 }
 
 /// Counts frames without copying them.
-async fn count(stream: &mut TcpStream) -> Result<u64, Failure> {
-    let (mut frames, mut reading) = (0, Reading::default());
-    while reading.fill(stream).await? {
-        while let Some(frame) = reading.next() {
+async fn count(stream: &mut TcpStream) -> Result<u64, BoxError> {
+    let (mut frames, mut reader) = (0, FrameReader::default());
+    while reader.fill(stream).await? {
+        while let Some(frame) = reader.next() {
             std::hint::black_box(frame);
             frames += 1;
         }
@@ -62,19 +62,19 @@ async fn count(stream: &mut TcpStream) -> Result<u64, Failure> {
 }
 
 /// Decodes messages and delivers them to the mailboxes, in a batch per read and mailbox.
-async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, Failure> {
+async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, BoxError> {
     let (arrived, mut actors) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
     let mailboxes: Vec<Arc<Mailbox>> = (0..pairs).map(|_| Arc::default()).collect();
     for mailbox in &mailboxes {
         actors.spawn(consume(Arc::clone(mailbox), Arc::clone(&arrived)));
     }
-    let mut reading = Reading::default();
+    let mut reader = FrameReader::default();
     let mut batches: Vec<VecDeque<Note>> = mailboxes.iter().map(|_| VecDeque::new()).collect();
-    while reading.fill(stream).await? {
-        while let Some(frame) = reading.next() {
+    while reader.fill(stream).await? {
+        while let Some(frame) = reader.next() {
             let pair = frame.get(1..3).and_then(|id| id.try_into().ok()).ok_or("a short frame")?;
             let batch = batches.get_mut(usize::from(u16::from_be_bytes(pair))).ok_or("no pair")?;
-            let payload = frame.get(HEADER..).ok_or("a short frame")?;
+            let payload = frame.get(HEADER_BYTES..).ok_or("a short frame")?;
             let config = bincode::config::standard();
             batch.push_back(bincode::serde::decode_from_slice(payload, config)?.0);
         }
@@ -100,7 +100,7 @@ async fn consume(mailbox: Arc<Mailbox>, arrived: Arc<AtomicU64>) {
             std::mem::swap(&mut state.notes, &mut local);
             state.is_closed
         };
-        mailbox.room.notify_one();
+        mailbox.space_available.notify_one();
         if local.is_empty() {
             if is_closed {
                 return;
@@ -117,13 +117,13 @@ async fn consume(mailbox: Arc<Mailbox>, arrived: Arc<AtomicU64>) {
 /// A message queue that its consumer drains by swapping buffers.
 #[derive(Default)]
 struct Mailbox {
-    state: Mutex<Waiting>,
+    state: Mutex<MailboxState>,
     ready: Notify,
-    room: Notify,
+    space_available: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct MailboxState {
     notes: VecDeque<Note>,
     is_closed: bool,
 }
@@ -148,7 +148,7 @@ impl Mailbox {
                     return;
                 }
             }
-            self.room.notified().await;
+            self.space_available.notified().await;
         }
     }
 
@@ -157,43 +157,43 @@ impl Mailbox {
         self.ready.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, MailboxState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A buffered frame reader that makes large reads and returns frames without copying.
-struct Reading {
+struct FrameReader {
     buffer: Vec<u8>,
-    taken: usize,
+    consumed: usize,
     filled: usize,
 }
 
-impl Default for Reading {
+impl Default for FrameReader {
     fn default() -> Self {
-        Self { buffer: vec![0; BUFFER], taken: 0, filled: 0 }
+        Self { buffer: vec![0; BUFFER_BYTES], consumed: 0, filled: 0 }
     }
 }
 
-impl Reading {
+impl FrameReader {
     /// Performs a single read. Returns `false` at the end of the stream.
-    async fn fill(&mut self, stream: &mut TcpStream) -> Result<bool, Failure> {
-        self.buffer.copy_within(self.taken..self.filled, 0);
-        self.filled -= self.taken;
-        self.taken = 0;
+    async fn fill(&mut self, stream: &mut TcpStream) -> Result<bool, BoxError> {
+        self.buffer.copy_within(self.consumed..self.filled, 0);
+        self.filled -= self.consumed;
+        self.consumed = 0;
         let bytes = stream.read(self.buffer.get_mut(self.filled..).unwrap_or_default()).await?;
         self.filled += bytes;
         Ok(bytes > 0)
     }
 
     fn next(&mut self) -> Option<&[u8]> {
-        let unread = self.buffer.get(self.taken..self.filled)?;
-        let (length, rest) = unread.split_first_chunk::<PREFIX>()?;
+        let unread = self.buffer.get(self.consumed..self.filled)?;
+        let (length, rest) = unread.split_first_chunk::<PREFIX_BYTES>()?;
         let frame = rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-        self.taken += PREFIX + frame.len();
+        self.consumed += PREFIX_BYTES + frame.len();
         Some(frame)
     }
 }
 
-const BUFFER: usize = 256 * 1024;
+const BUFFER_BYTES: usize = 256 * 1024;
 const CAPACITY: usize = 65_536;

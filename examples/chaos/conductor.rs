@@ -6,34 +6,34 @@ use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 use crate::fleet::Fleet;
-use crate::network_faults::Grid;
-use crate::plan::{Episode, Fault, Kind, Plan, Rest};
+use crate::network_faults::NetworkFaults;
+use crate::plan::{AfterEpisode, Episode, Fault, FaultKind, Plan};
 use crate::view;
 
 /// Executes a fault plan against the node processes.
 pub(crate) struct Conductor {
     fleet: Fleet,
-    grid: Grid,
+    network: NetworkFaults,
     plan: Plan,
-    began: Instant,
+    started: Instant,
     /// The ID of the next fault.
-    next: u64,
-    measured: Instant,
-    pub(crate) seen: Seen,
+    next_fault_id: u64,
+    last_sample: Instant,
+    pub(crate) observations: Observations,
 }
 
 /// The observations made during a run.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     pub(crate) schedule: Vec<String>,
-    pub(crate) broken: Vec<String>,
+    pub(crate) violations: Vec<String>,
     /// The number of faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) downed: u64,
     /// The number of times that no member survived and the cluster was formed again.
-    pub(crate) formed_again: u64,
+    pub(crate) reformations: u64,
     /// The duration of each recovery to a single healthy cluster.
-    pub(crate) settled: Vec<Duration>,
+    pub(crate) recovery_times: Vec<Duration>,
     /// The number of partitions long enough for downing that left a single side (`one_side`) or no
     /// side (`no_side`).
     pub(crate) one_side: u64,
@@ -41,18 +41,26 @@ pub(crate) struct Seen {
 }
 
 /// A scheduled fault of the current episode.
-struct Due {
-    number: u64,
+struct ScheduledFault {
+    id: u64,
     fault: Fault,
-    begins: Instant,
-    ends: Instant,
-    has_begun: bool,
+    starts_at: Instant,
+    ends_at: Instant,
+    is_active: bool,
 }
 
 impl Conductor {
-    pub(crate) fn new(fleet: Fleet, grid: Grid, plan: Plan) -> Self {
-        let (began, measured) = (Instant::now(), Instant::now());
-        Self { fleet, grid, plan, began, next: 0, measured, seen: Seen::default() }
+    pub(crate) fn new(fleet: Fleet, network: NetworkFaults, plan: Plan) -> Self {
+        let (started, last_sample) = (Instant::now(), Instant::now());
+        Self {
+            fleet,
+            network,
+            plan,
+            started,
+            next_fault_id: 0,
+            last_sample,
+            observations: Observations::default(),
+        }
     }
 
     /// Injects faults for `time`, then waits for the cluster to recover and drains the workload.
@@ -61,23 +69,23 @@ impl Conductor {
         for index in 0..self.fleet.nodes() {
             // Only node 0 is its own first seed, so only node 0 can form the cluster.
             let seeds = if index == 0 { (0..self.fleet.nodes()).collect() } else { vec![0] };
-            self.fleet.start(index, seeds, &self.grid).await?;
+            self.fleet.start(index, seeds, &self.network).await?;
         }
-        self.settle().await?;
-        while self.began.elapsed() < time && self.seen.broken.is_empty() {
-            let episode = self.plan.episode();
+        self.wait_for_recovery().await?;
+        while self.started.elapsed() < time && self.observations.violations.is_empty() {
+            let episode = self.plan.next_episode();
             if episode.is_clean {
-                self.settle().await?;
+                self.wait_for_recovery().await?;
             }
-            self.note(format!("{episode}"));
-            self.play(&episode).await?;
-            match episode.rest {
-                Rest::Brief(wait) => self.idle(wait).await?,
-                Rest::Settle => self.settle().await?,
+            self.log(format!("{episode}"));
+            self.run_episode(&episode).await?;
+            match episode.after {
+                AfterEpisode::Delay(duration) => self.idle(duration).await?,
+                AfterEpisode::Recover => self.wait_for_recovery().await?,
             }
         }
-        if self.seen.broken.is_empty() {
-            self.settle().await?;
+        if self.observations.violations.is_empty() {
+            self.wait_for_recovery().await?;
             self.drain().await?;
         }
         Ok(())
@@ -87,63 +95,74 @@ impl Conductor {
         &mut self.fleet
     }
 
-    fn note(&mut self, text: String) {
-        let at = self.began.elapsed().as_secs_f32();
-        eprintln!("{at:7.1} s  {text}");
-        self.seen.schedule.push(format!("{at:7.1} s  {text}"));
+    fn log(&mut self, text: String) {
+        let elapsed = self.started.elapsed().as_secs_f32();
+        eprintln!("{elapsed:7.1} s  {text}");
+        self.observations.schedule.push(format!("{elapsed:7.1} s  {text}"));
     }
 
-    fn fault_found(&mut self, text: String) {
-        self.note(format!("BROKEN: {text}"));
-        self.seen.broken.push(text);
+    fn record_violation(&mut self, text: String) {
+        self.log(format!("BROKEN: {text}"));
+        self.observations.violations.push(text);
     }
 
     /// Starts and ends the faults of an episode on schedule.
-    async fn play(&mut self, episode: &Episode) -> Result<(), Failure> {
+    async fn run_episode(&mut self, episode: &Episode) -> Result<(), Failure> {
         let start = Instant::now();
-        let mut due = Vec::new();
+        let mut pending = Vec::new();
         for fault in &episode.faults {
-            let (begins, ends) = (start + fault.at, start + fault.at + fault.lasts);
-            let (number, fault) = (self.next, fault.clone());
-            due.push(Due { number, fault, begins, ends, has_begun: false });
-            self.next += 1;
+            let (starts_at, ends_at) =
+                (start + fault.offset, start + fault.offset + fault.duration);
+            let (id, fault) = (self.next_fault_id, fault.clone());
+            pending.push(ScheduledFault { id, fault, starts_at, ends_at, is_active: false });
+            self.next_fault_id += 1;
         }
-        while !due.is_empty() {
+        while !pending.is_empty() {
             let now = Instant::now();
-            for one in due.iter_mut().filter(|one| !one.has_begun && one.begins <= now) {
-                self.begin(one).await?;
-                one.has_begun = true;
+            for scheduled in pending
+                .iter_mut()
+                .filter(|scheduled| !scheduled.is_active && scheduled.starts_at <= now)
+            {
+                self.start_fault(scheduled).await?;
+                scheduled.is_active = true;
             }
-            let (over, rest): (Vec<_>, Vec<_>) =
-                due.into_iter().partition(|one| one.has_begun && one.ends <= now);
-            due = rest;
-            for one in over {
-                self.end(&one, episode.is_clean).await?;
+            let (expired, rest): (Vec<_>, Vec<_>) = pending
+                .into_iter()
+                .partition(|scheduled| scheduled.is_active && scheduled.ends_at <= now);
+            pending = rest;
+            for scheduled in expired {
+                self.end_fault(&scheduled, episode.is_clean).await?;
             }
             self.idle(TICK).await?;
         }
         Ok(())
     }
 
-    async fn begin(&mut self, due: &Due) -> Result<(), Failure> {
-        *self.seen.faults.entry(due.fault.kind.name()).or_default() += 1;
-        match &due.fault.kind {
-            Kind::Kill(node) => self.fleet.kill(*node).await?,
-            Kind::Pause(node) => self.fleet.pause(*node).await?,
-            kind => self.grid.begin(due.number, kind),
+    async fn start_fault(&mut self, scheduled: &ScheduledFault) -> Result<(), Failure> {
+        *self.observations.faults.entry(scheduled.fault.kind.name()).or_default() += 1;
+        match &scheduled.fault.kind {
+            FaultKind::Kill(node) => self.fleet.kill(*node).await?,
+            FaultKind::Pause(node) => self.fleet.pause(*node).await?,
+            kind => self.network.activate(scheduled.id, kind),
         }
         Ok(())
     }
 
-    async fn end(&mut self, due: &Due, is_clean: bool) -> Result<(), Failure> {
-        match &due.fault.kind {
-            Kind::Kill(node) => self.fleet.let_start(*node),
-            Kind::Pause(node) => self.fleet.resume(*node).await?,
+    async fn end_fault(
+        &mut self,
+        scheduled: &ScheduledFault,
+        is_clean: bool,
+    ) -> Result<(), Failure> {
+        match &scheduled.fault.kind {
+            FaultKind::Kill(node) => self.fleet.end_kill(*node),
+            FaultKind::Pause(node) => self.fleet.resume(*node).await?,
             kind => {
-                if let (Kind::Part(group), true) = (kind, due.fault.outlasts_downing()) {
-                    self.judge_sides(group, is_clean).await;
+                if let (FaultKind::Partition(group), true) =
+                    (kind, scheduled.fault.outlasts_downing())
+                {
+                    self.check_survivors(group, is_clean).await;
                 }
-                self.grid.end(due.number);
+                self.network.deactivate(scheduled.id);
             }
         }
         Ok(())
@@ -151,104 +170,111 @@ impl Conductor {
 
     /// Checks that at most one side has survived a partition long enough for downing. If
     /// `is_clean`, a side must survive, and not the smaller side.
-    async fn judge_sides(&mut self, group: &BTreeSet<usize>, is_clean: bool) {
+    async fn check_survivors(&mut self, group: &BTreeSet<usize>, is_clean: bool) {
         let views = self.fleet.views().await;
-        let sides = view::surviving(&views, group);
+        let sides = view::surviving_sides(&views, group);
         match sides {
-            [true, true] => self.fault_found(format!("both sides of {group:?} go on: {views:?}")),
-            [false, false] if is_clean => {
-                self.fault_found(format!("no side of {group:?} goes on: {views:?}"));
+            [true, true] => {
+                self.record_violation(format!("both sides of {group:?} go on: {views:?}"))
             }
-            [false, false] => self.seen.no_side += 1,
+            [false, false] if is_clean => {
+                self.record_violation(format!("no side of {group:?} goes on: {views:?}"));
+            }
+            [false, false] => self.observations.no_side += 1,
             [true, false] | [false, true] => {
-                self.seen.one_side += 1;
+                self.observations.one_side += 1;
                 let others = self.fleet.nodes() - group.len();
-                let (kept, gone) =
+                let (survivors, downed) =
                     if sides[0] { (group.len(), others) } else { (others, group.len()) };
-                if is_clean && kept < gone {
-                    self.fault_found(format!("the smaller side of {group:?} goes on: {views:?}"));
+                if is_clean && survivors < downed {
+                    self.record_violation(format!(
+                        "the smaller side of {group:?} goes on: {views:?}"
+                    ));
                 }
             }
         }
     }
 
-    /// Sleeps for `wait`, while restarting exited processes and sampling resource usage.
-    async fn idle(&mut self, wait: Duration) -> Result<(), Failure> {
-        let until = Instant::now() + wait;
+    /// Sleeps for `duration`, while restarting exited processes and sampling resource usage.
+    async fn idle(&mut self, duration: Duration) -> Result<(), Failure> {
+        let deadline = Instant::now() + duration;
         loop {
-            self.seen.downed += self.fleet.tend(&self.grid).await?;
-            if self.measured.elapsed() >= MEASURE_EVERY {
-                self.measured = Instant::now();
-                self.fleet.measure();
+            self.observations.downed += self.fleet.restart_exited(&self.network).await?;
+            if self.last_sample.elapsed() >= SAMPLE_INTERVAL {
+                self.last_sample = Instant::now();
+                self.fleet.sample_resources();
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(());
             }
-            tokio::time::sleep(left.min(TICK)).await;
+            tokio::time::sleep(remaining.min(TICK)).await;
         }
     }
 
     /// Waits until all nodes are members of the same cluster. Records a violation if recovery
-    /// exceeds `SETTLE_LIMIT`.
-    async fn settle(&mut self) -> Result<(), Failure> {
-        let (mut since, mut lost_since) = (Instant::now(), None);
+    /// exceeds `RECOVERY_TIMEOUT`.
+    async fn wait_for_recovery(&mut self) -> Result<(), Failure> {
+        let (mut since, mut no_members_since) = (Instant::now(), None);
         loop {
-            self.idle(LOOK).await?;
+            self.idle(POLL_INTERVAL).await?;
             let views = self.fleet.views().await;
-            if self.fleet.is_whole() && view::is_one_cluster(&views, &self.fleet.uids()) {
-                self.seen.settled.push(since.elapsed());
+            if self.fleet.all_running() && view::is_one_cluster(&views, &self.fleet.uids()) {
+                self.observations.recovery_times.push(since.elapsed());
                 return Ok(());
             }
-            let is_lost = self.fleet.is_whole() && view::is_lost(&views);
-            lost_since = is_lost.then(|| lost_since.unwrap_or_else(Instant::now));
-            if lost_since.is_some_and(|lost: Instant| lost.elapsed() >= LOST_FOR) {
-                self.form_again().await?;
-                (since, lost_since) = (Instant::now(), None);
+            let has_no_members = self.fleet.all_running() && view::has_no_members(&views);
+            no_members_since =
+                has_no_members.then(|| no_members_since.unwrap_or_else(Instant::now));
+            if no_members_since.is_some_and(|start: Instant| start.elapsed() >= NEW_CLUSTER_DELAY) {
+                self.form_new_cluster().await?;
+                (since, no_members_since) = (Instant::now(), None);
             }
-            if since.elapsed() > SETTLE_LIMIT {
-                self.fault_found(format!("not whole after {SETTLE_LIMIT:?}: {views:?}"));
+            if since.elapsed() > RECOVERY_TIMEOUT {
+                self.record_violation(format!("not whole after {RECOVERY_TIMEOUT:?}: {views:?}"));
                 return Ok(());
             }
         }
     }
 
     /// Restarts node 0 as the first seed, to form a new cluster that the other nodes then join.
-    async fn form_again(&mut self) -> Result<(), Failure> {
-        self.note("nobody is left: formed again".to_owned());
-        self.seen.formed_again += 1;
+    async fn form_new_cluster(&mut self) -> Result<(), Failure> {
+        self.log("nobody is left: formed again".to_owned());
+        self.observations.reformations += 1;
         self.fleet.kill(0).await?;
         let seeds = (0..self.fleet.nodes()).collect();
-        self.fleet.start(0, seeds, &self.grid).await?;
-        self.fleet.let_run(0);
+        self.fleet.start(0, seeds, &self.network).await?;
+        self.fleet.end_kill_without_restart(0);
         Ok(())
     }
 
     /// Stops the workload, waits until no messages are in flight, and shuts down all processes.
     async fn drain(&mut self) -> Result<(), Failure> {
         self.fleet.controller().put("stage", "drain")?;
-        let (since, mut quiet) = (Instant::now(), 0);
-        while quiet < QUIET {
-            self.idle(LOOK).await?;
-            quiet = if self.fleet.left().await == Some(0) { quiet + 1 } else { 0 };
-            if since.elapsed() > SETTLE_LIMIT {
-                let left = self.fleet.left().await;
-                self.fault_found(format!("not at rest after {SETTLE_LIMIT:?}: {left:?} under way"));
+        let (since, mut idle_polls) = (Instant::now(), 0);
+        while idle_polls < IDLE_POLLS {
+            self.idle(POLL_INTERVAL).await?;
+            idle_polls = if self.fleet.in_flight().await == Some(0) { idle_polls + 1 } else { 0 };
+            if since.elapsed() > RECOVERY_TIMEOUT {
+                let in_flight = self.fleet.in_flight().await;
+                self.record_violation(format!(
+                    "not at rest after {RECOVERY_TIMEOUT:?}: {in_flight:?} under way"
+                ));
                 return Ok(());
             }
         }
         self.fleet.controller().put("stage", "finish")?;
-        self.fleet.ended().await
+        self.fleet.wait_for_exit().await
     }
 }
 
 const TICK: Duration = Duration::from_millis(100);
-const LOOK: Duration = Duration::from_millis(500);
-const MEASURE_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The recovery timeout, which applies once all processes are running and no fault is active.
-pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long all nodes must be outside any cluster before a new cluster is formed.
-const LOST_FOR: Duration = Duration::from_secs(6);
+const NEW_CLUSTER_DELAY: Duration = Duration::from_secs(6);
 /// The number of consecutive polls that must find no messages in flight before the processes shut
 /// down.
-const QUIET: u32 = 4;
+const IDLE_POLLS: u32 = 4;

@@ -10,19 +10,19 @@ use tellwire::testkit::{Controller, Process};
 
 use crate::event_log;
 use crate::failure::Failure;
-use crate::leaks::{Patient, Vitals};
-use crate::member::{DOWNED, Role};
-use crate::network_faults::Grid;
+use crate::leaks::{MonitoredProcess, ResourceMonitor};
+use crate::member::{DOWNED_EXIT_CODE, MemberConfig};
+use crate::network_faults::NetworkFaults;
 use crate::view::View;
 
 /// The node processes of the cluster, with a slot per node.
 pub(crate) struct Fleet {
     controller: Controller,
     slots: Vec<Slot>,
-    vitals: Vitals,
-    folder: PathBuf,
+    monitor: ResourceMonitor,
+    directory: PathBuf,
     /// The start time of the run, since the Unix epoch.
-    began: Duration,
+    started: Duration,
     seed: u64,
 }
 
@@ -41,18 +41,18 @@ struct Slot {
 struct Running {
     process: Process,
     uid: u64,
-    patient: Patient,
-    since: Instant,
+    monitored: MonitoredProcess,
+    started: Instant,
 }
 
 impl Fleet {
-    pub(crate) async fn new(nodes: usize, folder: &Path, seed: u64) -> Result<Self, Failure> {
+    pub(crate) async fn new(nodes: usize, directory: &Path, seed: u64) -> Result<Self, Failure> {
         let controller = Controller::start((0..nodes).map(name)).await?;
         controller.put("stage", "run")?;
         let slots = (0..nodes).map(|_| Slot::default()).collect();
-        let began = event_log::since(Duration::ZERO);
-        let (folder, vitals) = (folder.to_owned(), Vitals::default());
-        Ok(Self { controller, slots, vitals, folder, began, seed })
+        let started = event_log::elapsed_since(Duration::ZERO);
+        let (directory, monitor) = (directory.to_owned(), ResourceMonitor::default());
+        Ok(Self { controller, slots, monitor, directory, started, seed })
     }
 
     pub(crate) fn nodes(&self) -> usize {
@@ -63,8 +63,8 @@ impl Fleet {
         &self.controller
     }
 
-    pub(crate) fn vitals(&mut self) -> &mut Vitals {
-        &mut self.vitals
+    pub(crate) fn monitor(&mut self) -> &mut ResourceMonitor {
+        &mut self.monitor
     }
 
     /// Starts node `index` with the given seeds, and waits until the process reports its port.
@@ -72,31 +72,31 @@ impl Fleet {
         &mut self,
         index: usize,
         seeds: Vec<usize>,
-        grid: &Grid,
+        network: &NetworkFaults,
     ) -> Result<(), Failure> {
         let (nodes, slot) = (self.nodes(), &mut self.slots[index]);
-        let journal = self.folder.join(format!("node-{index}.{:04}", slot.generation));
-        let role = Role {
+        let log_path = self.directory.join(format!("node-{index}.{:04}", slot.generation));
+        let config = MemberConfig {
             index,
-            addresses: (0..nodes).map(|node| grid.mesh().endpoint(node)).collect(),
-            detours: grid.mesh().detours(index),
+            addresses: (0..nodes).map(|node| network.mesh().endpoint(node)).collect(),
+            detours: network.mesh().detours(index),
             seeds,
-            journal: journal.to_string_lossy().into_owned(),
-            began: self.began,
+            log_path: log_path.to_string_lossy().into_owned(),
+            started: self.started,
             seed: self.seed,
         };
         let program = Process::program(std::env::current_exe()?, name(index));
-        let program = program.arg("--member").args(role.arguments());
+        let program = program.arg("--member").args(config.arguments());
         let mut process = program.controller(&self.controller).start()?;
-        let line = process.line(|line| line.starts_with("at "), START_LIMIT).await?;
+        let line = process.line(|line| line.starts_with("at "), START_TIMEOUT).await?;
         let numbers: Vec<u64> =
             line.split(' ').skip(1).map(str::parse).collect::<Result<_, _>>()?;
         let [port, uid, pid] = numbers[..] else {
             return Err(Failure::run(format!("{} says `{line}`", name(index))));
         };
-        grid.mesh().set_target(index, (Ipv4Addr::LOCALHOST, u16::try_from(port)?).into());
-        let patient = self.vitals.begin(format!("{index}.{}", slot.generation), pid);
-        slot.process = Some(Running { process, uid, patient, since: Instant::now() });
+        network.mesh().set_target(index, (Ipv4Addr::LOCALHOST, u16::try_from(port)?).into());
+        let monitored = self.monitor.register(format!("{index}.{}", slot.generation), pid);
+        slot.process = Some(Running { process, uid, monitored, started: Instant::now() });
         (slot.generation, slot.start_at) = (slot.generation + 1, None);
         Ok(())
     }
@@ -110,14 +110,14 @@ impl Fleet {
     }
 
     /// Ends a kill fault, and schedules the node's restart.
-    pub(crate) fn let_start(&mut self, index: usize) {
+    pub(crate) fn end_kill(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         slot.kills -= 1;
         slot.start_at = Some(Instant::now());
     }
 
     /// Ends a kill fault for a node that has already been restarted.
-    pub(crate) fn let_run(&mut self, index: usize) {
+    pub(crate) fn end_kill_without_restart(&mut self, index: usize) {
         self.slots[index].kills -= 1;
     }
 
@@ -125,64 +125,64 @@ impl Fleet {
         let slot = &mut self.slots[index];
         slot.pauses += 1;
         let Some(running) = slot.process.as_mut() else { return Ok(()) };
-        pass_over_the_dead(running.process.pause().await)
+        ignore_exited(running.process.pause().await)
     }
 
     pub(crate) async fn resume(&mut self, index: usize) -> Result<(), Failure> {
         let slot = &mut self.slots[index];
         slot.pauses -= 1;
         match slot.process.as_mut() {
-            Some(running) if slot.pauses == 0 => pass_over_the_dead(running.process.resume().await),
+            Some(running) if slot.pauses == 0 => ignore_exited(running.process.resume().await),
             _ => Ok(()),
         }
     }
 
     /// Detects exited processes and performs the restarts that are due. Returns the number of
     /// processes that exited because they were downed.
-    pub(crate) async fn tend(&mut self, grid: &Grid) -> Result<u64, Failure> {
+    pub(crate) async fn restart_exited(&mut self, network: &NetworkFaults) -> Result<u64, Failure> {
         let mut downed = 0;
         for index in 0..self.slots.len() {
-            if self.has_ended(index).await? {
+            if self.has_exited(index).await? {
                 downed += 1;
                 self.slots[index].process = None;
-                self.slots[index].start_at = Some(Instant::now() + RESTART_AFTER);
+                self.slots[index].start_at = Some(Instant::now() + RESTART_DELAY);
             }
             let slot = &self.slots[index];
             let is_due = slot.start_at.is_some_and(|at| at <= Instant::now());
             if slot.process.is_none() && slot.kills == 0 && is_due {
                 // A restarted node is not its own seed, so it never forms a second cluster.
                 let seeds = (1..self.nodes()).map(|next| (index + next) % self.nodes()).collect();
-                self.start(index, seeds, grid).await?;
+                self.start(index, seeds, network).await?;
             }
         }
         Ok(downed)
     }
 
-    async fn has_ended(&mut self, index: usize) -> Result<bool, Failure> {
+    async fn has_exited(&mut self, index: usize) -> Result<bool, Failure> {
         let Some(running) = self.slots[index].process.as_mut() else { return Ok(false) };
-        match running.process.ended(A_LOOK).await {
+        match running.process.ended(EXIT_POLL_TIMEOUT).await {
             Err(ProcessError::Late { .. }) => Ok(false),
-            Ok(status) if status.code() == Some(DOWNED.into()) => Ok(true),
+            Ok(status) if status.code() == Some(DOWNED_EXIT_CODE.into()) => Ok(true),
             Ok(status) => {
-                let said = running.process.output();
+                let output = running.process.output();
                 Err(Failure::run(format!(
-                    "{} has ended with {status}; it said:\n{said}",
+                    "{} has ended with {status}; it said:\n{output}",
                     name(index)
                 )))
             }
-            Err(other) => Err(other.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Samples the memory and file descriptors of all processes.
-    pub(crate) fn measure(&mut self) {
+    pub(crate) fn sample_resources(&mut self) {
         for running in self.slots.iter().filter_map(|slot| slot.process.as_ref()) {
-            self.vitals.measure(&running.patient, running.since.elapsed());
+            self.monitor.sample(&running.monitored, running.started.elapsed());
         }
     }
 
     /// Returns whether every node has a running, unpaused process.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn all_running(&self) -> bool {
         self.slots.iter().all(|slot| slot.process.is_some() && slot.pauses == 0)
     }
 
@@ -206,23 +206,23 @@ impl Fleet {
 
     /// Returns the total work in flight on all nodes after the workload has stopped, or `None`
     /// until every node has reported.
-    pub(crate) async fn left(&self) -> Option<usize> {
+    pub(crate) async fn in_flight(&self) -> Option<usize> {
         let mut sum = 0;
         for index in 0..self.nodes() {
-            let left = self.controller.get(&format!("left.{index}"), Duration::ZERO).await?;
-            sum += left.parse::<usize>().ok()?;
+            let count = self.controller.get(&format!("left.{index}"), Duration::ZERO).await?;
+            sum += count.parse::<usize>().ok()?;
         }
         Some(sum)
     }
 
     /// Waits for every process to exit, and fails unless each exits successfully.
-    pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn wait_for_exit(&mut self) -> Result<(), Failure> {
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(mut running) = slot.process.take() else { continue };
-            let status = running.process.ended(END_LIMIT).await?;
+            let status = running.process.ended(EXIT_TIMEOUT).await?;
             if !status.success() {
-                let said = running.process.output();
-                let text = format!("{} ends with {status}; it said:\n{said}", name(index));
+                let output = running.process.output();
+                let text = format!("{} ends with {status}; it said:\n{output}", name(index));
                 return Err(Failure::run(text));
             }
         }
@@ -232,10 +232,10 @@ impl Fleet {
 
 /// Ignores a failure to signal a process, because a downed process may exit before a fault is
 /// applied.
-fn pass_over_the_dead(done: Result<(), ProcessError>) -> Result<(), Failure> {
-    match done {
+fn ignore_exited(result: Result<(), ProcessError>) -> Result<(), Failure> {
+    match result {
         Ok(()) | Err(ProcessError::System { .. }) => Ok(()),
-        Err(other) => Err(other.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -243,8 +243,8 @@ fn name(index: usize) -> String {
     format!("node-{index}")
 }
 
-const START_LIMIT: Duration = Duration::from_secs(30);
-const END_LIMIT: Duration = Duration::from_secs(30);
-const A_LOOK: Duration = Duration::from_millis(1);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_POLL_TIMEOUT: Duration = Duration::from_millis(1);
 /// The delay before a downed node is restarted.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);

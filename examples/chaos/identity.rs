@@ -16,11 +16,11 @@ pub(crate) enum Encrypted {
 /// Writes a self-signed certificate and its key to the run's directory. The certificate's file name
 /// identifies the transport.
 #[cfg(feature = "tls")]
-pub(crate) fn make(folder: &Path, transport: Encrypted) -> Result<(), Failure> {
+pub(crate) fn make(directory: &Path, transport: Encrypted) -> Result<(), Failure> {
     let rcgen::CertifiedKey { cert, signing_key } =
         rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    std::fs::write(folder.join(transport.certificate()), cert.pem())?;
-    std::fs::write(folder.join(KEY), signing_key.serialize_pem())?;
+    std::fs::write(directory.join(transport.certificate_file()), cert.pem())?;
+    std::fs::write(directory.join(KEY_FILE), signing_key.serialize_pem())?;
     Ok(())
 }
 
@@ -32,11 +32,11 @@ pub(crate) fn make(_: &Path, _: Encrypted) -> Result<(), Failure> {
 /// Returns a node's transport: TLS or QUIC if the run's directory contains the corresponding
 /// certificate, and TCP otherwise.
 #[cfg(feature = "tls")]
-pub(crate) fn network(detours: Detours, folder: &Path) -> Result<Detours, Failure> {
+pub(crate) fn network(detours: Detours, directory: &Path) -> Result<Detours, Failure> {
     for transport in [Encrypted::Tls, Encrypted::Quic] {
-        let certificate = folder.join(transport.certificate());
+        let certificate = directory.join(transport.certificate_file());
         if certificate.exists() {
-            let key = folder.join(KEY);
+            let key = directory.join(KEY_FILE);
             let identity =
                 tellwire::transport::Identity::from_pem_files(&certificate, key, &certificate)?;
             return transport.over(detours, identity);
@@ -52,7 +52,7 @@ pub(crate) fn network(detours: Detours, _: &Path) -> Result<Detours, Failure> {
 
 #[cfg(feature = "tls")]
 impl Encrypted {
-    fn certificate(self) -> &'static str {
+    fn certificate_file(self) -> &'static str {
         match self {
             Self::Tls => "tls.pem",
             Self::Quic => "quic.pem",
@@ -75,4 +75,4 @@ impl Encrypted {
 }
 
 #[cfg(feature = "tls")]
-const KEY: &str = "node.key";
+const KEY_FILE: &str = "node.key";

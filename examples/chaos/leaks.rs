@@ -7,13 +7,13 @@ use std::time::Duration;
 
 /// The measurements of every process.
 #[derive(Debug, Default)]
-pub(crate) struct Vitals {
-    lives: BTreeMap<String, Vec<Sample>>,
+pub(crate) struct ResourceMonitor {
+    samples: BTreeMap<String, Vec<Sample>>,
 }
 
 /// A monitored process.
 #[derive(Debug)]
-pub(crate) struct Patient {
+pub(crate) struct MonitoredProcess {
     name: String,
     pid: u64,
 }
@@ -25,110 +25,110 @@ struct Sample {
     descriptors: u64,
 }
 
-/// Resource usage statistics. Growth covers only the processes that ran for at least `JUDGED_FROM`.
+/// Resource usage statistics. Growth covers only the processes that ran for at least `MIN_AGE`.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Growth {
-    pub(crate) judged: usize,
-    pub(crate) longest: Duration,
+    pub(crate) checked: usize,
+    pub(crate) max_age: Duration,
     /// The largest growth of any process, from its median after warm-up to its median at the end,
     /// in memory (`kib`) and in file descriptors.
     pub(crate) kib: i64,
     pub(crate) descriptors: i64,
     /// The peak values of any process.
-    pub(crate) most_kib: u64,
-    pub(crate) most_descriptors: u64,
+    pub(crate) peak_kib: u64,
+    pub(crate) peak_descriptors: u64,
 }
 
-impl Vitals {
-    pub(crate) fn begin(&mut self, name: String, pid: u64) -> Patient {
-        self.lives.insert(name.clone(), Vec::new());
-        Patient { name, pid }
+impl ResourceMonitor {
+    pub(crate) fn register(&mut self, name: String, pid: u64) -> MonitoredProcess {
+        self.samples.insert(name.clone(), Vec::new());
+        MonitoredProcess { name, pid }
     }
 
     /// Records a sample, unless `/proc` has no data for the process.
-    pub(crate) fn measure(&mut self, patient: &Patient, age: Duration) {
-        let Some(kib) = resident(patient.pid) else { return };
-        let Ok(open) = fs::read_dir(format!("/proc/{}/fd", patient.pid)) else { return };
-        if let Some(samples) = self.lives.get_mut(&patient.name) {
+    pub(crate) fn sample(&mut self, process: &MonitoredProcess, age: Duration) {
+        let Some(kib) = resident_kib(process.pid) else { return };
+        let Ok(open) = fs::read_dir(format!("/proc/{}/fd", process.pid)) else { return };
+        if let Some(samples) = self.samples.get_mut(&process.name) {
             samples.push(Sample { age, kib, descriptors: open.count() as u64 });
         }
     }
 
-    /// Checks every process that ran for at least `JUDGED_FROM`. Returns the statistics, and a
+    /// Checks every process that ran for at least `MIN_AGE`. Returns the statistics, and a
     /// message for each process that grew beyond the tolerance.
-    pub(crate) fn judge(&self) -> (Growth, Vec<String>) {
-        let (mut growth, mut grown) = (Growth::default(), Vec::new());
-        for (name, samples) in &self.lives {
+    pub(crate) fn check(&self) -> (Growth, Vec<String>) {
+        let (mut growth, mut leaks) = (Growth::default(), Vec::new());
+        for (name, samples) in &self.samples {
             for sample in samples {
-                growth.most_kib = growth.most_kib.max(sample.kib);
-                growth.most_descriptors = growth.most_descriptors.max(sample.descriptors);
+                growth.peak_kib = growth.peak_kib.max(sample.kib);
+                growth.peak_descriptors = growth.peak_descriptors.max(sample.descriptors);
             }
-            let Some(last) = samples.last().filter(|last| last.age >= JUDGED_FROM) else {
+            let Some(last) = samples.last().filter(|last| last.age >= MIN_AGE) else {
                 continue;
             };
-            let early = |sample: &Sample| (WARM_FROM..WARM_TO).contains(&sample.age);
-            let late = |sample: &Sample| sample.age + (WARM_TO - WARM_FROM) >= last.age;
+            let early = |sample: &Sample| (BASELINE_START..BASELINE_END).contains(&sample.age);
+            let late = |sample: &Sample| sample.age + (BASELINE_END - BASELINE_START) >= last.age;
             let (before, after) = (median(samples, early), median(samples, late));
             let (kib, descriptors) = (after.0 - before.0, after.1 - before.1);
-            growth.judged += 1;
-            growth.longest = growth.longest.max(last.age);
+            growth.checked += 1;
+            growth.max_age = growth.max_age.max(last.age);
             growth.kib = growth.kib.max(kib);
             growth.descriptors = growth.descriptors.max(descriptors);
-            if kib > before.0 / 3 + SLACK_KIB || descriptors > SLACK_DESCRIPTORS {
-                grown.push(format!(
+            if kib > before.0 / 3 + TOLERANCE_KIB || descriptors > TOLERANCE_DESCRIPTORS {
+                leaks.push(format!(
                     "process {name} has grown in {:?}: from {} to {} KiB, from {} to {} descriptors",
                     last.age, before.0, after.0, before.1, after.1
                 ));
             }
         }
-        (growth, grown)
+        (growth, leaks)
     }
 }
 
-fn median(samples: &[Sample], is_meant: impl Fn(&Sample) -> bool) -> (i64, i64) {
-    let meant: Vec<&Sample> = samples.iter().filter(|sample| is_meant(sample)).collect();
+fn median(samples: &[Sample], filter: impl Fn(&Sample) -> bool) -> (i64, i64) {
+    let selected: Vec<&Sample> = samples.iter().filter(|sample| filter(sample)).collect();
     let middle = |mut values: Vec<u64>| {
         values.sort_unstable();
         values.get(values.len() / 2).map_or(0, |value| i64::try_from(*value).unwrap_or(i64::MAX))
     };
-    let kib = middle(meant.iter().map(|sample| sample.kib).collect());
-    (kib, middle(meant.iter().map(|sample| sample.descriptors).collect()))
+    let kib = middle(selected.iter().map(|sample| sample.kib).collect());
+    (kib, middle(selected.iter().map(|sample| sample.descriptors).collect()))
 }
 
-fn resident(pid: u64) -> Option<u64> {
+fn resident_kib(pid: u64) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 /// The minimum process age for a meaningful leak check.
-const JUDGED_FROM: Duration = Duration::from_secs(150);
+const MIN_AGE: Duration = Duration::from_secs(150);
 /// The start of the baseline window. By this age, buffers have reached their working size.
-const WARM_FROM: Duration = Duration::from_secs(30);
-const WARM_TO: Duration = Duration::from_secs(90);
-const SLACK_KIB: i64 = 6 * 1024;
+const BASELINE_START: Duration = Duration::from_secs(30);
+const BASELINE_END: Duration = Duration::from_secs(90);
+const TOLERANCE_KIB: i64 = 6 * 1024;
 /// The tolerated growth in file descriptors, which allows for links being replaced.
-const SLACK_DESCRIPTORS: i64 = 16;
+const TOLERANCE_DESCRIPTORS: i64 = 16;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn vitals(kib: impl Fn(u64) -> u64, descriptors: impl Fn(u64) -> u64) -> Vitals {
+    fn monitor(kib: impl Fn(u64) -> u64, descriptors: impl Fn(u64) -> u64) -> ResourceMonitor {
         let samples = (0..60).map(|number| Sample {
             age: Duration::from_secs(5 * number),
             kib: kib(number),
             descriptors: descriptors(number),
         });
-        Vitals { lives: BTreeMap::from([("0.0".to_owned(), samples.collect())]) }
+        ResourceMonitor { samples: BTreeMap::from([("0.0".to_owned(), samples.collect())]) }
     }
 
     #[test]
     fn a_leak_is_told_from_a_peak() {
-        assert_eq!(vitals(|_| 10_000, |_| 20).judge().1, [""; 0]);
+        assert_eq!(monitor(|_| 10_000, |_| 20).check().1, [""; 0]);
         let peak = |number| if number % 7 == 0 { 90_000 } else { 10_000 };
-        assert_eq!(vitals(peak, |_| 20).judge().1, [""; 0]);
-        assert_eq!(vitals(|number| 10_000 + 400 * number, |_| 20).judge().1.len(), 1);
-        assert_eq!(vitals(|_| 10_000, |number| 20 + number).judge().1.len(), 1);
+        assert_eq!(monitor(peak, |_| 20).check().1, [""; 0]);
+        assert_eq!(monitor(|number| 10_000 + 400 * number, |_| 20).check().1.len(), 1);
+        assert_eq!(monitor(|_| 10_000, |number| 20 + number).check().1.len(), 1);
     }
 }

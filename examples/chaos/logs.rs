@@ -4,27 +4,27 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::Path;
 
-use crate::event_log::{Entry, Way, What};
+use crate::event_log::{Direction, Entry, MessageKind};
 use crate::failure::Failure;
 
 /// The parsed logs by node. Each node's processes are in the order in which they ran.
-pub(crate) type Books = Vec<Vec<Life>>;
+pub(crate) type Logs = Vec<Vec<ProcessLog>>;
 
 /// The parsed log of a single process.
 #[derive(Debug, Default)]
-pub(crate) struct Life {
+pub(crate) struct ProcessLog {
     pub(crate) uid: u64,
     /// The sequence number of the last accepted tell to each node.
-    pub(crate) told: HashMap<usize, u64>,
+    pub(crate) last_sent: HashMap<usize, u64>,
     /// The number of refused tells, by reason.
     pub(crate) refused: BTreeMap<String, u64>,
     /// The sequence numbers of received tells in arrival order, by the sender's incarnation UID.
-    pub(crate) got: HashMap<u64, Vec<u64>>,
-    pub(crate) letters: BTreeMap<(usize, Way, What, String), u64>,
+    pub(crate) received: HashMap<u64, Vec<u64>>,
+    pub(crate) dead_letters: BTreeMap<(usize, Direction, MessageKind, String), u64>,
     /// The asks sent, by ID: the target node, and the outcome if the ask has completed.
     pub(crate) asks: BTreeMap<u64, (usize, Option<String>)>,
     /// The IDs of received asks, by the asker's incarnation UID.
-    pub(crate) questions: HashMap<u64, Vec<u64>>,
+    pub(crate) received_asks: HashMap<u64, Vec<u64>>,
     /// The nodes to which the final tell could not be sent.
     pub(crate) stuck: Vec<usize>,
     /// The number of dead letters observed on the stream, and the number in the node's statistics.
@@ -32,76 +32,81 @@ pub(crate) struct Life {
     pub(crate) closed: Option<(u64, u64)>,
 }
 
-/// Reads the logs of all `nodes` from `folder`.
-pub(crate) fn read(folder: &Path, nodes: usize) -> Result<Books, Failure> {
-    let mut books: Books = (0..nodes).map(|_| Vec::new()).collect();
-    for (node, lives) in books.iter_mut().enumerate() {
+/// Reads the logs of all `nodes` from `directory`.
+pub(crate) fn read(directory: &Path, nodes: usize) -> Result<Logs, Failure> {
+    let mut logs: Logs = (0..nodes).map(|_| Vec::new()).collect();
+    for (node, node_logs) in logs.iter_mut().enumerate() {
         for generation in 0.. {
-            let path = folder.join(format!("node-{node}.{generation:04}"));
+            let path = directory.join(format!("node-{node}.{generation:04}"));
             if !path.exists() {
                 break;
             }
             let text = fs::read_to_string(&path)?;
-            let life = Life::parse(&text);
-            lives.push(life.map_err(|line| Failure::run(format!("{}: `{line}`", path.display())))?);
+            let log = ProcessLog::parse(&text);
+            node_logs
+                .push(log.map_err(|line| Failure::run(format!("{}: `{line}`", path.display())))?);
         }
     }
-    Ok(books)
+    Ok(logs)
 }
 
-impl Life {
+impl ProcessLog {
     /// Parses a log, or returns the first invalid line. An invalid last line is ignored, because
     /// the process may have been killed while writing the line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (mut life, mut lines) = (Self::default(), text.lines().peekable());
+        let (mut log, mut lines) = (Self::default(), text.lines().peekable());
         while let Some(line) = lines.next() {
             match line.parse() {
-                Ok(entry) => life.take(entry),
+                Ok(entry) => log.apply(entry),
                 Err(_) if lines.peek().is_none() => break,
                 Err(_) => return Err(line.to_owned()),
             }
         }
-        Ok(life)
+        Ok(log)
     }
 
-    fn take(&mut self, entry: Entry) {
+    fn apply(&mut self, entry: Entry) {
         match entry {
-            Entry::Born { uid } => self.uid = uid,
-            Entry::Told { to, seq } => {
-                self.told.insert(to, seq);
+            Entry::Started { uid } => self.uid = uid,
+            Entry::TellSent { to, seq } => {
+                self.last_sent.insert(to, seq);
             }
-            Entry::Refused { to, seq, why } => {
-                self.told.insert(to, seq - 1);
-                *self.refused.entry(why).or_default() += 1;
+            Entry::TellRefused { to, seq, reason } => {
+                self.last_sent.insert(to, seq - 1);
+                *self.refused.entry(reason).or_default() += 1;
             }
-            Entry::Got { uid, seq, .. } => self.got.entry(uid).or_default().push(seq),
-            Entry::Letter { peer, way, what, reason, count } => {
-                *self.letters.entry((peer, way, what, reason)).or_default() += count;
+            Entry::TellReceived { uid, seq, .. } => self.received.entry(uid).or_default().push(seq),
+            Entry::DeadLetter { peer, direction, kind, reason, count } => {
+                *self.dead_letters.entry((peer, direction, kind, reason)).or_default() += count;
             }
-            Entry::Asked { to, id } => {
+            Entry::AskSent { to, id } => {
                 self.asks.insert(id, (to, None));
             }
-            Entry::Ended { id, how } => {
-                if let Some((_, end)) = self.asks.get_mut(&id) {
-                    *end = Some(how);
+            Entry::AskCompleted { id, outcome } => {
+                if let Some((_, result)) = self.asks.get_mut(&id) {
+                    *result = Some(outcome);
                 }
             }
-            Entry::Question { uid, id, .. } => self.questions.entry(uid).or_default().push(id),
+            Entry::AskReceived { uid, id, .. } => {
+                self.received_asks.entry(uid).or_default().push(id)
+            }
             Entry::Stuck { to } => self.stuck.push(to),
-            Entry::Remark(_) => {}
+            Entry::Comment(_) => {}
             Entry::Closed { streamed, counted } => self.closed = Some((streamed, counted)),
         }
     }
 
-    /// Counts the dead letters to or from `node` whose message kind and reason match `is_meant`.
-    pub(crate) fn letters_with(
+    /// Counts the dead letters to or from `node` whose message kind and reason match `filter`.
+    pub(crate) fn count_dead_letters(
         &self,
         node: usize,
-        way: Way,
-        is_meant: impl Fn(What, &str) -> bool,
+        direction: Direction,
+        filter: impl Fn(MessageKind, &str) -> bool,
     ) -> u64 {
-        let with = self.letters.iter().filter(|((peer, to, ..), _)| (*peer, *to) == (node, way));
-        let meant = with.filter(|((_, _, what, reason), _)| is_meant(*what, reason));
-        meant.map(|(_, count)| count).sum()
+        let with_peer = self.dead_letters.iter().filter(|((peer, letter_direction, ..), _)| {
+            (*peer, *letter_direction) == (node, direction)
+        });
+        let matching = with_peer.filter(|((_, _, kind, reason), _)| filter(*kind, reason));
+        matching.map(|(_, count)| count).sum()
     }
 }

@@ -45,21 +45,23 @@ use crate::conductor::Conductor;
 use crate::failure::Failure;
 use crate::fleet::Fleet;
 use crate::identity::Encrypted;
-use crate::member::Role;
-use crate::network_faults::Grid;
+use crate::member::MemberConfig;
+use crate::network_faults::NetworkFaults;
 use crate::plan::Plan;
 use crate::report::Run;
 
 // A single thread suffices for the proxies, and makes each fault change atomic for them.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match given.split_first() {
-        Some((first, role)) if first == "--member" => match Role::parse(role) {
-            Ok(role) => member::run(role).await,
-            Err(failure) => Err(failure),
-        },
-        _ => match Options::parse(&given) {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = match arguments.split_first() {
+        Some((first, member_arguments)) if first == "--member" => {
+            match MemberConfig::parse(member_arguments) {
+                Ok(config) => member::run(config).await,
+                Err(failure) => Err(failure),
+            }
+        }
+        _ => match Options::parse(&arguments) {
             Ok(options) => run(&options).await,
             Err(failure) => Err(failure),
         },
@@ -76,13 +78,13 @@ struct Options {
 }
 
 impl Options {
-    fn parse(given: &[String]) -> Result<Self, Failure> {
+    fn parse(arguments: &[String]) -> Result<Self, Failure> {
         let mut options = Self { minutes: 3.0, seed: 1, nodes: None, transport: None };
-        for pair in given.chunks(2) {
+        for pair in arguments.chunks(2) {
             match pair {
-                [name, value] if name == "--minutes" => options.minutes = number(value)?,
-                [name, value] if name == "--seed" => options.seed = number(value)?,
-                [name, value] if name == "--nodes" => options.nodes = Some(number(value)?),
+                [name, value] if name == "--minutes" => options.minutes = parse_number(value)?,
+                [name, value] if name == "--seed" => options.seed = parse_number(value)?,
+                [name, value] if name == "--nodes" => options.nodes = Some(parse_number(value)?),
                 [name, value] if name == "--transport" => match value.as_str() {
                     "tcp" => options.transport = None,
                     "tls" => options.transport = Some(Encrypted::Tls),
@@ -92,9 +94,9 @@ impl Options {
                 _ => return Err(Failure::usage(USAGE)),
             }
         }
-        let is_fine = options.nodes.is_none_or(|nodes| (3..=9).contains(&nodes))
-            && (0.0..=MOST_MINUTES).contains(&options.minutes);
-        if is_fine {
+        let is_valid = options.nodes.is_none_or(|nodes| (3..=9).contains(&nodes))
+            && (0.0..=MAX_MINUTES).contains(&options.minutes);
+        if is_valid {
             Ok(options)
         } else {
             Err(Failure::usage("a run has a week at most, and 3 to 9 nodes"))
@@ -104,77 +106,77 @@ impl Options {
 
 const USAGE: &str = "usage: chaos --minutes M --seed S [--nodes N] [--transport tcp|tls|quic]";
 
-fn number<T: FromStr<Err: Display>>(text: &str) -> Result<T, Failure> {
+fn parse_number<T: FromStr<Err: Display>>(text: &str) -> Result<T, Failure> {
     text.parse().map_err(|error| Failure::usage(format!("`{text}`: {error}")))
 }
 
 async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let plan = Plan::new(options.seed, options.nodes);
     let (seed, nodes) = (options.seed, plan.nodes());
-    let folder = folder(seed)?;
-    println!("seed {seed}, {nodes} nodes, journals in {}", folder.display());
+    let directory = create_log_directory(seed)?;
+    println!("seed {seed}, {nodes} nodes, journals in {}", directory.display());
     if let Some(transport) = options.transport {
-        identity::make(&folder, transport)?;
+        identity::make(&directory, transport)?;
     }
-    let are_datagrams = options.transport == Some(Encrypted::Quic);
-    let grid = Grid::new(nodes, are_datagrams).await?;
-    let fleet = Fleet::new(nodes, &folder, seed).await?;
-    let mut conductor = Conductor::new(fleet, grid, plan);
+    let use_udp = options.transport == Some(Encrypted::Quic);
+    let network = NetworkFaults::new(nodes, use_udp).await?;
+    let fleet = Fleet::new(nodes, &directory, seed).await?;
+    let mut conductor = Conductor::new(fleet, network, plan);
     let times = stopwatch();
-    let course = conductor.run(Duration::from_secs_f64(options.minutes * 60.0)).await;
-    let (took, cpu) = times();
-    let was_whole = course.is_ok() && conductor.seen.broken.is_empty();
+    let result = conductor.run(Duration::from_secs_f64(options.minutes * 60.0)).await;
+    let (elapsed, cpu) = times();
+    let completed = result.is_ok() && conductor.observations.violations.is_empty();
 
-    let (growth, grown) = conductor.fleet().vitals().judge();
-    let mut broken = std::mem::take(&mut conductor.seen.broken);
-    if let Err(failure) = course {
+    let (growth, leaks) = conductor.fleet().monitor().check();
+    let mut violations = std::mem::take(&mut conductor.observations.violations);
+    if let Err(failure) = result {
         failure.report("chaos");
-        broken.push("the run broke off, as said above".to_owned());
+        violations.push("the run broke off, as said above".to_owned());
     }
-    broken.extend(grown);
-    let verdict = checker::judge(&logs::read(&folder, nodes)?);
-    broken.extend(verdict.broken.iter().cloned());
-    let seen = &conductor.seen;
-    let run = Run { seed, nodes, took, cpu, seen, verdict: &verdict, growth };
-    if broken.is_empty() {
-        run.totals();
+    violations.extend(leaks);
+    let verdict = checker::check(&logs::read(&directory, nodes)?);
+    violations.extend(verdict.violations.iter().cloned());
+    let observations = &conductor.observations;
+    let run = Run { seed, nodes, elapsed, cpu, observations, verdict: &verdict, growth };
+    if violations.is_empty() {
+        run.print_totals();
         println!("every promise was kept; the run in one row:");
-        run.row();
-        std::fs::remove_dir_all(&folder)?;
+        run.print_summary_row();
+        std::fs::remove_dir_all(&directory)?;
         return Ok(ExitCode::SUCCESS);
     }
-    run.complain(&broken, &folder);
-    if was_whole {
-        run.totals();
+    run.print_violations(&violations, &directory);
+    if completed {
+        run.print_totals();
     }
     Ok(ExitCode::FAILURE)
 }
 
 /// Creates the directory for the process logs.
-fn folder(seed: u64) -> Result<PathBuf, Failure> {
+fn create_log_directory(seed: u64) -> Result<PathBuf, Failure> {
     let name = format!("tellwire-chaos-{seed}-{}", std::process::id());
-    let folder = std::env::temp_dir().join(name);
-    std::fs::create_dir(&folder)?;
-    Ok(folder)
+    let directory = std::env::temp_dir().join(name);
+    std::fs::create_dir(&directory)?;
+    Ok(directory)
 }
 
 /// Starts a stopwatch. The returned closure yields the elapsed wall-clock time and CPU time.
 fn stopwatch() -> impl Fn() -> (Duration, Duration) {
     // `cargo run` execs this program, so the process inherits the CPU time spent on compilation.
-    let (began, spent) = (Instant::now(), cpu());
-    move || (began.elapsed(), cpu().saturating_sub(spent))
+    let (started, cpu_before) = (Instant::now(), cpu_time());
+    move || (started.elapsed(), cpu_time().saturating_sub(cpu_before))
 }
 
 /// Returns the CPU time of this process and its exited children, or zero if unavailable.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let behind_name = stat.rsplit(')').next().unwrap_or_default();
-    let times = behind_name.split_whitespace().skip(11).take(4);
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let times = after_name.split_whitespace().skip(11).take(4);
     // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
-const MOST_MINUTES: f64 = 7.0 * 24.0 * 60.0;
+const MAX_MINUTES: f64 = 7.0 * 24.0 * 60.0;
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
@@ -182,8 +184,8 @@ mod tests {
 
     #[test]
     fn processor_time_from_before_a_run_does_not_count() {
-        while cpu().is_zero() {}
+        while cpu_time().is_zero() {}
         let (_, spent) = stopwatch()();
-        assert!(spent < cpu());
+        assert!(spent < cpu_time());
     }
 }

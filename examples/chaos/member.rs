@@ -19,72 +19,72 @@ use tellwire::testkit::proxy::Detours;
 use tellwire::transport::Transport;
 use tellwire::{Address, Endpoint, Node, Settings};
 
-use crate::event_log::{Entry, Journal, Way, What};
+use crate::event_log::{Direction, Entry, EventLog, MessageKind};
 use crate::failure::Failure;
 use crate::identity;
-use crate::workload::{self, Load, Workload};
+use crate::workload::{self, Workload, WorkloadHandle};
 
 /// The configuration of a node process, passed as command-line arguments.
 #[derive(Debug, Clone)]
-pub(crate) struct Role {
+pub(crate) struct MemberConfig {
     pub(crate) index: usize,
     /// The advertised endpoint of each node. The scheme is ignored.
     pub(crate) addresses: Vec<String>,
     pub(crate) detours: Detours,
     /// The indices of the seed nodes, in order.
     pub(crate) seeds: Vec<usize>,
-    pub(crate) journal: String,
-    pub(crate) began: Duration,
+    pub(crate) log_path: String,
+    pub(crate) started: Duration,
     pub(crate) seed: u64,
 }
 
 /// Runs a node until the run finishes or the node is downed.
-pub(crate) async fn run(role: Role) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(config: MemberConfig) -> Result<ExitCode, Failure> {
     processes::end_with_parent();
-    let journal = Arc::new(Journal::create(Path::new(&role.journal), role.began)?);
-    let folder = Path::new(&role.journal).parent().unwrap_or(Path::new("."));
-    let network = identity::network(role.detours.clone(), folder)?;
-    let all = role.addresses(network.scheme())?;
+    let log = Arc::new(EventLog::create(Path::new(&config.log_path), config.started)?);
+    let directory = Path::new(&config.log_path).parent().unwrap_or(Path::new("."));
+    let network = identity::network(config.detours.clone(), directory)?;
+    let addresses = config.addresses(network.scheme())?;
     let node = Node::builder(SYSTEM)
         .listen(format!("{}://127.0.0.1:0", network.scheme()))
-        .advertise(all[role.index].endpoint())
+        .advertise(addresses[config.index].endpoint())
         .transport(network)
         .codecs(workload::CHAOS)
         .settings(settings())
         .cluster_settings(cluster_settings())
-        .seeds(role.seeds.iter().map(|seed| &all[*seed]))
+        .seeds(config.seeds.iter().map(|seed| &addresses[*seed]))
         .start()
         .await?;
-    let letters = Letters::default();
-    tokio::spawn(letters.clone().note(
+    let dead_letters = DeadLetterCounter::default();
+    tokio::spawn(dead_letters.clone().record(
         node.dead_letters(),
-        role.index,
-        all.clone(),
-        Arc::clone(&journal),
+        config.index,
+        addresses.clone(),
+        Arc::clone(&log),
     ));
     let uid = node.unique_address().uid().get();
-    journal.note(&Entry::Born { uid });
-    workload::serve(&node, &journal)?;
-    tokio::spawn(remark_events(node.clone(), Arc::clone(&journal)));
+    log.append(&Entry::Started { uid });
+    workload::serve(&node, &log)?;
+    tokio::spawn(log_events(node.clone(), Arc::clone(&log)));
     println!("at {} {uid} {}", node.listens_on().port(), std::process::id());
 
-    let work = Workload::new(&node, role.index, &all, Arc::clone(&journal), role.seed)?;
-    let load = work.load();
-    tokio::spawn(work.run());
-    let mut speaker = Speaker { index: role.index, all, node: node.clone(), load };
-    let ended = speaker.speak(&journal).await?;
-    journal.remark(format_args!("ends: {ended:?}"));
-    if ended == Ended::Finished {
+    let generator = Workload::new(&node, config.index, &addresses, Arc::clone(&log), config.seed)?;
+    let handle = generator.handle();
+    tokio::spawn(generator.run());
+    let mut reporter = Reporter { index: config.index, addresses, node: node.clone(), handle };
+    let exit_reason = reporter.run(&log).await?;
+    log.comment(format_args!("ends: {exit_reason:?}"));
+    if exit_reason == ExitReason::Finished {
         // Close the log first. All nodes are shutting down, so later dead letters do not count as
         // losses.
-        letters.close(&node, &journal).await;
-        node.shutdown(PATIENCE).await;
+        dead_letters.close(&node, &log).await;
+        node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Ok(ExitCode::SUCCESS);
     }
-    node.shutdown(PATIENCE).await;
-    speaker.await_asks().await;
-    letters.close(&node, &journal).await;
-    Ok(ExitCode::from(DOWNED))
+    node.shutdown(SHUTDOWN_TIMEOUT).await;
+    reporter.wait_for_asks().await;
+    dead_letters.close(&node, &log).await;
+    Ok(ExitCode::from(DOWNED_EXIT_CODE))
 }
 
 fn settings() -> Settings {
@@ -106,25 +106,25 @@ fn cluster_settings() -> ClusterSettings {
     settings
 }
 
-impl Role {
+impl MemberConfig {
     fn addresses(&self, scheme: &str) -> Result<Vec<Address>, Failure> {
         let address = |text: &String| {
-            let at: Endpoint = text.parse()?;
-            Ok(Address::new(scheme, SYSTEM, at.host(), at.port())?)
+            let endpoint: Endpoint = text.parse()?;
+            Ok(Address::new(scheme, SYSTEM, endpoint.host(), endpoint.port())?)
         };
         self.addresses.iter().map(address).collect()
     }
 
     /// Returns the command-line arguments that [`parse`](Self::parse) accepts.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let (began, seed) = (self.began.as_millis().to_string(), self.seed.to_string());
+        let (started, seed) = (self.started.as_millis().to_string(), self.seed.to_string());
         let (addresses, seeds) = (join(&self.addresses), join(&self.seeds));
         let (index, detours) = (self.index.to_string(), self.detours.to_string());
-        vec![index, addresses, detours, seeds, self.journal.clone(), began, seed]
+        vec![index, addresses, detours, seeds, self.log_path.clone(), started, seed]
     }
 
     pub(crate) fn parse(arguments: &[String]) -> Result<Self, Failure> {
-        let [index, addresses, detours, seeds, journal, began, seed] = arguments else {
+        let [index, addresses, detours, seeds, log_path, started, seed] = arguments else {
             return Err(Failure::usage("a member takes seven arguments"));
         };
         Ok(Self {
@@ -132,8 +132,8 @@ impl Role {
             addresses: addresses.split(',').map(str::to_owned).collect(),
             detours: detours.parse()?,
             seeds: seeds.split(',').map(str::parse).collect::<Result<_, _>>()?,
-            journal: journal.clone(),
-            began: Duration::from_millis(began.parse()?),
+            log_path: log_path.clone(),
+            started: Duration::from_millis(started.parse()?),
             seed: seed.parse()?,
         })
     }
@@ -145,47 +145,47 @@ fn join<T: ToString>(list: &[T]) -> String {
 
 /// The reason why a node process exits.
 #[derive(Debug, PartialEq, Eq)]
-enum Ended {
+enum ExitReason {
     Finished,
-    Out(Option<StopCause>),
+    Stopped(Option<StopCause>),
 }
 
 /// Reports the state of the node to the controller, and follows the stages of the run.
-struct Speaker {
+struct Reporter {
     index: usize,
-    all: Vec<Address>,
+    addresses: Vec<Address>,
     node: Node,
-    load: Load,
+    handle: WorkloadHandle,
 }
 
-impl Speaker {
-    async fn speak(&mut self, journal: &Journal) -> Result<Ended, Failure> {
-        let mut controller = self.join().await?;
+impl Reporter {
+    async fn run(&mut self, log: &EventLog) -> Result<ExitReason, Failure> {
+        let mut controller = self.connect().await?;
         let cluster = self.node.cluster();
         let mut updates = cluster.subscribe();
         let mut ticks = tokio::time::interval(TICK);
-        let mut shown = String::new();
+        let mut last_view = String::new();
         loop {
             // Biased, so that a stopped cluster takes priority over the other branches.
             tokio::select! { biased;
-                cause = cluster.when_stopped() => return Ok(Ended::Out(cause.ok())),
+                cause = cluster.when_stopped() => return Ok(ExitReason::Stopped(cause.ok())),
                 update = updates.next() => if let Some(ClusterUpdate::Event(event)) = update {
-                    journal.remark(format_args!("{event:?}"));
+                    log.comment(format_args!("{event:?}"));
                 },
                 _ = ticks.tick() => {
                     let view = self.view();
-                    if view != shown && take(controller.put(&self.key("view"), &view).await)?.is_some() {
-                        journal.remark(&view);
-                        shown = view;
+                    if view != last_view && ignore_timeout(controller.put(&self.key("view"), &view).await)?.is_some() {
+                        log.comment(&view);
+                        last_view = view;
                     }
-                    let stage = take(controller.get("stage", Duration::ZERO).await)?.flatten();
+                    let stage = ignore_timeout(controller.get("stage", Duration::ZERO).await)?.flatten();
                     match stage.as_deref() {
                         Some("drain") => {
-                            self.load.stop();
-                            let left = self.left().to_string();
-                            take(controller.put(&self.key("left"), &left).await)?;
+                            self.handle.stop();
+                            let in_flight = self.in_flight().to_string();
+                            ignore_timeout(controller.put(&self.key("left"), &in_flight).await)?;
                         }
-                        Some("finish") => return Ok(Ended::Finished),
+                        Some("finish") => return Ok(ExitReason::Finished),
                         _ => {}
                     }
                 }
@@ -195,7 +195,7 @@ impl Speaker {
 
     /// Connects to the controller, with retries, because the controller may not yet have noticed
     /// that this node's previous process has exited.
-    async fn join(&self) -> Result<Participant, Failure> {
+    async fn connect(&self) -> Result<Participant, Failure> {
         loop {
             match processes::participant().await {
                 Ok(Some(controller)) => return Ok(controller),
@@ -203,13 +203,13 @@ impl Speaker {
                 Err(BarrierError::Refused { .. } | BarrierError::ControllerSilent(_)) => {
                     tokio::time::sleep(TICK).await;
                 }
-                Err(other) => return Err(other.into()),
+                Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn key(&self, what: &str) -> String {
-        format!("{what}.{}", self.index)
+    fn key(&self, prefix: &str) -> String {
+        format!("{prefix}.{}", self.index)
     }
 
     /// Formats this node's membership view, for the conductor to parse as a `View`.
@@ -224,7 +224,7 @@ impl Speaker {
         let mut view = format!("{} {phase} {name}", self.node.unique_address().uid().get());
         for member in state.members() {
             let node = member.node();
-            let index = place(&self.all, node.address());
+            let index = index_of(&self.addresses, node.address());
             let mark = if state.unreachable().contains(node) { "?" } else { "" };
             let uid = node.uid().get();
             write!(view, " {index}:{uid}:{}{mark}", member.status()).ok();
@@ -232,102 +232,108 @@ impl Speaker {
         view
     }
 
-    /// Waits up to `PATIENCE` for the pending asks of a stopped node to complete and be logged. The
+    /// Waits up to `SHUTDOWN_TIMEOUT` for the pending asks of a stopped node to complete and be logged. The
     /// checker reports any ask that never completes.
-    async fn await_asks(&self) {
-        let ended = async {
-            while self.load.open_asks() > 0 {
+    async fn wait_for_asks(&self) {
+        let completed = async {
+            while self.handle.pending_asks() > 0 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        drop(tokio::time::timeout(PATIENCE, ended).await);
+        drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, completed).await);
     }
 
     /// Counts the work in flight: pending asks, queued frames, and 1 if the final tells are not yet
     /// sent.
-    fn left(&self) -> usize {
-        let waits =
+    fn in_flight(&self) -> usize {
+        let pending =
             |peer: &tellwire::node::AssociationSnapshot| peer.queued_frames + peer.waiting_asks;
-        let last = usize::from(!self.load.has_parted());
-        last + self.load.open_asks() + self.node.associations().iter().map(waits).sum::<usize>()
+        let final_tells = usize::from(!self.handle.final_sent());
+        final_tells
+            + self.handle.pending_asks()
+            + self.node.associations().iter().map(pending).sum::<usize>()
     }
 }
 
 /// Maps a controller timeout to `None`. Such timeouts are expected after a process pause.
-fn take<T>(answer: Result<T, BarrierError>) -> Result<Option<T>, Failure> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
+fn ignore_timeout<T>(result: Result<T, BarrierError>) -> Result<Option<T>, Failure> {
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(BarrierError::ControllerSilent(_)) => Ok(None),
-        Err(other) => Err(other.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
-/// Returns the index of `node` in `all`, or `all.len()` for an unknown address.
-fn place(all: &[Address], node: &Address) -> usize {
-    all.iter().position(|address| address == node).unwrap_or(all.len())
+/// Returns the index of `node` in `addresses`, or `all.len()` for an unknown address.
+fn index_of(addresses: &[Address], node: &Address) -> usize {
+    addresses.iter().position(|address| address == node).unwrap_or(addresses.len())
 }
 
 /// The number of dead letters observed on the stream.
 #[derive(Debug, Clone, Default)]
-struct Letters(Arc<AtomicU64>);
+struct DeadLetterCounter(Arc<AtomicU64>);
 
-impl Letters {
-    async fn note(
+impl DeadLetterCounter {
+    async fn record(
         self,
         mut stream: DeadLetterStream,
-        own: usize,
-        all: Vec<Address>,
-        journal: Arc<Journal>,
+        self_index: usize,
+        addresses: Vec<Address>,
+        log: Arc<EventLog>,
     ) {
         while let Some(observed) = stream.next().await {
             match observed {
                 // A message refused by a peer appears in the peer's log.
                 Observed::Item(DeadLetter { refused_by: Some(_), .. }) => {}
                 Observed::Item(letter) => {
-                    let peer = letter.peer.as_ref().map_or(all.len(), |peer| place(&all, peer));
+                    let peer = letter
+                        .peer
+                        .as_ref()
+                        .map_or(addresses.len(), |peer| index_of(&addresses, peer));
                     let target = letter.target.as_ref();
-                    let is_own = target.is_some_and(|target| target.address() == Some(&all[own]));
-                    let way = if is_own { Way::In } else { Way::Out };
-                    let what = match target.map(|target| target.local()) {
-                        Some(workload::NOTES) => What::Tell,
-                        Some(workload::QUESTIONS) => What::Ask,
-                        _ => What::Unknown,
+                    let is_local = target
+                        .is_some_and(|target| target.address() == Some(&addresses[self_index]));
+                    let direction = if is_local { Direction::In } else { Direction::Out };
+                    let kind = match target.map(|target| target.local()) {
+                        Some(workload::TELL_PATH) => MessageKind::Tell,
+                        Some(workload::ASK_PATH) => MessageKind::Ask,
+                        _ => MessageKind::Unknown,
                     };
                     let (reason, count) = (format!("{:?}", letter.reason), letter.count);
-                    journal.note(&Entry::Letter { peer, way, what, reason, count });
+                    log.append(&Entry::DeadLetter { peer, direction, kind, reason, count });
                     self.0.fetch_add(count, Ordering::Relaxed);
                 }
-                other => journal.remark(format_args!("{other:?} of the letters")),
+                other => log.comment(format_args!("{other:?} of the letters")),
             }
         }
     }
 
     /// Waits briefly for the stream's dead letter count to match the node's statistics, then logs
     /// both counts in the closing entry.
-    async fn close(&self, node: &Node, journal: &Journal) {
+    async fn close(&self, node: &Node, log: &EventLog) {
         let streamed = || self.0.load(Ordering::Relaxed);
         let counted = || node.stats().dead_letters_total();
-        let even = async {
+        let caught_up = async {
             while streamed() != counted() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        drop(tokio::time::timeout(Duration::from_secs(2), even).await);
-        journal.note(&Entry::Closed { streamed: streamed(), counted: counted() });
+        drop(tokio::time::timeout(Duration::from_secs(2), caught_up).await);
+        log.append(&Entry::Closed { streamed: streamed(), counted: counted() });
     }
 }
 
 /// Logs the node's events as free text for human readers.
-async fn remark_events(node: Node, journal: Arc<Journal>) {
+async fn log_events(node: Node, log: Arc<EventLog>) {
     let mut events = node.events();
     drop(node);
     while let Some(observed) = events.next().await {
-        journal.remark(format_args!("{observed:?}"));
+        log.comment(format_args!("{observed:?}"));
     }
 }
 
 /// The exit code of a process whose node was downed.
-pub(crate) const DOWNED: u8 = 10;
+pub(crate) const DOWNED_EXIT_CODE: u8 = 10;
 const SYSTEM: &str = "Chaos";
 const TICK: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,19 +7,19 @@ use std::num::NonZeroU64;
 
 use tellwire::testkit::proxy::{Direction, Flow, Mesh, ProxyHandle};
 
-use crate::plan::Kind;
+use crate::plan::FaultKind;
 
 /// The proxies between the nodes, and the active network faults.
 ///
 /// The proxies run on the same thread as the code that changes the faults, so no bytes are
 /// forwarded in the middle of a change.
 #[derive(Debug)]
-pub(crate) struct Grid {
+pub(crate) struct NetworkFaults {
     mesh: Mesh,
     nodes: usize,
     /// The rules currently applied to each proxy, by dialing node and target node.
     applied: BTreeMap<(usize, usize), Rules>,
-    in_force: BTreeMap<u64, Kind>,
+    active: BTreeMap<u64, FaultKind>,
 }
 
 /// The fault settings of a proxy.
@@ -30,13 +30,12 @@ struct Rules {
     refuses: bool,
 }
 
-impl Grid {
-    /// Starts the proxies for `nodes` nodes: UDP proxies if `are_datagrams`, and TCP proxies
+impl NetworkFaults {
+    /// Starts the proxies for `nodes` nodes: UDP proxies if `use_udp`, and TCP proxies
     /// otherwise.
-    pub(crate) async fn new(nodes: usize, are_datagrams: bool) -> io::Result<Self> {
-        let mesh =
-            if are_datagrams { Mesh::start_udp(nodes).await? } else { Mesh::start(nodes).await? };
-        Ok(Self { mesh, nodes, applied: BTreeMap::new(), in_force: BTreeMap::new() })
+    pub(crate) async fn new(nodes: usize, use_udp: bool) -> io::Result<Self> {
+        let mesh = if use_udp { Mesh::start_udp(nodes).await? } else { Mesh::start(nodes).await? };
+        Ok(Self { mesh, nodes, applied: BTreeMap::new(), active: BTreeMap::new() })
     }
 
     /// Returns the mesh of proxies.
@@ -44,32 +43,32 @@ impl Grid {
         &self.mesh
     }
 
-    /// Activates a fault under the ID `number`.
-    pub(crate) fn begin(&mut self, number: u64, kind: &Kind) {
-        if let Kind::Reset(node) | Kind::Refuse(node) = kind {
-            self.of_node(*node).for_each(ProxyHandle::reset);
+    /// Activates a fault under the ID `id`.
+    pub(crate) fn activate(&mut self, id: u64, kind: &FaultKind) {
+        if let FaultKind::Reset(node) | FaultKind::Refuse(node) = kind {
+            self.node_proxies(*node).for_each(ProxyHandle::reset);
         }
-        self.in_force.insert(number, kind.clone());
+        self.active.insert(id, kind.clone());
         self.apply();
     }
 
-    /// Deactivates the fault with the ID `number`.
-    pub(crate) fn end(&mut self, number: u64) {
-        self.in_force.remove(&number);
+    /// Deactivates the fault with the ID `id`.
+    pub(crate) fn deactivate(&mut self, id: u64) {
+        self.active.remove(&id);
         self.apply();
     }
 
-    fn of_node(&self, node: usize) -> impl Iterator<Item = &ProxyHandle> {
-        let ways = (0..self.nodes).map(move |other| [(node, other), (other, node)]);
-        ways.flatten().map(|(from, to)| self.mesh.way(from, to))
+    fn node_proxies(&self, node: usize) -> impl Iterator<Item = &ProxyHandle> {
+        let routes = (0..self.nodes).map(move |other| [(node, other), (other, node)]);
+        routes.flatten().map(|(from, to)| self.mesh.way(from, to))
     }
 
     fn apply(&mut self) {
-        for way in (0..self.nodes).flat_map(|from| (0..self.nodes).map(move |to| (from, to))) {
-            let (wanted, (from, to)) = (self.rules(way), way);
-            let applied = self.applied.entry(way).or_default();
+        for route in (0..self.nodes).flat_map(|from| (0..self.nodes).map(move |to| (from, to))) {
+            let (wanted, (from, to)) = (self.rules(route), route);
+            let applied = self.applied.entry(route).or_default();
             if *applied != wanted {
-                wanted.put_on(self.mesh.way(from, to));
+                wanted.apply_to(self.mesh.way(from, to));
                 *applied = wanted;
             }
         }
@@ -78,16 +77,16 @@ impl Grid {
     /// Computes the rules for the links that node `from` dials to node `to`.
     fn rules(&self, (from, to): (usize, usize)) -> Rules {
         let mut rules = Rules::default();
-        for kind in self.in_force.values() {
-            rules.is_stalled[0] |= is_muted(kind, from, to);
-            rules.is_stalled[1] |= is_muted(kind, to, from);
+        for kind in self.active.values() {
+            rules.is_stalled[0] |= is_blocked(kind, from, to);
+            rules.is_stalled[1] |= is_blocked(kind, to, from);
             match kind {
-                Kind::Slow(node, pace) if *node == from || *node == to => {
-                    rules.flow.latency = pace.latency;
-                    rules.flow.jitter = pace.jitter;
-                    rules.flow.bandwidth = NonZeroU64::new(pace.bandwidth);
+                FaultKind::Slow(node, speed) if *node == from || *node == to => {
+                    rules.flow.latency = speed.latency;
+                    rules.flow.jitter = speed.jitter;
+                    rules.flow.bandwidth = NonZeroU64::new(speed.bandwidth);
                 }
-                Kind::Refuse(node) if *node == from || *node == to => rules.refuses = true,
+                FaultKind::Refuse(node) if *node == from || *node == to => rules.refuses = true,
                 _ => {}
             }
         }
@@ -96,7 +95,7 @@ impl Grid {
 }
 
 impl Rules {
-    fn put_on(&self, proxy: &ProxyHandle) {
+    fn apply_to(&self, proxy: &ProxyHandle) {
         proxy.pass();
         let directions = [Direction::ToTarget, Direction::FromTarget];
         for (direction, is_stalled) in directions.into_iter().zip(self.is_stalled) {
@@ -111,12 +110,16 @@ impl Rules {
     }
 }
 
-/// Returns whether the fault blocks traffic from `speaker` to `listener`.
-fn is_muted(kind: &Kind, speaker: usize, listener: usize) -> bool {
+/// Returns whether the fault blocks traffic from `sender` to `receiver`.
+fn is_blocked(kind: &FaultKind, sender: usize, receiver: usize) -> bool {
     match kind {
-        Kind::Part(group) => group.contains(&speaker) != group.contains(&listener),
-        Kind::Mute(node) => *node == speaker,
-        Kind::MuteTo(from, to) => (*from, *to) == (speaker, listener),
-        Kind::Kill(_) | Kind::Pause(_) | Kind::Slow(..) | Kind::Reset(_) | Kind::Refuse(_) => false,
+        FaultKind::Partition(group) => group.contains(&sender) != group.contains(&receiver),
+        FaultKind::Mute(node) => *node == sender,
+        FaultKind::MuteTo(from, to) => (*from, *to) == (sender, receiver),
+        FaultKind::Kill(_)
+        | FaultKind::Pause(_)
+        | FaultKind::Slow(..)
+        | FaultKind::Reset(_)
+        | FaultKind::Refuse(_) => false,
     }
 }

@@ -7,94 +7,101 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::checker::Verdict;
-use crate::conductor::Seen;
+use crate::conductor::Observations;
 use crate::leaks::Growth;
 
 /// The results of a run.
 pub(crate) struct Run<'a> {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
     pub(crate) cpu: Duration,
-    pub(crate) seen: &'a Seen,
+    pub(crate) observations: &'a Observations,
     pub(crate) verdict: &'a Verdict,
     pub(crate) growth: Growth,
 }
 
 impl Run<'_> {
     /// Prints the run's totals.
-    pub(crate) fn totals(&self) {
-        let Self { seen, verdict, growth, .. } = self;
+    pub(crate) fn print_totals(&self) {
+        let Self { observations, verdict, growth, .. } = self;
         let tells = &verdict.tells;
-        row("seed", self.seed);
-        row("nodes", self.nodes);
-        row("processes", verdict.lives);
-        row("time", format!("{:.1} min", self.took.as_secs_f64() / 60.0));
-        let share = self.cpu.as_secs_f64() / self.took.as_secs_f64() * 100.0;
-        row("processor time", format!("{share:.1} % of a core"));
-        row("faults", list(&seen.faults));
-        row("nodes downed", seen.downed);
-        row("formed again", seen.formed_again);
-        let sides = format!("{} with one side left, {} with none", seen.one_side, seen.no_side);
-        row("lasting partitions", sides);
-        let longest = seen.settled.iter().max().copied().unwrap_or_default();
-        row("became whole", format!("{} times, within {longest:.1?}", seen.settled.len()));
-        row("tells", tells.told);
-        row("  arrived", tells.arrived);
-        row("  missing, dead letters", tells.accounted);
-        row("  missing, receiver killed", tells.with_receiver);
-        row("  missing, sender killed", tells.with_sender);
-        row("  dead letters, arrived", tells.arrived_in_doubt);
-        row("  refused to the caller", list(&verdict.refused));
-        row("dead letters", list(&verdict.letters));
-        row("asks", verdict.asks.values().sum::<u64>());
-        row("  ended by", list(&verdict.asks));
-        row("memory", format!("at most {} KiB", growth.most_kib));
-        row("descriptors", format!("at most {}", growth.most_descriptors));
-        let judged = format!(
-            "{} processes that lived up to {:.1?}: at most {:+} KiB, {:+} descriptors",
-            growth.judged, growth.longest, growth.kib, growth.descriptors
+        print_row("seed", self.seed);
+        print_row("nodes", self.nodes);
+        print_row("processes", verdict.processes);
+        print_row("time", format!("{:.1} min", self.elapsed.as_secs_f64() / 60.0));
+        let cpu_percent = self.cpu.as_secs_f64() / self.elapsed.as_secs_f64() * 100.0;
+        print_row("processor time", format!("{cpu_percent:.1} % of a core"));
+        print_row("faults", format_counts(&observations.faults));
+        print_row("nodes downed", observations.downed);
+        print_row("formed again", observations.reformations);
+        let sides = format!(
+            "{} with one side left, {} with none",
+            observations.one_side, observations.no_side
         );
-        row("growth", judged);
+        print_row("lasting partitions", sides);
+        let max_recovery = observations.recovery_times.iter().max().copied().unwrap_or_default();
+        print_row(
+            "became whole",
+            format!("{} times, within {max_recovery:.1?}", observations.recovery_times.len()),
+        );
+        print_row("tells", tells.sent);
+        print_row("  arrived", tells.arrived);
+        print_row("  missing, dead letters", tells.accounted);
+        print_row("  missing, receiver killed", tells.lost_with_receiver);
+        print_row("  missing, sender killed", tells.lost_with_sender);
+        print_row("  dead letters, arrived", tells.arrived_with_dead_letter);
+        print_row("  refused to the caller", format_counts(&verdict.refused));
+        print_row("dead letters", format_counts(&verdict.dead_letters));
+        print_row("asks", verdict.asks.values().sum::<u64>());
+        print_row("  ended by", format_counts(&verdict.asks));
+        print_row("memory", format!("at most {} KiB", growth.peak_kib));
+        print_row("descriptors", format!("at most {}", growth.peak_descriptors));
+        let growth_summary = format!(
+            "{} processes that lived up to {:.1?}: at most {:+} KiB, {:+} descriptors",
+            growth.checked, growth.max_age, growth.kib, growth.descriptors
+        );
+        print_row("growth", growth_summary);
     }
 
     /// Prints the run as one row of a Markdown table.
-    pub(crate) fn row(&self) {
-        let Self { seed, nodes, took, seen, verdict, .. } = self;
+    pub(crate) fn print_summary_row(&self) {
+        let Self { seed, nodes, elapsed, observations, verdict, .. } = self;
         let (tells, asks) = (&verdict.tells, verdict.asks.values().sum::<u64>());
         let replies = verdict.asks.get("reply").copied().unwrap_or(0);
-        let minutes = took.as_secs_f64() / 60.0;
-        let longest = seen.settled.iter().max().copied().unwrap_or_default();
+        let minutes = elapsed.as_secs_f64() / 60.0;
+        let max_recovery = observations.recovery_times.iter().max().copied().unwrap_or_default();
         println!(
-            "| {seed} | {nodes} | {minutes:.1} | {} | {} + {} | {} | {} / {} / {} | {asks}, {replies} | {} | {longest:.1?} |",
-            list(&seen.faults),
-            seen.one_side,
-            seen.no_side,
-            tells.told,
+            "| {seed} | {nodes} | {minutes:.1} | {} | {} + {} | {} | {} / {} / {} | {asks}, \
+             {replies} | {} | {max_recovery:.1?} |",
+            format_counts(&observations.faults),
+            observations.one_side,
+            observations.no_side,
+            tells.sent,
             tells.accounted,
-            tells.with_receiver,
-            tells.with_sender,
-            seen.formed_again,
+            tells.lost_with_receiver,
+            tells.lost_with_sender,
+            observations.reformations,
         );
     }
 
     /// Prints the fault schedule, the violations and the location of the logs.
-    pub(crate) fn complain(&self, broken: &[String], folder: &Path) {
+    pub(crate) fn print_violations(&self, violations: &[String], directory: &Path) {
         println!("\nthe faults of seed {}, {} nodes:", self.seed, self.nodes);
-        self.seen.schedule.iter().for_each(|line| println!("{line}"));
-        println!("\n{} broken:", broken.len());
-        broken.iter().take(MOST_SHOWN).for_each(|text| println!("  {text}"));
-        println!("\nthe journals of all processes are in {}", folder.display());
+        self.observations.schedule.iter().for_each(|line| println!("{line}"));
+        println!("\n{} broken:", violations.len());
+        violations.iter().take(MAX_VIOLATIONS_SHOWN).for_each(|text| println!("  {text}"));
+        println!("\nthe journals of all processes are in {}", directory.display());
     }
 }
 
-fn row(name: &str, value: impl Display) {
+fn print_row(name: &str, value: impl Display) {
     println!("{name:28} {value}");
 }
 
-fn list(counts: &BTreeMap<impl Display, u64>) -> String {
+fn format_counts(counts: &BTreeMap<impl Display, u64>) -> String {
     let parts: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
-const MOST_SHOWN: usize = 50;
+const MAX_VIOLATIONS_SHOWN: usize = 50;

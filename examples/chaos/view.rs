@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use crate::event_log::Illegible;
+use crate::event_log::ParseError;
 
 /// The cluster state reported by a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct Row {
 
 impl View {
     /// Returns whether the view contains a member of `group` that has not been downed.
-    fn counts_on(&self, group: &BTreeSet<usize>) -> bool {
+    fn has_live_member_in(&self, group: &BTreeSet<usize>) -> bool {
         let mut rows = self.rows.iter().filter(|row| row.status != "down");
         rows.any(|row| group.contains(&row.index))
     }
@@ -38,8 +38,8 @@ pub(crate) fn is_one_cluster(views: &[Option<View>], uids: &[Option<u64>]) -> bo
     let is_up = |row: &Row| row.status == "up" && row.is_reachable;
     let members: BTreeSet<(usize, Option<u64>)> =
         first.rows.iter().map(|row| (row.index, Some(row.uid))).collect();
-    let wanted: BTreeSet<_> = uids.iter().copied().enumerate().collect();
-    members == wanted
+    let expected: BTreeSet<_> = uids.iter().copied().enumerate().collect();
+    members == expected
         && first.rows.iter().all(is_up)
         && views.iter().all(|view| {
             view.as_ref().is_some_and(|view| {
@@ -49,44 +49,44 @@ pub(crate) fn is_one_cluster(views: &[Option<View>], uids: &[Option<u64>]) -> bo
 }
 
 /// Returns whether no node is a member, in which case a new cluster must be formed.
-pub(crate) fn is_lost(views: &[Option<View>]) -> bool {
+pub(crate) fn has_no_members(views: &[Option<View>]) -> bool {
     views.iter().all(|view| view.as_ref().is_some_and(|view| !view.is_member))
 }
 
 /// Returns whether each side of a partition has survived, `group` first. A side survives if any of
 /// its members has downed or removed the whole other side.
-pub(crate) fn surviving(views: &[Option<View>], group: &BTreeSet<usize>) -> [bool; 2] {
+pub(crate) fn surviving_sides(views: &[Option<View>], group: &BTreeSet<usize>) -> [bool; 2] {
     let all: BTreeSet<usize> = (0..views.len()).collect();
     let others: BTreeSet<usize> = all.difference(group).copied().collect();
-    let goes_on = |side: &BTreeSet<usize>, other: &BTreeSet<usize>| {
+    let survives = |side: &BTreeSet<usize>, other: &BTreeSet<usize>| {
         let mut views = side.iter().filter_map(|index| views[*index].as_ref());
-        views.any(|view| view.is_member && !view.counts_on(other))
+        views.any(|view| view.is_member && !view.has_live_member_in(other))
     };
-    [goes_on(group, &others), goes_on(&others, group)]
+    [survives(group, &others), survives(&others, group)]
 }
 
 impl FromStr for View {
-    type Err = Illegible;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, Illegible> {
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut words = text.split(' ');
-        let mut next = || words.next().ok_or(Illegible);
+        let mut next = || words.next().ok_or(ParseError);
         let (uid, phase, cluster) = (next()?, next()?, next()?);
         let mut rows = words.map(str::parse).collect::<Result<Vec<Row>, _>>()?;
         rows.sort();
-        let uid = uid.parse().map_err(|_| Illegible)?;
+        let uid = uid.parse().map_err(|_| ParseError)?;
         Ok(Self { uid, is_member: phase == "member", cluster: cluster.to_owned(), rows })
     }
 }
 
 impl FromStr for Row {
-    type Err = Illegible;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, Illegible> {
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut parts = text.split(':');
-        let mut next = || parts.next().ok_or(Illegible);
-        let index = next()?.parse().map_err(|_| Illegible)?;
-        let uid = next()?.parse().map_err(|_| Illegible)?;
+        let mut next = || parts.next().ok_or(ParseError);
+        let index = next()?.parse().map_err(|_| ParseError)?;
+        let uid = next()?.parse().map_err(|_| ParseError)?;
         let status = next()?.to_lowercase();
         let is_reachable = !status.ends_with('?');
         Ok(Self { index, uid, status: status.trim_end_matches('?').to_owned(), is_reachable })
@@ -121,11 +121,11 @@ mod tests {
     #[test]
     fn a_side_survives_when_it_counts_on_the_other_no_more() {
         let group = BTreeSet::from([0]);
-        let both = views(&["7 member c 0:7:Up 1:8:Up?", "8 member c 0:7:Up? 1:8:Up"]);
-        assert_eq!(surviving(&both, &group), [false, false]);
+        let undecided = views(&["7 member c 0:7:Up 1:8:Up?", "8 member c 0:7:Up? 1:8:Up"]);
+        assert_eq!(surviving_sides(&undecided, &group), [false, false]);
         let split = views(&["7 member c 0:7:Up", "8 member c 0:7:Down? 1:8:Up"]);
-        assert_eq!(surviving(&split, &group), [true, true]);
-        let right = views(&["7 ended c", "8 member c 1:8:Up"]);
-        assert_eq!(surviving(&right, &group), [false, true]);
+        assert_eq!(surviving_sides(&split, &group), [true, true]);
+        let resolved = views(&["7 ended c", "8 member c 1:8:Up"]);
+        assert_eq!(surviving_sides(&resolved, &group), [false, true]);
     }
 }

@@ -7,23 +7,23 @@ use std::process::ExitCode;
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
-    text: String,
+    message: String,
 }
 
 impl Failure {
     /// Creates an error for invalid arguments, with exit code 2.
-    pub(crate) fn usage(text: impl fmt::Display) -> Self {
-        Self { code: 2, text: text.to_string() }
+    pub(crate) fn usage(message: impl fmt::Display) -> Self {
+        Self { code: 2, message: message.to_string() }
     }
 
     /// Creates a runtime error, with exit code 1.
-    pub(crate) fn run(text: impl fmt::Display) -> Self {
-        Self { code: 1, text: text.to_string() }
+    pub(crate) fn run(message: impl fmt::Display) -> Self {
+        Self { code: 1, message: message.to_string() }
     }
 
     /// Prints the error to stderr and returns the exit code.
     pub(crate) fn report(&self, program: &str) -> ExitCode {
-        eprintln!("{program}: {}", self.text);
+        eprintln!("{program}: {}", self.message);
         ExitCode::from(self.code)
     }
 }

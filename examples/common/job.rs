@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::failure::Failure;
-use crate::report::{Figures, Progress};
+use crate::report::{NodeStats, Progress};
 use crate::words::{self, Counts};
-use crate::worker::{CountWords, Joined, PATIENCE, ReportFigures, WordCounts};
+use crate::worker::{CountWords, Joined, ReportStats, TIMEOUT, WordCounts};
 
 /// The coordinator's state: batches, workers and accumulated counts.
 pub(crate) struct Job<'a> {
@@ -25,7 +25,7 @@ pub(crate) struct Job<'a> {
     /// The indices of the unassigned batches.
     pending: VecDeque<usize>,
     workers: BTreeMap<usize, Worker>,
-    asks: JoinSet<Answer>,
+    asks: JoinSet<BatchOutcome>,
     merged: usize,
     counts: Counts,
     events: EventStream,
@@ -35,14 +35,14 @@ pub(crate) struct Job<'a> {
 struct Worker {
     child: Child,
     /// The worker's stdin. The worker exits when the pipe closes.
-    lifeline: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     counter: RemoteRef,
     /// The worker's unanswered batches, each with the handle of its ask.
     in_flight: HashMap<usize, AbortHandle>,
 }
 
 /// The outcome of an ask.
-struct Answer {
+struct BatchOutcome {
     worker: usize,
     batch: usize,
     result: Result<WordCounts, AskError>,
@@ -70,21 +70,21 @@ impl<'a> Job<'a> {
         node.register::<Joined, _>("/user/coordinator", inbox)?;
         for number in 1..=WORKERS {
             let mut child = spawn_worker(&node.address())?;
-            let lifeline = child.stdin.take();
+            let stdin = child.stdin.take();
             let joined = tokio::select! {
                 Some(joined) = joins.recv() => joined,
                 status = child.wait() => {
                     let text = format!("worker {number} ended before it joined: {}", status?);
                     return Err(Failure::run(text));
                 }
-                () = tokio::time::sleep(PATIENCE) => {
+                () = tokio::time::sleep(TIMEOUT) => {
                     return Err(Failure::run(format!("worker {number} did not join in time")));
                 }
             };
-            let process = child.id().unwrap_or_default();
-            self.progress.say(&format!("worker {number} is process {process}, {}", joined.counter));
+            let pid = child.id().unwrap_or_default();
+            self.progress.println(&format!("worker {number} is process {pid}, {}", joined.counter));
             let counter = node.resolve(joined.counter)?;
-            let worker = Worker { child, lifeline, counter, in_flight: HashMap::new() };
+            let worker = Worker { child, stdin, counter, in_flight: HashMap::new() };
             self.workers.insert(number, worker);
         }
         Ok(())
@@ -93,19 +93,19 @@ impl<'a> Job<'a> {
     /// Distributes batches until all are merged.
     pub(crate) async fn run(&mut self, mut kill_one: bool) -> Result<(), Failure> {
         while self.merged < self.batches.len() {
-            self.send_more();
+            self.assign_batches();
             if kill_one && self.merged >= self.batches.len() / 2 {
                 kill_one = false;
                 self.kill_busiest()?;
             }
             tokio::select! {
-                Some(answer) = self.asks.join_next() => match answer {
-                    Ok(answer) => self.answered(answer).await?,
+                Some(outcome) = self.asks.join_next() => match outcome {
+                    Ok(outcome) => self.handle_outcome(outcome).await?,
                     // The ask was aborted because its worker failed.
                     Err(error) if error.is_cancelled() => {}
                     Err(error) => return Err(error.into()),
                 },
-                Some(Observed::Item(event)) = self.events.next() => self.observed(&event).await?,
+                Some(Observed::Item(event)) = self.events.next() => self.handle_event(&event).await?,
             }
             self.progress.show(self.merged);
         }
@@ -113,46 +113,46 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Assigns pending batches until every worker has `IN_FLIGHT` asks or no batch is left.
-    fn send_more(&mut self) {
+    /// Assigns pending batches until every worker has `MAX_IN_FLIGHT` asks or no batch is left.
+    fn assign_batches(&mut self) {
         while let Some((number, worker)) = least_busy(&mut self.workers) {
             let Some(batch) = self.pending.pop_front() else { return };
             let lines = self.batches[batch].lines().map(str::to_owned).collect();
             let (number, counter) = (*number, worker.counter.clone());
             let ask = async move {
-                let result = counter.ask(&CountWords { lines }, PATIENCE).await;
-                Answer { worker: number, batch, result }
+                let result = counter.ask(&CountWords { lines }, TIMEOUT).await;
+                BatchOutcome { worker: number, batch, result }
             };
             worker.in_flight.insert(batch, self.asks.spawn(ask));
         }
     }
 
-    async fn answered(&mut self, answer: Answer) -> Result<(), Failure> {
-        let Some(worker) = self.workers.get_mut(&answer.worker) else { return Ok(()) };
-        match answer.result {
+    async fn handle_outcome(&mut self, outcome: BatchOutcome) -> Result<(), Failure> {
+        let Some(worker) = self.workers.get_mut(&outcome.worker) else { return Ok(()) };
+        match outcome.result {
             Ok(WordCounts { counts }) => {
-                worker.in_flight.remove(&answer.batch);
+                worker.in_flight.remove(&outcome.batch);
                 words::merge(&mut self.counts, counts);
                 self.merged += 1;
                 Ok(())
             }
-            Err(error) => self.give_up(answer.worker, &error.to_string()).await,
+            Err(error) => self.remove_worker(outcome.worker, &error.to_string()).await,
         }
     }
 
     /// Removes a worker when the association to its node goes down.
-    async fn observed(&mut self, event: &NodeEvent) -> Result<(), Failure> {
-        let NodeEvent::AssociationDown { peer, why } = event else { return Ok(()) };
+    async fn handle_event(&mut self, event: &NodeEvent) -> Result<(), Failure> {
+        let NodeEvent::AssociationDown { peer, why: reason } = event else { return Ok(()) };
         let is_at_peer = |worker: &Worker| worker.counter.path().address() == Some(peer);
         let found = self.workers.iter().find(|(_, worker)| is_at_peer(worker));
         match found.map(|(number, _)| *number) {
-            Some(number) => self.give_up(number, why).await,
+            Some(number) => self.remove_worker(number, reason).await,
             None => Ok(()),
         }
     }
 
     /// Kills a failed worker and requeues its batches. Later replies from the worker are ignored.
-    async fn give_up(&mut self, number: usize, why: &str) -> Result<(), Failure> {
+    async fn remove_worker(&mut self, number: usize, reason: &str) -> Result<(), Failure> {
         let Some(mut worker) = self.workers.remove(&number) else { return Ok(()) };
         let unanswered = worker.in_flight.len();
         for (batch, ask) in worker.in_flight.drain() {
@@ -160,14 +160,14 @@ impl<'a> Job<'a> {
             self.pending.push_front(batch);
         }
         let text = format!(
-            "worker {number} is gone ({why}); its {unanswered} unanswered batches go to others"
+            "worker {number} is gone ({reason}); its {unanswered} unanswered batches go to others"
         );
-        self.progress.say(&text);
+        self.progress.println(&text);
         worker.child.kill().await?;
         if self.workers.is_empty() {
-            let (left, all) = (self.batches.len() - self.merged, self.batches.len());
+            let (remaining, total) = (self.batches.len() - self.merged, self.batches.len());
             return Err(Failure::run(format!(
-                "every worker is gone, {left} of {all} batches are not counted"
+                "every worker is gone, {remaining} of {total} batches are not counted"
             )));
         }
         Ok(())
@@ -176,43 +176,43 @@ impl<'a> Job<'a> {
     fn kill_busiest(&mut self) -> Result<(), Failure> {
         let busiest = self.workers.iter_mut().max_by_key(|(_, worker)| worker.in_flight.len());
         if let Some((number, worker)) = busiest {
-            self.progress.say(&format!("half way: killing worker {number}"));
+            self.progress.println(&format!("half way: killing worker {number}"));
             worker.child.start_kill()?;
         }
         Ok(())
     }
 
     /// Collects the statistics of the workers and stops the workers.
-    pub(crate) async fn finish(mut self) -> (Counts, Vec<(String, Option<Figures>)>) {
-        let mut figures = Vec::new();
+    pub(crate) async fn finish(mut self) -> (Counts, Vec<(String, Option<NodeStats>)>) {
+        let mut stats = Vec::new();
         for number in 1..=WORKERS {
             let reported = match self.workers.remove(&number) {
                 Some(worker) => worker.finish().await,
                 None => None,
             };
-            figures.push((format!("worker {number}"), reported));
+            stats.push((format!("worker {number}"), reported));
         }
-        (self.counts, figures)
+        (self.counts, stats)
     }
 }
 
 impl Worker {
     /// Fetches the worker's statistics, then stops the worker by closing its stdin. A worker that
     /// does not exit in time is killed when `child` is dropped.
-    async fn finish(mut self) -> Option<Figures> {
+    async fn finish(mut self) -> Option<NodeStats> {
         let is_alive = matches!(self.child.try_wait(), Ok(None));
-        let asked = self.counter.ask(&ReportFigures, PATIENCE);
-        let figures = if is_alive { asked.await.ok() } else { None };
-        drop(self.lifeline.take());
-        drop(tokio::time::timeout(PATIENCE, self.child.wait()).await);
-        figures
+        let request = self.counter.ask(&ReportStats, TIMEOUT);
+        let stats = if is_alive { request.await.ok() } else { None };
+        drop(self.stdin.take());
+        drop(tokio::time::timeout(TIMEOUT, self.child.wait()).await);
+        stats
     }
 }
 
 /// Returns the worker with the fewest asks in flight, unless all workers are at the limit.
 fn least_busy(workers: &mut BTreeMap<usize, Worker>) -> Option<(&usize, &mut Worker)> {
     let found = workers.iter_mut().min_by_key(|(_, worker)| worker.in_flight.len());
-    found.filter(|(_, worker)| worker.in_flight.len() < IN_FLIGHT)
+    found.filter(|(_, worker)| worker.in_flight.len() < MAX_IN_FLIGHT)
 }
 
 /// Starts this executable as a worker process, which is killed when its handle is dropped.
@@ -224,4 +224,4 @@ fn spawn_worker(seed: &Address) -> io::Result<Child> {
 
 const WORKERS: usize = 3;
 /// The maximum number of concurrent asks per worker.
-const IN_FLIGHT: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;

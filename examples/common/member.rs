@@ -19,16 +19,16 @@ pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
     let node = node.standalone().start().await?;
     println!("at {}", node.address());
 
-    let (cluster, mut orders) = (node.cluster(), terminal::typed_lines());
-    let (mut updates, mut shown) = (cluster.subscribe(), String::new());
+    let (cluster, mut commands) = (node.cluster(), terminal::stdin_lines());
+    let (mut updates, mut last_table) = (cluster.subscribe(), String::new());
     loop {
         // Biased, so that events are printed before the next command runs.
         tokio::select! { biased;
             update = updates.next() => match update {
-                Some(update) => show(&update, &cluster.state(), &mut shown),
+                Some(update) => print_update(&update, &cluster.state(), &mut last_table),
                 None => return Err(Failure::run(format!("{name} has stopped"))),
             },
-            order = orders.recv() => match order.as_deref().map(str::split_whitespace) {
+            command = commands.recv() => match command.as_deref().map(str::split_whitespace) {
                 Some(mut words) => match words.next() {
                     Some("join") => cluster.join(words).await?,
                     Some("leave") => {
@@ -41,29 +41,29 @@ pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
             },
         }
     }
-    node.shutdown(PATIENCE).await;
+    node.shutdown(SHUTDOWN_TIMEOUT).await;
     Ok(())
 }
 
 /// Prints the event, and also the member table if the table has changed.
-fn show(update: &ClusterUpdate, state: &ClusterState, shown: &mut String) {
+fn print_update(update: &ClusterUpdate, state: &ClusterState, last_table: &mut String) {
     if let ClusterUpdate::Event(event) = update {
-        if let Some((member, what)) = spell(event) {
-            println!("event {} {what}", name(member));
+        if let Some((member, event_name)) = describe(event) {
+            println!("event {} {event_name}", name(member));
         }
     }
     let row = |member: &Member| {
-        let is_lost = state.unreachable().contains(member.node());
-        format!(" {}={}{}", name(member), member.status(), if is_lost { "?" } else { "" })
+        let is_unreachable = state.unreachable().contains(member.node());
+        format!(" {}={}{}", name(member), member.status(), if is_unreachable { "?" } else { "" })
     };
     let table: String = state.members().iter().map(row).collect();
-    if table != *shown {
+    if table != *last_table {
         println!("table{table}");
-        *shown = table;
+        *last_table = table;
     }
 }
 
-fn spell(event: &ClusterEvent) -> Option<(&Member, &'static str)> {
+fn describe(event: &ClusterEvent) -> Option<(&Member, &'static str)> {
     match event {
         ClusterEvent::Joined(member) => Some((member, "Joined")),
         ClusterEvent::WeaklyUp(member) => Some((member, "WeaklyUp")),
@@ -84,4 +84,4 @@ fn name(member: &Member) -> &str {
 }
 
 /// The shutdown timeout, which includes leaving the cluster.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -7,7 +7,7 @@ use tellwire::node::Stats;
 
 /// The statistics of a node. Asks are counted as tells.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Figures {
+pub(crate) struct NodeStats {
     tells_sent: u64,
     tells_received: u64,
     replies_sent: u64,
@@ -17,7 +17,7 @@ pub(crate) struct Figures {
     dead_letters: u64,
 }
 
-impl From<Stats> for Figures {
+impl From<Stats> for NodeStats {
     fn from(stats: Stats) -> Self {
         Self {
             tells_sent: stats.tells_sent,
@@ -32,19 +32,19 @@ impl From<Stats> for Figures {
 }
 
 /// Formats a table with the statistics of each node. A failed worker has no statistics.
-pub(crate) fn table(nodes: &[(String, Option<Figures>)]) -> String {
-    let heads = ["tells out", "in", "replies out", "in", "bytes out", "in", "dead letters"];
-    let mut lines = row("node", &heads.map(str::to_owned));
-    for (name, figures) in nodes {
-        lines += &match figures {
-            Some(figures) => row(name, &figures.cells()),
+pub(crate) fn table(nodes: &[(String, Option<NodeStats>)]) -> String {
+    let headers = ["tells out", "in", "replies out", "in", "bytes out", "in", "dead letters"];
+    let mut lines = row("node", &headers.map(str::to_owned));
+    for (name, stats) in nodes {
+        lines += &match stats {
+            Some(stats) => row(name, &stats.cells()),
             None => format!("{name:<12} gone\n"),
         };
     }
     lines
 }
 
-impl Figures {
+impl NodeStats {
     fn cells(&self) -> [String; 7] {
         [
             self.tells_sent,
@@ -55,15 +55,15 @@ impl Figures {
             self.bytes_received,
             self.dead_letters,
         ]
-        .map(|figure| figure.to_string())
+        .map(|value| value.to_string())
     }
 }
 
 fn row(name: &str, cells: &[String; 7]) -> String {
-    let [tells_out, tells_in, replies_out, replies_in, bytes_out, bytes_in, dead] = cells;
+    let [tells_out, tells_in, replies_out, replies_in, bytes_out, bytes_in, dead_letters] = cells;
     format!(
         "{name:<12}{tells_out:>10}{tells_in:>7}{replies_out:>13}{replies_in:>7}\
-         {bytes_out:>12}{bytes_in:>11}{dead:>14}\n"
+         {bytes_out:>12}{bytes_in:>11}{dead_letters:>14}\n"
     )
 }
 
@@ -94,7 +94,7 @@ impl Progress {
     }
 
     /// Prints a line in place of the bar.
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn println(&self, text: &str) {
         self.clear();
         eprintln!("wordcount: {text}");
     }

@@ -30,16 +30,16 @@ pub(crate) fn sell(number: u32, Order(item): Order) -> Answer {
     }
 }
 
-/// Runs the example. The parent process calls `open` to register the till at `/user/till`, then
+/// Runs the example. The parent process calls `register` to register the till at `/user/till`, then
 /// starts a child process. In the child process, this function runs the client instead.
 pub(crate) async fn run(
-    open: impl AsyncFnOnce(&Node) -> Result<(), Box<dyn Error>>,
+    register: impl AsyncFnOnce(&Node) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     if let Some(till) = std::env::args().nth(1) {
         return buy(&till).await;
     }
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-    open(&node).await?;
+    register(&node).await?;
     let till = node.path("/user/till")?.to_string();
     let customer = Command::new(std::env::current_exe()?).arg(till).status().await?;
     node.shutdown(Duration::from_secs(5)).await;

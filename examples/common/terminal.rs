@@ -9,17 +9,17 @@ use tokio::sync::mpsc;
 ///
 /// A plain thread reads the lines. With a blocking task, the tokio runtime would wait at exit for
 /// the pending read, and therefore for more input.
-pub(crate) fn typed_lines() -> mpsc::Receiver<String> {
-    let (lines, typed) = mpsc::channel(1);
+pub(crate) fn stdin_lines() -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel(1);
     thread::spawn(move || {
         for line in io::stdin().lock().split(b'\n').map_while(Result::ok) {
             let line = printable(&String::from_utf8_lossy(&line));
-            if lines.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 break;
             }
         }
     });
-    typed
+    receiver
 }
 
 /// Removes control characters, so that untrusted text cannot control the terminal.

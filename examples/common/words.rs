@@ -11,7 +11,7 @@ pub(crate) type Counts = HashMap<String, u64>;
 pub(crate) fn count<'a>(texts: impl IntoIterator<Item = &'a str>) -> Counts {
     let mut counts = Counts::new();
     for text in texts {
-        for word in text.split(is_no_word).filter(|word| !word.is_empty()) {
+        for word in text.split(is_separator).filter(|word| !word.is_empty()) {
             *counts.entry(word.to_lowercase()).or_default() += 1;
         }
     }
@@ -41,7 +41,7 @@ pub(crate) fn report(counts: &Counts) -> String {
     let mut ranked: Vec<(&String, &u64)> = counts.iter().collect();
     ranked.sort_by(|(a, m), (b, n)| n.cmp(m).then_with(|| a.cmp(b)));
     let mut lines = String::new();
-    for (word, count) in ranked.iter().take(SHOWN) {
+    for (word, count) in ranked.iter().take(TOP_WORDS) {
         lines += &format!("{count} {word}\n");
     }
     let total: u64 = counts.values().sum();
@@ -49,23 +49,23 @@ pub(crate) fn report(counts: &Counts) -> String {
 }
 
 fn end_of_batch(text: &str) -> usize {
-    let reach = text.bytes().enumerate().take(LONGEST_LINE).skip(BATCH);
-    let line = reach.map(|(at, byte)| (at + 1, byte)).find(|(_, byte)| *byte == b'\n');
-    let gap = || {
-        let mut late = text.char_indices().skip_while(|(at, _)| *at < BATCH);
-        late.find(|(_, c)| is_no_word(*c)).map(|(at, _)| at)
+    let window = text.bytes().enumerate().take(MAX_LINE_BYTES).skip(BATCH_BYTES);
+    let line = window.map(|(index, byte)| (index + 1, byte)).find(|(_, byte)| *byte == b'\n');
+    let word_boundary = || {
+        let mut tail = text.char_indices().skip_while(|(index, _)| *index < BATCH_BYTES);
+        tail.find(|(_, c)| is_separator(*c)).map(|(index, _)| index)
     };
-    line.map(|(end, _)| end).or_else(gap).unwrap_or(text.len())
+    line.map(|(end, _)| end).or_else(word_boundary).unwrap_or(text.len())
 }
 
-fn is_no_word(c: char) -> bool {
+fn is_separator(c: char) -> bool {
     !c.is_alphanumeric()
 }
 
 /// The number of words shown in the report.
-const SHOWN: usize = 20;
+const TOP_WORDS: usize = 20;
 /// The target batch size in bytes. A batch ends at the next line break after this size.
-const BATCH: usize = 8 * 1024;
+const BATCH_BYTES: usize = 8 * 1024;
 /// The batch size in bytes up to which a line break is sought. Without a line break, the batch ends
 /// between two words.
-const LONGEST_LINE: usize = 64 * 1024;
+const MAX_LINE_BYTES: usize = 64 * 1024;

@@ -11,7 +11,7 @@ use tellwire::{ActorPath, Address, Node, Settings};
 use tellwire_json::Json;
 
 use crate::failure::Failure;
-use crate::report::Figures;
+use crate::report::NodeStats;
 use crate::words::{self, Counts};
 
 /// The notification that a worker has joined, with the path of its counter actor.
@@ -28,7 +28,7 @@ pub(crate) struct CountWords {
 
 /// The request for the statistics of the worker's node.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ReportFigures;
+pub(crate) struct ReportStats;
 
 /// The reply to `CountWords`.
 #[derive(Serialize, Deserialize)]
@@ -41,14 +41,14 @@ tellwire::remote_messages! {
     table REQUESTS, codec = Bincode;
     "wordcount.v1.Joined" => Joined,
     "wordcount.v1.CountWords" => CountWords,
-    "wordcount.v1.ReportFigures" => ReportFigures,
+    "wordcount.v1.ReportFigures" => ReportStats,
 }
 
 tellwire::remote_messages! {
     /// The replies, in a readable format.
     table REPLIES, codec = Json;
     "wordcount.v1.WordCounts" => WordCounts,
-    "wordcount.v1.Figures" => Figures,
+    "wordcount.v1.Figures" => NodeStats,
 }
 
 /// Starts the node of this process. A worker passes the coordinator's address as `seed`.
@@ -68,18 +68,18 @@ pub(crate) async fn start_node(seed: Option<&Address>) -> Result<Node, StartErro
 }
 
 /// Runs a worker until the coordinator stops it.
-pub(crate) async fn work(seed: &str) -> Result<(), Failure> {
+pub(crate) async fn run(seed: &str) -> Result<(), Failure> {
     let seed: Address = seed.parse()?;
     let node = start_node(Some(&seed)).await?;
     node.cluster().when_up().await?;
-    let counter = node.actor::<Order, _>("/user/counter", Counter { node: node.clone() });
-    let counter = counter.accept::<CountWords>().accept::<ReportFigures>().spawn()?;
+    let counter = node.actor::<CounterMessage, _>("/user/counter", Counter { node: node.clone() });
+    let counter = counter.accept::<CountWords>().accept::<ReportStats>().spawn()?;
     let coordinator = node.resolve("/user/coordinator".parse::<ActorPath>()?.at(&seed)?)?;
     coordinator.tell(&Joined { counter: counter.path().clone() })?;
     // The coordinator holds the other end of this pipe, so the pipe closes when the coordinator
     // finishes or crashes.
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
-    node.shutdown(PATIENCE).await;
+    node.shutdown(TIMEOUT).await;
     Ok(())
 }
 
@@ -89,31 +89,31 @@ struct Counter {
 }
 
 /// The counter actor's message type. Each accepted wire message converts into this enum.
-enum Order {
+enum CounterMessage {
     Count(CountWords),
     Report,
 }
 
-impl From<CountWords> for Order {
+impl From<CountWords> for CounterMessage {
     fn from(batch: CountWords) -> Self {
         Self::Count(batch)
     }
 }
 
-impl From<ReportFigures> for Order {
-    fn from(_: ReportFigures) -> Self {
+impl From<ReportStats> for CounterMessage {
+    fn from(_: ReportStats) -> Self {
         Self::Report
     }
 }
 
-impl Actor<Order> for Counter {
-    async fn receive(&mut self, order: Order, cx: &mut Context) {
-        let replied = match order {
-            Order::Count(CountWords { lines }) => {
+impl Actor<CounterMessage> for Counter {
+    async fn receive(&mut self, message: CounterMessage, cx: &mut Context) {
+        let replied = match message {
+            CounterMessage::Count(CountWords { lines }) => {
                 let counts = words::count(lines.iter().map(String::as_str));
                 cx.reply(&WordCounts { counts })
             }
-            Order::Report => cx.reply(&Figures::from(self.node.stats())),
+            CounterMessage::Report => cx.reply(&NodeStats::from(self.node.stats())),
         };
         if let Err(error) = replied {
             eprintln!("wordcount: a worker cannot reply: {error}");
@@ -122,4 +122,4 @@ impl Actor<Order> for Counter {
 }
 
 /// A generous timeout for operations that normally complete quickly.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);

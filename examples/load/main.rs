@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 #[derive(Serialize, Deserialize)]
 struct Load {
@@ -66,7 +66,7 @@ tellwire::remote_messages! {
     "load.v1.Report" => Report,
 }
 
-async fn both(mut options: Options) -> Result<ExitCode, Failure> {
+async fn run_both(mut options: Options) -> Result<ExitCode, BoxError> {
     let mut receiver = Command::new(std::env::current_exe()?)
         .args(["receive", "--listen", "tcp://127.0.0.1:0", "--until", "stdin-ends"])
         .args(["--actors", &options.get::<String>("actors", "1")?])
@@ -84,10 +84,10 @@ async fn both(mut options: Options) -> Result<ExitCode, Failure> {
 }
 
 /// Returns the CPU time used by this process, or zero if unavailable.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let behind_name = stat.rsplit(')').next().unwrap_or_default();
-    let times = behind_name.split_whitespace().skip(11).take(2);
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let times = after_name.split_whitespace().skip(11).take(2);
     // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
@@ -96,7 +96,7 @@ fn cpu() -> Duration {
 struct Options(HashMap<String, String>);
 
 impl Options {
-    fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, Failure> {
+    fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, BoxError> {
         let mut options = HashMap::new();
         while let Some(name) = arguments.next() {
             let known = name.strip_prefix("--").filter(|name| OPTIONS.contains(name));
@@ -111,24 +111,24 @@ impl Options {
         &self,
         name: &str,
         default: &str,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, BoxError> {
         Ok(self.0.get(name).map_or(default, String::as_str).parse()?)
     }
 }
 
 #[tokio::main]
-async fn main() -> Result<ExitCode, Failure> {
+async fn main() -> Result<ExitCode, BoxError> {
     let mut arguments = std::env::args().skip(1);
-    let act = arguments.next().unwrap_or_default();
+    let command = arguments.next().unwrap_or_default();
     let options = Options::parse(arguments)?;
-    match act.as_str() {
+    match command.as_str() {
         "receive" => receiver::run(&options).await,
         "send" => sender::run(&options).await,
-        "both" => both(options).await,
+        "both" => run_both(options).await,
         _ => Err("say `receive`, `send` or `both`".into()),
     }
 }
 
 const OPTIONS: [&str; 10] =
     ["listen", "to", "count", "size", "senders", "actors", "mode", "window", "mailbox", "until"];
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,9 +8,9 @@ use tellwire::Node;
 use tellwire::node::{Actor, Context, Delivery, Mailbox, Refused, ReplyTo};
 use tokio::io::AsyncReadExt;
 
-use crate::{Done, Failure, Load, Options, PATIENCE, Query, Report, cpu};
+use crate::{BoxError, Done, Load, Options, Query, Report, TIMEOUT, cpu_time};
 
-pub(crate) async fn run(options: &Options) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     let listen: String = options.get("listen", "tcp://127.0.0.1:2552")?;
     let node = Node::builder("Load").listen(listen).allow_plaintext().start().await?;
     let counter = Counter { node: node.clone(), tally: Arc::default() };
@@ -28,7 +28,7 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, Failure> {
         "stdin-ends" => drop(tokio::io::stdin().read_to_end(&mut Vec::new()).await?),
         _ => tokio::signal::ctrl_c().await?,
     }
-    node.shutdown(PATIENCE).await;
+    node.shutdown(TIMEOUT).await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -50,9 +50,9 @@ impl Counter {
     fn count(&self, load: &Load, asker: Option<ReplyTo>) {
         let mut tally = self.tally();
         let expected = tally.expected.entry(load.stream).or_default();
-        let is_late = load.sequence < *expected;
+        let is_out_of_order = load.sequence < *expected;
         *expected = load.sequence.saturating_add(1).max(*expected);
-        tally.out_of_order += u64::from(is_late);
+        tally.out_of_order += u64::from(is_out_of_order);
         tally.arrived += 1;
         drop(tally);
         if let Some(Err(error)) = asker.map(|asker| asker.reply(&Done)) {
@@ -87,7 +87,7 @@ impl Actor<Query> for Counter {
         let (arrived, out_of_order) = (tally.arrived, tally.out_of_order);
         drop(tally);
         let dead_letters = self.node.stats().dead_letters_total();
-        let report = Report { arrived, out_of_order, dead_letters, cpu: cpu() };
+        let report = Report { arrived, out_of_order, dead_letters, cpu: cpu_time() };
         if let Err(error) = cx.reply(&report) {
             eprintln!("no report: {error}");
         }

@@ -6,29 +6,30 @@ use std::time::{Duration, Instant};
 use tellwire::{Node, RemoteRef};
 use tokio::task::JoinSet;
 
-use crate::{Done, Failure, Load, Options, PATIENCE, Query, Report, cpu};
+use crate::{BoxError, Done, Load, Options, Query, Report, TIMEOUT, cpu_time};
 
-pub(crate) async fn run(options: &Options) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     let listen: String = options.get("listen", "tcp://127.0.0.1:0")?;
     let node = Node::builder("Load").listen(listen).allow_plaintext().start().await?;
-    let to: String = options.get("to", "tcp://Load@127.0.0.1:2552")?;
-    let (plan, desk) = (Plan::new(options, &node, &to)?, node.resolve(format!("{to}/user/desk"))?);
-    let before: Report = desk.ask(&Query { is_new: true }, PATIENCE).await?;
-    let (cpu_before, begun) = (cpu(), Instant::now());
-    let mut lanes = JoinSet::new();
-    for lane in 0..plan.lanes {
-        lanes.spawn(plan.clone().run(lane));
+    let address: String = options.get("to", "tcp://Load@127.0.0.1:2552")?;
+    let (plan, query_actor) =
+        (Plan::new(options, &node, &address)?, node.resolve(format!("{address}/user/desk"))?);
+    let before: Report = query_actor.ask(&Query { is_new: true }, TIMEOUT).await?;
+    let (cpu_before, started) = (cpu_time(), Instant::now());
+    let mut tasks = JoinSet::new();
+    for task in 0..plan.tasks {
+        tasks.spawn(plan.clone().run(task));
     }
     let mut round_trips = Vec::new();
-    while let Some(lane) = lanes.join_next().await {
-        round_trips.extend(lane??);
+    while let Some(task) = tasks.join_next().await {
+        round_trips.extend(task??);
     }
-    let mut report = settle(&desk, &before, plan.total()).await?;
+    let mut report = wait_for_delivery(&query_actor, &before, plan.total()).await?;
     report.dead_letters += node.stats().dead_letters_total();
-    let (took, spent) = (begun.elapsed(), cpu() - cpu_before);
-    node.shutdown(PATIENCE).await;
+    let (elapsed, sender_cpu) = (started.elapsed(), cpu_time() - cpu_before);
+    node.shutdown(TIMEOUT).await;
     round_trips.sort_unstable();
-    Ok(print(&plan, took, spent, &report, &round_trips))
+    Ok(print(&plan, elapsed, sender_cpu, &report, &round_trips))
 }
 
 /// The messages to send.
@@ -37,38 +38,38 @@ struct Plan {
     actors: Vec<RemoteRef>,
     /// The number of sending tasks, each of which sends sequentially: `--senders`, multiplied by
     /// `--window` in ask mode.
-    lanes: u64,
-    share: u64,
+    tasks: u64,
+    per_task: u64,
     body: String,
     is_ask: bool,
 }
 
 impl Plan {
-    fn new(options: &Options, node: &Node, to: &str) -> Result<Self, Failure> {
-        let actor = |at: u64| node.resolve(format!("{to}/user/load-{at}"));
+    fn new(options: &Options, node: &Node, address: &str) -> Result<Self, BoxError> {
+        let actor = |index: u64| node.resolve(format!("{address}/user/load-{index}"));
         let actors = (0..options.get("actors", "1")?).map(actor).collect::<Result<_, _>>()?;
         let is_ask = options.get::<String>("mode", "tell")? == "ask";
         let window: u64 = if is_ask { options.get("window", "1")? } else { 1 };
-        let lanes = (options.get::<u64>("senders", "1")? * window).max(1);
-        let share = options.get::<u64>("count", "1000000")? / lanes;
-        Ok(Self { actors, lanes, share, body: "x".repeat(options.get("size", "100")?), is_ask })
+        let tasks = (options.get::<u64>("senders", "1")? * window).max(1);
+        let per_task = options.get::<u64>("count", "1000000")? / tasks;
+        Ok(Self { actors, tasks, per_task, body: "x".repeat(options.get("size", "100")?), is_ask })
     }
 
     fn total(&self) -> u64 {
-        self.share * self.lanes
+        self.per_task * self.tasks
     }
 
     /// Sends a task's messages to the actors in round-robin order. Returns the round-trip times in
     /// ask mode.
-    async fn run(self, lane: u64) -> Result<Vec<Duration>, Failure> {
+    async fn run(self, task: u64) -> Result<Vec<Duration>, BoxError> {
         let (mut round_trips, actors) = (Vec::new(), self.actors.len() as u64);
         let mut load = Load { stream: 0, sequence: 0, body: self.body };
-        for (at, (number, actor)) in (0..self.share).zip((0..).zip(&self.actors).cycle()) {
-            (load.stream, load.sequence) = (lane * actors + number, at / actors);
+        for (index, (number, actor)) in (0..self.per_task).zip((0..).zip(&self.actors).cycle()) {
+            (load.stream, load.sequence) = (task * actors + number, index / actors);
             if self.is_ask {
-                let begun = Instant::now();
-                let Done = actor.ask(&load, PATIENCE).await?;
-                round_trips.push(begun.elapsed());
+                let started = Instant::now();
+                let Done = actor.ask(&load, TIMEOUT).await?;
+                round_trips.push(started.elapsed());
             } else {
                 actor.send(&load).await?;
             }
@@ -79,18 +80,22 @@ impl Plan {
 
 /// Polls the receiver until all messages are accounted for or progress stalls. Returns the counts
 /// since `before`.
-async fn settle(desk: &RemoteRef, before: &Report, total: u64) -> Result<Report, Failure> {
-    let (mut best, mut progress) = (0, Instant::now());
+async fn wait_for_delivery(
+    query_actor: &RemoteRef,
+    before: &Report,
+    total: u64,
+) -> Result<Report, BoxError> {
+    let (mut last_count, mut last_progress) = (0, Instant::now());
     loop {
-        let mut report: Report = desk.ask(&Query { is_new: false }, PATIENCE).await?;
+        let mut report: Report = query_actor.ask(&Query { is_new: false }, TIMEOUT).await?;
         report.dead_letters -= before.dead_letters;
         report.cpu -= before.cpu;
-        let ended = report.arrived + report.dead_letters;
-        if ended >= total || progress.elapsed() > STALLED {
+        let accounted = report.arrived + report.dead_letters;
+        if accounted >= total || last_progress.elapsed() > STALL_TIMEOUT {
             return Ok(report);
         }
-        if ended > best {
-            (best, progress) = (ended, Instant::now());
+        if accounted > last_count {
+            (last_count, last_progress) = (accounted, Instant::now());
         }
     }
 }
@@ -98,18 +103,18 @@ async fn settle(desk: &RemoteRef, before: &Report, total: u64) -> Result<Report,
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 fn print(
     plan: &Plan,
-    took: Duration,
-    spent: Duration,
+    elapsed: Duration,
+    sender_cpu: Duration,
     report: &Report,
     round_trips: &[Duration],
 ) -> ExitCode {
-    let (total, seconds) = (plan.total(), took.as_secs_f64());
+    let (total, seconds) = (plan.total(), elapsed.as_secs_f64());
     let rate = report.arrived as f64 / seconds;
     println!("throughput {rate:.0} msgs/s");
     println!("bandwidth {:.1} MB/s", rate * plan.body.len() as f64 / 1e6);
     for (name, percent) in [("p50", 50), ("p99", 99), ("max", 100)] {
-        let at = (round_trips.len() * percent / 100).min(round_trips.len().saturating_sub(1));
-        if let Some(trip) = round_trips.get(at) {
+        let index = (round_trips.len() * percent / 100).min(round_trips.len().saturating_sub(1));
+        if let Some(trip) = round_trips.get(index) {
             println!("round_trip_{name} {:.1} µs", trip.as_secs_f64() * 1e6);
         }
     }
@@ -117,14 +122,14 @@ fn print(
     println!("lost {lost} msgs");
     println!("dead_letters {} msgs", report.dead_letters);
     println!("out_of_order {} msgs", report.out_of_order);
-    for (side, cpu) in [("sender", spent), ("receiver", report.cpu)] {
+    for (side, cpu) in [("sender", sender_cpu), ("receiver", report.cpu)] {
         if !cpu.is_zero() {
             println!("cpu_{side} {:.0} ns/msg", cpu.as_nanos() as f64 / total as f64);
         }
     }
-    let is_sound = lost <= report.dead_letters && report.out_of_order == 0;
-    if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let is_valid = lost <= report.dead_letters && report.out_of_order == 0;
+    if is_valid { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The time without progress after which missing messages count as lost.
-const STALLED: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);

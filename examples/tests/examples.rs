@@ -23,153 +23,154 @@ use tokio::net::TcpSocket;
 
 #[test]
 fn hello_prints_its_greeting() {
-    let ended = Example::start("hello", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert_eq!(ended.stdout.last().map(String::as_str), Some("hello Bob"));
+    let output = Example::start("hello", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(output.stdout.last().map(String::as_str), Some("hello Bob"));
 }
 
 #[cfg(all(feature = "actix", feature = "kameo", feature = "ractor"))]
 #[test]
 fn a_till_of_each_framework_answers_in_the_same_way() {
     for example in ["shop_actix", "shop_kameo", "shop_ractor"] {
-        let ended = Example::start(example, &[]).end();
-        assert_eq!(ended.code, Some(0), "{ended:?}");
+        let output = Example::start(example, &[]).finish();
+        assert_eq!(output.code, Some(0), "{output:?}");
         let expected =
             ["tea: Ok(250)", "cup: Ok(900)", "horse: Err(\"order 3: there is no horse\")"];
-        assert_eq!(ended.stdout, expected, "{example}");
+        assert_eq!(output.stdout, expected, "{example}");
     }
 }
 
 #[cfg(feature = "tls")]
 #[test]
 fn tls_lets_in_who_has_a_certificate_and_says_why_the_stranger_stays_out() {
-    let ended = Example::start("tls", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    let starts_with = |start: &str| ended.stdout.iter().find(|line| line.starts_with(start));
+    let output = Example::start("tls", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let starts_with = |start: &str| output.stdout.iter().find(|line| line.starts_with(start));
     let [bob, dan] = ["bob: hello bob, says ", "dan: hello dan, says "]
         .map(|start| starts_with(start).unwrap().trim_start_matches(start));
     let [before, after] = [bob, dan].map(|names| names.split_once("ada-").unwrap().1);
-    assert_ne!(before, after, "{ended:?}");
+    assert_ne!(before, after, "{output:?}");
     let mallory = starts_with("mallory: ").unwrap();
-    assert!(mallory.contains("does not know the authority"), "{ended:?}");
+    assert!(mallory.contains("does not know the authority"), "{output:?}");
 }
 
 #[test]
 fn wordcount_counts_small_files_exactly() {
-    let one = input("one.txt", "The cat, the HAT; the_cat!\r\n\nÜber 42 über".as_bytes());
-    let two = input("two.txt", b"cat x\n");
-    let ended = Example::start("wordcount", &[&one, &two]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let one = write_input("one.txt", "The cat, the HAT; the_cat!\r\n\nÜber 42 über".as_bytes());
+    let two = write_input("two.txt", b"cat x\n");
+    let output = Example::start("wordcount", &[&one, &two]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
     let expected =
         ["3 cat", "3 the", "2 über", "1 42", "1 hat", "1 x", "total 11 words 6 distinct"];
-    assert_eq!(ended.stdout[..expected.len()], expected);
-    assert_eq!(ended.stdout.last().map(String::as_str), Some(CHECKED));
+    assert_eq!(output.stdout[..expected.len()], expected);
+    assert_eq!(output.stdout.last().map(String::as_str), Some(CHECKED));
 }
 
 #[test]
 fn wordcount_joins_no_words_across_files_and_cuts_none_in_long_lines() {
-    let one = input("border-one.txt", b"over");
-    let two = input("border-two.txt", "lap ".repeat(100_000).as_bytes());
-    let ended = Example::start("wordcount", &[&one, &two]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let one = write_input("border-one.txt", b"over");
+    let two = write_input("border-two.txt", "lap ".repeat(100_000).as_bytes());
+    let output = Example::start("wordcount", &[&one, &two]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
     let expected = ["100000 lap", "1 over", "total 100001 words 2 distinct"];
-    assert_eq!(ended.stdout[..expected.len()], expected);
+    assert_eq!(output.stdout[..expected.len()], expected);
 }
 
 #[test]
 fn wordcount_takes_empty_input() {
-    let empty = input("empty.txt", b"");
+    let empty = write_input("empty.txt", b"");
     for arguments in [vec![empty.as_str()], vec!["--kill-one", empty.as_str()]] {
-        let ended = Example::start("wordcount", &arguments).end();
-        assert_eq!(ended.code, Some(0), "{ended:?}");
-        assert_eq!(ended.stdout[0], "total 0 words 0 distinct");
+        let output = Example::start("wordcount", &arguments).finish();
+        assert_eq!(output.code, Some(0), "{output:?}");
+        assert_eq!(output.stdout[0], "total 0 words 0 distinct");
     }
 }
 
 #[test]
 fn wordcount_counts_exactly_although_a_worker_is_killed() {
-    let (text, expected) = generated();
-    let file = input("generated.txt", text.as_bytes());
-    let ended = Example::start("wordcount", &["--kill-one", &file]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert_eq!(ended.stdout[..expected.len()], expected);
-    assert_eq!(ended.stdout.last().map(String::as_str), Some(CHECKED));
-    assert!(ended.stdout.iter().any(|line| line.ends_with("gone")), "{ended:?}");
-    assert!(ended.stderr.iter().any(|line| line.contains("killing worker")), "{ended:?}");
+    let (text, expected) = generate_input();
+    let file = write_input("generated.txt", text.as_bytes());
+    let output = Example::start("wordcount", &["--kill-one", &file]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(output.stdout[..expected.len()], expected);
+    assert_eq!(output.stdout.last().map(String::as_str), Some(CHECKED));
+    assert!(output.stdout.iter().any(|line| line.ends_with("gone")), "{output:?}");
+    assert!(output.stderr.iter().any(|line| line.contains("killing worker")), "{output:?}");
 }
 
 #[test]
 fn wordcount_refuses_what_it_cannot_read_in_one_line() {
-    let folder = env!("CARGO_TARGET_TMPDIR");
-    let missing = format!("{folder}/no-such-file.txt");
-    for arguments in [&[missing.as_str()][..], &[folder], &["--zip"], &["--kill-one", &missing]] {
-        let ended = Example::start("wordcount", arguments).end();
-        assert_eq!(ended.code, Some(2), "{arguments:?}: {ended:?}");
-        assert_eq!(ended.stderr.len(), 1, "{arguments:?}: {ended:?}");
-        assert!(ended.stdout.is_empty(), "{arguments:?}: {ended:?}");
+    let directory = env!("CARGO_TARGET_TMPDIR");
+    let missing = format!("{directory}/no-such-file.txt");
+    for arguments in [&[missing.as_str()][..], &[directory], &["--zip"], &["--kill-one", &missing]]
+    {
+        let output = Example::start("wordcount", arguments).finish();
+        assert_eq!(output.code, Some(2), "{arguments:?}: {output:?}");
+        assert_eq!(output.stderr.len(), 1, "{arguments:?}: {output:?}");
+        assert!(output.stdout.is_empty(), "{arguments:?}: {output:?}");
     }
 }
 
 #[cfg(unix)]
 #[test]
 fn wordcount_fails_when_every_worker_is_killed() {
-    let file = input("all-killed.txt", generated().0.repeat(4).as_bytes());
+    let file = write_input("all-killed.txt", generate_input().0.repeat(4).as_bytes());
     let mut wordcount = Example::start("wordcount", &[&file]);
     for number in 1..=3 {
-        kill(&wordcount.worker(number));
+        kill(&wordcount.worker_pid(number));
     }
-    let ended = wordcount.end();
-    assert_eq!(ended.code, Some(1), "{ended:?}");
-    let last = ended.stderr.last().map(String::as_str).unwrap_or_default();
-    assert!(last.contains("every worker is gone"), "{ended:?}");
-    assert!(ended.stdout.is_empty(), "{ended:?}");
+    let output = wordcount.finish();
+    assert_eq!(output.code, Some(1), "{output:?}");
+    let last = output.stderr.last().map(String::as_str).unwrap_or_default();
+    assert!(last.contains("every worker is gone"), "{output:?}");
+    assert!(output.stdout.is_empty(), "{output:?}");
 }
 
 #[cfg(unix)]
 #[test]
 fn workers_end_when_their_coordinator_is_killed() {
-    let file = input("orphans.txt", generated().0.repeat(4).as_bytes());
+    let file = write_input("orphans.txt", generate_input().0.repeat(4).as_bytes());
     let mut wordcount = Example::start("wordcount", &[&file]);
     for number in 1..=3 {
-        wordcount.worker(number);
+        wordcount.worker_pid(number);
     }
     wordcount.child.kill().unwrap();
     // Stderr closes only when all workers have exited.
-    let ended = wordcount.end();
-    assert_eq!(ended.code, None, "{ended:?}");
+    let output = wordcount.finish();
+    assert_eq!(output.code, None, "{output:?}");
 }
 
 #[test]
 fn schema_prints_the_table_that_is_committed() {
-    let ended = Example::start("schema", &["print"]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let output = Example::start("schema", &["print"]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
     let committed = std::fs::read_to_string("schema.txt").unwrap();
     let lines: Vec<_> = committed.lines().filter(|line| !line.starts_with('#')).collect();
-    assert_eq!(ended.stdout, lines);
-    let ended = Example::start("schema", &["check", "schema.txt"]).end();
-    assert_eq!((ended.code, ended.stdout.len()), (Some(0), 0), "{ended:?}");
+    assert_eq!(output.stdout, lines);
+    let output = Example::start("schema", &["check", "schema.txt"]).finish();
+    assert_eq!((output.code, output.stdout.len()), (Some(0), 0), "{output:?}");
 }
 
 #[test]
 fn schema_passes_additions_and_fails_for_each_incompatible_change() {
     let check = |name: &str, table: &str| {
-        let file = input(name, table.as_bytes());
-        let ended = Example::start("schema", &["check", &file]).end();
-        (ended.code, ended.stdout)
+        let file = write_input(name, table.as_bytes());
+        let output = Example::start("schema", &["check", &file]).finish();
+        (output.code, output.stdout)
     };
-    let (code, said) = check("fewer.txt", "shop.v1.Checkout bincode -\n");
-    assert_eq!(code, Some(0), "{said:?}");
+    let (code, lines) = check("fewer.txt", "shop.v1.Checkout bincode -\n");
+    assert_eq!(code, Some(0), "{lines:?}");
     let notes = [
         "note: `shop.v1.AddItem` is new",
         "note: `shop.v1.Checkout` is accepted as json too",
         "note: `shop.v2.AddItem` is new",
     ];
-    assert_eq!(said, notes);
+    assert_eq!(lines, notes);
 
     let other = "shop.v0.Gone json -\nshop.v1.AddItem json,bincode -\n\
                  shop.v1.Checkout bincode,json -\nshop.v2.AddItem bincode,json 00000000000000ff\n";
-    let (code, said) = check("other.txt", other);
-    assert_eq!(code, Some(1), "{said:?}");
+    let (code, lines) = check("other.txt", other);
+    assert_eq!(code, Some(1), "{lines:?}");
     let incompatible = [
         "incompatible: `shop.v0.Gone` is gone",
         "incompatible: `shop.v1.AddItem` is sent as bincode, no longer as json",
@@ -177,65 +178,65 @@ fn schema_passes_additions_and_fails_for_each_incompatible_change() {
         "incompatible: `shop.v2.AddItem` has changed its schema from 00000000000000ff to \
          5f2e0b19c4d78a36",
     ];
-    assert_eq!(said, incompatible);
+    assert_eq!(lines, incompatible);
 }
 
 #[test]
 fn schema_refuses_what_it_cannot_read_in_one_line() {
-    let broken = input("broken.txt", b"shop.v1.AddItem\n");
+    let broken = write_input("broken.txt", b"shop.v1.AddItem\n");
     for arguments in [&["check", broken.as_str()][..], &["check", "no-such-file"], &["check"], &[]]
     {
-        let ended = Example::start("schema", arguments).end();
-        assert_eq!((ended.code, ended.stderr.len()), (Some(2), 1), "{arguments:?}: {ended:?}");
+        let output = Example::start("schema", arguments).finish();
+        assert_eq!((output.code, output.stderr.len()), (Some(2), 1), "{arguments:?}: {output:?}");
     }
 }
 
 #[test]
 fn chat_carries_lines_both_ways_and_announces_who_comes_and_goes() {
     let (mut ada, seed) = open_room();
-    let mut bob = enter(&seed, "bob", &["ada"]);
+    let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
-    let mut cleo = enter(&seed, "cleo", &["ada", "bob"]);
+    let mut cleo = join_room(&seed, "cleo", &["ada", "bob"]);
     bob.stdout.expect("* cleo is here");
     ada.stdout.expect("* cleo is here");
 
-    ada.say("hello");
+    ada.write_line("hello");
     bob.stdout.expect("ada: hello");
     cleo.stdout.expect("ada: hello");
-    bob.say("hi \u{1b}[2Jada");
+    bob.write_line("hi \u{1b}[2Jada");
     ada.stdout.expect("bob: hi [2Jada");
     cleo.stdout.expect("bob: hi [2Jada");
 
-    assert_eq!(bob.end().code, Some(0));
+    assert_eq!(bob.finish().code, Some(0));
     ada.stdout.expect("* bob left");
     drop(cleo);
     ada.stdout.expect("* cleo left");
-    assert_eq!(ada.end().code, Some(0));
+    assert_eq!(ada.finish().code, Some(0));
 }
 
 #[test]
 fn chat_goes_on_without_who_opened_it_and_loses_no_last_words() {
     let (mut ada, seed) = open_room();
-    let mut bob = enter(&seed, "bob", &["ada"]);
+    let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
-    let mut cleo = enter(&seed, "cleo", &["ada", "bob"]);
+    let mut cleo = join_room(&seed, "cleo", &["ada", "bob"]);
     ada.stdout.expect("* cleo is here");
-    ada.say("bye");
-    assert_eq!(ada.end().code, Some(0));
+    ada.write_line("bye");
+    assert_eq!(ada.finish().code, Some(0));
     bob.stdout.expect("ada: bye");
     bob.stdout.expect("* ada left");
-    cleo.say("and now?");
+    cleo.write_line("and now?");
     bob.stdout.expect("cleo: and now?");
 }
 
 #[test]
 fn chat_loses_no_line_of_a_long_paste() {
     let (mut ada, seed) = open_room();
-    let mut bob = enter(&seed, "bob", &["ada"]);
+    let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
     let lines: Vec<String> = (0..5_000).map(|n| format!("line {n}")).collect();
-    bob.say(&lines.join("\n"));
-    assert_eq!(bob.end().code, Some(0));
+    bob.write_line(&lines.join("\n"));
+    assert_eq!(bob.finish().code, Some(0));
     for line in lines {
         assert_eq!(ada.stdout.find(|_| true), format!("bob: {line}"));
     }
@@ -255,55 +256,55 @@ fn chat_says_in_one_line_what_is_wrong() {
         (&["--seed", &closed, "--name", "bob"], 1, "nobody lets this node in"),
     ];
     for (arguments, code, text) in cases {
-        let ended = Example::start("chat", arguments).end();
-        assert_eq!(ended.code, Some(code), "{arguments:?}: {ended:?}");
-        assert_eq!(ended.stderr.len(), 1, "{arguments:?}: {ended:?}");
-        assert!(ended.stderr[0].contains(text), "{arguments:?}: {ended:?}");
+        let output = Example::start("chat", arguments).finish();
+        assert_eq!(output.code, Some(code), "{arguments:?}: {output:?}");
+        assert_eq!(output.stderr.len(), 1, "{arguments:?}: {output:?}");
+        assert!(output.stderr[0].contains(text), "{arguments:?}: {output:?}");
     }
 }
 
 #[cfg(feature = "store")]
 #[test]
 fn clinics_end_with_the_same_records_although_one_is_killed() {
-    let ended = Example::start("clinics", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert!(ended.stdout[1].starts_with("the hub has 8000 visits"), "{ended:?}");
+    let output = Example::start("clinics", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stdout[1].starts_with("the hub has 8000 visits"), "{output:?}");
 }
 
 #[cfg(feature = "entities")]
 #[test]
 fn heroes_have_all_that_they_have_found_although_processes_come_and_go() {
-    let ended = Example::start("entities", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    let [.., anew, sums] = &ended.stdout[..] else { panic!("{ended:?}") };
-    assert!(!anew.starts_with("0 heroes"), "{ended:?}");
+    let output = Example::start("entities", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let [.., state_losses, sums] = &output.stdout[..] else { panic!("{output:?}") };
+    assert!(!state_losses.starts_with("0 heroes"), "{output:?}");
     let numbers = |word: &str| word.parse::<u64>().ok();
     let sums: Vec<_> = sums.split(' ').filter_map(numbers).collect();
-    assert!(sums.len() == 2 && sums[0] == sums[1] && sums[0] > 0, "{ended:?}");
+    assert!(sums.len() == 2 && sums[0] == sums[1] && sums[0] > 0, "{output:?}");
 }
 
 #[test]
 fn farm_has_every_job_done_although_a_worker_is_killed() {
-    let ended = Example::start("farm", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    let last = ended.stdout.last().map(String::as_str).unwrap_or_default();
+    let output = Example::start("farm", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let last = output.stdout.last().map(String::as_str).unwrap_or_default();
     assert_eq!(last, "all 10000 jobs are done: 664579 prime numbers below 10000000");
-    let workers = ended.stdout.iter().filter(|line| line.starts_with("process ")).count();
-    assert_eq!(workers, 4, "{ended:?}");
+    let workers = output.stdout.iter().filter(|line| line.starts_with("process ")).count();
+    assert_eq!(workers, 4, "{output:?}");
 }
 
 #[test]
 fn cluster_takes_its_expected_course() {
-    let ended = Example::start("cluster", &[]).end();
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    let said = |wanted: &str| ended.stdout.iter().any(|line| line.ends_with(wanted));
-    for wanted in [
+    let output = Example::start("cluster", &[]).finish();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let has_line = |expected: &str| output.stdout.iter().any(|line| line.ends_with(expected));
+    for expected in [
         "ada Up  bob Up  cleo Up  dan Up  eve Up",
         "ada Up  bob Up  cleo Up?  dan Up  eve Up",
         "ada Up  bob Up  cleo Up  eve Up",
         "everything took the expected course",
     ] {
-        assert!(said(wanted), "`{wanted}` in {ended:?}");
+        assert!(has_line(expected), "`{expected}` in {output:?}");
     }
 }
 
@@ -317,7 +318,7 @@ struct Example {
 
 /// The exit code of an example, and the output lines not yet consumed.
 #[derive(Debug)]
-struct Ended {
+struct ExampleOutput {
     code: Option<i32>,
     stdout: Vec<String>,
     stderr: Vec<String>,
@@ -330,29 +331,29 @@ impl Example {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let stdout = Lines::of(child.stdout.take().unwrap());
-        let stderr = Lines::of(child.stderr.take().unwrap());
+        let stdout = Lines::new(child.stdout.take().unwrap());
+        let stderr = Lines::new(child.stderr.take().unwrap());
         Self { stdin: child.stdin.take(), child, stdout, stderr }
     }
 
-    fn say(&mut self, line: &str) {
+    fn write_line(&mut self, line: &str) {
         writeln!(self.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
     /// Reads the process ID of a `wordcount` worker from stderr.
-    fn worker(&mut self, number: u32) -> String {
-        let begin = format!("wordcount: worker {number} is process ");
-        let line = self.stderr.find(|line| line.starts_with(&begin));
-        line[begin.len()..].split(',').next().unwrap().to_owned()
+    fn worker_pid(&mut self, number: u32) -> String {
+        let prefix = format!("wordcount: worker {number} is process ");
+        let line = self.stderr.find(|line| line.starts_with(&prefix));
+        line[prefix.len()..].split(',').next().unwrap().to_owned()
     }
 
     /// Closes stdin and waits for the process to exit.
-    fn end(mut self) -> Ended {
+    fn finish(mut self) -> ExampleOutput {
         drop(self.stdin.take());
         let (stdout, stderr) = (self.stdout.rest(), self.stderr.rest());
         // Both outputs are closed, so the process has exited or is about to exit.
         let code = self.child.wait().unwrap().code();
-        Ended { code, stdout, stderr }
+        ExampleOutput { code, stdout, stderr }
     }
 }
 
@@ -370,7 +371,7 @@ struct Lines {
 }
 
 impl Lines {
-    fn of(output: impl Read + Send + 'static) -> Self {
+    fn new(output: impl Read + Send + 'static) -> Self {
         let (sender, lines) = channel();
         thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -379,19 +380,19 @@ impl Lines {
                 }
             }
         });
-        Self { lines, deadline: Instant::now() + PATIENCE }
+        Self { lines, deadline: Instant::now() + TIMEOUT }
     }
 
-    /// Skips lines until a line equals `wanted`.
-    fn expect(&mut self, wanted: &str) {
-        self.find(|line| line == wanted);
+    /// Skips lines until a line equals `expected`.
+    fn expect(&mut self, expected: &str) {
+        self.find(|line| line == expected);
     }
 
-    fn find(&mut self, is_wanted: impl Fn(&str) -> bool) -> String {
+    fn find(&mut self, predicate: impl Fn(&str) -> bool) -> String {
         let mut seen = Vec::new();
         loop {
-            match self.lines.recv_timeout(self.left()) {
-                Ok(line) if is_wanted(&line) => return line,
+            match self.lines.recv_timeout(self.time_left()) {
+                Ok(line) if predicate(&line) => return line,
                 Ok(line) => seen.push(line),
                 Err(error) => panic!("the line did not come ({error}), but {seen:#?}"),
             }
@@ -400,14 +401,17 @@ impl Lines {
 
     fn rest(&mut self) -> Vec<String> {
         let mut seen = Vec::new();
-        while let Ok(line) = self.lines.recv_timeout(self.left()) {
+        while let Ok(line) = self.lines.recv_timeout(self.time_left()) {
             seen.push(line);
         }
-        assert!(self.left() > Duration::ZERO, "the output did not end in time, after {seen:#?}");
+        assert!(
+            self.time_left() > Duration::ZERO,
+            "the output did not end in time, after {seen:#?}"
+        );
         seen
     }
 
-    fn left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }
@@ -415,12 +419,12 @@ impl Lines {
 /// Returns the path of an example's executable. `target/<profile>/examples` is a sibling of this
 /// test's directory, `target/<profile>/deps`.
 fn program(name: &str) -> PathBuf {
-    let this = std::env::current_exe().unwrap();
-    let profile = this.parent().and_then(Path::parent).unwrap();
+    let test_binary = std::env::current_exe().unwrap();
+    let profile = test_binary.parent().and_then(Path::parent).unwrap();
     profile.join("examples").join(format!("{name}{}", std::env::consts::EXE_SUFFIX))
 }
 
-fn input(name: &str, bytes: &[u8]) -> String {
+fn write_input(name: &str, bytes: &[u8]) -> String {
     let path = format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&path, bytes).unwrap();
     path
@@ -428,7 +432,7 @@ fn input(name: &str, bytes: &[u8]) -> String {
 
 /// Returns a text and the expected output of `wordcount`. `word29` is the most frequent word, and
 /// `word0` the rarest.
-fn generated() -> (String, Vec<String>) {
+fn generate_input() -> (String, Vec<String>) {
     let paragraph: String =
         (0..30).map(|n| format!("Word{n}, ").repeat(n + 1) + "\n").collect::<String>();
     let mut expected: Vec<String> =
@@ -440,19 +444,19 @@ fn generated() -> (String, Vec<String>) {
 /// Opens a chat room as ada, and returns the process and its endpoint.
 fn open_room() -> (Example, String) {
     let mut ada = Example::start("chat", &["--listen", "tcp://127.0.0.1:0", "--name", "ada"]);
-    let begin = "* the room is open at ";
-    let line = ada.stdout.find(|line| line.starts_with(begin));
+    let prefix = "* the room is open at ";
+    let line = ada.stdout.find(|line| line.starts_with(prefix));
     ada.stdout.expect("* you are in the room");
-    (ada, line[begin.len()..].to_owned())
+    (ada, line[prefix.len()..].to_owned())
 }
 
 /// Joins a chat room, and waits until the new participant has seen all `others`.
-fn enter(seed: &str, name: &str, others: &[&str]) -> Example {
+fn join_room(seed: &str, name: &str, others: &[&str]) -> Example {
     let mut chat = Example::start("chat", &["--seed", seed, "--name", name]);
     let mut missing: Vec<_> = others.iter().map(|other| format!("* {other} is here")).collect();
     while !missing.is_empty() {
-        let line = chat.stdout.find(|line| missing.iter().any(|it| it == line));
-        missing.retain(|it| *it != line);
+        let line = chat.stdout.find(|line| missing.iter().any(|expected| expected == line));
+        missing.retain(|expected| *expected != line);
     }
     chat
 }
@@ -467,10 +471,10 @@ fn closed_endpoint() -> (TcpSocket, String) {
 }
 
 #[cfg(unix)]
-fn kill(process: &str) {
-    assert!(Command::new("kill").args(["-KILL", process]).status().unwrap().success());
+fn kill(pid: &str) {
+    assert!(Command::new("kill").args(["-KILL", pid]).status().unwrap().success());
 }
 
 const CHECKED: &str = "checked: the same as a count in one process";
 /// The timeout for an example's whole run.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

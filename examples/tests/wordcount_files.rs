@@ -21,9 +21,12 @@ fn one_text_counts_alike_however_it_is_saved() {
         ("utf16be.txt", utf16(u16::to_be_bytes)),
         ("decomposed.txt", decomposed.into()),
     ] {
-        let ended = count(name, &bytes);
-        let said = String::from_utf8(ended.stdout).unwrap();
-        assert!(said.starts_with("2 café\n1 naïve\ntotal 3 words 2 distinct\n"), "{name}: {said}");
+        let output = count(name, &bytes);
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            stdout.starts_with("2 café\n1 naïve\ntotal 3 words 2 distinct\n"),
+            "{name}: {stdout}"
+        );
     }
 }
 
@@ -34,11 +37,11 @@ fn files_in_unknown_encodings_are_refused_by_name() {
         ("utf16-no-mark.txt", b"c\0a\0f\0e\0"),
         ("utf16-cut.txt", b"\xff\xfec\0a"),
     ] {
-        let ended = count(name, bytes);
-        let said = String::from_utf8(ended.stderr).unwrap();
-        assert_eq!((ended.status.code(), said.lines().count()), (Some(2), 1), "{said}");
-        assert!(said.contains(name) && said.contains("save it as UTF-8"), "{said}");
-        assert!(ended.stdout.is_empty(), "{name}");
+        let output = count(name, bytes);
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), stderr.lines().count()), (Some(2), 1), "{stderr}");
+        assert!(stderr.contains(name) && stderr.contains("save it as UTF-8"), "{stderr}");
+        assert!(output.stdout.is_empty(), "{name}");
     }
 }
 
@@ -47,8 +50,8 @@ fn count(name: &str, bytes: &[u8]) -> Output {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::write(&file, bytes).unwrap();
     // This test is in `target/<profile>/deps`, and the examples are in `target/<profile>/examples`.
-    let this = std::env::current_exe().unwrap();
-    let profile = this.parent().and_then(Path::parent).unwrap();
+    let test_binary = std::env::current_exe().unwrap();
+    let profile = test_binary.parent().and_then(Path::parent).unwrap();
     let program = format!("wordcount{}", std::env::consts::EXE_SUFFIX);
     Command::new(profile.join("examples").join(program)).arg(file).output().unwrap()
 }

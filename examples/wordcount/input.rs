@@ -50,39 +50,40 @@ impl Command {
 pub(crate) fn read(files: &[PathBuf]) -> Result<Vec<String>, Failure> {
     let read = |path: &PathBuf| {
         let text = fs::read(path).map_err(|error| error.to_string()).and_then(|file| decode(&file));
-        text.map_err(|why| Failure::usage(format!("cannot read {}: {why}", path.display())))
+        text.map_err(|reason| Failure::usage(format!("cannot read {}: {reason}", path.display())))
     };
     files.iter().map(read).collect()
 }
 
 /// Decodes a file as UTF-8, or in the encoding indicated by its byte-order mark.
 fn decode(file: &[u8]) -> Result<String, String> {
-    let (text, encoding, is_damaged) = UTF_8.decode(file);
+    let (text, encoding, had_errors) = UTF_8.decode(file);
     // UTF-16 without a byte-order mark can be valid UTF-8, but then contains NUL characters.
-    if is_damaged || text.contains('\0') {
+    if had_errors || text.contains('\0') {
         return Err(format!("it is no text in {}; save it as UTF-8", encoding.name()));
     }
     Ok(text.nfc().collect())
 }
 
 /// Returns the project's own source and documentation files.
-pub(crate) fn own_files() -> Result<Vec<PathBuf>, Failure> {
+pub(crate) fn project_files() -> Result<Vec<PathBuf>, Failure> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let mut found = Vec::new();
     let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", root.display()));
-    find(root, &mut found).map_err(unreadable)?;
+    collect_files(root, &mut found).map_err(unreadable)?;
     found.sort();
     Ok(found)
 }
 
-fn find(folder: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn collect_files(directory: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let (path, kind) = entry.and_then(|entry| Ok((entry.path(), entry.file_type()?)))?;
         let name = path.file_name().unwrap_or_default();
         let is_hidden = name.as_encoded_bytes().starts_with(b".");
-        let is_text = path.extension().is_some_and(|end| end == "md" || end == "rs");
+        let is_text =
+            path.extension().is_some_and(|extension| extension == "md" || extension == "rs");
         if kind.is_dir() && !is_hidden && name != "target" {
-            find(&path, found)?;
+            collect_files(&path, found)?;
         } else if kind.is_file() && is_text {
             found.push(path);
         }

@@ -43,7 +43,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::error::{AddressError, Excerpt};
 use self::grammar::{
-    MAX_TEXT, canonical_host, check_length, check_scheme, check_system, parse_endpoint,
+    MAX_TEXT_BYTES, canonical_host, check_length, check_scheme, check_system, parse_endpoint,
     split_scheme,
 };
 #[doc(hidden)]
@@ -63,7 +63,7 @@ pub use self::normalize::{tidy, with_scheme};
 /// # Ok::<(), tellwire::address::AddressError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Endpoint(Arc<Spelling>);
+pub struct Endpoint(Arc<CanonicalText>);
 
 impl Endpoint {
     /// Creates an endpoint from its parts. Brackets around an IPv6 host are optional.
@@ -72,14 +72,14 @@ impl Endpoint {
     /// Returns [`AddressError`] if the scheme or the host is invalid.
     pub fn new(scheme: &str, host: &str, port: u16) -> Result<Self, AddressError> {
         check_scheme(scheme)?;
-        Ok(Self(Spelling::join(scheme, None, &canonical_host(host)?, port)))
+        Ok(Self(CanonicalText::join(scheme, None, &canonical_host(host)?, port)))
     }
 
     /// Returns a copy of this endpoint with a different port, such as the port assigned to a
     /// listener.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
-        Self(Spelling::join(self.scheme(), None, self.0.bracketed_host(), port))
+        Self(CanonicalText::join(self.scheme(), None, self.0.bracketed_host(), port))
     }
 
     /// Returns the address of `system` at this endpoint.
@@ -93,7 +93,7 @@ impl Endpoint {
             return Err(AddressError::PortZero(Excerpt::of(self.as_str())));
         }
         let host = self.0.bracketed_host();
-        Ok(Address(Spelling::join(self.scheme(), Some(system), host, self.port())))
+        Ok(Address(CanonicalText::join(self.scheme(), Some(system), host, self.port())))
     }
 }
 
@@ -114,7 +114,7 @@ impl FromStr for Endpoint {
 /// The port is never 0, because other nodes must be able to dial the address. Addresses are ordered
 /// by host, numeric port, system and scheme. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address(Arc<Spelling>);
+pub struct Address(Arc<CanonicalText>);
 
 impl Address {
     /// Creates an address from its parts. Brackets around an IPv6 host are optional.
@@ -140,7 +140,7 @@ impl Address {
     /// Returns the endpoint to dial, which is the address without the system name.
     pub fn endpoint(&self) -> Endpoint {
         let host = self.0.bracketed_host();
-        Endpoint(Spelling::join(self.scheme(), None, host, self.port()))
+        Endpoint(CanonicalText::join(self.scheme(), None, host, self.port()))
     }
 }
 
@@ -149,7 +149,7 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let (scheme, authority) = split_scheme(text)?;
-        let (system, place) = authority
+        let (system, host_port) = authority
             .split_once('@')
             .ok_or_else(|| AddressError::SystemMissing(Excerpt::of(text)))?;
         if system.contains(':') {
@@ -157,7 +157,7 @@ impl FromStr for Address {
             // because the password may continue after the first `@`.
             return Err(AddressError::SystemInvalid(Excerpt::of(authority)));
         }
-        parse_endpoint(scheme, place)?.with_system(system)
+        parse_endpoint(scheme, host_port)?.with_system(system)
     }
 }
 
@@ -186,9 +186,9 @@ impl FromStr for Uid {
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let invalid = || AddressError::UidInvalid(Excerpt::of(text));
-        let strict =
+        let is_canonical =
             text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if !strict {
+        if !is_canonical {
             return Err(invalid());
         }
         u64::from_str_radix(text, 16).map(Self).map_err(|_| invalid())
@@ -228,7 +228,7 @@ impl FromStr for UniqueAddress {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        check_length(text, MAX_TEXT + "#0123456789abcdef".len())?;
+        check_length(text, MAX_TEXT_BYTES + "#0123456789abcdef".len())?;
         let (address, uid) =
             text.split_once('#').ok_or_else(|| AddressError::UidMissing(Excerpt::of(text)))?;
         Ok(Self::new(address.parse()?, uid.parse()?))
@@ -240,7 +240,7 @@ impl FromStr for UniqueAddress {
 ///
 /// Maps and sorted lists compare addresses frequently. To make comparisons fast, the offsets are
 /// cached, and the first bytes of the host are compared as a single integer.
-struct Spelling {
+struct CanonicalText {
     /// `scheme "://" [system "@"] host ":" port`, with every part validated and canonical.
     text: Box<str>,
     /// The end offset of the scheme.
@@ -255,7 +255,7 @@ struct Spelling {
     port: u16,
 }
 
-impl Spelling {
+impl CanonicalText {
     /// Joins validated parts. `host` must be canonical, including the brackets of an IPv6 address.
     fn join(scheme: &str, system: Option<&str>, host: &str, port: u16) -> Arc<Self> {
         let before_host = match system {
@@ -296,25 +296,25 @@ fn without_brackets(host: &str) -> &str {
 }
 
 // All other fields are derived from the text.
-impl PartialEq for Spelling {
+impl PartialEq for CanonicalText {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
     }
 }
 
-impl Eq for Spelling {}
+impl Eq for CanonicalText {}
 
-impl Hash for Spelling {
+impl Hash for CanonicalText {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.text.hash(state);
     }
 }
 
-impl Ord for Spelling {
+impl Ord for CanonicalText {
     // Host, port, system and scheme determine the text, so this ordering is consistent with `Eq`.
     fn cmp(&self, other: &Self) -> Ordering {
         let by_prefix = self.host_prefix.cmp(&other.host_prefix);
-        let is_short = |one: &Self| one.host_end - one.host_start <= size_of::<u128>();
+        let is_short = |text: &Self| text.host_end - text.host_start <= size_of::<u128>();
         let by_rest = || match is_short(self) && is_short(other) {
             true => Ordering::Equal,
             false => self.host().cmp(other.host()),
@@ -328,7 +328,7 @@ impl Ord for Spelling {
     }
 }
 
-impl PartialOrd for Spelling {
+impl PartialOrd for CanonicalText {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -338,8 +338,8 @@ impl PartialOrd for Spelling {
 /// order, because a host contains no zero byte.
 fn prefix(host: &str) -> u128 {
     let mut bytes = [0; size_of::<u128>()];
-    for (byte, from) in bytes.iter_mut().zip(host.bytes()) {
-        *byte = from;
+    for (byte, host_byte) in bytes.iter_mut().zip(host.bytes()) {
+        *byte = host_byte;
     }
     u128::from_be_bytes(bytes)
 }
@@ -408,7 +408,7 @@ macro_rules! text_conversions {
 text_conversions!(Endpoint);
 text_conversions!(Address);
 
-impl fmt::Debug for Spelling {
+impl fmt::Debug for CanonicalText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.text, f)
     }
@@ -536,9 +536,10 @@ mod tests {
             "2001:db8:1:2:3:4:5:6",
             "2001:db8:1:2:3:4:5:7",
         ];
-        let at = |host| [80, 9].map(|port| Address::new("tcp", "Chat", host, port).unwrap());
-        let all: Vec<_> = hosts.into_iter().flat_map(at).collect();
-        let parts = |it: &Address| (it.host().to_owned(), it.port());
+        let addresses_on =
+            |host| [80, 9].map(|port| Address::new("tcp", "Chat", host, port).unwrap());
+        let all: Vec<_> = hosts.into_iter().flat_map(addresses_on).collect();
+        let parts = |address: &Address| (address.host().to_owned(), address.port());
         for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
             assert_eq!(one.cmp(other), parts(one).cmp(&parts(other)), "{one} {other}");
         }
@@ -553,16 +554,16 @@ mod tests {
 
     #[test]
     fn unique_addresses_are_ordered_by_address_first() {
-        let at = |text, uid| UniqueAddress::new(address(text), Uid::new(uid));
-        assert!(at("tcp://A@a:1", 9) < at("tcp://A@b:1", 1));
-        assert!(at("tcp://A@a:1", 1) < at("tcp://A@a:1", 9));
+        let unique = |text, uid| UniqueAddress::new(address(text), Uid::new(uid));
+        assert!(unique("tcp://A@a:1", 9) < unique("tcp://A@b:1", 1));
+        assert!(unique("tcp://A@a:1", 1) < unique("tcp://A@a:1", 9));
     }
 
     #[test]
     fn an_excerpt_is_short_escaped_and_whole_characters_only() {
         assert_eq!(Excerpt::of("a\n\u{202e}b").to_string(), r#""a\n\u{202e}b""#);
-        let cut = Excerpt::of(&"\u{20ac}".repeat(100));
-        assert_eq!(cut.as_str(), "\u{20ac}".repeat(13));
-        assert!(cut.to_string().ends_with("\"..."));
+        let truncated = Excerpt::of(&"\u{20ac}".repeat(100));
+        assert_eq!(truncated.as_str(), "\u{20ac}".repeat(13));
+        assert!(truncated.to_string().ends_with("\"..."));
     }
 }

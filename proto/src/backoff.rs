@@ -24,10 +24,10 @@ impl Backoff {
         delay
     }
 
-    /// Returns the delay after `earlier` consecutive failures.
+    /// Returns the delay after `failures` consecutive failures.
     #[must_use]
-    pub fn delay_after(&self, earlier: u32) -> Duration {
-        self.min.saturating_mul(2u32.saturating_pow(earlier)).min(self.max)
+    pub fn delay_after(&self, failures: u32) -> Duration {
+        self.min.saturating_mul(2u32.saturating_pow(failures)).min(self.max)
     }
 
     /// Returns whether a failure has been counted since the last reset.
@@ -65,10 +65,10 @@ mod tests {
     fn waits_double_up_to_the_longest_within_their_jitter() {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-        for whole in [100, 200, 400, 800, 1000, 1000] {
-            let wait = backoff.next_jittered(&mut rng);
-            let whole = Duration::from_millis(whole);
-            assert!(wait >= whole / 2 && wait <= whole, "{wait:?} for {whole:?}");
+        for base_ms in [100, 200, 400, 800, 1000, 1000] {
+            let delay = backoff.next_jittered(&mut rng);
+            let base = Duration::from_millis(base_ms);
+            assert!(delay >= base / 2 && delay <= base, "{delay:?} for {base:?}");
         }
         backoff.reset();
         assert!(backoff.next_jittered(&mut rng) <= Duration::from_millis(100));

@@ -345,8 +345,8 @@ impl NodeEvent {
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AssociationUp { peer } => write!(f, "the association with {peer} is up"),
-            Self::AssociationDown { peer, why } => {
-                write!(f, "the association with {peer} has ended: {why}")
+            Self::AssociationDown { peer, why: reason } => {
+                write!(f, "the association with {peer} has ended: {reason}")
             }
             Self::NewIncarnation { previous, current } => {
                 write!(f, "{current} has restarted, and was {} before", previous.uid())
@@ -354,19 +354,21 @@ impl NodeEvent {
             Self::PossiblyLost { peer, count } => {
                 write!(f, "tells and replies to {peer} that may be lost: {count}")
             }
-            Self::GaveUp { peer, why } => write!(f, "gave up reaching {peer}: {why}"),
+            Self::GaveUp { peer, why: reason } => write!(f, "gave up reaching {peer}: {reason}"),
             Self::Quarantined { peer } => write!(f, "{peer} is quarantined"),
             Self::QuarantinedBy { peer } => write!(f, "{peer} has quarantined this node"),
-            Self::HandshakeRefused { peer: Some(peer), why, .. } => {
-                write!(f, "a handshake with {peer} was refused: {why}")
+            Self::HandshakeRefused { peer: Some(peer), why: reason, .. } => {
+                write!(f, "a handshake with {peer} was refused: {reason}")
             }
-            Self::HandshakeRefused { peer: None, why, .. } => {
-                write!(f, "a handshake was refused: {why}")
+            Self::HandshakeRefused { peer: None, why: reason, .. } => {
+                write!(f, "a handshake was refused: {reason}")
             }
             Self::Introduced { asked, answered } => write!(f, "{answered} answers at {asked}"),
             Self::ActorPanicked { path } => write!(f, "{path} panicked, and is stopped"),
-            Self::MembershipEnded { why } => write!(f, "this node is in no cluster: {why}"),
-            Self::Certificate { why } => f.write_str(why),
+            Self::MembershipEnded { why: reason } => {
+                write!(f, "this node is in no cluster: {reason}")
+            }
+            Self::Certificate { why: reason } => f.write_str(reason),
             Self::RegistryDiffers { peer, difference } => {
                 write!(f, "the codec registry of {peer} differs: {difference}")
             }

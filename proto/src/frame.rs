@@ -275,8 +275,8 @@ pub fn deadline(extensions: Extensions<'_>) -> Option<Duration> {
 }
 
 /// Encodes the remaining timeout of an ask as a header extension.
-pub fn deadline_record(wait: Duration) -> [u8; 7] {
-    let millis = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX).to_be_bytes();
+pub fn deadline_record(timeout: Duration) -> [u8; 7] {
+    let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).to_be_bytes();
     let [a, b, c, d] = millis;
     [EXT_DEADLINE, 0, 4, a, b, c, d]
 }
@@ -322,7 +322,7 @@ pub fn append_key(key: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
 /// Returns the reply formats that the original caller accepts, separated by spaces.
 pub fn reply_formats(extensions: Extensions<'_>) -> Option<&str> {
     let formats = extensions.get(EXT_REPLY_FORMATS)?;
-    std::str::from_utf8(formats).ok().filter(|it| it.len() <= LONGEST_REPLY_FORMATS)
+    std::str::from_utf8(formats).ok().filter(|text| text.len() <= LONGEST_REPLY_FORMATS)
 }
 
 /// Appends the header extension with the accepted reply formats.

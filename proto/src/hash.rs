@@ -14,10 +14,10 @@ pub fn fnv1a_32(bytes: impl Iterator<Item = u8>) -> u32 {
 
 /// Extends a 64-bit hash with more bytes. Start with [`EMPTY`].
 pub const fn add(mut hash: u64, bytes: &[u8]) -> u64 {
-    let mut at = 0;
-    while at < bytes.len() {
-        hash = step(hash, bytes[at]);
-        at += 1;
+    let mut index = 0;
+    while index < bytes.len() {
+        hash = step(hash, bytes[index]);
+        index += 1;
     }
     hash
 }

@@ -3,7 +3,7 @@
 //! Durations are written as `5s` and sizes as `16MiB`. The error for an unknown setting suggests
 //! the closest known name.
 //!
-//! The `knobs!` macro implements `Serialize` and `Deserialize` for a settings struct. Settings that
+//! The `settings_serde!` macro implements `Serialize` and `Deserialize` for a settings struct. Settings that
 //! the input omits keep their defaults. This module belongs to layer 0.
 
 use std::fmt;
@@ -19,12 +19,12 @@ pub use strsim::osa_distance as distance;
 pub trait Spelling<T> {
     /// Serializes a value.
     fn write<S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error>;
-    /// Deserializes a value that replaces or updates `before`.
-    fn read<'de, D: Deserializer<'de>>(before: T, deserializer: D) -> Result<T, D::Error>;
+    /// Deserializes a value that replaces or updates `previous`.
+    fn read<'de, D: Deserializer<'de>>(previous: T, deserializer: D) -> Result<T, D::Error>;
 
-    /// Appends the paths of all settings under `name` to `all`.
-    fn add_names(name: String, all: &mut Vec<String>) {
-        all.push(name);
+    /// Appends the paths of all settings under `name` to `names`.
+    fn add_names(name: String, names: &mut Vec<String>) {
+        names.push(name);
     }
 }
 
@@ -53,9 +53,9 @@ pub trait Knobs: Sized {
     /// Returns these settings, updated with the values in the input.
     fn change<'de, D: Deserializer<'de>>(self, deserializer: D) -> Result<Self, D::Error>;
 
-    /// Appends the path of each setting, such as `outbox.max_bytes`, to `all`. Each path starts
+    /// Appends the path of each setting, such as `outbox.max_bytes`, to `names`. Each path starts
     /// with `prefix`.
-    fn add_names(prefix: &str, all: &mut Vec<String>);
+    fn add_names(prefix: &str, names: &mut Vec<String>);
 }
 
 /// Serializes a value in the format `P`.
@@ -70,7 +70,7 @@ pub struct Read<T, P>(T, PhantomData<P>);
 struct TextOrNumber(&'static str);
 
 /// The value produced by `TextOrNumber`.
-enum Given {
+enum RawValue {
     Text(String),
     Number(u64),
 }
@@ -84,8 +84,8 @@ impl<'a, T, P> Written<'a, T, P> {
 
 impl<T, P> Read<T, P> {
     /// Creates a deserialization seed from the previous value.
-    pub fn new(before: T) -> Self {
-        Self(before, PhantomData)
+    pub fn new(previous: T) -> Self {
+        Self(previous, PhantomData)
     }
 }
 
@@ -111,15 +111,15 @@ impl Spelling<Duration> for Time {
         }
     }
 
-    fn read<'de, D: Deserializer<'de>>(_: Duration, from: D) -> Result<Duration, D::Error> {
-        match from.deserialize_any(TextOrNumber("a time, such as 5s"))? {
-            Given::Text(text) => time(&text).ok_or_else(|| {
+    fn read<'de, D: Deserializer<'de>>(_: Duration, deserializer: D) -> Result<Duration, D::Error> {
+        match deserializer.deserialize_any(TextOrNumber("a time, such as 5s"))? {
+            RawValue::Text(text) => parse_duration(&text).ok_or_else(|| {
                 D::Error::custom(format_args!(
                     "`{text}` is no time: write 250ms, 5s, 1m 30s or forever"
                 ))
             }),
-            Given::Number(0) => Ok(Duration::ZERO),
-            Given::Number(number) => Err(D::Error::custom(format_args!(
+            RawValue::Number(0) => Ok(Duration::ZERO),
+            RawValue::Number(number) => Err(D::Error::custom(format_args!(
                 "{number} has no unit: write \"{number}s\" or \"{number}ms\""
             ))),
         }
@@ -136,16 +136,16 @@ impl Spelling<Option<Duration>> for TimeOrNever {
 
     fn read<'de, D: Deserializer<'de>>(
         _: Option<Duration>,
-        from: D,
+        deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
-        match from.deserialize_any(TextOrNumber("a time, such as 5s, or never"))? {
-            Given::Text(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
-            Given::Text(text) => time(&text).map(Some).ok_or_else(|| {
+        match deserializer.deserialize_any(TextOrNumber("a time, such as 5s, or never"))? {
+            RawValue::Text(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
+            RawValue::Text(text) => parse_duration(&text).map(Some).ok_or_else(|| {
                 D::Error::custom(format_args!(
                     "`{text}` is no time: write 250ms, 5s, 1m 30s or never"
                 ))
             }),
-            Given::Number(number) => Err(D::Error::custom(format_args!(
+            RawValue::Number(number) => Err(D::Error::custom(format_args!(
                 "{number} has no unit: write \"{number}s\" or \"{number}ms\""
             ))),
         }
@@ -154,7 +154,7 @@ impl Spelling<Option<Duration>> for TimeOrNever {
 
 impl Spelling<usize> for Size {
     fn write<S: Serializer>(value: &usize, serializer: S) -> Result<S::Ok, S::Error> {
-        let unit = SIZES.iter().find(|(_, unit)| *value >= *unit && value % unit == 0);
+        let unit = SIZE_UNITS.iter().find(|(_, unit)| *value >= *unit && value % unit == 0);
         match unit {
             Some((name, unit)) if *unit > 1 => {
                 serializer.collect_str(&format_args!("{}{name}", value / unit))
@@ -163,17 +163,17 @@ impl Spelling<usize> for Size {
         }
     }
 
-    fn read<'de, D: Deserializer<'de>>(_: usize, from: D) -> Result<usize, D::Error> {
-        let given = from.deserialize_any(TextOrNumber("a size, such as 16MiB"))?;
-        let size = match &given {
-            Given::Text(text) => size(text),
-            Given::Number(number) => usize::try_from(*number).ok(),
+    fn read<'de, D: Deserializer<'de>>(_: usize, deserializer: D) -> Result<usize, D::Error> {
+        let raw = deserializer.deserialize_any(TextOrNumber("a size, such as 16MiB"))?;
+        let size = match &raw {
+            RawValue::Text(text) => parse_size(text),
+            RawValue::Number(number) => usize::try_from(*number).ok(),
         };
-        size.ok_or_else(|| match given {
-            Given::Text(text) => {
+        size.ok_or_else(|| match raw {
+            RawValue::Text(text) => {
                 D::Error::custom(format_args!("`{text}` is no size: write 65536, 64KiB or 16MiB"))
             }
-            Given::Number(number) => D::Error::custom(format_args!("{number} is too large")),
+            RawValue::Number(number) => D::Error::custom(format_args!("{number} is too large")),
         })
     }
 }
@@ -183,8 +183,8 @@ impl<T: Serialize + for<'de> Deserialize<'de>> Spelling<T> for Plain {
         value.serialize(serializer)
     }
 
-    fn read<'de, D: Deserializer<'de>>(_: T, from: D) -> Result<T, D::Error> {
-        T::deserialize(from)
+    fn read<'de, D: Deserializer<'de>>(_: T, deserializer: D) -> Result<T, D::Error> {
+        T::deserialize(deserializer)
     }
 }
 
@@ -193,63 +193,64 @@ impl<T: Serialize + Knobs> Spelling<T> for Nested {
         value.serialize(serializer)
     }
 
-    fn read<'de, D: Deserializer<'de>>(before: T, from: D) -> Result<T, D::Error> {
-        before.change(from)
+    fn read<'de, D: Deserializer<'de>>(previous: T, deserializer: D) -> Result<T, D::Error> {
+        previous.change(deserializer)
     }
 
-    fn add_names(name: String, all: &mut Vec<String>) {
-        T::add_names(&format!("{name}."), all);
+    fn add_names(name: String, names: &mut Vec<String>) {
+        T::add_names(&format!("{name}."), names);
     }
 }
 
 impl Visitor<'_> for TextOrNumber {
-    type Value = Given;
+    type Value = RawValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.0)
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<Given, E> {
+    fn visit_str<E>(self, text: &str) -> Result<RawValue, E> {
         // Environment variables supply numbers as strings.
-        Ok(text.trim().parse().map_or_else(|_| Given::Text(text.to_owned()), Given::Number))
+        Ok(text.trim().parse().map_or_else(|_| RawValue::Text(text.to_owned()), RawValue::Number))
     }
 
-    fn visit_u64<E>(self, number: u64) -> Result<Given, E> {
-        Ok(Given::Number(number))
+    fn visit_u64<E>(self, number: u64) -> Result<RawValue, E> {
+        Ok(RawValue::Number(number))
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Given, E> {
+    fn visit_i64<E: Error>(self, number: i64) -> Result<RawValue, E> {
         let number = u64::try_from(number);
-        number.map(Given::Number).map_err(|_| E::custom("it is less than nothing"))
+        number.map(RawValue::Number).map_err(|_| E::custom("it is less than nothing"))
     }
 }
 
 /// Parses a duration as the sum of numbers with units, such as `1m 30s`.
-fn time(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Some(Duration::MAX);
     }
     let (mut rest, mut sum) = (text.trim(), None);
     while !rest.is_empty() {
-        let (number, behind) = number(rest)?;
-        let end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
-        let (unit, later) = behind.split_at(end);
-        let (_, unit) = TIMES.iter().find(|(names, _)| names.contains(&unit))?;
+        let (number, suffix) = split_number(rest)?;
+        let end = suffix.find(|c: char| !c.is_alphabetic()).unwrap_or(suffix.len());
+        let (unit, remainder) = suffix.split_at(end);
+        let (_, unit) = DURATION_UNITS.iter().find(|(names, _)| names.contains(&unit))?;
         let part = Duration::try_from_secs_f64(number * unit).ok()?;
-        (sum, rest) = (Some(sum.unwrap_or(Duration::ZERO).checked_add(part)?), later.trim_start());
+        (sum, rest) =
+            (Some(sum.unwrap_or(Duration::ZERO).checked_add(part)?), remainder.trim_start());
     }
     sum
 }
 
-fn size(text: &str) -> Option<usize> {
-    let (number, unit) = number(text.trim())?;
-    let named = |(name, _): &&(&str, usize)| {
+fn parse_size(text: &str) -> Option<usize> {
+    let (number, unit) = split_number(text.trim())?;
+    let matches_unit = |(name, _): &&(&str, usize)| {
         // `16M`, `16MB` and `16MiB` are equivalent.
         let short = name.trim_end_matches("iB");
         let unit = unit.trim_end_matches(['B', 'b']).trim_end_matches('i');
         unit.eq_ignore_ascii_case(short.trim_end_matches('B'))
     };
-    let (_, unit) = SIZES.iter().find(named)?;
+    let (_, unit) = SIZE_UNITS.iter().find(matches_unit)?;
     let size = number * *unit as f64;
     let is_whole = size.fract() == 0.0 && size < usize::MAX as f64;
     #[expect(clippy::cast_possible_truncation, reason = "it fits, or is not used")]
@@ -257,7 +258,7 @@ fn size(text: &str) -> Option<usize> {
 }
 
 /// Parses a leading number, and returns the number and the remaining text.
-fn number(text: &str) -> Option<(f64, &str)> {
+fn split_number(text: &str) -> Option<(f64, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
     Some((number.parse().ok()?, rest.trim_start()))
@@ -277,7 +278,7 @@ pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
 
 /// Serializes a settings struct as a map, and deserializes the struct from a partial map. Each
 /// field names its [`Spelling`].
-macro_rules! knobs {
+macro_rules! settings_serde {
     ($($settings:ident { $($field:ident: $spelling:ident),* $(,)? })*) => {$(
         impl serde::Serialize for $settings {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -350,17 +351,17 @@ pub mod time_within {
     use super::{Spelling, Time};
 
     /// Serializes a duration.
-    pub fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        Time::write(value, to)
+    pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        Time::write(value, serializer)
     }
 
     /// Deserializes a duration.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        Time::read(Duration::ZERO, from)
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        Time::read(Duration::ZERO, deserializer)
     }
 }
 
-const TIMES: &[(&[&str], f64)] = &[
+const DURATION_UNITS: &[(&[&str], f64)] = &[
     (&["ns"], 1e-9),
     (&["us", "µs"], 1e-6),
     (&["ms"], 1e-3),
@@ -370,7 +371,8 @@ const TIMES: &[(&[&str], f64)] = &[
     (&["d"], 86_400.0),
 ];
 /// The size units, from largest to smallest.
-const SIZES: &[(&str, usize)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+const SIZE_UNITS: &[(&str, usize)] =
+    &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 #[cfg(test)]
 mod tests {
@@ -392,14 +394,10 @@ mod tests {
             settings.outbox.max_bytes += 1;
             settings.state.push_to = PushTo::Members(3);
             cluster.weakly_up_after = None;
-            let written = serde_json::to_string(&settings).unwrap();
-            assert_eq!(serde_json::from_str::<Settings>(&written).unwrap(), settings, "{written}");
-            let written = serde_json::to_string(&cluster).unwrap();
-            assert_eq!(
-                serde_json::from_str::<ClusterSettings>(&written).unwrap(),
-                cluster,
-                "{written}"
-            );
+            let json = serde_json::to_string(&settings).unwrap();
+            assert_eq!(serde_json::from_str::<Settings>(&json).unwrap(), settings, "{json}");
+            let json = serde_json::to_string(&cluster).unwrap();
+            assert_eq!(serde_json::from_str::<ClusterSettings>(&json).unwrap(), cluster, "{json}");
         }
     }
 
@@ -430,8 +428,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named_with_its_cure() {
-        let refusal = |text| serde_json::from_value::<Settings>(text).unwrap_err().to_string();
-        for (text, words) in [
+        let parse_error = |text| serde_json::from_value::<Settings>(text).unwrap_err().to_string();
+        for (text, expected) in [
             (json!({ "outbox": { "max_byte": 1 } }), "`max_byte`: `max_bytes` may be meant"),
             (json!({ "asociation": {} }), "`association` may be meant"),
             (json!({ "colour": 1 }), "no setting `colour`, but association, outbox"),
@@ -443,14 +441,14 @@ mod tests {
             (json!({ "outbox": { "max_bytes": "16 potatoes" } }), "`16 potatoes` is no size"),
             (json!({ "outbox": { "max_bytes": -1 } }), "less than nothing"),
         ] {
-            let refusal = refusal(text);
-            assert!(refusal.contains(words), "{refusal}");
+            let error = parse_error(text);
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
     fn letters_that_have_changed_places_are_one_mistake() {
-        for (one, other, apart) in [
+        for (left, right, edits) in [
             ("secret", "secret", 0),
             ("secrte", "secret", 1),
             ("secert", "secret", 1),
@@ -459,7 +457,7 @@ mod tests {
             ("", "seeds", 5),
             ("roles", "ports", 3),
         ] {
-            assert_eq!((distance(one, other), distance(other, one)), (apart, apart), "{one}");
+            assert_eq!((distance(left, right), distance(right, left)), (edits, edits), "{left}");
         }
     }
 
@@ -479,7 +477,7 @@ mod tests {
             ("1 MiB 3", None),
             ("99999999999999999999GiB", None),
         ] {
-            assert_eq!(size(text), expected, "{text}");
+            assert_eq!(parse_size(text), expected, "{text}");
         }
         let ms = Duration::from_millis;
         for (text, expected) in [
@@ -494,11 +492,11 @@ mod tests {
             ("-5s", None),
             ("99999999999999999999d", None),
         ] {
-            assert_eq!(time(text), expected, "{text}");
+            assert_eq!(parse_duration(text), expected, "{text}");
         }
         // The serialized form must parse back to the same duration.
-        for time_of in [ms(1), ms(1_500), Duration::from_nanos(1), Duration::from_micros(2_500)] {
-            assert_eq!(time(&format!("{time_of:?}")), Some(time_of));
+        for duration in [ms(1), ms(1_500), Duration::from_nanos(1), Duration::from_micros(2_500)] {
+            assert_eq!(parse_duration(&format!("{duration:?}")), Some(duration));
         }
     }
 }

@@ -18,33 +18,34 @@ use crate::wire::{self, FrameError, FrameKind};
 pub fn pack(frames: &[u8], out: &mut Vec<u8>) {
     let mut rest = frames;
     while !rest.is_empty() {
-        let (piece, later) = rest.split_at_checked(piece(rest)).unwrap_or((rest, &[]));
+        let (batch, tail) = rest.split_at_checked(batch_len(rest)).unwrap_or((rest, &[]));
         let start = out.len();
-        if piece.len() < WORTH_PACKING || !pack_one(piece, out) {
+        if batch.len() < MIN_COMPRESS_BYTES || !compress_batch(batch, out) {
             out.truncate(start);
-            out.extend_from_slice(piece);
+            out.extend_from_slice(batch);
         }
-        rest = later;
+        rest = tail;
     }
 }
 
 /// Returns the length in bytes of the leading frames that fit into a single pack. The first frame
 /// is always included.
-fn piece(frames: &[u8]) -> usize {
+fn batch_len(frames: &[u8]) -> usize {
     let mut rest = frames;
-    while let Some((_, later)) = wire::split_frame(rest) {
-        if frames.len() - later.len() > MOST_UNPACKED && rest.len() < frames.len() {
+    while let Some((_, tail)) = wire::split_frame(rest) {
+        if frames.len() - tail.len() > MAX_UNCOMPRESSED_BYTES && rest.len() < frames.len() {
             break;
         }
-        rest = later;
+        rest = tail;
     }
     frames.len() - rest.len()
 }
 
 /// Appends a single pack. Returns `false` if compression saves no space, or if `frames` exceeds the
 /// size limit of a pack.
-fn pack_one(frames: &[u8], out: &mut Vec<u8>) -> bool {
-    let Some(length) = u32::try_from(frames.len()).ok().filter(|_| frames.len() <= MOST_UNPACKED)
+fn compress_batch(frames: &[u8], out: &mut Vec<u8>) -> bool {
+    let Some(length) =
+        u32::try_from(frames.len()).ok().filter(|_| frames.len() <= MAX_UNCOMPRESSED_BYTES)
     else {
         return false;
     };
@@ -52,7 +53,7 @@ fn pack_one(frames: &[u8], out: &mut Vec<u8>) -> bool {
     out.extend_from_slice(&length.to_be_bytes());
     let body = out.len();
     out.resize(body + get_maximum_output_size(frames.len()), 0);
-    let packed = out.get_mut(body..).and_then(|room| compress_into(frames, room).ok());
+    let packed = out.get_mut(body..).and_then(|buffer| compress_into(frames, buffer).ok());
     out.truncate(body + packed.unwrap_or_default());
     packed.is_some()
         && out.len() - start < frames.len()
@@ -68,8 +69,8 @@ pub fn unpack(body: &[u8]) -> Result<Vec<u8>, FrameError> {
     let malformed = FrameError::Truncated { what: "pack" };
     let (length, packed) = body.split_first_chunk().ok_or(malformed)?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if length > MOST_UNPACKED {
-        return Err(FrameError::TooLarge { length, limit: MOST_UNPACKED });
+    if length > MAX_UNCOMPRESSED_BYTES {
+        return Err(FrameError::TooLarge { length, limit: MAX_UNCOMPRESSED_BYTES });
     }
     let mut frames = vec![0; length];
     match decompress_into(packed, &mut frames) {
@@ -80,9 +81,9 @@ pub fn unpack(body: &[u8]) -> Result<Vec<u8>, FrameError> {
 
 /// The maximum uncompressed size of a pack, in bytes. Bounds the memory that a peer can make this
 /// node allocate by sending a few bytes.
-const MOST_UNPACKED: usize = 256 * 1024;
+const MAX_UNCOMPRESSED_BYTES: usize = 256 * 1024;
 /// The minimum size, in bytes, at which compression is worth the CPU time.
-const WORTH_PACKING: usize = 256;
+const MIN_COMPRESS_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -97,30 +98,33 @@ mod tests {
     }
 
     /// Checks that `frames` survives a compression round trip, and returns the size on the wire.
-    fn travel(frames: &[u8]) -> usize {
-        let (mut packed, mut seen) = (Vec::new(), Vec::new());
+    fn round_trip(frames: &[u8]) -> usize {
+        let (mut packed, mut decoded) = (Vec::new(), Vec::new());
         pack(frames, &mut packed);
         let mut rest = &packed[..];
-        while let Some((raw, later)) = wire::split_frame(rest) {
+        while let Some((raw, tail)) = wire::split_frame(rest) {
             match raw.kind {
-                FrameKind::PACKED => seen.extend(unpack(raw.body).unwrap()),
-                _ => seen.extend_from_slice(&rest[..rest.len() - later.len()]),
+                FrameKind::PACKED => decoded.extend(unpack(raw.body).unwrap()),
+                _ => decoded.extend_from_slice(&rest[..rest.len() - tail.len()]),
             }
-            rest = later;
+            rest = tail;
         }
-        assert!(seen == frames, "{} bytes are {} now", frames.len(), seen.len());
+        assert!(decoded == frames, "{} bytes are {} now", frames.len(), decoded.len());
         packed.len()
     }
 
     #[test]
     fn what_is_packed_is_unpacked() {
-        assert!(travel(&frame(&[7; 1000]).repeat(3000)) < 100_000);
-        assert!(travel(&frame(&[7; MOST_UNPACKED + 1])) > MOST_UNPACKED, "too large for a pack");
+        assert!(round_trip(&frame(&[7; 1000]).repeat(3000)) < 100_000);
+        assert!(
+            round_trip(&frame(&[7; MAX_UNCOMPRESSED_BYTES + 1])) > MAX_UNCOMPRESSED_BYTES,
+            "too large for a pack"
+        );
         let mut random = fastrand::Rng::with_seed(1);
         let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(10_000).collect();
         let noise = frame(&noise);
-        assert_eq!(travel(&noise), noise.len(), "as it is");
-        assert_eq!(travel(&frame(&[7; 10])), 15);
+        assert_eq!(round_trip(&noise), noise.len(), "as it is");
+        assert_eq!(round_trip(&frame(&[7; 10])), 15);
     }
 
     #[test]

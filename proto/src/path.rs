@@ -212,7 +212,7 @@ impl IntoActorPath for Result<ActorPath, PathError> {
 #[non_exhaustive]
 pub enum PathError {
     /// The path is longer than 512 bytes. Shorten the path.
-    #[error("path of {length} bytes is too long, at most {MAX_PATH} are allowed")]
+    #[error("path of {length} bytes is too long, at most {MAX_PATH_BYTES} are allowed")]
     TooLong {
         /// The length of the rejected path in bytes, including the address.
         length: usize,
@@ -224,7 +224,7 @@ pub enum PathError {
         count: usize,
     },
     /// A segment is longer than 128 bytes. Shorten the segment.
-    #[error("path segment of {length} bytes is too long, at most {MAX_SEGMENT} are allowed")]
+    #[error("path segment of {length} bytes is too long, at most {MAX_SEGMENT_BYTES} are allowed")]
     SegmentTooLong {
         /// The length of the rejected segment, in bytes.
         length: usize,
@@ -291,19 +291,19 @@ fn address_length(text: &str) -> Result<usize, PathError> {
     }
     let (scheme, rest) =
         text.split_once("://").ok_or_else(|| PathError::NotRooted(Excerpt::of(text)))?;
-    let place = rest.find('/').unwrap_or(rest.len());
-    Ok(scheme.len() + "://".len() + place)
+    let authority_len = rest.find('/').unwrap_or(rest.len());
+    Ok(scheme.len() + "://".len() + authority_len)
 }
 
 fn check_length(length: usize) -> Result<(), PathError> {
-    if length <= MAX_PATH { Ok(()) } else { Err(PathError::TooLong { length }) }
+    if length <= MAX_PATH_BYTES { Ok(()) } else { Err(PathError::TooLong { length }) }
 }
 
 /// Validates a segment of `path`. The error quotes `path` if the segment alone would be
 /// uninformative.
 fn check_segment(segment: &str, path: &str) -> Result<(), PathError> {
     let length = segment.len();
-    if length > MAX_SEGMENT {
+    if length > MAX_SEGMENT_BYTES {
         return Err(PathError::SegmentTooLong { length });
     }
     match segment {
@@ -321,17 +321,17 @@ fn check_characters(segment: &str) -> Result<(), PathError> {
 }
 
 fn is_segment_character(c: char) -> bool {
-    c.is_ascii_alphanumeric() || SEGMENT_MARKS.contains(c)
+    c.is_ascii_alphanumeric() || SEGMENT_PUNCTUATION.contains(c)
 }
 
 /// The maximum length of a path in bytes, including the address.
-const MAX_PATH: usize = 512;
+const MAX_PATH_BYTES: usize = 512;
 /// The maximum number of segments in a path.
 const MAX_SEGMENTS: usize = 32;
 /// The maximum length of a segment, in bytes.
-const MAX_SEGMENT: usize = 128;
+const MAX_SEGMENT_BYTES: usize = 128;
 /// The characters allowed in a segment in addition to ASCII letters and digits.
-const SEGMENT_MARKS: &str = "-_.*$+:@&=,!~'";
+const SEGMENT_PUNCTUATION: &str = "-_.*$+:@&=,!~'";
 
 #[cfg(test)]
 mod tests {
@@ -361,10 +361,10 @@ mod tests {
     fn moving_between_nodes_keeps_the_local_part() {
         let echo = path("/user/echo");
         assert!(echo.is_local());
-        let there = echo.at(&node()).unwrap();
-        assert_eq!(there, path("tcp://Chat@10.0.0.1:2551/user/echo"));
-        assert_ne!(there, echo);
-        assert_eq!(there.without_address(), echo);
+        let remote = echo.at(&node()).unwrap();
+        assert_eq!(remote, path("tcp://Chat@10.0.0.1:2551/user/echo"));
+        assert_ne!(remote, echo);
+        assert_eq!(remote.without_address(), echo);
     }
 
     #[test]
@@ -395,11 +395,11 @@ mod tests {
 
     #[test]
     fn growing_a_path_with_an_address_counts_the_address() {
-        let room = 512 - node().as_str().len() - 3 * 129;
+        let remaining = 512 - node().as_str().len() - 3 * 129;
         let wide = path(&format!("/{}", vec!["a".repeat(128); 3].join("/")));
         let wide = wide.at(&node()).unwrap();
-        assert!(wide.child(&"b".repeat(room - 1)).is_ok());
-        assert_eq!(wide.child(&"b".repeat(room)), Err(PathError::TooLong { length: 513 }));
+        assert!(wide.child(&"b".repeat(remaining - 1)).is_ok());
+        assert_eq!(wide.child(&"b".repeat(remaining)), Err(PathError::TooLong { length: 513 }));
     }
 
     #[test]

@@ -105,34 +105,35 @@ impl SharedSecret {
     #[doc(hidden)]
     pub fn fault(&self) -> Option<String> {
         let shortest = self.secrets.iter().map(Vec::len).min().unwrap_or_default();
-        if shortest < SHORTEST {
-            return Some(format!("it has {shortest} bytes, and needs {SHORTEST} or more"));
+        if shortest < MIN_SECRET_BYTES {
+            return Some(format!("it has {shortest} bytes, and needs {MIN_SECRET_BYTES} or more"));
         }
-        (self.secrets.len() > MOST).then(|| format!("there are more than {MOST} of them"))
+        (self.secrets.len() > MAX_SECRETS)
+            .then(|| format!("there are more than {MAX_SECRETS} of them"))
     }
 
     /// Computes the proofs of `side`, one for each secret.
     #[doc(hidden)]
-    pub fn codes(&self, side: Side, greeting: &Greeting) -> Vec<Code> {
-        self.macs(side, greeting).map(|mac| mac.finalize().into_bytes().into()).collect()
+    pub fn codes(&self, side: Side, transcript: &Greeting) -> Vec<Code> {
+        self.macs(side, transcript).map(|mac| mac.finalize().into_bytes().into()).collect()
     }
 
     /// Verifies the peer's `codes`, and returns the first local secret that matches any code.
     #[doc(hidden)]
-    pub fn proved(&self, side: Side, greeting: &Greeting, codes: &[Code]) -> Option<Self> {
-        let codes = codes.get(..MOST).unwrap_or(codes);
+    pub fn proved(&self, side: Side, transcript: &Greeting, codes: &[Code]) -> Option<Self> {
+        let codes = codes.get(..MAX_SECRETS).unwrap_or(codes);
         let is_known = |mac: &Hmac<Sha256>| {
             // `verify_slice` compares in constant time.
             codes.iter().any(|code| mac.clone().verify_slice(code).is_ok())
         };
-        let at = self.macs(side, greeting).position(|mac| is_known(&mac))?;
-        Some(Self { secrets: vec![self.secrets.get(at)?.clone()], is_optional: false })
+        let index = self.macs(side, transcript).position(|mac| is_known(&mac))?;
+        Some(Self { secrets: vec![self.secrets.get(index)?.clone()], is_optional: false })
     }
 
-    fn macs(&self, side: Side, greeting: &Greeting) -> impl Iterator<Item = Hmac<Sha256>> {
+    fn macs(&self, side: Side, transcript: &Greeting) -> impl Iterator<Item = Hmac<Sha256>> {
         let config = bincode::config::standard();
         // Encoding addresses and nonces cannot fail.
-        let bytes = bincode::serde::encode_to_vec((PURPOSE, side, greeting), config);
+        let bytes = bincode::serde::encode_to_vec((DOMAIN_TAG, side, transcript), config);
         let bytes = bytes.unwrap_or_default();
         let keyed = self.secrets.iter().filter_map(|key| Hmac::<Sha256>::new_from_slice(key).ok());
         keyed.map(move |mac| mac.chain_update(&bytes))
@@ -160,8 +161,8 @@ fn trimmed(secret: &[u8]) -> Vec<u8> {
 /// of this module.
 pub const VERSION_WITH_PROOFS: u8 = 2;
 /// The minimum length of a secret, in bytes. Guessing 16 random bytes is infeasible.
-const SHORTEST: usize = 16;
+const MIN_SECRET_BYTES: usize = 16;
 /// The maximum number of secrets that are valid at the same time.
-const MOST: usize = 4;
+const MAX_SECRETS: usize = 4;
 /// The domain separation tag of the HMAC, in case the secret is also used elsewhere.
-const PURPOSE: &str = "tellwire link";
+const DOMAIN_TAG: &str = "tellwire link";

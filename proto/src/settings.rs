@@ -409,7 +409,7 @@ impl PushTo {
     #[must_use]
     pub fn count(self, members: usize) -> usize {
         match self {
-            Self::Root => members.isqrt().max(FEW),
+            Self::Root => members.isqrt().max(MIN_PUSH_MEMBERS),
             Self::Members(count) => count,
             Self::All => members,
         }
@@ -417,7 +417,7 @@ impl PushTo {
 }
 
 /// Minimum number of members that receive a write immediately with [`PushTo::Root`].
-const FEW: usize = 32;
+const MIN_PUSH_MEMBERS: usize = 32;
 
 impl Default for StateSettings {
     fn default() -> Self {
@@ -520,7 +520,7 @@ impl Settings {
         self.association.check()?;
         self.outbox.check()?;
         self.inbound.check()?;
-        ensure("observe.stream_capacity", self.observe.stream_capacity, 1..=MOST_STREAMED)?;
+        ensure("observe.stream_capacity", self.observe.stream_capacity, 1..=MAX_STREAM_CAPACITY)?;
         self.state.check()?;
         ensure("entity.max_waiting", self.entity.max_waiting, KIB..)?;
         self.cluster.check()
@@ -534,17 +534,22 @@ impl AssociationSettings {
         ensure("association.handshake_timeout", self.handshake_timeout, ms(10)..=TEN_MINUTES)?;
         ensure("association.backoff_min", self.backoff_min, ms(1)..)?;
         if self.backoff_max < self.backoff_min {
-            let why = format!("less than association.backoff_min, {:?}", self.backoff_min);
-            return refuse("association.backoff_max", self.backoff_max, format_args!("{why}"));
+            let reason = format!("less than association.backoff_min, {:?}", self.backoff_min);
+            return out_of_range(
+                "association.backoff_max",
+                self.backoff_max,
+                format_args!("{reason}"),
+            );
         }
         ensure("association.give_up_after", self.give_up_after, ms(10)..)?;
         ensure("association.ping_interval", self.ping_interval, ms(1)..)?;
         if self.liveness_timeout <= self.ping_interval {
-            let why = format!("not more than association.ping_interval, {:?}", self.ping_interval);
-            return refuse(
+            let reason =
+                format!("not more than association.ping_interval, {:?}", self.ping_interval);
+            return out_of_range(
                 "association.liveness_timeout",
                 self.liveness_timeout,
-                format_args!("{why}"),
+                format_args!("{reason}"),
             );
         }
         let age = self.max_link_age.unwrap_or(Duration::MAX);
@@ -597,7 +602,7 @@ impl ClusterTaskSettings {
     }
 }
 
-knobs! {
+settings_serde! {
     Settings {
         association: Nested, outbox: Nested, inbound: Nested, observe: Nested, cluster: Nested, state: Nested,
         entity: Nested,
@@ -629,7 +634,7 @@ knobs! {
 
 /// A setting is outside its documented range. The message names the value and the allowed range.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.text())]
+#[error("{}", self.message())]
 pub struct SettingsError {
     /// The setting, as the path of its field.
     pub knob: &'static str,
@@ -638,41 +643,45 @@ pub struct SettingsError {
 debug_in_words!(SettingsError);
 
 impl SettingsError {
-    fn text(&self) -> String {
-        let refusals = REFUSALS.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = refusals.iter().find(|text| text.as_ptr() == self.knob.as_ptr());
+    fn message(&self) -> String {
+        let messages = ERROR_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = messages.iter().find(|text| text.as_ptr() == self.knob.as_ptr());
         text.map_or_else(|| format!("{} is out of range", self.knob), ToString::to_string)
     }
 }
 
 fn ensure<T: PartialOrd + Debug>(
-    knob: &str,
+    name: &str,
     value: T,
     range: impl RangeBounds<T> + Debug,
 ) -> Result<(), SettingsError> {
     if range.contains(&value) {
         return Ok(());
     }
-    refuse(knob, value, format_args!("not within {range:?}"))
+    out_of_range(name, value, format_args!("not within {range:?}"))
 }
 
-fn refuse(knob: &str, value: impl Debug, why: fmt::Arguments<'_>) -> Result<(), SettingsError> {
-    let text = format!("{knob} is {value:?}, which is {why}");
-    let mut refusals = REFUSALS.lock().unwrap_or_else(PoisonError::into_inner);
-    let known = refusals.iter().position(|known| *known == text);
-    let at = known.unwrap_or_else(|| {
-        refusals.push(text.leak());
-        refusals.len() - 1
+fn out_of_range(
+    name: &str,
+    value: impl Debug,
+    reason: fmt::Arguments<'_>,
+) -> Result<(), SettingsError> {
+    let text = format!("{name} is {value:?}, which is {reason}");
+    let mut messages = ERROR_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
+    let existing = messages.iter().position(|existing| *existing == text);
+    let index = existing.unwrap_or_else(|| {
+        messages.push(text.leak());
+        messages.len() - 1
     });
-    Err(SettingsError { knob: &refusals[at][..knob.len()] })
+    Err(SettingsError { knob: &messages[index][..name.len()] })
 }
 
 /// The text of each refusal so far, once. An error finds its own by the address of its `knob`,
 /// which is the beginning of it: programs may match [`SettingsError`] with this one field, so it
 /// can have no other.
-static REFUSALS: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+static ERROR_MESSAGES: Mutex<Vec<&str>> = Mutex::new(Vec::new());
 /// The most items of a stream: room for them is made at the start.
-const MOST_STREAMED: usize = 1 << 20;
+const MAX_STREAM_CAPACITY: usize = 1 << 20;
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const TEN_MINUTES: Duration = Duration::from_secs(600);

@@ -58,13 +58,13 @@ mod parent {
     /// `Display` produces the value of a W3C Trace Context `traceparent` header, which any tracing
     /// library can parse.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct TraceParent(TraceBytes, State);
+    pub struct TraceParent(TraceBytes, TraceState);
 
     /// The data that other systems have added to the trace, in the format of a `tracestate` header.
     #[derive(Clone, Copy, PartialEq, Eq)]
-    struct State {
+    struct TraceState {
         /// The header value, padded with zeros.
-        text: [u8; LONGEST_STATE],
+        text: [u8; MAX_TRACESTATE_BYTES],
         length: usize,
     }
 
@@ -81,7 +81,7 @@ mod parent {
         /// Parses a trace context received from a peer. All-zero ids yield an empty trace.
         pub fn read(bytes: &TraceBytes, state: &[u8]) -> Self {
             let state = std::str::from_utf8(state).unwrap_or_default();
-            let parent = TraceParent(*bytes, State::new(state));
+            let parent = TraceParent(*bytes, TraceState::new(state));
             Self(parent.context().is_valid().then(|| Box::new(parent)))
         }
 
@@ -141,9 +141,9 @@ mod parent {
             let context = context.span().span_context().clone();
             let mut bytes = [0; size_of::<TraceBytes>()];
             let ids = context.trace_id().to_bytes().into_iter().chain(context.span_id().to_bytes());
-            let all = ids.chain([context.trace_flags().to_u8()]);
-            bytes.iter_mut().zip(all).for_each(|(byte, known)| *byte = known);
-            let state = || State::new(&context.trace_state().header());
+            let source = ids.chain([context.trace_flags().to_u8()]);
+            bytes.iter_mut().zip(source).for_each(|(byte, value)| *byte = value);
+            let state = || TraceState::new(&context.trace_state().header());
             context.is_valid().then(|| Self(bytes, state()))
         }
 
@@ -156,14 +156,14 @@ mod parent {
         }
     }
 
-    impl State {
+    impl TraceState {
         /// Stores `text`, truncated at an entry boundary if too long. The leading entries are kept
         /// because they are the most recent.
         fn new(text: &str) -> Self {
-            let fits = |end: &usize| *end <= LONGEST_STATE;
+            let fits = |end: &usize| *end <= MAX_TRACESTATE_BYTES;
             let ends = text.match_indices(',').map(|(end, _)| end).chain([text.len()]);
             let length = ends.take_while(fits).last().unwrap_or_default();
-            let mut state = Self { text: [0; LONGEST_STATE], length };
+            let mut state = Self { text: [0; MAX_TRACESTATE_BYTES], length };
             state.text.iter_mut().zip(text.bytes().take(length)).for_each(|(to, byte)| *to = byte);
             state
         }
@@ -174,7 +174,7 @@ mod parent {
         }
     }
 
-    impl fmt::Debug for State {
+    impl fmt::Debug for TraceState {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             fmt::Debug::fmt(self.text(), f)
         }
@@ -190,7 +190,7 @@ mod parent {
 
     /// The maximum length of a `tracestate` value in bytes, which is the length that W3C Trace
     /// Context asks every system to propagate.
-    const LONGEST_STATE: usize = 512;
+    const MAX_TRACESTATE_BYTES: usize = 512;
 
     #[cfg(test)]
     mod tests {
@@ -200,10 +200,10 @@ mod parent {
         fn a_long_state_loses_its_last_entries_and_none_is_cut_in_half() {
             let entry = format!("a={}", "x".repeat(198));
             let long = [&*entry; 3].join(",");
-            assert_eq!(State::new(&long).text(), [&*entry; 2].join(","));
-            assert_eq!(State::new(&entry).text(), entry);
-            assert_eq!(State::new(&"x".repeat(513)).text(), "");
-            assert_eq!(State::new("").text(), "");
+            assert_eq!(TraceState::new(&long).text(), [&*entry; 2].join(","));
+            assert_eq!(TraceState::new(&entry).text(), entry);
+            assert_eq!(TraceState::new(&"x".repeat(513)).text(), "");
+            assert_eq!(TraceState::new("").text(), "");
         }
     }
 }

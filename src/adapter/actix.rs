@@ -30,10 +30,10 @@ use ::actix::{Actor, Addr, Handler, Message, Recipient};
 use tokio::task;
 use tokio::time::sleep;
 
-use super::Hearer;
+use super::ReplyTarget;
 #[cfg(feature = "entities")]
-use super::bridge::Parcel;
-use super::bridge::{Accepted, Behind, HandOver, HandedOver, Room};
+use super::bridge::BoxedMessage;
+use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor, InFlightLimit};
 #[cfg(feature = "entities")]
 use super::entities::{EntitiesOf, Passed, Resident};
 use crate::codec::RemoteMessage;
@@ -46,7 +46,7 @@ use crate::service::watch::{Terminated, Watch};
 
 /// Returns a builder for registering an actix actor on a node.
 pub fn actix<A: Actor>(actor: &Addr<A>) -> ActixActor<A> {
-    ActixActor { actor: actor.clone(), capacity: CAPACITY, accepted: Accepted::new() }
+    ActixActor { actor: actor.clone(), capacity: DEFAULT_CAPACITY, accepted: AcceptedTypes::new() }
 }
 
 /// A builder that collects the message types that an actix actor accepts through its node.
@@ -54,7 +54,7 @@ pub fn actix<A: Actor>(actor: &Addr<A>) -> ActixActor<A> {
 pub struct ActixActor<A: Actor> {
     actor: Addr<A>,
     capacity: usize,
-    accepted: Accepted<Target<A>>,
+    accepted: AcceptedTypes<Target<A>>,
 }
 
 impl<A: Actor> ActixActor<A> {
@@ -66,7 +66,7 @@ impl<A: Actor> ActixActor<A> {
         A: Handler<M>,
         A::Context: ToEnvelope<A, M>,
     {
-        self.accepted.add(|message: M| Box::new(Handing(message)) as _);
+        self.accepted.add(|message: M| Box::new(Forwarding(message)) as _);
         self
     }
 
@@ -84,8 +84,8 @@ impl<A: Actor> ActixActor<A> {
     where
         Addr<A>: Send + Sync,
     {
-        let to = Target { actor: self.actor, room: Room::new(self.capacity) };
-        self.accepted.register(node, path, to)
+        let target = Target { actor: self.actor, in_flight: InFlightLimit::new(self.capacity) };
+        self.accepted.register(node, path, target)
     }
 }
 
@@ -102,83 +102,83 @@ where
         A: Handler<M>,
         A::Context: ToEnvelope<A, M>,
     {
-        self.add(|message: M| Box::new(Handing(message)) as Parcel<Target<A>>)
+        self.add(|message: M| Box::new(Forwarding(message)) as BoxedMessage<Target<A>>)
     }
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.begin(node, kind, |actor| Target { actor, room: Room::new(1) })
+        self.into_builder(node, kind, |actor| Target { actor, in_flight: InFlightLimit::new(1) })
     }
 }
 
 /// An actix actor and its limit on messages in flight.
 struct Target<A: Actor> {
     actor: Addr<A>,
-    room: Room,
+    in_flight: InFlightLimit,
 }
 
 impl<A: Actor> Clone for Target<A> {
     fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), room: self.room.clone() }
+        Self { actor: self.actor.clone(), in_flight: self.in_flight.clone() }
     }
 }
 
-impl<A: Actor> Behind for Target<A> {
+impl<A: Actor> FrameworkActor for Target<A> {
     fn is_idle(&self, _: Option<task::Id>) -> bool {
-        self.left() == 0
+        self.unhandled() == 0
     }
 
-    fn left(&self) -> usize {
-        self.room.taken()
+    fn unhandled(&self) -> usize {
+        self.in_flight.count()
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_terminated(&self) -> bool {
         !self.actor.connected()
     }
 
-    async fn ended(&self) -> bool {
+    async fn terminated(&self) -> bool {
         // Poll, because actix provides no termination notification.
         while self.actor.connected() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     }
 
     #[cfg(feature = "entities")]
-    async fn handled(&self) {
-        self.room.emptied().await;
+    async fn drained(&self) {
+        self.in_flight.drained().await;
     }
 
     /// Waits only for the messages in flight. An actix actor cannot be stopped from outside, and
     /// stops by itself when its last address is dropped.
-    async fn finish(&self) {
-        self.room.emptied().await;
+    async fn stop_gracefully(&self) {
+        self.in_flight.drained().await;
     }
 
     async fn kill(&self) {}
 }
 
 /// A message to be forwarded to an actix actor.
-struct Handing<M>(M);
+struct Forwarding<M>(M);
 
-impl<A, M> HandOver<Target<A>> for Handing<M>
+impl<A, M> Forward<Target<A>> for Forwarding<M>
 where
     M: RemoteMessage + Message,
     M::Result: RemoteMessage,
     A: Handler<M>,
     A::Context: ToEnvelope<A, M>,
 {
-    fn hand_over(
+    fn forward(
         self: Box<Self>,
-        to: &Target<A>,
+        target: &Target<A>,
         asker: Option<ReplyTo>,
         cx: &Context,
-    ) -> HandedOver {
-        let (actor, node) = (to.actor.clone(), Arc::clone(cx.core()));
-        let hearer = Hearer::of::<M>(asker, cx);
-        to.room.enter(move |place| {
+    ) -> Forwarded {
+        let (actor, node) = (target.actor.clone(), Arc::clone(cx.core()));
+        let reply_target = ReplyTarget::new::<M>(asker, cx);
+        target.in_flight.with_permit(move |permit| {
             if !actor.connected() {
-                hearer.fail(Reason::ActorStopped);
+                reply_target.fail(Reason::ActorStopped);
                 return false;
             }
             // Each clone of an address has a guaranteed slot in the mailbox, even if the mailbox is
@@ -186,11 +186,11 @@ where
             let result = actor.send(self.0);
             node.tasks.spawn(async move {
                 match result.await {
-                    Ok(result) => hearer.hear(&result),
+                    Ok(result) => reply_target.reply(&result),
                     // The message may have been handled, fully or partially.
-                    Err(_) => hearer.fail(Reason::NoReply),
+                    Err(_) => reply_target.fail(Reason::NoReply),
                 }
-                drop(place);
+                drop(permit);
             });
             true
         })
@@ -204,8 +204,8 @@ pub fn watch(watcher: Recipient<Terminated>, remote: impl Into<Watch>) {
     let watch = remote.into();
     let node = Arc::clone(watch.node());
     node.tasks.spawn(async move {
-        if let Ok(end) = watch.await {
-            watcher.do_send(end);
+        if let Ok(terminated) = watch.await {
+            watcher.do_send(terminated);
         }
     });
 }
@@ -222,6 +222,6 @@ impl<A: Actor> std::fmt::Debug for ActixActor<A> {
 
 /// The interval for polling whether an actor is still alive, which matters while the actor receives
 /// no messages.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The default limit on messages in flight to an actor.
-const CAPACITY: usize = 1024;
+const DEFAULT_CAPACITY: usize = 1024;

@@ -27,97 +27,97 @@ use crate::codec::{CodecEntry, RemoteMessage};
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::node::{Actor, ActorBuilder, Context, LocalActor, Node, RegisterError, ReplyTo};
 use crate::path::{ActorPath, IntoActorPath};
-use crate::service::singleton::{SingletonActor, note_failure};
+use crate::service::singleton::{SingletonActor, record_start_failure};
 
 /// The tellwire actor that forwards its messages to a framework actor.
 pub(super) struct Bridge<T> {
-    to: T,
+    target: T,
     has_started: bool,
 }
 
 /// The node's interface to an actor of another framework.
-pub(super) trait Behind: Clone + Send + Sync + 'static {
+pub(super) trait FrameworkActor: Clone + Send + Sync + 'static {
     /// Returns whether the actor has handled all forwarded messages, ignoring a message that the
-    /// task `asking` is handling.
-    fn is_idle(&self, asking: Option<task::Id>) -> bool;
+    /// task `caller` is handling.
+    fn is_idle(&self, caller: Option<task::Id>) -> bool;
     /// Returns the number of forwarded messages that the actor has not yet handled.
-    fn left(&self) -> usize;
-    fn is_gone(&self) -> bool;
+    fn unhandled(&self) -> usize;
+    fn is_terminated(&self) -> bool;
     /// Waits until the actor has started or failed to start. Returns immediately if the framework
     /// does not expose this state.
     fn started(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
     /// Returns the startup error that terminated the actor, if the framework exposes such an error.
-    fn failure(&self) -> Option<String> {
+    fn start_error(&self) -> Option<String> {
         None
     }
     /// Records that another message was forwarded to the actor.
-    fn note(&self) {}
+    fn record_forwarded(&self) {}
     /// Waits until the actor terminates, and returns whether the cause was a panic.
-    fn ended(&self) -> impl Future<Output = bool> + Send;
+    fn terminated(&self) -> impl Future<Output = bool> + Send;
     /// Waits until the actor has handled all forwarded messages.
     #[cfg(feature = "entities")]
-    fn handled(&self) -> impl Future<Output = ()> + Send;
+    fn drained(&self) -> impl Future<Output = ()> + Send;
     /// Stops the actor after its mailbox is drained, and waits for termination.
-    fn finish(&self) -> impl Future<Output = ()> + Send;
+    fn stop_gracefully(&self) -> impl Future<Output = ()> + Send;
     /// Stops the actor without draining its mailbox, and waits for termination.
     fn kill(&self) -> impl Future<Output = ()> + Send;
 }
 
 /// An `Acceptor` that accepts no messages, and only reports whether the framework actor is idle or
 /// gone.
-struct Known<T>(T);
+struct StatusProbe<T>(T);
 
-impl<T: Behind> Acceptor for Known<T> {
+impl<T: FrameworkActor> Acceptor for StatusProbe<T> {
     fn route(
         &self,
         _: &'static CodecEntry,
-        _: &Arc<Registered>,
+        _: &Arc<RegistrationState>,
         _: &Arc<Observers>,
         _: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
         None
     }
 
-    fn is_idle(&self, asking: Option<task::Id>) -> bool {
-        self.0.is_idle(asking)
+    fn is_idle(&self, caller: Option<task::Id>) -> bool {
+        self.0.is_idle(caller)
     }
 
     fn is_gone(&self) -> bool {
-        self.0.is_gone()
+        self.0.is_terminated()
     }
 }
 
 /// A type-erased message to be forwarded to a `T`.
-pub(super) type Parcel<T> = Box<dyn HandOver<T>>;
+pub(super) type BoxedMessage<T> = Box<dyn Forward<T>>;
 
 /// A message of any type that can be forwarded to the framework actor `T`.
-pub(super) trait HandOver<T>: Send {
+pub(super) trait Forward<T>: Send {
     /// Puts the message into the framework's mailbox, and arranges for `asker` to receive the
     /// reply.
-    fn hand_over(self: Box<Self>, to: &T, asker: Option<ReplyTo>, cx: &Context) -> HandedOver;
+    fn forward(self: Box<Self>, target: &T, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
 }
 
 /// The result of forwarding a message.
-pub(super) enum HandedOver {
-    Taken,
+pub(super) enum Forwarded {
+    Accepted,
     /// The actor has terminated.
-    Gone,
+    Terminated,
     /// The mailbox has no capacity yet. The future resolves to whether the actor eventually
     /// accepted the message.
-    Waits(Pin<Box<dyn Future<Output = bool> + Send>>),
+    Pending(Pin<Box<dyn Future<Output = bool> + Send>>),
 }
 
-impl HandedOver {
-    pub(super) fn waits(room: impl Future<Output = bool> + Send + 'static) -> Self {
-        Self::Waits(Box::pin(room))
+impl Forwarded {
+    pub(super) fn pending(accepted: impl Future<Output = bool> + Send + 'static) -> Self {
+        Self::Pending(Box::pin(accepted))
     }
 
     /// Confirms the message to `asker`, without a reply value, once the actor has accepted the
@@ -126,15 +126,15 @@ impl HandedOver {
     pub(super) fn without_reply(self, asker: Option<ReplyTo>) -> Self {
         let Some(asker) = asker else { return self };
         match self {
-            Self::Taken => asker.confirm(),
-            Self::Gone => {}
-            Self::Waits(room) => {
-                return Self::waits(async move {
-                    let is_taken = room.await;
-                    if is_taken {
+            Self::Accepted => asker.confirm(),
+            Self::Terminated => {}
+            Self::Pending(accepted) => {
+                return Self::pending(async move {
+                    let is_accepted = accepted.await;
+                    if is_accepted {
                         asker.confirm();
                     }
-                    is_taken
+                    is_accepted
                 });
             }
         }
@@ -146,123 +146,126 @@ impl HandedOver {
 /// capacity.
 #[cfg(any(feature = "actix", feature = "ractor"))]
 #[derive(Clone)]
-pub(super) struct Room {
-    places: Arc<Semaphore>,
-    size: usize,
+pub(super) struct InFlightLimit {
+    permits: Arc<Semaphore>,
+    capacity: usize,
 }
 
 #[cfg(any(feature = "actix", feature = "ractor"))]
-impl Room {
+impl InFlightLimit {
     pub(super) fn new(messages: usize) -> Self {
-        let size = messages.clamp(1, Semaphore::MAX_PERMITS);
-        Self { places: Arc::new(Semaphore::new(size)), size }
+        let capacity = messages.clamp(1, Semaphore::MAX_PERMITS);
+        Self { permits: Arc::new(Semaphore::new(capacity)), capacity }
     }
 
     /// Returns the number of messages in flight.
-    pub(super) fn taken(&self) -> usize {
-        self.size - self.places.available_permits()
+    pub(super) fn count(&self) -> usize {
+        self.capacity - self.permits.available_permits()
     }
 
     /// Waits until no message is in flight.
     #[cfg(any(feature = "actix", feature = "entities"))]
-    pub(super) async fn emptied(&self) {
-        let all = u32::try_from(self.size).unwrap_or(u32::MAX);
+    pub(super) async fn drained(&self) {
+        let all = u32::try_from(self.capacity).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        drop(self.places.acquire_many(all).await);
+        drop(self.permits.acquire_many(all).await);
     }
 
-    /// Calls `give` with a permit as soon as a permit is available. `give` forwards the message,
+    /// Calls `forward` with a permit as soon as a permit is available. `forward` forwards the message,
     /// which holds the permit, and returns whether the actor is still alive.
-    pub(super) fn enter(
+    pub(super) fn with_permit(
         &self,
-        give: impl FnOnce(OwnedSemaphorePermit) -> bool + Send + 'static,
-    ) -> HandedOver {
-        let places = Arc::clone(&self.places);
-        if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
-            return if give(place) { HandedOver::Taken } else { HandedOver::Gone };
+        forward: impl FnOnce(OwnedSemaphorePermit) -> bool + Send + 'static,
+    ) -> Forwarded {
+        let permits = Arc::clone(&self.permits);
+        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+            return if forward(permit) { Forwarded::Accepted } else { Forwarded::Terminated };
         }
-        HandedOver::waits(async move { places.acquire_owned().await.is_ok_and(give) })
+        Forwarded::pending(async move { permits.acquire_owned().await.is_ok_and(forward) })
     }
 }
 
-impl<T: Behind> Actor<Parcel<T>> for Bridge<T> {
-    async fn receive(&mut self, parcel: Parcel<T>, cx: &mut Context) {
+impl<T: FrameworkActor> Actor<BoxedMessage<T>> for Bridge<T> {
+    async fn receive(&mut self, message: BoxedMessage<T>, cx: &mut Context) {
         // Wait for the actor to start, because a failed start would lose the messages in the
         // framework's mailbox.
         let is_first = !std::mem::replace(&mut self.has_started, true);
         if is_first {
-            self.to.started().await;
+            self.target.started().await;
         }
         let asker = cx.take_reply();
-        if is_first && self.to.is_gone() {
+        if is_first && self.target.is_terminated() {
             asker.into_iter().for_each(|asker| asker.fail(Reason::ActorStopped));
-            return cx.give_up();
+            return cx.stop_unhandled();
         }
-        let is_taken = match parcel.hand_over(&self.to, asker, cx) {
-            HandedOver::Taken => true,
-            HandedOver::Gone => false,
-            HandedOver::Waits(room) => room.await,
+        let is_accepted = match message.forward(&self.target, asker, cx) {
+            Forwarded::Accepted => true,
+            Forwarded::Terminated => false,
+            Forwarded::Pending(accepted) => accepted.await,
         };
-        match is_taken {
-            true => self.to.note(),
-            false => cx.give_up(),
+        match is_accepted {
+            true => self.target.record_forwarded(),
+            false => cx.stop_unhandled(),
         }
     }
 }
 
 /// The message types that an actor accepts.
-pub(super) struct Accepted<T> {
+pub(super) struct AcceptedTypes<T> {
     accepts: Vec<Accept<T>>,
     manifests: Vec<&'static str>,
 }
 
 type Accept<T> = Box<
-    dyn FnOnce(ActorBuilder<Parcel<T>, Bridge<T>>) -> ActorBuilder<Parcel<T>, Bridge<T>> + Send,
+    dyn FnOnce(ActorBuilder<BoxedMessage<T>, Bridge<T>>) -> ActorBuilder<BoxedMessage<T>, Bridge<T>>
+        + Send,
 >;
 
-impl<T: Behind> Accepted<T> {
+impl<T: FrameworkActor> AcceptedTypes<T> {
     pub(super) fn new() -> Self {
         Self { accepts: Vec::new(), manifests: Vec::new() }
     }
 
-    pub(super) fn add<M: RemoteMessage>(&mut self, pack: impl Convert<M, Parcel<T>>) {
-        self.accepts.push(Box::new(|builder| builder.accept_as(pack)));
+    pub(super) fn add<M: RemoteMessage>(&mut self, wrap: impl Convert<M, BoxedMessage<T>>) {
+        self.accepts.push(Box::new(|builder| builder.accept_as(wrap)));
         self.manifests.push(M::MANIFEST);
     }
 
-    /// Spawns a bridge for the actor `to` at `path`. The path stays registered until the actor
+    /// Spawns a bridge for the actor `target` at `path`. The path stays registered until the actor
     /// terminates.
     pub(super) fn register(
         self,
         node: &Node,
         path: impl IntoActorPath,
-        to: T,
+        target: T,
     ) -> Result<ActorPath, RegisterError> {
         self.check()?;
-        if to.is_gone() {
+        if target.is_terminated() {
             if let Ok(path) = path.into_actor_path() {
-                report(node.core(), &path, to.failure());
+                report_start_error(node.core(), &path, target.start_error());
             }
             return Err(RegisterError::Ended);
         }
-        let bridge = Bridge { to: to.clone(), has_started: false };
-        let builder = node.actor(path, bridge).behind(Box::new(Known(to.clone())));
+        let bridge = Bridge { target: target.clone(), has_started: false };
+        let builder = node.actor(path, bridge).with_adapter(Box::new(StatusProbe(target.clone())));
         let accepts = self.accepts.into_iter();
         let bridge = accepts.fold(builder, |builder, accept| accept(builder)).spawn()?;
         let (path, core) = (bridge.path().clone(), Arc::clone(node.core()));
-        let guests = core.slots.get_or(Arc::<Guests>::default);
-        let stay = Stay { guest: guests.admit(bridge), to, node: Arc::clone(&core) };
+        let actors = core.slots.get_or_init(Arc::<AdaptedActors>::default);
+        let guard =
+            RegistrationGuard { adapted: actors.insert(bridge), target, node: Arc::clone(&core) };
         core.tasks.spawn(async move {
-            stay.guest.attend(&stay.to, &stay.node).await;
-            guests.forget(&stay.guest);
+            guard.adapted.supervise(&guard.target, &guard.node).await;
+            actors.remove(&guard.adapted);
         });
         Ok(path)
     }
 
     fn check(&self) -> Result<(), RegisterError> {
         let mut manifests = self.manifests.iter().enumerate();
-        let twice = manifests.find(|(at, manifest)| self.manifests[..*at].contains(manifest));
-        if let Some((_, manifest)) = twice {
+        let duplicate =
+            manifests.find(|(index, manifest)| self.manifests[..*index].contains(manifest));
+        if let Some((_, manifest)) = duplicate {
             return Err(RegisterError::AcceptedTwice { manifest });
         }
         if self.manifests.is_empty() { Err(RegisterError::AcceptsNothing) } else { Ok(()) }
@@ -271,10 +274,10 @@ impl<T: Behind> Accepted<T> {
 
 /// The framework actors registered on a node, by local path.
 #[derive(Default)]
-struct Guests(Mutex<HashMap<Box<str>, Arc<Guest>>>);
+struct AdaptedActors(Mutex<HashMap<Box<str>, Arc<AdaptedActor>>>);
 
 /// A registered actor of another framework.
-struct Guest {
+struct AdaptedActor {
     bridge: LocalActor,
     /// Cancelled when the actor has started successfully.
     started: CancellationToken,
@@ -282,103 +285,103 @@ struct Guest {
     ended: CancellationToken,
     /// Whether the actor runs as a singleton, and must therefore terminate before the next run
     /// starts.
-    is_single: AtomicBool,
+    is_singleton: AtomicBool,
     /// Whether the actor's unhandled messages have been reported as dead letters.
-    is_counted: AtomicBool,
+    is_reported: AtomicBool,
 }
 
 /// A guard for the lifetime of a framework actor's registration, which cleans up at node shutdown.
-struct Stay<T: Behind> {
-    guest: Arc<Guest>,
-    to: T,
+struct RegistrationGuard<T: FrameworkActor> {
+    adapted: Arc<AdaptedActor>,
+    target: T,
     node: Arc<Core>,
 }
 
-impl Guests {
-    fn admit(&self, bridge: LocalActor) -> Arc<Guest> {
+impl AdaptedActors {
+    fn insert(&self, bridge: LocalActor) -> Arc<AdaptedActor> {
         let local = bridge.path().local().into();
-        let (started, ended, is_single, is_counted) = Default::default();
-        let guest = Arc::new(Guest { bridge, started, ended, is_single, is_counted });
-        self.0.lock().insert(local, Arc::clone(&guest));
-        guest
+        let (started, ended, is_singleton, is_reported) = Default::default();
+        let adapted = Arc::new(AdaptedActor { bridge, started, ended, is_singleton, is_reported });
+        self.0.lock().insert(local, Arc::clone(&adapted));
+        adapted
     }
 
-    fn forget(&self, guest: &Arc<Guest>) {
-        let (mut by_path, local) = (self.0.lock(), guest.bridge.path().local());
-        if by_path.get(local).is_some_and(|it| Arc::ptr_eq(it, guest)) {
+    fn remove(&self, adapted: &Arc<AdaptedActor>) {
+        let (mut by_path, local) = (self.0.lock(), adapted.bridge.path().local());
+        if by_path.get(local).is_some_and(|current| Arc::ptr_eq(current, adapted)) {
             by_path.remove(local);
         }
     }
 }
 
-impl Guest {
+impl AdaptedActor {
     /// Waits until the actor or its bridge stops, and propagates the stop.
     ///
     /// The bridge always stops with the actor. The actor stops with the bridge only if the actor is
     /// a singleton.
-    async fn attend(&self, to: &impl Behind, node: &Core) {
+    async fn supervise(&self, target: &impl FrameworkActor, node: &Core) {
         let _ended = self.ended.clone().drop_guard();
         let start = async {
-            to.started().await;
-            if !to.is_gone() {
+            target.started().await;
+            if !target.is_terminated() {
                 self.started.cancel();
             }
             std::future::pending().await
         };
         tokio::select! { biased;
-            has_panicked = to.ended() => {
+            has_panicked = target.terminated() => {
                 match has_panicked {
-                    true => self.bridge.stop_by_panic(),
+                    true => self.bridge.stop_after_panic(),
                     false => self.bridge.stop(),
                 }
                 self.bridge.stopped().await;
             }
-            () = self.bridge.stopped() => if self.is_single.load(Ordering::Acquire) {
+            () = self.bridge.stopped() => if self.is_singleton.load(Ordering::Acquire) {
                 tokio::select! { biased;
-                    () = self.bridge.told_to_stop() => {
+                    () = self.bridge.stop_requested() => {
                         // Some frameworks report progress on the current message only after being
                         // probed.
-                        if !to.is_idle(None) {
-                            sleep(TO_ANSWER).await;
+                        if !target.is_idle(None) {
+                            sleep(IDLE_PROBE_TIMEOUT).await;
                         }
                         // Count before killing, because a terminated actor's backlog is unknown.
-                        self.count_left(to, node, "the singleton had to stop");
-                        to.kill().await;
+                        self.report_unhandled(target, node, "the singleton had to stop");
+                        target.kill().await;
                     }
-                    () = to.finish() => {}
+                    () = target.stop_gracefully() => {}
                 }
             },
             () = start => {}
         }
-        report(node, self.bridge.path(), to.failure());
+        report_start_error(node, self.bridge.path(), target.start_error());
     }
 
     /// Reports the actor's unhandled messages as dead letters. Only the first call has an effect.
-    fn count_left(&self, to: &impl Behind, node: &Core, why: &str) {
-        if self.is_counted.swap(true, Ordering::AcqRel) {
+    fn report_unhandled(&self, target: &impl FrameworkActor, node: &Core, reason: &str) {
+        if self.is_reported.swap(true, Ordering::AcqRel) {
             return;
         }
-        let count = u64::try_from(to.left()).unwrap_or(u64::MAX);
+        let count = u64::try_from(target.unhandled()).unwrap_or(u64::MAX);
         node.observers.dead_letter(Reason::ActorStopped, count, || {
             let mut letter = DeadLetter::new(Reason::ActorStopped);
             letter.target = Some(self.bridge.path().clone());
             letter.count = count;
-            letter.detail = Some(format!("{why} before the actor had handled them"));
+            letter.detail = Some(format!("{reason} before the actor had handled them"));
             letter
         });
     }
 }
 
 /// Logs and records the actor's startup error, if there is any.
-pub(super) fn report(node: &Core, path: &ActorPath, failure: Option<String>) {
-    let Some(error) = failure.map(|why| OneLine(why).to_string()) else { return };
+pub(super) fn report_start_error(node: &Core, path: &ActorPath, failure: Option<String>) {
+    let Some(error) = failure.map(|error| OneLine(error).to_string()) else { return };
     if let Some(held_back) = node.log.admit() {
         tracing::warn!(%path, error, held_back, "an actor has not started");
     }
-    note_failure(node, path, error);
+    record_start_failure(node, path, error);
 }
 
-impl<T: Behind> Drop for Stay<T> {
+impl<T: FrameworkActor> Drop for RegistrationGuard<T> {
     /// Reports the unhandled messages when the node shuts down, because the process may exit next.
     /// Also kills a singleton, which must not overlap with its next run if the process keeps
     /// running.
@@ -386,10 +389,10 @@ impl<T: Behind> Drop for Stay<T> {
         if !self.node.directory.is_closing() {
             return;
         }
-        self.guest.count_left(&self.to, &self.node, "the node has ended");
-        if self.guest.is_single.load(Ordering::Acquire) {
-            let to = self.to.clone();
-            self.node.tasks.spawn_detached(async move { to.kill().await });
+        self.adapted.report_unhandled(&self.target, &self.node, "the node has ended");
+        if self.adapted.is_singleton.load(Ordering::Acquire) {
+            let target = self.target.clone();
+            self.node.tasks.spawn_detached(async move { target.kill().await });
         }
     }
 }
@@ -398,13 +401,13 @@ impl<T: Behind> Drop for Stay<T> {
 /// the actor. At the end of the run, the actor drains its mailbox and is stopped.
 impl SingletonActor for ActorPath {
     fn into_local(self, node: &Node) -> Result<LocalActor, RegisterError> {
-        let guests: Option<Arc<Guests>> = node.core().slots.get();
-        let guest = guests.and_then(|guests| guests.0.lock().get(self.local()).cloned());
-        let guest = guest.ok_or(RegisterError::Ended)?;
-        guest.is_single.store(true, Ordering::Release);
-        Ok(guest.bridge.between(guest.started.clone(), guest.ended.clone()))
+        let actors: Option<Arc<AdaptedActors>> = node.core().slots.get();
+        let adapted = actors.and_then(|actors| actors.0.lock().get(self.local()).cloned());
+        let adapted = adapted.ok_or(RegisterError::Ended)?;
+        adapted.is_singleton.store(true, Ordering::Release);
+        Ok(adapted.bridge.with_lifecycle(adapted.started.clone(), adapted.ended.clone()))
     }
 }
 
 /// How long an actor that is about to be killed has to report that it is idle.
-const TO_ANSWER: Duration = Duration::from_millis(20);
+const IDLE_PROBE_TIMEOUT: Duration = Duration::from_millis(20);

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use super::bridge::{Behind, HandedOver, Parcel, report};
+use super::bridge::{BoxedMessage, Forwarded, FrameworkActor, report_start_error};
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::{Actor, Context, Node, ReplyTo};
@@ -64,119 +64,123 @@ pub struct Passed(Box<dyn Any + Send>);
 
 /// An entity that forwards its messages to an actor of another framework.
 pub struct Resident {
-    actor: Arc<dyn Housed>,
-    begin: Arc<Begin>,
+    actor: Arc<dyn DynFrameworkActor>,
+    factory: Arc<ActorFactory>,
     node: Weak<Core>,
     /// Whether the actor is currently handling a message.
     is_busy: bool,
-    has_ended: bool,
+    is_stopped: bool,
 }
 
-type Begin = dyn Fn(Entity) -> Arc<dyn Housed> + Send + Sync;
+type ActorFactory = dyn Fn(Entity) -> Arc<dyn DynFrameworkActor> + Send + Sync;
 
-type Done<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+type UnitFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// An object-safe interface to the framework actor of an entity.
-trait Housed: Send + Sync {
-    fn hand_over(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> HandedOver;
-    fn is_gone(&self) -> bool;
-    fn failure(&self) -> Option<String>;
+trait DynFrameworkActor: Send + Sync {
+    fn forward(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
+    fn is_terminated(&self) -> bool;
+    fn start_error(&self) -> Option<String>;
     /// Waits until the actor has handled all forwarded messages.
-    fn handled(&self) -> Done<'_>;
-    fn finish(&self) -> Done<'_>;
-    fn kill(&self) -> Done<'_>;
+    fn drained(&self) -> UnitFuture<'_>;
+    fn stop_gracefully(&self) -> UnitFuture<'_>;
+    fn kill(&self) -> UnitFuture<'_>;
 }
 
-impl<T: Behind> Housed for T {
-    fn hand_over(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> HandedOver {
-        match message.0.downcast::<Parcel<T>>() {
-            Ok(parcel) => parcel.hand_over(self, asker, cx),
+impl<T: FrameworkActor> DynFrameworkActor for T {
+    fn forward(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> Forwarded {
+        match message.0.downcast::<BoxedMessage<T>>() {
+            Ok(message) => message.forward(self, asker, cx),
             Err(_) => unreachable!("it was made for the actors of this kind"),
         }
     }
 
-    fn is_gone(&self) -> bool {
-        Behind::is_gone(self)
+    fn is_terminated(&self) -> bool {
+        FrameworkActor::is_terminated(self)
     }
 
-    fn failure(&self) -> Option<String> {
-        Behind::failure(self)
+    fn start_error(&self) -> Option<String> {
+        FrameworkActor::start_error(self)
     }
 
-    fn handled(&self) -> Done<'_> {
-        Box::pin(Behind::handled(self))
+    fn drained(&self) -> UnitFuture<'_> {
+        Box::pin(FrameworkActor::drained(self))
     }
 
-    fn finish(&self) -> Done<'_> {
-        Box::pin(Behind::finish(self))
+    fn stop_gracefully(&self) -> UnitFuture<'_> {
+        Box::pin(FrameworkActor::stop_gracefully(self))
     }
 
-    fn kill(&self) -> Done<'_> {
-        Box::pin(Behind::kill(self))
+    fn kill(&self) -> UnitFuture<'_> {
+        Box::pin(FrameworkActor::kill(self))
     }
 }
 
 impl<R: 'static> EntitiesOf<R> {
-    /// Accepts messages of type `M`, using `pack` to wrap each message for forwarding.
-    pub(super) fn add<T: Behind, M: RemoteMessage + Sync>(
+    /// Accepts messages of type `M`, using `wrap` to wrap each message for forwarding.
+    pub(super) fn add<T: FrameworkActor, M: RemoteMessage + Sync>(
         mut self,
-        pack: impl Fn(M) -> Parcel<T> + Send + Sync + 'static,
+        wrap: impl Fn(M) -> BoxedMessage<T> + Send + Sync + 'static,
     ) -> Self {
-        let pack = move |message| Passed(Box::new(pack(message)));
-        self.accepted.push(Box::new(move |builder| builder.accept_as(pack)));
+        let wrap = move |message| Passed(Box::new(wrap(message)));
+        self.accepted.push(Box::new(move |builder| builder.accept_as(wrap)));
         self
     }
 
     /// Converts this builder into the regular entity builder for `kind` on `node`.
-    pub(super) fn begin<T: Behind>(
+    pub(super) fn into_builder<T: FrameworkActor>(
         self,
         node: &Node,
         kind: &str,
-        house: impl Fn(R) -> T + Send + Sync + 'static,
+        into_target: impl Fn(R) -> T + Send + Sync + 'static,
     ) -> EntitiesBuilder<Passed, Resident> {
         let (spawn, core) = (self.spawn, Arc::downgrade(node.core()));
-        let begin: Arc<Begin> =
-            Arc::new(move |entity: Entity| -> Arc<dyn Housed> { Arc::new(house(spawn(entity))) });
-        let begin = move |entity: Entity| {
-            let (actor, begin, node) = (begin(entity), Arc::clone(&begin), Weak::clone(&core));
-            Resident { actor, begin, node, is_busy: false, has_ended: false }
+        let factory: Arc<ActorFactory> =
+            Arc::new(move |entity: Entity| -> Arc<dyn DynFrameworkActor> {
+                Arc::new(into_target(spawn(entity)))
+            });
+        let new_entity = move |entity: Entity| {
+            let (actor, factory, node) =
+                (factory(entity), Arc::clone(&factory), Weak::clone(&core));
+            Resident { actor, factory, node, is_busy: false, is_stopped: false }
         };
-        let has_ended = |resident: &Resident| resident.actor.is_gone();
-        let builder = EntitiesBuilder::of_residents(node, kind, begin, Resident::end, has_ended);
+        let is_terminated = |entity: &Resident| entity.actor.is_terminated();
+        let builder =
+            EntitiesBuilder::for_adapter(node, kind, new_entity, Resident::stop, is_terminated);
         self.accepted.into_iter().fold(builder, |builder, accept| accept(builder))
     }
 }
 
 impl Resident {
-    async fn end(mut self) {
-        self.actor.finish().await;
-        self.has_ended = true;
+    async fn stop(mut self) {
+        self.actor.stop_gracefully().await;
+        self.is_stopped = true;
     }
 }
 
 impl Actor<Passed> for Resident {
     async fn receive(&mut self, message: Passed, cx: &mut Context) {
-        if let Some(entity) = cx.entity().filter(|_| self.actor.is_gone()) {
+        if let Some(entity) = cx.entity().filter(|_| self.actor.is_terminated()) {
             // The actor has stopped by itself since the last message, so start a new actor.
-            self.actor.finish().await;
-            report(cx.core(), cx.path(), self.actor.failure());
-            self.actor = (self.begin)(entity.clone());
+            self.actor.stop_gracefully().await;
+            report_start_error(cx.core(), cx.path(), self.actor.start_error());
+            self.actor = (self.factory)(entity.clone());
         }
         let asker = cx.take_reply();
         self.is_busy = true;
-        let is_taken = match self.actor.hand_over(message, asker, cx) {
-            HandedOver::Taken => true,
-            HandedOver::Gone => false,
-            HandedOver::Waits(room) => room.await,
+        let is_accepted = match self.actor.forward(message, asker, cx) {
+            Forwarded::Accepted => true,
+            Forwarded::Terminated => false,
+            Forwarded::Pending(accepted) => accepted.await,
         };
-        if !is_taken {
-            report(cx.core(), cx.path(), self.actor.failure());
-            return cx.give_up();
+        if !is_accepted {
+            report_start_error(cx.core(), cx.path(), self.actor.start_error());
+            return cx.stop_unhandled();
         }
-        self.actor.handled().await;
-        report(cx.core(), cx.path(), self.actor.failure());
+        self.actor.drained().await;
+        report_start_error(cx.core(), cx.path(), self.actor.start_error());
         self.is_busy = false;
-        if self.actor.is_gone() {
+        if self.actor.is_terminated() {
             cx.stop();
         }
     }
@@ -186,16 +190,16 @@ impl Drop for Resident {
     /// Stops the actor in the background if the entity is dropped without a graceful stop. This
     /// happens when another node already owns the shard, or when this node shuts down.
     fn drop(&mut self) {
-        let Some(node) = self.node.upgrade().filter(|_| !self.has_ended) else { return };
+        let Some(node) = self.node.upgrade().filter(|_| !self.is_stopped) else { return };
         let (actor, is_busy) = (Arc::clone(&self.actor), self.is_busy);
         node.tasks.spawn_detached(async move {
             match is_busy {
                 true => actor.kill().await,
-                false => actor.finish().await,
+                false => actor.stop_gracefully().await,
             }
         });
     }
 }
 
-debug_by!(EntitiesOf<R>, |it| accepts: it.accepted.len());
-debug_by!(Resident, |it| is_busy: it.is_busy);
+debug_by!(EntitiesOf<R>, |builder| accepts: builder.accepted.len());
+debug_by!(Resident, |entity| is_busy: entity.is_busy);

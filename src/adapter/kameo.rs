@@ -62,11 +62,11 @@ use tokio::sync::oneshot;
 use tokio::task;
 use tokio::time::sleep;
 
-use self::observer::Witness;
-use super::Hearer;
+use self::observer::TerminationObserver;
+use super::ReplyTarget;
 #[cfg(feature = "entities")]
-use super::bridge::Parcel;
-use super::bridge::{Accepted, Behind, HandOver, HandedOver};
+use super::bridge::BoxedMessage;
+use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
 use super::entities::{EntitiesOf, Passed, Resident};
 use crate::codec::RemoteMessage;
@@ -82,14 +82,14 @@ pub use crate::codec::RemoteReply;
 
 /// Returns a builder for registering a kameo actor on a node.
 pub fn kameo<A: Actor>(actor: &ActorRef<A>) -> KameoActor<A> {
-    KameoActor { actor: actor.clone(), accepted: Accepted::new() }
+    KameoActor { actor: actor.clone(), accepted: AcceptedTypes::new() }
 }
 
 /// A builder that collects the message types that a kameo actor accepts through its node.
 #[must_use = "nothing is registered before `register`"]
 pub struct KameoActor<A: Actor> {
     actor: ActorRef<A>,
-    accepted: Accepted<Target<A>>,
+    accepted: AcceptedTypes<Target<A>>,
 }
 
 impl<A: Actor> KameoActor<A> {
@@ -100,7 +100,7 @@ impl<A: Actor> KameoActor<A> {
         A: Message<M>,
         OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
     {
-        self.accepted.add(|message: M| Box::new(Handing(message)) as _);
+        self.accepted.add(|message: M| Box::new(Forwarding(message)) as _);
         self
     }
 
@@ -113,10 +113,10 @@ impl<A: Actor> KameoActor<A> {
         node: &Node,
         path: impl IntoActorPath,
     ) -> Result<ActorPath, RegisterError> {
-        let to = Target::new(self.actor);
+        let target = Target::new(self.actor);
         // The first marker records the id of the actor's task.
-        to.mark(0);
-        self.accepted.register(node, path, to)
+        target.enqueue_marker(0);
+        self.accepted.register(node, path, target)
     }
 }
 
@@ -129,12 +129,12 @@ impl<A: Actor> EntitiesOf<ActorRef<A>> {
         A: Message<M>,
         OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
     {
-        self.add(|message: M| Box::new(Handing(message)) as Parcel<Target<A>>)
+        self.add(|message: M| Box::new(Forwarding(message)) as BoxedMessage<Target<A>>)
     }
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.begin(node, kind, Target::new)
+        self.into_builder(node, kind, Target::new)
     }
 }
 
@@ -144,88 +144,93 @@ type OkOf<A, M> = <<A as Message<M>>::Reply as Reply>::Ok;
 type ErrorOf<A, M> = <<A as Message<M>>::Reply as Reply>::Error;
 
 /// A message to be forwarded to a kameo actor.
-struct Handing<M>(M);
+struct Forwarding<M>(M);
 
-impl<A, M> HandOver<Target<A>> for Handing<M>
+impl<A, M> Forward<Target<A>> for Forwarding<M>
 where
     M: RemoteMessage,
     A: Message<M>,
     OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
 {
-    fn hand_over(
+    fn forward(
         self: Box<Self>,
-        to: &Target<A>,
+        target: &Target<A>,
         asker: Option<ReplyTo>,
         cx: &Context,
-    ) -> HandedOver {
+    ) -> Forwarded {
         if asker.is_none() && !<OkOf<A, M> as RemoteReply<_>>::MAY_FAIL {
-            if !to.witness.is_linked() {
-                let to = to.clone();
-                return HandedOver::waits(async move {
-                    to.witness.link(&to.actor).await;
-                    to.actor.tell(self.0).send().await.is_ok()
+            if !target.observer.is_linked() {
+                let target = target.clone();
+                return Forwarded::pending(async move {
+                    target.observer.link(&target.actor).await;
+                    target.actor.tell(self.0).send().await.is_ok()
                 });
             }
-            return match to.actor.tell(self.0).try_send() {
-                Ok(()) => HandedOver::Taken,
+            return match target.actor.tell(self.0).try_send() {
+                Ok(()) => Forwarded::Accepted,
                 Err(SendError::MailboxFull(message)) => {
-                    let to = to.actor.clone();
-                    HandedOver::waits(async move { to.tell(message).send().await.is_ok() })
+                    let actor = target.actor.clone();
+                    Forwarded::pending(async move { actor.tell(message).send().await.is_ok() })
                 }
-                Err(_) => HandedOver::Gone,
+                Err(_) => Forwarded::Terminated,
             };
         }
-        HandedOver::waits(ask(
-            to.clone(),
+        Forwarded::pending(ask(
+            target.clone(),
             self.0,
-            Hearer::of::<M>(asker, cx),
+            ReplyTarget::new::<M>(asker, cx),
             Arc::clone(cx.core()),
         ))
     }
 }
 
-/// Enqueues an ask, and forwards the reply to `hearer` in the background. Returns whether the actor
+/// Enqueues an ask, and forwards the reply to `reply_target` in the background. Returns whether the actor
 /// accepted the message.
-async fn ask<A, M>(to: Target<A>, mut message: M, hearer: Hearer, node: Arc<Core>) -> bool
+async fn ask<A, M>(
+    target: Target<A>,
+    mut message: M,
+    reply_target: ReplyTarget,
+    node: Arc<Core>,
+) -> bool
 where
     M: RemoteMessage,
     A: Message<M>,
     OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
 {
-    to.witness.link(&to.actor).await;
+    target.observer.link(&target.actor).await;
     // `enqueue` would wait for capacity by itself, but panics if the actor has terminated.
     loop {
-        let there = to.actor.clone();
-        let mut reply = Box::pin(async move { there.ask(message).try_send().await });
+        let actor = target.actor.clone();
+        let mut reply = Box::pin(async move { actor.ask(message).try_send().await });
         // The first poll either enqueues the message or returns the message in an error.
         match poll_fn(|cx| Poll::Ready(reply.as_mut().poll(cx))).await {
-            Poll::Ready(Err(SendError::MailboxFull(back))) => message = back,
+            Poll::Ready(Err(SendError::MailboxFull(returned))) => message = returned,
             Poll::Ready(Err(SendError::ActorNotRunning(_))) => {
-                hearer.fail(Reason::ActorStopped);
+                reply_target.fail(Reason::ActorStopped);
                 return false;
             }
             // An actor on another thread may already have panicked on the message, so
             // `ActorStopped` is left to the next arm.
             Poll::Ready(reply) if !matches!(reply, Err(SendError::ActorStopped)) => {
-                pass_on::<A, M>(reply, hearer);
+                forward_reply::<A, M>(reply, reply_target);
                 return true;
             }
             first => {
-                let actor = to.actor.clone();
+                let actor = target.actor.clone();
                 node.tasks.spawn(async move {
-                    let reply = if let Poll::Ready(lost) = first { lost } else { reply.await };
+                    let reply = if let Poll::Ready(reply) = first { reply } else { reply.await };
                     let is_lost = matches!(reply, Err(SendError::ActorStopped));
                     // Only a journal waits for the panic check; an ordinary caller should not be
                     // delayed.
-                    if is_lost && hearer.is_journal() && has_panicked(&actor).await {
-                        return hearer.fail(Reason::Panicked);
+                    if is_lost && reply_target.is_journal() && has_panicked(&actor).await {
+                        return reply_target.fail(Reason::Panicked);
                     }
-                    pass_on::<A, M>(reply, hearer);
+                    forward_reply::<A, M>(reply, reply_target);
                 });
                 return true;
             }
         }
-        to.reached().await;
+        target.flush().await;
     }
 }
 
@@ -234,23 +239,26 @@ where
 /// kameo publishes the outcome shortly after the reply is dropped, so this function polls. For a
 /// supervised actor, kameo reports only the outcome of the first run.
 async fn has_panicked<A: Actor>(actor: &ActorRef<A>) -> bool {
-    let panicked = |end: &ActorStopReason| matches!(end, ActorStopReason::Panicked(_));
-    for _ in 0..LOOKS {
-        if let Some(has_panicked) = actor.with_shutdown_result(|end| end.is_ok_and(panicked)) {
+    let panicked = |reason: &ActorStopReason| matches!(reason, ActorStopReason::Panicked(_));
+    for _ in 0..MAX_POLLS {
+        if let Some(has_panicked) = actor.with_shutdown_result(|result| result.is_ok_and(panicked))
+        {
             return has_panicked;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     false
 }
 
 /// Formats the error of a failed lifecycle hook. The error type is only known to implement `Debug`.
-fn words(error: &PanicError) -> String {
+fn format_hook_error(error: &PanicError) -> String {
     error.with_str(str::to_owned).unwrap_or_else(|| error.with(|error| format!("{error:?}")))
 }
 
-fn pass_on<A, M>(reply: Result<OkOf<A, M>, SendError<M, ErrorOf<A, M>>>, hearer: Hearer)
-where
+fn forward_reply<A, M>(
+    reply: Result<OkOf<A, M>, SendError<M, ErrorOf<A, M>>>,
+    reply_target: ReplyTarget,
+) where
     A: Message<M>,
     M: RemoteMessage,
     OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
@@ -260,19 +268,19 @@ where
         Err(SendError::HandlerError(error)) => Err(error),
         // kameo returned the message unhandled.
         Err(SendError::ActorNotRunning(_) | SendError::ActorRestarting(_)) => {
-            return hearer.fail(Reason::ActorStopped);
+            return reply_target.fail(Reason::ActorStopped);
         }
         // The message may have been handled, fully or partially.
-        Err(_) => return hearer.fail(Reason::NoReply),
+        Err(_) => return reply_target.fail(Reason::NoReply),
     };
-    hearer.hear(&<OkOf<A, M> as RemoteReply<_>>::remote(outcome));
+    reply_target.reply(&<OkOf<A, M> as RemoteReply<_>>::remote(outcome));
 }
 
 /// A kameo actor, together with the tracking of its progress and termination.
 struct Target<A: Actor> {
     actor: ActorRef<A>,
     progress: Arc<Progress>,
-    witness: Arc<Witness>,
+    observer: Arc<TerminationObserver>,
 }
 
 /// An actor's progress through the forwarded messages.
@@ -282,42 +290,42 @@ struct Target<A: Actor> {
 #[derive(Default)]
 struct Progress {
     /// The number of messages forwarded to the actor.
-    given: AtomicU64,
+    forwarded: AtomicU64,
     /// The number of messages forwarded before the latest completed marker.
     handled: AtomicU64,
     /// Like `handled`, but updated by a marker's first stage, which does not wait behind messages
     /// that arrived later. Only the actor's first run updates this counter.
-    passed: AtomicU64,
+    dequeued: AtomicU64,
     /// A weak reference that stays alive while the latest marker is pending.
-    mark: Mutex<Weak<()>>,
+    pending_marker: Mutex<Weak<()>>,
     /// The task in which the actor completed the latest marker.
     task: Mutex<Option<task::Id>>,
     /// Whether the actor's current handler is waiting for the node's shutdown. The shutdown then
     /// does not wait for this handler.
-    is_asking: AtomicBool,
+    is_awaiting_shutdown: AtomicBool,
     /// The stop reason of the actor's last run, if observed.
-    end: OnceLock<ActorStopReason>,
+    stop_reason: OnceLock<ActorStopReason>,
 }
 
 impl<A: Actor> Target<A> {
     fn new(actor: ActorRef<A>) -> Self {
-        Self { actor, progress: Arc::default(), witness: Arc::new(Witness::new()) }
+        Self { actor, progress: Arc::default(), observer: Arc::new(TerminationObserver::new()) }
     }
 
-    /// Enqueues a marker that records `given` messages as handled.
-    fn mark(&self, given: u64) {
+    /// Enqueues a marker that records `forwarded` messages as handled.
+    fn enqueue_marker(&self, forwarded: u64) {
         let alive = Arc::new(());
-        *self.progress.mark.lock() = Arc::downgrade(&alive);
-        let to = self.clone();
+        *self.progress.pending_marker.lock() = Arc::downgrade(&alive);
+        let target = self.clone();
         // Use two stages. A starting or restarting actor runs the first stage before the messages
         // that were buffered during startup, but the second stage after them.
-        self.run(move || {
-            let progress = Arc::clone(&to.progress);
-            if to.actor.with_shutdown_result(|_| ()).is_none() {
-                progress.passed.fetch_max(given, Ordering::AcqRel);
+        self.enqueue_callback(move || {
+            let progress = Arc::clone(&target.progress);
+            if target.actor.with_shutdown_result(|_| ()).is_none() {
+                progress.dequeued.fetch_max(forwarded, Ordering::AcqRel);
             }
-            to.run(move || {
-                progress.handled.fetch_max(given, Ordering::AcqRel);
+            target.enqueue_callback(move || {
+                progress.handled.fetch_max(forwarded, Ordering::AcqRel);
                 *progress.task.lock() = task::try_id();
                 drop(alive);
             });
@@ -325,45 +333,45 @@ impl<A: Actor> Target<A> {
     }
 
     /// Waits until the actor has processed everything currently in its mailbox.
-    async fn reached(&self) {
-        let (on_its_way, reached) = oneshot::channel::<()>();
+    async fn flush(&self) {
+        let (sender, receiver) = oneshot::channel::<()>();
         // Both the send and the wait fail if the actor has terminated.
         let is_sent =
-            self.actor.mailbox_sender().send(self.step(|| drop(on_its_way))).await.is_ok();
+            self.actor.mailbox_sender().send(self.callback_signal(|| drop(sender))).await.is_ok();
         if is_sent {
-            drop(reached.await);
+            drop(receiver.await);
         }
     }
 
     /// Waits until a supervisor has restarted the actor after `stop_gracefully`. `stop_gracefully`
     /// permanently closes the mailbox to messages, so no later run receives any.
-    async fn started_in_vain(&self) {
+    async fn restarted_with_closed_mailbox(&self) {
         loop {
-            sleep(LOOK_AT_MAILBOX).await;
+            sleep(MAILBOX_POLL_INTERVAL).await;
             if self.actor.is_alive() {
                 continue;
             }
-            let (ran, has_run) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             // The callback is queued after the stop signal, so only a later run can execute the
             // callback.
-            let step = self.step(move || ran.send(()).unwrap_or_default());
-            if self.actor.mailbox_sender().send(step).await.is_ok() && has_run.await.is_ok() {
+            let signal = self.callback_signal(move || sender.send(()).unwrap_or_default());
+            if self.actor.mailbox_sender().send(signal).await.is_ok() && receiver.await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Enqueues `step` to run in the actor after the queued messages. `step` is dropped if the
+    /// Enqueues `callback` to run in the actor after the queued messages. `callback` is dropped if the
     /// mailbox is full.
-    fn run(&self, step: impl FnOnce() + Send + 'static) {
-        drop(self.actor.mailbox_sender().try_send(self.step(step)));
+    fn enqueue_callback(&self, callback: impl FnOnce() + Send + 'static) {
+        drop(self.actor.mailbox_sender().try_send(self.callback_signal(callback)));
     }
 
-    fn step(&self, step: impl FnOnce() + Send + 'static) -> Signal<A> {
+    fn callback_signal(&self, callback: impl FnOnce() + Send + 'static) -> Signal<A> {
         Signal::Callback {
             actor_ref: self.actor.clone(),
             callback: Box::new(move |_, _| {
-                step();
+                callback();
                 Box::pin(ready(()))
             }),
         }
@@ -372,117 +380,124 @@ impl<A: Actor> Target<A> {
 
 impl<A: Actor> Clone for Target<A> {
     fn clone(&self) -> Self {
-        let (progress, witness) = (Arc::clone(&self.progress), Arc::clone(&self.witness));
-        Self { actor: self.actor.clone(), progress, witness }
+        let (progress, observer) = (Arc::clone(&self.progress), Arc::clone(&self.observer));
+        Self { actor: self.actor.clone(), progress, observer }
     }
 }
 
-impl<A: Actor> Behind for Target<A> {
-    fn is_idle(&self, asking: Option<task::Id>) -> bool {
+impl<A: Actor> FrameworkActor for Target<A> {
+    fn is_idle(&self, caller: Option<task::Id>) -> bool {
         let (mailbox, progress) = (self.actor.mailbox_sender(), &self.progress);
-        if asking.is_some() && *progress.task.lock() == asking {
-            progress.is_asking.store(true, Ordering::Release);
+        if caller.is_some() && *progress.task.lock() == caller {
+            progress.is_awaiting_shutdown.store(true, Ordering::Release);
             return true;
         }
         if mailbox.is_closed() {
             return true;
         }
-        let given = progress.given.load(Ordering::Acquire);
-        if progress.handled.load(Ordering::Acquire) == given {
+        let forwarded = progress.forwarded.load(Ordering::Acquire);
+        if progress.handled.load(Ordering::Acquire) == forwarded {
             // Other actors may have sent messages directly through kameo.
             return mailbox.capacity() == mailbox.max_capacity();
         }
-        let is_marked = progress.mark.lock().strong_count() > 0;
-        if !is_marked {
-            self.mark(given);
+        let has_marker = progress.pending_marker.lock().strong_count() > 0;
+        if !has_marker {
+            self.enqueue_marker(forwarded);
         }
         false
     }
 
-    fn left(&self) -> usize {
+    fn unhandled(&self) -> usize {
         let (mailbox, progress) = (self.actor.mailbox_sender(), &self.progress);
         if mailbox.is_closed() {
             return 0;
         }
         let handled = progress.handled.load(Ordering::Acquire);
-        let handled = handled.max(progress.passed.load(Ordering::Acquire));
-        let left = progress.given.load(Ordering::Acquire).saturating_sub(handled);
-        let left = usize::try_from(left).unwrap_or(usize::MAX);
+        let handled = handled.max(progress.dequeued.load(Ordering::Acquire));
+        let unhandled = progress.forwarded.load(Ordering::Acquire).saturating_sub(handled);
+        let unhandled = usize::try_from(unhandled).unwrap_or(usize::MAX);
         // A queued marker occupies a slot, which accounts for the message being handled. Without a
         // marker, as in a full mailbox, add 1 for this message.
-        let is_marked = progress.mark.lock().strong_count() > 0;
-        let waiting = mailbox.max_capacity().zip(mailbox.capacity()).map(|(all, free)| all - free);
-        let waiting = waiting.map(|it| it + usize::from(it > 0 && !is_marked));
-        let left = waiting.map_or(left, |waiting| waiting.min(left));
-        left.saturating_sub(usize::from(progress.is_asking.load(Ordering::Acquire)))
+        let has_marker = progress.pending_marker.lock().strong_count() > 0;
+        let queued =
+            mailbox.max_capacity().zip(mailbox.capacity()).map(|(capacity, free)| capacity - free);
+        let queued = queued.map(|count| count + usize::from(count > 0 && !has_marker));
+        let unhandled = queued.map_or(unhandled, |queued| queued.min(unhandled));
+        unhandled.saturating_sub(usize::from(progress.is_awaiting_shutdown.load(Ordering::Acquire)))
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_terminated(&self) -> bool {
         !self.actor.is_alive()
     }
 
     async fn started(&self) {
         // A recorded task id means that the actor has completed a marker, and so has started.
         if self.progress.task.lock().is_none() {
-            self.reached().await;
+            self.flush().await;
         }
     }
 
-    fn failure(&self) -> Option<String> {
-        let why = match self.progress.end.get() {
+    fn start_error(&self) -> Option<String> {
+        let error = match self.progress.stop_reason.get() {
             Some(ActorStopReason::Panicked(error)) if error.reason() == PanicReason::OnStart => {
-                words(error)
+                format_hook_error(error)
             }
             Some(_) => return None,
             // The actor has completed a marker, so a later run has started successfully.
             None if self.progress.task.lock().is_some() => return None,
             None => self.actor.with_startup_result(|start| match start.err()? {
-                HookError::Panicked(error) => Some(words(&error)),
+                HookError::Panicked(error) => Some(format_hook_error(&error)),
                 HookError::Error(error) => Some(format!("{error:?}")),
             })??,
         };
-        Some(format!("`on_start` has failed: {why}"))
+        Some(format!("`on_start` has failed: {error}"))
     }
 
-    fn note(&self) {
+    fn record_forwarded(&self) {
         // Count after enqueueing, so that a marker covering the message cannot overtake the
         // message.
-        let given = self.progress.given.fetch_add(1, Ordering::AcqRel) + 1;
-        if given % MARK_EVERY == 0 && self.actor.mailbox_sender().max_capacity().is_none() {
-            self.mark(given);
+        let forwarded = self.progress.forwarded.fetch_add(1, Ordering::AcqRel) + 1;
+        if forwarded % MESSAGES_PER_MARKER == 0
+            && self.actor.mailbox_sender().max_capacity().is_none()
+        {
+            self.enqueue_marker(forwarded);
         }
     }
 
-    async fn ended(&self) -> bool {
-        let panicked = |end: &ActorStopReason| matches!(end, ActorStopReason::Panicked(_));
+    async fn terminated(&self) -> bool {
+        let panicked = |reason: &ActorStopReason| matches!(reason, ActorStopReason::Panicked(_));
         tokio::select! { biased;
             // Completes when the mailbox closes. A supervisor keeps the mailbox open for the next
             // run.
-            () = self.witness.attend(&self.actor) => {}
-            () = self.started_in_vain() => return false,
+            () = self.observer.keep_linked(&self.actor) => {}
+            () = self.restarted_with_closed_mailbox() => return false,
         }
         // The outcome of the first run, which is usually also the last run.
-        let first = self.actor.wait_for_shutdown_with_result(|end| end.is_ok_and(panicked)).await;
-        match self.witness.end().await {
-            Some(end) => panicked(self.progress.end.get_or_init(|| end)),
-            None => (first && !self.witness.has_recovered()) || self.failure().is_some(),
+        let first_run_panicked =
+            self.actor.wait_for_shutdown_with_result(|result| result.is_ok_and(panicked)).await;
+        match self.observer.stop_reason().await {
+            Some(reason) => panicked(self.progress.stop_reason.get_or_init(|| reason)),
+            None => {
+                (first_run_panicked && !self.observer.has_recovered())
+                    || self.start_error().is_some()
+            }
         }
     }
 
     #[cfg(feature = "entities")]
-    async fn handled(&self) {
-        self.reached().await;
+    async fn drained(&self) {
+        self.flush().await;
     }
 
-    async fn finish(&self) {
+    async fn stop_gracefully(&self) {
         // Fails only if the actor has already terminated.
         self.actor.stop_gracefully().await.unwrap_or_default();
-        self.ended().await;
+        self.terminated().await;
     }
 
     async fn kill(&self) {
         self.actor.kill();
-        self.ended().await;
+        self.terminated().await;
     }
 }
 
@@ -498,35 +513,35 @@ impl<A: Actor> Behind for Target<A> {
 pub async fn link<A: Actor>(actor: &ActorRef<A>, remote: impl Into<Watch>) -> ActorId {
     let watch = remote.into();
     let node = Arc::clone(watch.node());
-    let stand_in = StandIn::spawn(StandIn);
-    actor.link(&stand_in).await;
-    let id = stand_in.id();
+    let proxy = Proxy::spawn(Proxy);
+    actor.link(&proxy).await;
+    let id = proxy.id();
     let linked = actor.downgrade();
     // Detach the task from the node. Aborting the task would drop the proxy's last reference, and
     // kameo would report the proxy as dead.
     node.tasks.spawn_detached(async move {
-        match watch.await.map(|end| end.cause) {
-            Ok(Cause::Stopped | Cause::NodeLeft) => drop(stand_in.stop_gracefully().await),
+        match watch.await.map(|terminated| terminated.cause) {
+            Ok(Cause::Stopped | Cause::NodeLeft) => drop(proxy.stop_gracefully().await),
             Err(WatchError::Stopped) => {
                 if let Some(linked) = linked.upgrade() {
-                    linked.unlink(&stand_in).await;
+                    linked.unlink(&proxy).await;
                 }
             }
-            _ => stand_in.kill(),
+            _ => proxy.kill(),
         }
     });
     id
 }
 
 /// A local proxy actor that stops when the watched actor terminates.
-struct StandIn;
+struct Proxy;
 
-impl Actor for StandIn {
+impl Actor for Proxy {
     type Args = Self;
     type Error = Infallible;
 
-    async fn on_start(own: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
-        Ok(own)
+    async fn on_start(proxy: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
+        Ok(proxy)
     }
 }
 
@@ -538,11 +553,11 @@ impl<A: Actor> std::fmt::Debug for KameoActor<A> {
 
 /// The number of messages between markers in an unbounded mailbox, which does not report its
 /// length.
-const MARK_EVERY: u64 = 16;
-/// The number of attempts, `LOOK_EVERY` apart, to read the stop reason of an actor that has not
+const MESSAGES_PER_MARKER: u64 = 16;
+/// The number of attempts, `POLL_INTERVAL` apart, to read the stop reason of an actor that has not
 /// replied.
-const LOOKS: u32 = 20;
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const MAX_POLLS: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval for polling whether an actor still accepts messages, for which kameo has no
 /// notification.
-const LOOK_AT_MAILBOX: Duration = Duration::from_millis(250);
+const MAILBOX_POLL_INTERVAL: Duration = Duration::from_millis(250);

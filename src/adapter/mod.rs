@@ -34,12 +34,12 @@ pub use self::ractor::ractor;
 pub use self::tower::tower;
 
 #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-use self::reply_target::Hearer;
+use self::reply_target::ReplyTarget;
 use crate::codec::RemoteMessage;
 use crate::node::ReplyTo;
 
 /// Sends `reply` to the caller of an ask, and logs a failure at debug level.
-fn answer<R: RemoteMessage>(asker: ReplyTo, reply: &R) {
+fn send_reply<R: RemoteMessage>(asker: ReplyTo, reply: &R) {
     if let Err(error) = asker.reply(reply) {
         // Omit the error's text, which may quote the reply.
         tracing::debug!(manifest = R::MANIFEST, reason = %error.reason(), "a reply was not sent");

@@ -33,8 +33,10 @@ use ::ractor::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task;
 
-use super::Hearer;
-use super::bridge::{Accepted, Behind, HandOver, HandedOver, Parcel, Room};
+use super::ReplyTarget;
+use super::bridge::{
+    AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor, InFlightLimit,
+};
 #[cfg(feature = "entities")]
 use super::entities::{EntitiesOf, Passed, Resident};
 use crate::codec::RemoteMessage;
@@ -46,7 +48,7 @@ use crate::service::watch::{Watch, WatchError};
 
 /// Returns a builder for registering a ractor actor on a node.
 pub fn ractor<T: Message>(actor: &ActorRef<T>) -> RactorActor<T> {
-    RactorActor { actor: actor.clone(), capacity: CAPACITY, accepted: Accepted::new() }
+    RactorActor { actor: actor.clone(), capacity: DEFAULT_CAPACITY, accepted: AcceptedTypes::new() }
 }
 
 /// A builder that collects the message types that a ractor actor accepts through its node.
@@ -54,7 +56,7 @@ pub fn ractor<T: Message>(actor: &ActorRef<T>) -> RactorActor<T> {
 pub struct RactorActor<T: Message> {
     actor: ActorRef<T>,
     capacity: usize,
-    accepted: Accepted<Target<T>>,
+    accepted: AcceptedTypes<Target<T>>,
 }
 
 /// A message delivered by the adapter. The message counts against the actor's capacity until this
@@ -62,13 +64,13 @@ pub struct RactorActor<T: Message> {
 #[derive(Debug)]
 pub struct Received<M> {
     message: M,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// A ractor actor and its limit on messages in flight.
 struct Target<T> {
     actor: ActorRef<T>,
-    room: Room,
+    in_flight: InFlightLimit,
 }
 
 impl<T: Message> RactorActor<T> {
@@ -81,7 +83,7 @@ impl<T: Message> RactorActor<T> {
         M: RemoteMessage,
         F: Fn(Received<M>) -> T + Clone + Send + Sync + 'static,
     {
-        self.accepted.add(move |message: M| telling(message, make.clone()));
+        self.accepted.add(move |message: M| box_tell(message, make.clone()));
         self
     }
 
@@ -96,7 +98,7 @@ impl<T: Message> RactorActor<T> {
         R: RemoteMessage + Sync,
         F: Fn(M, RpcReplyPort<R>) -> T + Clone + Send + Sync + 'static,
     {
-        self.accepted.add(move |message: M| asking(message, make.clone()));
+        self.accepted.add(move |message: M| box_ask(message, make.clone()));
         self
     }
 
@@ -114,8 +116,8 @@ impl<T: Message> RactorActor<T> {
         node: &Node,
         path: impl IntoActorPath,
     ) -> Result<ActorPath, RegisterError> {
-        let to = Target { actor: self.actor, room: Room::new(self.capacity) };
-        self.accepted.register(node, path, to)
+        let target = Target { actor: self.actor, in_flight: InFlightLimit::new(self.capacity) };
+        self.accepted.register(node, path, target)
     }
 }
 
@@ -127,7 +129,7 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
         M: RemoteMessage + Sync,
         F: Fn(Received<M>) -> T + Clone + Send + Sync + 'static,
     {
-        self.add(move |message: M| telling(message, make.clone()))
+        self.add(move |message: M| box_tell(message, make.clone()))
     }
 
     /// Accepts and answers asks of type `M`, like [`RactorActor::answer`].
@@ -137,32 +139,32 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
         R: RemoteMessage + Sync,
         F: Fn(M, RpcReplyPort<R>) -> T + Clone + Send + Sync + 'static,
     {
-        self.add(move |message: M| asking(message, make.clone()))
+        self.add(move |message: M| box_ask(message, make.clone()))
     }
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.begin(node, kind, |actor| Target { actor, room: Room::new(1) })
+        self.into_builder(node, kind, |actor| Target { actor, in_flight: InFlightLimit::new(1) })
     }
 }
 
-fn telling<T, M, F>(message: M, make: F) -> Parcel<Target<T>>
+fn box_tell<T, M, F>(message: M, make: F) -> BoxedMessage<Target<T>>
 where
     T: Message,
     M: RemoteMessage,
     F: Fn(Received<M>) -> T + Send + 'static,
 {
-    Box::new(Telling { message, make })
+    Box::new(ForwardTell { message, make })
 }
 
-fn asking<T, M, R, F>(message: M, make: F) -> Parcel<Target<T>>
+fn box_ask<T, M, R, F>(message: M, make: F) -> BoxedMessage<Target<T>>
 where
     T: Message,
     M: RemoteMessage,
     R: RemoteMessage + Sync,
     F: Fn(M, RpcReplyPort<R>) -> T + Send + 'static,
 {
-    Box::new(Asking { message: (message, std::marker::PhantomData::<fn(R)>), make })
+    Box::new(ForwardAsk { message: (message, std::marker::PhantomData::<fn(R)>), make })
 }
 
 impl<M> Received<M> {
@@ -188,113 +190,113 @@ impl<M> DerefMut for Received<M> {
 
 impl<T: Message> Target<T> {
     /// Sends the message built by `make` as soon as the actor has capacity.
-    fn send(&self, make: impl FnOnce(OwnedSemaphorePermit) -> T + Send + 'static) -> HandedOver {
+    fn send(&self, make: impl FnOnce(OwnedSemaphorePermit) -> T + Send + 'static) -> Forwarded {
         let actor = self.actor.clone();
-        self.room.enter(move |place| actor.send_message(make(place)).is_ok())
+        self.in_flight.with_permit(move |permit| actor.send_message(make(permit)).is_ok())
     }
 }
 
 impl<T> Clone for Target<T> {
     fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), room: self.room.clone() }
+        Self { actor: self.actor.clone(), in_flight: self.in_flight.clone() }
     }
 }
 
-impl<T: Message> Behind for Target<T> {
+impl<T: Message> FrameworkActor for Target<T> {
     fn is_idle(&self, _: Option<task::Id>) -> bool {
-        self.left() == 0
+        self.unhandled() == 0
     }
 
-    fn left(&self) -> usize {
-        self.room.taken()
+    fn unhandled(&self) -> usize {
+        self.in_flight.count()
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_terminated(&self) -> bool {
         matches!(self.actor.get_status(), ActorStatus::Stopping | ActorStatus::Stopped)
     }
 
     async fn started(&self) {
         while matches!(self.actor.get_status(), ActorStatus::Unstarted | ActorStatus::Starting) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn ended(&self) -> bool {
+    async fn terminated(&self) -> bool {
         drop(self.actor.wait(None).await);
         // ractor reports a panic only to supervisors.
         false
     }
 
     #[cfg(feature = "entities")]
-    async fn handled(&self) {
-        self.room.emptied().await;
+    async fn drained(&self) {
+        self.in_flight.drained().await;
     }
 
-    async fn finish(&self) {
+    async fn stop_gracefully(&self) {
         // Fails only if the actor has already terminated.
         drop(self.actor.drain());
-        self.ended().await;
+        self.terminated().await;
     }
 
     async fn kill(&self) {
         self.actor.stop(None);
-        self.ended().await;
+        self.terminated().await;
     }
 }
 
 /// A tell to be forwarded to a ractor actor.
-struct Telling<M, F> {
+struct ForwardTell<M, F> {
     message: M,
     make: F,
 }
 
-impl<T, M, F> HandOver<Target<T>> for Telling<M, F>
+impl<T, M, F> Forward<Target<T>> for ForwardTell<M, F>
 where
     T: Message,
     M: RemoteMessage,
     F: Fn(Received<M>) -> T + Send + 'static,
 {
-    fn hand_over(
+    fn forward(
         self: Box<Self>,
-        to: &Target<T>,
+        target: &Target<T>,
         asker: Option<ReplyTo>,
         _: &Context,
-    ) -> HandedOver {
+    ) -> Forwarded {
         let Self { message, make } = *self;
-        to.send(move |room| make(Received { message, _room: room })).without_reply(asker)
+        target.send(move |permit| make(Received { message, _permit: permit })).without_reply(asker)
     }
 }
 
 /// An ask to be forwarded to a ractor actor.
-struct Asking<M, F> {
+struct ForwardAsk<M, F> {
     message: M,
     make: F,
 }
 
-impl<T, M, R, F> HandOver<Target<T>> for Asking<(M, std::marker::PhantomData<fn(R)>), F>
+impl<T, M, R, F> Forward<Target<T>> for ForwardAsk<(M, std::marker::PhantomData<fn(R)>), F>
 where
     T: Message,
     M: RemoteMessage,
     R: RemoteMessage + Sync,
     F: Fn(M, RpcReplyPort<R>) -> T + Send + 'static,
 {
-    fn hand_over(
+    fn forward(
         self: Box<Self>,
-        to: &Target<T>,
+        target: &Target<T>,
         asker: Option<ReplyTo>,
         cx: &Context,
-    ) -> HandedOver {
+    ) -> Forwarded {
         let Self { message: (message, _), make } = *self;
-        let (hearer, node) = (Hearer::of::<M>(asker, cx), Arc::clone(cx.core()));
-        to.send(move |room| {
+        let (reply_target, node) = (ReplyTarget::new::<M>(asker, cx), Arc::clone(cx.core()));
+        target.send(move |permit| {
             let (port, reply) = concurrency::oneshot();
             node.tasks.spawn(async move {
-                // If the actor drops the port, dropping `hearer` notifies the caller that there is
+                // If the actor drops the port, dropping `reply_target` notifies the caller that there is
                 // no reply.
                 if let Ok(reply) = reply.await {
-                    hearer.hear(&reply);
+                    reply_target.reply(&reply);
                 }
-                drop(room);
+                drop(permit);
             });
             make(message, port.into())
         })
@@ -316,28 +318,28 @@ pub async fn supervise(
     let watch = remote.into();
     let node = Arc::clone(watch.node());
     let supervisor = supervisor.clone();
-    let (stand_in, _) = Actor::spawn_linked(None, StandIn, (), supervisor.clone()).await?;
-    let cell = stand_in.get_cell();
+    let (proxy, _) = Actor::spawn_linked(None, Proxy, (), supervisor.clone()).await?;
+    let cell = proxy.get_cell();
     // Detach the task from the node, because only this task stops the proxy.
     node.tasks.spawn_detached(async move {
         let cause = match watch.await {
-            Ok(end) => format!("{}: {}", end.path, end.cause),
+            Ok(terminated) => format!("{}: {}", terminated.path, terminated.cause),
             Err(error) => {
                 if error == WatchError::Stopped {
-                    stand_in.get_cell().unlink(supervisor);
+                    proxy.get_cell().unlink(supervisor);
                 }
                 error.to_string()
             }
         };
-        stand_in.stop(Some(cause));
+        proxy.stop(Some(cause));
     });
     Ok(cell)
 }
 
 /// A local proxy actor that stops when the watched actor terminates.
-struct StandIn;
+struct Proxy;
 
-impl Actor for StandIn {
+impl Actor for Proxy {
     // Never sent. The type implements `Message` under every combination of ractor's features.
     type Msg = SupervisionEvent;
     type State = ();
@@ -359,7 +361,7 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
 }
 
 /// The default limit on messages in flight to an actor.
-const CAPACITY: usize = 1024;
+const DEFAULT_CAPACITY: usize = 1024;
 /// The interval for polling whether an actor has started, because ractor does not notify the
 /// adapter.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);

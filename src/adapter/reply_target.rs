@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::answer;
+use super::send_reply;
 use crate::codec::RemoteMessage;
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
@@ -10,33 +10,32 @@ use crate::node::{Context, ReplyTo};
 use crate::path::ActorPath;
 
 /// The destination of the reply to a message.
-pub(super) enum Hearer {
+pub(super) enum ReplyTarget {
     /// The caller of an ask, or the journal that delivered the record.
     Asker(ReplyTo),
     /// The message was a tell, so the reply is discarded and an error is logged.
     Log { node: Arc<Core>, path: ActorPath, manifest: &'static str },
 }
 
-impl Hearer {
+impl ReplyTarget {
     /// Returns the reply target for a message of type `M`.
-    pub(super) fn of<M: RemoteMessage>(asker: Option<ReplyTo>, cx: &Context) -> Self {
-        let told = || Self::Log {
+    pub(super) fn new<M: RemoteMessage>(asker: Option<ReplyTo>, cx: &Context) -> Self {
+        let log = || Self::Log {
             node: Arc::clone(cx.core()),
             path: cx.path().clone(),
             manifest: M::MANIFEST,
         };
-        asker.map_or_else(told, Self::Asker)
+        asker.map_or_else(log, Self::Asker)
     }
 
     /// Sends the reply to the caller. For a tell, logs the reply if the reply is an error.
-    pub(super) fn hear<R: RemoteMessage>(self, reply: &R) {
+    pub(super) fn reply<R: RemoteMessage>(self, reply: &R) {
         match self {
-            Self::Asker(asker) => answer(asker, reply),
+            Self::Asker(asker) => send_reply(asker, reply),
             Self::Log { node, path, manifest } if R::IS_FAILURE(reply) => {
                 if let Some(held_back) = node.log.admit() {
                     // Avoid `Debug`, which could expose the message's contents.
-                    let error =
-                        R::WORDS(reply).map(|words| tracing::field::display(OneLine(words)));
+                    let error = R::WORDS(reply).map(|text| tracing::field::display(OneLine(text)));
                     tracing::warn!(%path, manifest, error, held_back, "an actor could not do its part");
                 }
             }
@@ -47,7 +46,7 @@ impl Hearer {
     /// Returns whether the message is a record delivered by a journal.
     #[cfg(feature = "kameo")]
     pub(super) fn is_journal(&self) -> bool {
-        matches!(self, Self::Asker(asker) if asker.handling().is_some())
+        matches!(self, Self::Asker(asker) if asker.callback().is_some())
     }
 
     /// Fails the ask with `reason`. Does nothing for a tell.

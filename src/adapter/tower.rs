@@ -18,21 +18,21 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tower_service::Service;
 
-use super::answer;
+use super::send_reply;
 use crate::codec::RemoteMessage;
 use crate::event::OneLine;
 use crate::node::{Actor, Context};
 
 /// Wraps a tower service in an actor.
 pub fn tower<S>(service: S) -> TowerActor<S> {
-    TowerActor { service, room: Arc::new(Semaphore::new(AT_A_TIME)) }
+    TowerActor { service, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS)) }
 }
 
 /// An actor that passes each message to a tower service as a request.
 #[derive(Debug)]
 pub struct TowerActor<S> {
     service: S,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl<M, S> Actor<M> for TowerActor<S>
@@ -45,18 +45,18 @@ where
 {
     async fn receive(&mut self, message: M, cx: &mut Context) {
         // The semaphore is never closed.
-        let room = Arc::clone(&self.room).acquire_owned().await;
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
         if let Err(error) = poll_fn(|cx| self.service.poll_ready(cx)).await {
             cx.fail(&error);
             let error = OneLine(&error);
             tracing::error!(path = %cx.path(), %error, "the service has failed for good");
-            return cx.give_up();
+            return cx.stop_unhandled();
         }
         let (response, asker) = (self.service.call(message), cx.take_reply());
         let (path, core) = (cx.path().clone(), Arc::clone(cx.core()));
         cx.core().tasks.spawn(async move {
             match (response.await, asker) {
-                (Ok(response), Some(asker)) => answer(asker, &response),
+                (Ok(response), Some(asker)) => send_reply(asker, &response),
                 (Ok(_), None) => {}
                 (Err(error), Some(asker)) => asker.fail_with(error),
                 (Err(error), None) => {
@@ -66,10 +66,10 @@ where
                     }
                 }
             }
-            drop(room);
+            drop(permit);
         });
     }
 }
 
 /// The maximum number of concurrent requests, regardless of the service's readiness.
-const AT_A_TIME: usize = 1024;
+const MAX_CONCURRENT_REQUESTS: usize = 1024;

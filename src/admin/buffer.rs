@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::query::Since;
+use super::query::Cursor;
 
 /// A bounded buffer of the most recent entries of type `T`.
-pub(super) struct Record<T> {
+pub(super) struct EntryBuffer<T> {
     entries: Mutex<Entries<T>>,
     added: Notify,
     /// The maximum number of retained entries.
-    most: usize,
+    capacity: usize,
 }
 
 struct Entries<T> {
@@ -34,7 +34,7 @@ struct Entry<T> {
 }
 
 /// The entries that follow a given sequence number.
-pub(super) struct Found<T> {
+pub(super) struct Batch<T> {
     pub(super) entries: Vec<T>,
     /// The number of entries that were evicted or skipped.
     pub(super) missed: u64,
@@ -42,10 +42,10 @@ pub(super) struct Found<T> {
     pub(super) last: u64,
 }
 
-impl<T: Clone> Record<T> {
-    pub(super) fn new(most: usize) -> Self {
+impl<T: Clone> EntryBuffer<T> {
+    pub(super) fn new(capacity: usize) -> Self {
         let entries = Entries { latest: VecDeque::new(), last: 0, bytes: 0 };
-        Self { entries: Mutex::new(entries), added: Notify::new(), most }
+        Self { entries: Mutex::new(entries), added: Notify::new(), capacity }
     }
 
     /// Appends an entry with a size of `bytes`. The closure receives the sequence number and builds
@@ -58,7 +58,7 @@ impl<T: Clone> Record<T> {
         entries.latest.push_back(Entry { number, bytes, content: entry(number) });
         // The newest entry is always retained, regardless of its size.
         while entries.latest.len() > 1
-            && (entries.latest.len() > self.most || entries.bytes > MOST_BYTES)
+            && (entries.latest.len() > self.capacity || entries.bytes > MAX_BYTES)
         {
             let Some(oldest) = entries.latest.pop_front() else { break };
             entries.bytes -= oldest.bytes;
@@ -68,8 +68,8 @@ impl<T: Clone> Record<T> {
     }
 
     /// Counts the retained entries that match a predicate.
-    pub(super) fn count(&self, is: impl Fn(&T) -> bool) -> usize {
-        self.entries.lock().latest.iter().filter(|entry| is(&entry.content)).count()
+    pub(super) fn count(&self, predicate: impl Fn(&T) -> bool) -> usize {
+        self.entries.lock().latest.iter().filter(|entry| predicate(&entry.content)).count()
     }
 
     /// Advances the sequence number past entries that arrived too fast to be recorded.
@@ -79,74 +79,74 @@ impl<T: Clone> Record<T> {
 
     /// Returns the entries after `since.after`. If there are none, waits up to `since.wait()` for
     /// an entry.
-    pub(super) async fn after(&self, since: Since) -> Found<T> {
+    pub(super) async fn after(&self, since: Cursor) -> Batch<T> {
         let waiting = async {
             loop {
                 let added = self.added.notified();
-                let found = self.entries.lock().after(since.after);
-                if !found.entries.is_empty() || since.wait_ms == 0 {
-                    return found;
+                let batch = self.entries.lock().after(since.after);
+                if !batch.entries.is_empty() || since.wait_ms == 0 {
+                    return batch;
                 }
                 added.await;
             }
         };
-        let found = timeout(since.wait(), waiting).await;
-        found.unwrap_or_else(|_| self.entries.lock().after(since.after))
+        let batch = timeout(since.wait(), waiting).await;
+        batch.unwrap_or_else(|_| self.entries.lock().after(since.after))
     }
 }
 
 impl<T: Clone> Entries<T> {
-    fn after(&self, known: Option<u64>) -> Found<T> {
+    fn after(&self, last_seen: Option<u64>) -> Batch<T> {
         // A sequence number beyond the latest entry comes from another incarnation of the node.
-        let after = known.filter(|known| *known <= self.last).unwrap_or(0);
+        let after = last_seen.filter(|last_seen| *last_seen <= self.last).unwrap_or(0);
         let (mut entries, mut last, mut bytes) = (Vec::new(), self.last, 0);
         for entry in self.latest.iter().filter(|entry| entry.number > after) {
             bytes += entry.bytes;
-            if bytes > MOST_TOLD && !entries.is_empty() {
+            if bytes > MAX_RESPONSE_BYTES && !entries.is_empty() {
                 // The next query returns the remaining entries.
                 last = entry.number - 1;
                 break;
             }
             entries.push(entry.content.clone());
         }
-        let expected = if known.is_some() { last - after } else { entries.len() as u64 };
-        Found { missed: expected.saturating_sub(entries.len() as u64), entries, last }
+        let expected = if last_seen.is_some() { last - after } else { entries.len() as u64 };
+        Batch { missed: expected.saturating_sub(entries.len() as u64), entries, last }
     }
 }
 
 /// The maximum total size of a buffer's entries, in bytes.
-const MOST_BYTES: usize = 8 * 1024 * 1024;
+const MAX_BYTES: usize = 8 * 1024 * 1024;
 /// The maximum size of a response, in bytes. The first entry is included regardless of its size.
-const MOST_TOLD: usize = 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ALL: Since = Since { after: None, wait_ms: 0 };
+    const ALL: Cursor = Cursor { after: None, wait_ms: 0 };
 
     #[tokio::test]
     async fn answers_have_a_bound_and_leave_nothing_out() {
-        let record = Record::new(100);
-        (0..5).for_each(|_| record.add(MOST_TOLD / 2, |number| number));
+        let buffer = EntryBuffer::new(100);
+        (0..5).for_each(|_| buffer.add(MAX_RESPONSE_BYTES / 2, |number| number));
         let (mut seen, mut next) = (Vec::new(), ALL);
         while seen.len() < 5 {
-            let found = record.after(next).await;
-            assert!((1..=2).contains(&found.entries.len()) && found.missed == 0);
-            seen.extend(found.entries);
-            next = Since { after: Some(found.last), wait_ms: 0 };
+            let batch = buffer.after(next).await;
+            assert!((1..=2).contains(&batch.entries.len()) && batch.missed == 0);
+            seen.extend(batch.entries);
+            next = Cursor { after: Some(batch.last), wait_ms: 0 };
         }
         assert_eq!(seen, [1, 2, 3, 4, 5]);
-        assert!(record.after(next).await.entries.is_empty());
+        assert!(buffer.after(next).await.entries.is_empty());
     }
 
     #[tokio::test]
     async fn what_is_forgotten_is_counted() {
-        let record = Record::new(3);
-        (0..5).for_each(|_| record.add(0, |number| number));
-        let found = record.after(Since { after: Some(1), ..ALL }).await;
-        assert_eq!((found.entries, found.missed, found.last), (vec![3, 4, 5], 1, 5));
-        record.add(MOST_BYTES + 1, |number| number);
-        assert_eq!(record.after(ALL).await.entries, [6]);
+        let buffer = EntryBuffer::new(3);
+        (0..5).for_each(|_| buffer.add(0, |number| number));
+        let batch = buffer.after(Cursor { after: Some(1), ..ALL }).await;
+        assert_eq!((batch.entries, batch.missed, batch.last), (vec![3, 4, 5], 1, 5));
+        buffer.add(MAX_BYTES + 1, |number| number);
+        assert_eq!(buffer.after(ALL).await.entries, [6]);
     }
 }

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::buffer::Record;
+use super::buffer::EntryBuffer;
 use super::query::PATH;
 use super::recording::{MessageKind, RecordedMessage, Way};
 use crate::address::Address;
 use crate::association::control::ControlPdu;
 use crate::frame::ClusterFrame;
 use crate::node::clock::WallClock;
-use crate::node::peer::tap::{Heard, Listener};
-use crate::node::{HEADER_ROOM, Node, Reassembly};
+use crate::node::peer::tap::{CapturedFrame, Listener};
+use crate::node::{MAX_FRAME_OVERHEAD, Node, Reassembly};
 use crate::wire::{RawFrame, TextId, TextRef};
 
 /// The active recorders of a node, by peer address.
@@ -27,7 +27,7 @@ pub(super) struct Recorders(Mutex<HashMap<Address, Weak<Recorder>>>);
 
 /// Records the messages of a single association.
 pub(super) struct Recorder {
-    pub(super) messages: Record<RecordedMessage>,
+    pub(super) messages: EntryBuffer<RecordedMessage>,
     state: Mutex<State>,
     /// The maximum size of a reassembled frame, in bytes.
     limit: usize,
@@ -35,25 +35,25 @@ pub(super) struct Recorder {
 }
 
 struct State {
-    asked: Instant,
+    last_query: Instant,
     /// The time of the latest query that requested payloads.
-    wanted: Option<Instant>,
+    last_payload_query: Option<Instant>,
     /// For each caller, the time of the latest query with payloads, and the time of the latest
     /// query of any kind.
-    askers: HashMap<String, [Option<Instant>; 2]>,
+    callers: HashMap<String, [Option<Instant>; 2]>,
     /// Chunked messages whose last chunk has not arrived yet.
     received: Reassembly,
     sent: Reassembly,
     /// The correlation numbers of recent admin queries. Their responses are skipped, because a
     /// recording would otherwise record itself.
-    questions: VecDeque<u64>,
+    admin_queries: VecDeque<u64>,
     /// The latest ask that failed with an error text. A frame with a reason code follows, for peers
     /// that do not support error texts.
-    explained: Option<u64>,
+    last_failure_with_text: Option<u64>,
 }
 
 /// The content of a frame addressed to an actor or to the sender of an ask.
-struct Said<'a> {
+struct FrameContent<'a> {
     message: RecordedMessage,
     /// The correlation number, if the frame is an ask or the response to an ask.
     ask: Option<u64>,
@@ -65,43 +65,43 @@ impl Recorders {
     ///
     /// The returned flag is true if the caller gains access to data that the caller was not already
     /// receiving. Such a query is logged like a command.
-    pub(super) fn of(
+    pub(super) fn get_or_start(
         &self,
         node: &Node,
-        with: &Address,
+        peer_address: &Address,
         has_payloads: bool,
-        by: &str,
+        caller: &str,
     ) -> Result<(Arc<Recorder>, bool), String> {
-        let peer = node.core().peers.get(with);
-        let peer = peer.ok_or_else(|| format!("there is no association with {with}"))?;
+        let peer = node.core().peers.get(peer_address);
+        let peer = peer.ok_or_else(|| format!("there is no association with {peer_address}"))?;
         let mut recorders = self.0.lock();
         recorders.retain(|_, recorder| recorder.strong_count() > 0);
-        let known = recorders.get(with).and_then(Weak::upgrade);
-        let recorder = match known {
+        let existing = recorders.get(peer_address).and_then(Weak::upgrade);
+        let recorder = match existing {
             Some(recorder) => recorder,
-            None if recorders.len() >= MOST_RECORDED => {
-                return Err(format!("{MOST_RECORDED} associations are recorded already"));
+            None if recorders.len() >= MAX_RECORDINGS => {
+                return Err(format!("{MAX_RECORDINGS} associations are recorded already"));
             }
             None => {
                 let recorder = Arc::new(Recorder::new(
                     node.core().settings.inbound.max_message,
                     node.core().clock.clone(),
                 ));
-                recorders.insert(with.clone(), Arc::downgrade(&recorder));
+                recorders.insert(peer_address.clone(), Arc::downgrade(&recorder));
                 recorder
             }
         };
         let now = Instant::now();
         let mut state = recorder.state.lock();
-        state.asked = now;
+        state.last_query = now;
         if has_payloads {
-            state.wanted = Some(now);
+            state.last_payload_query = Some(now);
         }
-        let is_new = state.note(by, has_payloads, now);
+        let is_new = state.record_query(caller, has_payloads, now);
         drop(state);
         // The tap is opened on every query, because the node may have evicted an idle peer and
         // created the peer again.
-        peer.tap.open(Arc::clone(&recorder) as _);
+        peer.tap.attach(Arc::clone(&recorder) as _);
         Ok((recorder, is_new))
     }
 }
@@ -109,29 +109,30 @@ impl Recorders {
 impl State {
     /// Records a caller's query. Returns `true` unless the caller has recently requested at least
     /// the same level of detail.
-    fn note(&mut self, by: &str, has_payloads: bool, now: Instant) -> bool {
-        let is_recent = |at: &Option<Instant>| at.is_some_and(|at| now - at <= PATIENCE);
-        self.askers.retain(|_, asked| asked.iter().any(is_recent));
-        if self.askers.len() >= MOST_ASKERS && !self.askers.contains_key(by) {
+    fn record_query(&mut self, caller: &str, has_payloads: bool, now: Instant) -> bool {
+        let is_recent =
+            |time: &Option<Instant>| time.is_some_and(|time| now - time <= IDLE_TIMEOUT);
+        self.callers.retain(|_, times| times.iter().any(is_recent));
+        if self.callers.len() >= MAX_CALLERS && !self.callers.contains_key(caller) {
             // An extra log line is better than a missing line.
             return true;
         }
-        let [with_payloads, any] = self.askers.entry(by.to_owned()).or_default();
-        let before = any.replace(now);
-        let before = if has_payloads { with_payloads.replace(now) } else { before };
-        !is_recent(&before)
+        let [with_payloads, any] = self.callers.entry(caller.to_owned()).or_default();
+        let previous = any.replace(now);
+        let previous = if has_payloads { with_payloads.replace(now) } else { previous };
+        !is_recent(&previous)
     }
 
     /// Returns whether a frame carries the reason code for an ask whose error text was just
     /// recorded.
-    fn is_explained(&mut self, frame: &ClusterFrame<'_>) -> bool {
+    fn is_duplicate_failure(&mut self, frame: &ClusterFrame<'_>) -> bool {
         match frame {
             ClusterFrame::Failure(failure) => {
-                self.explained = Some(failure.correlation);
+                self.last_failure_with_text = Some(failure.correlation);
                 false
             }
             ClusterFrame::Control(ControlPdu::AskFailed { correlation, .. }) => {
-                self.explained == Some(*correlation)
+                self.last_failure_with_text == Some(*correlation)
             }
             _ => false,
         }
@@ -139,96 +140,106 @@ impl State {
 }
 
 impl Recorder {
-    fn new(largest: usize, clock: WallClock) -> Self {
-        let limit = largest + HEADER_ROOM;
+    fn new(max_message: usize, clock: WallClock) -> Self {
+        let limit = max_message + MAX_FRAME_OVERHEAD;
         let (received, sent) = (Reassembly::new(limit), Reassembly::new(limit));
-        let questions = VecDeque::new();
+        let admin_queries = VecDeque::new();
         let state = State {
-            asked: Instant::now(),
-            wanted: None,
-            askers: HashMap::new(),
+            last_query: Instant::now(),
+            last_payload_query: None,
+            callers: HashMap::new(),
             received,
             sent,
-            questions,
-            explained: None,
+            admin_queries,
+            last_failure_with_text: None,
         };
-        Self { messages: Record::new(MOST_MESSAGES), state: Mutex::new(state), limit, clock }
+        Self { messages: EntryBuffer::new(MAX_MESSAGES), state: Mutex::new(state), limit, clock }
     }
 
     /// Returns whether a correlation number belongs to an admin query or to its response.
-    fn is_of_operator(&self, ask: u64, target: Option<&str>) -> bool {
-        let questions = &mut self.state.lock().questions;
+    fn is_admin_query(&self, ask: u64, target: Option<&str>) -> bool {
+        let admin_queries = &mut self.state.lock().admin_queries;
         match target {
             Some(PATH) => {
-                questions.push_back(ask);
-                if questions.len() > MOST_QUESTIONS {
-                    questions.pop_front();
+                admin_queries.push_back(ask);
+                if admin_queries.len() > MAX_TRACKED_QUERIES {
+                    admin_queries.pop_front();
                 }
                 true
             }
             Some(_) => false,
-            None => questions.contains(&ask),
+            None => admin_queries.contains(&ask),
         }
     }
 
     /// Records a complete frame, if the frame is addressed to an actor or to the sender of an ask.
-    fn record(&self, heard: Heard<'_>, has_payload: bool) {
-        let Ok(frame) = ClusterFrame::parse(heard.frame) else { return };
-        if self.state.lock().is_explained(&frame) {
+    fn record(&self, tapped: CapturedFrame<'_>, has_payload: bool) {
+        let Ok(frame) = ClusterFrame::parse(tapped.frame) else { return };
+        if self.state.lock().is_duplicate_failure(&frame) {
             return;
         }
-        let Some(Said { mut message, ask, payload }) = Said::read(frame, heard.text) else {
+        let Some(FrameContent { mut message, ask, payload }) =
+            FrameContent::from_frame(frame, tapped.resolve_text)
+        else {
             return;
         };
-        if ask.is_some_and(|ask| self.is_of_operator(ask, message.target.as_deref())) {
+        if ask.is_some_and(|ask| self.is_admin_query(ask, message.target.as_deref())) {
             return;
         }
-        message.way = if heard.is_sent { Way::Sent } else { Way::Received };
+        message.way = if tapped.is_outbound { Way::Sent } else { Way::Received };
         let has_payload = has_payload && message.kind != MessageKind::Failure;
         self.add(message, payload, has_payload);
     }
 
     fn add(&self, mut message: RecordedMessage, payload: &[u8], has_payload: bool) {
         (message.time_ms, message.size) = (self.clock.ms(), payload.len() as u64);
-        if has_payload && payload.len() <= LARGEST {
-            message.put(payload);
+        if has_payload && payload.len() <= MAX_PAYLOAD_BYTES {
+            message.set_payload(payload);
         }
-        let bytes = MESSAGE + message.text.as_ref().or(message.hex.as_ref()).map_or(0, String::len);
+        let bytes = MESSAGE_OVERHEAD_BYTES
+            + message.text.as_ref().or(message.hex.as_ref()).map_or(0, String::len);
         let bytes = bytes + message.entity.as_ref().map_or(0, String::len);
         self.messages.add(bytes, |_| message);
     }
 }
 
 impl Listener for Recorder {
-    fn hear(&self, heard: Heard<'_>) -> bool {
+    fn on_frame(&self, tapped: CapturedFrame<'_>) -> bool {
         let mut state = self.state.lock();
-        if state.asked.elapsed() > PATIENCE {
+        if state.last_query.elapsed() > IDLE_TIMEOUT {
             return false;
         }
-        let has_payload = state.wanted.is_some_and(|wanted| wanted.elapsed() <= PATIENCE);
-        let Ok(ClusterFrame::Chunk(header, bytes)) = ClusterFrame::parse(heard.frame) else {
+        let has_payload =
+            state.last_payload_query.is_some_and(|time| time.elapsed() <= IDLE_TIMEOUT);
+        let Ok(ClusterFrame::Chunk(header, bytes)) = ClusterFrame::parse(tapped.frame) else {
             drop(state);
-            self.record(heard, has_payload);
+            self.record(tapped, has_payload);
             return true;
         };
-        let chunks = if heard.is_sent { &mut state.sent } else { &mut state.received };
+        let chunks = if tapped.is_outbound { &mut state.sent } else { &mut state.received };
         if header.start.is_some() {
             // Discards the partial message that a broken link may have left.
             *chunks = Reassembly::new(self.limit);
         }
-        let whole = chunks.add(header, bytes);
+        let reassembled = chunks.add(header, bytes);
         drop(state);
-        if let Ok(Some((kind, body))) = whole {
-            self.record(Heard { frame: RawFrame { kind, body: &body }, ..heard }, has_payload);
+        if let Ok(Some((kind, body))) = reassembled {
+            self.record(
+                CapturedFrame { frame: RawFrame { kind, body: &body }, ..tapped },
+                has_payload,
+            );
         }
         true
     }
 }
 
-impl<'a> Said<'a> {
+impl<'a> FrameContent<'a> {
     /// Extracts the message from a frame. Returns `None` for the nodes' own protocol frames.
-    fn read(frame: ClusterFrame<'a>, text: &dyn Fn(TextId) -> Option<String>) -> Option<Self> {
-        let text = |it: TextRef<'_>| match it {
+    fn from_frame(
+        frame: ClusterFrame<'a>,
+        text: &dyn Fn(TextId) -> Option<String>,
+    ) -> Option<Self> {
+        let text = |text_ref: TextRef<'_>| match text_ref {
             TextRef::Literal(text) => Some(text.to_owned()),
             TextRef::Id(id) => text(id),
         };
@@ -265,17 +276,17 @@ impl<'a> Said<'a> {
 }
 
 /// How long a recording continues after the last query.
-const PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of associations recorded concurrently.
-const MOST_RECORDED: usize = 8;
+const MAX_RECORDINGS: usize = 8;
 /// The maximum number of callers tracked per recording.
-const MOST_ASKERS: usize = 64;
+const MAX_CALLERS: usize = 64;
 /// The maximum number of messages buffered per association between queries.
-const MOST_MESSAGES: usize = 20_000;
+const MAX_MESSAGES: usize = 20_000;
 /// The maximum number of admin queries tracked in order to skip their responses.
-const MOST_QUESTIONS: usize = 1_000;
+const MAX_TRACKED_QUERIES: usize = 1_000;
 /// The maximum size of a recorded payload, in bytes. A response can hold twice this size, which the
 /// payload needs in hexadecimal.
-const LARGEST: usize = 4 * 1024 * 1024;
+const MAX_PAYLOAD_BYTES: usize = 4 * 1024 * 1024;
 /// The approximate size of a recorded message without its payload, in bytes.
-const MESSAGE: usize = 300;
+const MESSAGE_OVERHEAD_BYTES: usize = 300;

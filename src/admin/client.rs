@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::compat::{self, AdminErrorKind};
-use super::query::{Asked, Question, Since, misread, path_at};
+use super::query::{Cursor, Query, QueryRequest, admin_path, describe_json_error};
 use super::recording::Recording;
 use super::report::{
     AsideReport, Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, Recent,
@@ -35,8 +35,8 @@ use crate::transport::LinkError;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Admin {
-    at: RemoteRef,
-    of: Option<Address>,
+    service: RemoteRef,
+    target: Option<Address>,
 }
 
 /// The error returned when an admin query or command fails.
@@ -103,12 +103,12 @@ debug_in_words!(AdminError);
 
 impl Admin {
     /// Creates an admin client for the node at the address `node`. Requests are sent from the local
-    /// node `by`, which may be a [client](NodeBuilder::client).
+    /// node `local`, which may be a [client](NodeBuilder::client).
     ///
     /// # Errors
     /// Returns a [`ResolveError`] if there is no route to the address.
-    pub fn new(by: &Node, node: &Address) -> Result<Self, ResolveError> {
-        Ok(Self { at: by.resolve(path_at(node)?)?, of: None })
+    pub fn new(local: &Node, node: &Address) -> Result<Self, ResolveError> {
+        Ok(Self { service: local.resolve(admin_path(node)?)?, target: None })
     }
 
     /// Creates a client that targets a path without a service, for probing a node.
@@ -116,8 +116,8 @@ impl Admin {
     /// The refusal proves that the node is running. A node that restricts its admin service to
     /// operators does not treat the probe as an access attempt.
     #[doc(hidden)]
-    pub fn of_no_service(by: &Node, node: &Address) -> Result<Self, ResolveError> {
-        Ok(Self { at: by.resolve(format!("{node}/system/nobody"))?, of: None })
+    pub fn of_no_service(local: &Node, node: &Address) -> Result<Self, ResolveError> {
+        Ok(Self { service: local.resolve(format!("{node}/system/nobody"))?, target: None })
     }
 
     /// Returns a client that queries `node` through the current node, for members that the caller
@@ -126,13 +126,13 @@ impl Admin {
     /// A node forwards requests only to members of its own cluster.
     #[must_use]
     pub fn of(&self, node: &Address) -> Self {
-        Self { at: self.at.clone(), of: Some(node.clone()) }
+        Self { service: self.service.clone(), target: Some(node.clone()) }
     }
 
     /// Returns the address of the queried node.
     #[must_use]
     pub fn address(&self) -> String {
-        self.of.as_ref().map_or_else(|| node_of(&self.at), Address::to_string)
+        self.target.as_ref().map_or_else(|| node_name(&self.service), Address::to_string)
     }
 
     /// Returns a report on the node's identity and the state of its cluster.
@@ -140,7 +140,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn node(&self) -> Result<NodeReport, AdminError> {
-        let mut report: NodeReport = self.ask(&Question::Node).await?;
+        let mut report: NodeReport = self.ask(&Query::Node).await?;
         if report.diagnostics.is_empty() {
             report.diagnostics =
                 report.problems.iter().map(|line| compat::from_line(line)).collect();
@@ -154,30 +154,32 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn diagnostics(&self) -> Result<Vec<Diagnostic>, AdminError> {
-        match self.ask(&Question::Diagnostics).await {
+        match self.ask(&Query::Diagnostics).await {
             Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
                 Ok(self.problems().await?.iter().map(|line| compat::from_line(line)).collect())
             }
-            answer => answer,
+            result => result,
         }
     }
 
     /// Returns the other clusters known to the node, including clusters that are about to merge.
     #[doc(hidden)]
     pub async fn other_clusters(&self) -> Result<Vec<Diagnostic>, AdminError> {
-        match self.ask(&Question::OtherClusters).await {
+        match self.ask(&Query::OtherClusters).await {
             Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
                 Ok(compat::other_clusters(&self.explain().await?))
             }
-            answer => answer,
+            result => result,
         }
     }
 
     /// Returns the last link error, if the node is queried directly and no link to the node is up.
     #[must_use]
     pub fn link_error(&self) -> Option<LinkError> {
-        let view = self.at.peer().view();
-        view.last_error.clone().filter(|_| self.of.is_none() && view.state != AssociationState::Up)
+        let view = self.service.peer().view();
+        view.last_error
+            .clone()
+            .filter(|_| self.target.is_none() && view.state != AssociationState::Up)
     }
 
     /// Returns the [diagnostics](Self::diagnostics) as text, with one line for each cause.
@@ -185,7 +187,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn problems(&self) -> Result<Vec<String>, AdminError> {
-        self.ask(&Question::Problems).await
+        self.ask(&Query::Problems).await
     }
 
     /// Returns the full explanation of the cluster's state, as produced by
@@ -194,7 +196,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn explain(&self) -> Result<String, AdminError> {
-        self.ask(&Question::Explain).await
+        self.ask(&Query::Explain).await
     }
 
     /// Returns the associations of the node.
@@ -202,7 +204,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn associations(&self) -> Result<Vec<LinkReport>, AdminError> {
-        self.ask(&Question::Links).await
+        self.ask(&Query::Links).await
     }
 
     /// Returns the groups and their members.
@@ -210,7 +212,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn groups(&self) -> Result<Vec<GroupReport>, AdminError> {
-        self.ask(&Question::Groups).await
+        self.ask(&Query::Groups).await
     }
 
     /// Returns statistics for each entity kind that the node hosts or sends to.
@@ -218,7 +220,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn entities(&self) -> Result<Vec<EntitiesReport>, AdminError> {
-        self.ask(&Question::Entities).await
+        self.ask(&Query::Entities).await
     }
 
     /// Returns the address of the node that hosts an entity, or that would start the entity on its
@@ -228,7 +230,7 @@ impl Admin {
     /// Returns [`AdminError::Refused`] if no node hosts entities of this kind, or another
     /// `AdminError` if the query fails.
     pub async fn home(&self, kind: &str, key: &str) -> Result<Option<String>, AdminError> {
-        self.ask(&Question::Home { kind: kind.to_owned(), key: key.to_owned() }).await
+        self.ask(&Query::Home { kind: kind.to_owned(), key: key.to_owned() }).await
     }
 
     /// Returns the node's counters.
@@ -236,7 +238,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn counts(&self) -> Result<Counts, AdminError> {
-        self.ask(&Question::Counts).await
+        self.ask(&Query::Counts).await
     }
 
     /// Returns the link and cluster events that follow the entry `after`, or all retained events if
@@ -248,7 +250,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn events(&self, after: Option<u64>, wait: Duration) -> Result<Recent, AdminError> {
-        self.ask(&Question::Events(since(after, wait))).await
+        self.ask(&Query::Events(cursor(after, wait))).await
     }
 
     /// Returns the dead letters that follow the entry `after`. The arguments work as in `events`.
@@ -260,7 +262,7 @@ impl Admin {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<Recent, AdminError> {
-        self.ask(&Question::DeadLetters(since(after, wait))).await
+        self.ask(&Query::DeadLetters(cursor(after, wait))).await
     }
 
     /// Returns the messages exchanged between the node and the peer `with` after the message
@@ -277,8 +279,8 @@ impl Admin {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<Recording, AdminError> {
-        let (with, since) = (with.to_string(), since(after, wait));
-        self.ask(&Question::Messages { with, payloads, since }).await
+        let (with, since) = (with.to_string(), cursor(after, wait));
+        self.ask(&Query::Messages { with, payloads, since }).await
     }
 
     /// Returns the parked records of the node's journals, up to the first 1,000. A record is parked
@@ -287,7 +289,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn set_aside(&self) -> Result<Vec<AsideReport>, AdminError> {
-        self.ask(&Question::SetAside).await
+        self.ask(&Query::SetAside).await
     }
 
     /// Redelivers a journal's parked records to their followers, or only the record `number` if
@@ -296,7 +298,7 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the command fails.
     pub async fn try_again(&self, journal: &str, number: Option<u64>) -> Result<u64, AdminError> {
-        self.ask(&Question::TryAgain { journal: journal.to_owned(), number }).await
+        self.ask(&Query::TryAgain { journal: journal.to_owned(), number }).await
     }
 
     /// Removes a permanently retired follower, identified by its full name, from a journal. The
@@ -307,7 +309,7 @@ impl Admin {
     /// such follower. Returns another `AdminError` if the command fails.
     pub async fn forget(&self, journal: &str, follower: &str) -> Result<(), AdminError> {
         let (journal, follower) = (journal.to_owned(), follower.to_owned());
-        self.ask(&Question::Forget { journal, follower }).await
+        self.ask(&Query::Forget { journal, follower }).await
     }
 
     /// Measures the round-trip time of a query.
@@ -315,9 +317,9 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn ping(&self) -> Result<Duration, AdminError> {
-        let asked = Instant::now();
-        self.ask::<()>(&Question::Ping).await?;
-        Ok(asked.elapsed())
+        let start = Instant::now();
+        self.ask::<()>(&Query::Ping).await?;
+        Ok(start.elapsed())
     }
 
     /// Tells the node to join a cluster through `seeds`, like
@@ -334,7 +336,7 @@ impl Admin {
         seeds: impl IntoIterator<Item = S>,
     ) -> Result<(), AdminError> {
         let seeds = seeds.into_iter().map(|seed| seed.to_string()).collect();
-        self.ask(&Question::Join { seeds }).await
+        self.ask(&Query::Join { seeds }).await
     }
 
     /// Tells the node to leave its cluster gracefully, and returns the node's description of the
@@ -344,7 +346,7 @@ impl Admin {
     /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the node may
     /// still leave.
     pub async fn leave(&self) -> Result<String, AdminError> {
-        self.ask(&Question::Leave).await
+        self.ask(&Query::Leave).await
     }
 
     /// Tells the node to down `member`. Downing cannot be undone, so first make sure that the
@@ -354,7 +356,7 @@ impl Admin {
     /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
     /// have been downed.
     pub async fn down(&self, member: &Address) -> Result<(), AdminError> {
-        self.ask(&Question::Down { node: member.to_string(), warn: false }).await
+        self.ask(&Query::Down { node: member.to_string(), warn: false }).await
     }
 
     /// Downs `member` like [`down`](Self::down), and returns warnings about the consequences if the
@@ -368,88 +370,92 @@ impl Admin {
     /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
     /// have been downed.
     pub async fn down_with_warnings(&self, member: &Address) -> Result<Vec<String>, AdminError> {
-        let question = Question::Down { node: member.to_string(), warn: true };
-        self.ask(&question).await.map(Option::unwrap_or_default)
+        let query = Query::Down { node: member.to_string(), warn: true };
+        self.ask(&query).await.map(Option::unwrap_or_default)
     }
 
-    async fn ask<A: DeserializeOwned>(&self, question: &Question) -> Result<A, AdminError> {
-        let answer = ask_admin(&self.at, (self.of.as_ref(), None), question).await?;
-        serde_json::from_str(&answer).map_err(|error| {
-            let node = node_of(&self.at);
-            AdminError::Unreadable { node, why: misread(&error) }
+    async fn ask<A: DeserializeOwned>(&self, query: &Query) -> Result<A, AdminError> {
+        let response = ask_admin(&self.service, (self.target.as_ref(), None), query).await?;
+        serde_json::from_str(&response).map_err(|error| {
+            let node = node_name(&self.service);
+            AdminError::Unreadable { node, why: describe_json_error(&error) }
         })
     }
 }
 
-/// Sends a request to the admin service `at`, and returns the unparsed response.
+/// Sends a request to the admin service `service`, and returns the unparsed response.
 pub(super) async fn ask_admin(
-    at: &RemoteRef,
-    (of, by): (Option<&Address>, Option<&str>),
-    question: &Question,
+    service: &RemoteRef,
+    (target, caller): (Option<&Address>, Option<&str>),
+    query: &Query,
 ) -> Result<String, AdminError> {
-    let asked = Asked {
-        of: of.map(ToString::to_string),
-        question: question.clone(),
-        by: by.map(str::to_owned),
+    let request = QueryRequest {
+        of: target.map(ToString::to_string),
+        question: query.clone(),
+        by: caller.map(str::to_owned),
     };
-    let text = serde_json::to_string(&asked)
-        .map_err(|error| AdminError::Unreadable { node: node_of(at), why: error.to_string() })?;
+    let text = serde_json::to_string(&request).map_err(|error| AdminError::Unreadable {
+        node: node_name(service),
+        why: error.to_string(),
+    })?;
     // During backoff, the request is not sent at all.
-    let is_away = at.peer().view().state == AssociationState::Backoff;
-    let answer = at.ask_if_up::<String, String>(&text, patience(question, of.is_some())).await;
-    answer.map_err(|why| match question.is_order() && may_be_taken(&why, is_away) {
+    let is_in_backoff = service.peer().view().state == AssociationState::Backoff;
+    let response =
+        service.ask_if_up::<String, String>(&text, request_timeout(query, target.is_some())).await;
+    response.map_err(|error| match query.is_command() && may_have_run(&error, is_in_backoff) {
         true => {
-            let waits = matches!(why, AskError::Unreached { .. });
-            let waits = if waits { "; it is sent if the same process is reached soon" } else { "" };
-            AdminError::Unknown { node: node_of(at), why: format!("{why}{waits}") }
+            let is_queued = matches!(error, AskError::Unreached { .. });
+            let note =
+                if is_queued { "; it is sent if the same process is reached soon" } else { "" };
+            AdminError::Unknown { node: node_name(service), why: format!("{error}{note}") }
         }
-        false => refused(at, why),
+        false => to_admin_error(service, error),
     })
 }
 
-/// Returns the timeout for a request. `is_further` is set if the request is forwarded to another
+/// Returns the timeout for a request. `is_forwarded` is set if the request is forwarded to another
 /// member.
-fn patience(question: &Question, is_further: bool) -> Duration {
+fn request_timeout(query: &Query, is_forwarded: bool) -> Duration {
     // Allow extra time, so that the forwarding node times out first and reports which member failed
     // to answer.
-    let further = if is_further { FURTHER } else { Duration::ZERO };
-    let more = match question {
-        Question::Events(since)
-        | Question::DeadLetters(since)
-        | Question::Messages { since, .. } => since.wait(),
-        Question::Leave => LEAVING,
+    let forwarding = if is_forwarded { FORWARD_TIMEOUT } else { Duration::ZERO };
+    let extra = match query {
+        Query::Events(since) | Query::DeadLetters(since) | Query::Messages { since, .. } => {
+            since.wait()
+        }
+        Query::Leave => LEAVE_TIMEOUT,
         // A member probes the seeds before answering.
-        Question::Join { .. } => FURTHER,
+        Query::Join { .. } => FORWARD_TIMEOUT,
         _ => Duration::ZERO,
     };
-    PATIENCE + further + more
+    REQUEST_TIMEOUT + forwarding + extra
 }
 
 /// Returns whether the node may have executed a command despite the error.
-fn may_be_taken(why: &AskError, is_away: bool) -> bool {
-    match why {
+fn may_have_run(error: &AskError, is_in_backoff: bool) -> bool {
+    match error {
         // The node answered with an error, so the outcome is known.
         AskError::ActorFailed(_) => false,
-        AskError::Unreached { .. } if is_away => false,
-        why => why.may_have_run(),
+        AskError::Unreached { .. } if is_in_backoff => false,
+        error => error.may_have_run(),
     }
 }
 
 /// Converts the failure of an ask to an `AdminError`.
-fn refused(at: &RemoteRef, why: AskError) -> AdminError {
-    let node = node_of(at);
-    match why {
+fn to_admin_error(service: &RemoteRef, error: AskError) -> AdminError {
+    let node = node_name(service);
+    match error {
         AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest) => AdminError::Off { node },
         // The first release has no admin service.
         AskError::Tell(TellError::UnknownToPeer { .. }) => AdminError::Off { node },
         AskError::Failed(Reason::NotAccepted) => AdminError::NotAllowed { node },
         AskError::ActorFailed(text) => AdminError::from_reply(node, text),
         AskError::Failed(reason) => {
-            let last = at.peer().view().last_message();
-            let last = last.map_or_else(String::new, |why| format!(": {why}"));
+            let last = service.peer().view().last_error_message();
+            let last = last.map_or_else(String::new, |message| format!(": {message}"));
             AdminError::Ask { node, why: AskError::Unreached { why: format!("{reason}{last}") } }
         }
-        why => AdminError::Ask { node, why },
+        error => AdminError::Ask { node, why: error },
     }
 }
 
@@ -476,11 +482,11 @@ pub async fn probe_system(
     let node = client(Node::builder(ASKING).client()).start().await?;
     let address = endpoint.with_system(ASKING)?;
     let admin = Admin::new(&node, &address)?;
-    let asked = admin.ping().await;
+    let result = admin.ping().await;
     *link_error = admin.link_error();
     let found = node.core().peers.view(&address, |peer| peer.view().other_system.clone());
     node.shutdown(Duration::ZERO).await;
-    match (found.flatten(), asked) {
+    match (found.flatten(), result) {
         (Some(system), _) => Ok(system),
         (None, Ok(_)) => Ok(ASKING.to_owned()),
         (None, Err(error)) => Err(error.into()),
@@ -507,24 +513,24 @@ pub enum FindError {
 
 debug_in_words!(FindError);
 
-fn since(after: Option<u64>, wait: Duration) -> Since {
-    Since { after, wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) }
+fn cursor(after: Option<u64>, wait: Duration) -> Cursor {
+    Cursor { after, wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) }
 }
 
 /// Formats the node's address as the caller specified the address: only the endpoint, if the system
 /// name is not yet known.
-fn node_of(at: &RemoteRef) -> String {
+fn node_name(service: &RemoteRef) -> String {
     let name = |address: &Address| match address.system() {
         ASKING => address.endpoint().to_string(),
         _ => address.to_string(),
     };
-    at.path().address().map(name).unwrap_or_default()
+    service.path().address().map(name).unwrap_or_default()
 }
 
 /// The base timeout of a request. A failing dial or handshake ends sooner, so the caller gets the
 /// specific error instead of a timeout.
-const PATIENCE: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// The additional timeout for a request that involves another node.
-const FURTHER: Duration = Duration::from_secs(2);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The additional timeout for a `Leave` command.
-const LEAVING: Duration = Duration::from_secs(30);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,10 +1,10 @@
 //! Diagnostics collection: combines the problems in a node's cluster explanation with the problems
 //! visible only to the admin service.
 
-use super::handlers::{is_ready, why_not_ready};
-use super::history::Records;
+use super::handlers::{is_ready, not_ready_reason};
+use super::history::History;
 use super::journals;
-use super::unresponsive::silent_actors;
+use super::unresponsive::unresponsive_actors;
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate};
 use crate::membership::MemberStatus;
 use crate::membership::explain::{Explanation, list};
@@ -22,29 +22,33 @@ pub(super) async fn current(node: &WeakNode) -> Option<Vec<Diagnostic>> {
 
 /// Returns the active problems of a node, without duplicates.
 pub(super) async fn diagnostics(node: &Node, explanation: Option<&Explanation>) -> Vec<Diagnostic> {
-    let records = Records::of(node);
-    let own = node.core().address();
+    let history = History::of(node);
+    let self_address = node.core().address();
     let mut all = match explanation {
         Some(explanation) => explanation.diagnostics(),
         None => node.core().diagnostics().active(),
     };
-    all.extend(records.troubles.diagnostics(node, explanation));
-    let is_explained = all.iter().any(|known| known.subject == own.into());
-    let not_ready = not_ready(node).filter(|next| next.code == Code::NodeStaysOut || !is_explained);
+    all.extend(history.failures.diagnostics(node, explanation));
+    let is_explained = all.iter().any(|diagnostic| diagnostic.subject == self_address.into());
+    let not_ready =
+        not_ready(node).filter(|diagnostic| diagnostic.code == Code::NodeStaysOut || !is_explained);
     all.splice(0..0, not_ready);
 
-    let silent = silent_actors(node, &records.awaited).into_iter();
-    all.extend(silent.filter(|actor| explanation.is_none_or(|known| is_relevant(known, actor))));
+    let unresponsive = unresponsive_actors(node, &history.stalls).into_iter();
+    all.extend(
+        unresponsive
+            .filter(|actor| explanation.is_none_or(|explanation| is_relevant(explanation, actor))),
+    );
     all.extend(journals::diagnostics(node).await);
     all.extend(mismatches(node));
-    deduplicate(bounded(all))
+    deduplicate(limit_per_code(all))
 }
 
 /// Returns a diagnostic if the node is not ready, unless the node was told to leave or to stop.
 fn not_ready(node: &Node) -> Option<Diagnostic> {
     let cluster = node.cluster();
     let is_leaving = cluster.phase() == Phase::Member
-        && cluster.self_member().is_some_and(|own| own.status() == MemberStatus::Leaving);
+        && cluster.self_member().is_some_and(|member| member.status() == MemberStatus::Leaving);
     if is_ready(node)
         || is_leaving
         || cluster.phase() == Phase::Exiting
@@ -52,9 +56,9 @@ fn not_ready(node: &Node) -> Option<Diagnostic> {
     {
         return None;
     }
-    let stays_out = cluster.stays_out() && cluster.phase() != Phase::Member;
+    let stays_out = cluster.will_not_rejoin() && cluster.phase() != Phase::Member;
     let code = if stays_out { Code::NodeStaysOut } else { Code::NodeNotReady };
-    let message = format!("takes no part: {}", why_not_ready(node));
+    let message = format!("takes no part: {}", not_ready_reason(node));
     Some(Diagnostic::new(code, node.core().address(), message))
 }
 
@@ -75,7 +79,7 @@ fn is_relevant(explanation: &Explanation, actor: &Diagnostic) -> bool {
 
 /// Reports the linked nodes whose message schemas or optional shared secrets differ.
 fn mismatches(node: &Node) -> Vec<Diagnostic> {
-    let own = node.core().address();
+    let self_address = node.core().address();
     let mut schemas = std::collections::BTreeMap::<String, Vec<_>>::new();
     let mut secrets = Vec::new();
     let peers = node.core().peers.linked();
@@ -83,10 +87,10 @@ fn mismatches(node: &Node) -> Vec<Diagnostic> {
         for name in peer.negotiation.mismatches() {
             schemas.entry(name).or_default().push(&peer.address);
         }
-        secrets.extend(peer.view().has_other_secret.then_some(&peer.address));
+        secrets.extend(peer.view().has_secret_mismatch.then_some(&peer.address));
     }
     let report = |code, subject, message: &str, peers: &[_]| {
-        let detail = format!("{own} differs from {}", list(peers));
+        let detail = format!("{self_address} differs from {}", list(peers));
         Diagnostic::new(code, subject, message).with_detail(detail)
     };
     let schemas = schemas.iter().map(|(name, peers)| {
@@ -103,11 +107,11 @@ fn mismatches(node: &Node) -> Vec<Diagnostic> {
 }
 
 /// Limits the number of diagnostics for each code, and reports how many were omitted.
-fn bounded(mut all: Vec<Diagnostic>) -> Vec<Diagnostic> {
+fn limit_per_code(mut all: Vec<Diagnostic>) -> Vec<Diagnostic> {
     let total = all.len();
     let mut counts = std::collections::HashMap::<Code, usize>::new();
-    all.retain(|next| {
-        *counts.entry(next.code).and_modify(|n| *n += 1).or_insert(1) <= MAX_PER_CODE
+    all.retain(|diagnostic| {
+        *counts.entry(diagnostic.code).and_modify(|n| *n += 1).or_insert(1) <= MAX_PER_CODE
     });
     if all.len() < total {
         let truncated =

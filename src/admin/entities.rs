@@ -3,27 +3,27 @@
 use super::report::EntitiesReport;
 use crate::event::OneLine;
 use crate::node::{Node, RemoteRef};
-use crate::service::entity::metrics::{self, Figures};
+use crate::service::entity::metrics::{self, KindMetrics};
 use crate::service::group::AnyError;
 
 /// Returns a report for each entity kind that the node hosts or sends to.
 pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
-    let report = |it: Figures| EntitiesReport {
-        kind: OneLine(it.kind).to_string(),
-        here: it.here as u64,
-        shards: it.shards as u64,
-        all_shards: it.all_shards as u64,
-        moving: it.moving as u64,
-        waiting: it.waiting as u64,
+    let report = |metrics: KindMetrics| EntitiesReport {
+        kind: OneLine(metrics.kind).to_string(),
+        here: metrics.entities as u64,
+        shards: metrics.shards as u64,
+        all_shards: metrics.total_shards as u64,
+        moving: metrics.moving as u64,
+        waiting: metrics.buffered as u64,
     };
-    metrics::figures(node).into_iter().map(report).collect()
+    metrics::kind_metrics(node).into_iter().map(report).collect()
 }
 
 /// Returns the address of the node that hosts an entity, or `None` while the entity's shard has no
 /// owner.
-pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>, String> {
-    match metrics::home(node, kind, key) {
-        Ok(home) => Ok(home.map(|home| home.to_string())),
+pub(super) fn location(node: &Node, kind: &str, key: &str) -> Result<Option<String>, String> {
+    match metrics::locate(node, kind, key) {
+        Ok(owner) => Ok(owner.map(|owner| owner.to_string())),
         Err(AnyError::NoHost { kind }) => Err(format!(
             "no node runs entities of the kind `{kind}`, as far as this one knows; `tellwire explain` may say why"
         )),

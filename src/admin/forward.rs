@@ -2,9 +2,9 @@
 //! member.
 
 use super::client::{AdminError, ask_admin};
-use super::handlers::{log_order, log_refusal, members, order_to};
-use super::history::Records;
-use super::query::{Question, path_at};
+use super::handlers::{describe_command, log_command, log_command_failure, members};
+use super::history::History;
+use super::query::{Query, admin_path};
 use crate::address::Address;
 use crate::compat::phrase::TAKES_NO_QUESTIONS;
 use crate::membership::{Member, MemberStatus};
@@ -14,44 +14,52 @@ use crate::node::WeakNode;
 ///
 /// Nodes outside the cluster are neither queried nor dialled. Such a node would attribute the query
 /// to this node, although the node might refuse the original caller.
-pub(super) async fn pass_on(
+pub(super) async fn forward_query(
     node: &WeakNode,
-    to: &Address,
-    question: &Question,
-    by: &str,
+    target: &Address,
+    query: &Query,
+    caller: &str,
 ) -> Result<String, String> {
     // The handle is not held while waiting, because a node stops only when its last handle is
     // dropped.
-    let (there, by_way_of, is_logged) = {
-        let here = node.upgrade().ok_or("the node has stopped")?;
-        if !members(&here).iter().any(|member| member.node().address() == to) {
+    let (remote_admin, local_address, is_logged) = {
+        let local = node.upgrade().ok_or("the node has stopped")?;
+        if !members(&local).iter().any(|member| member.node().address() == target) {
             return Err(format!(
-                "{to} is no member of its cluster, and it passes questions on to members alone"
+                "{target} is no member of its cluster, and it passes questions on to members alone"
             ));
         }
-        let order = order_to(to.as_str(), question);
-        let is_logged = order.is_some_and(|order| log_order(&Records::of(&here), by, &order));
-        (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), is_logged)
+        let command = describe_command(target.as_str(), query);
+        let is_logged =
+            command.is_some_and(|command| log_command(&History::of(&local), caller, &command));
+        (
+            local.resolve(admin_path(target)).map_err(|error| error.to_string())?,
+            local.address(),
+            is_logged,
+        )
     };
-    let answer = match ask_admin(&there, (None, question.is_order().then_some(by)), question).await
-    {
-        // The original caller is not this node, and can only retry through another member, so the
-        // error is reworded for the caller.
-        Err(AdminError::NotAllowed { node: name }) => Err(match why_no_member(node, to).await {
-            Some(why) => format!("{name} {why}"),
-            None => format!("{name} {TAKES_NO_QUESTIONS} of the member {by_way_of}"),
-        }),
-        answer => answer.map_err(|error| error.to_string()),
-    };
-    answer.inspect_err(|why| log_refusal(is_logged, by, why))
+    let answer =
+        match ask_admin(&remote_admin, (None, query.is_command().then_some(caller)), query).await {
+            // The original caller is not this node, and can only retry through another member, so the
+            // error is reworded for the caller.
+            Err(AdminError::NotAllowed { node: name }) => {
+                Err(match former_member_reason(node, target).await {
+                    Some(reason) => format!("{name} {reason}"),
+                    None => format!("{name} {TAKES_NO_QUESTIONS} of the member {local_address}"),
+                })
+            }
+            answer => answer.map_err(|error| error.to_string()),
+        };
+    answer.inspect_err(|error| log_command_failure(is_logged, caller, error))
 }
 
 /// Returns a message if `other` is no longer in the cluster. A former member refuses queries that
 /// it accepted as a member.
-async fn why_no_member(node: &WeakNode, other: &Address) -> Option<&'static str> {
-    let (members, cluster) = node.upgrade().map(|here| (members(&here), here.cluster()))?;
-    let lives = |it: &Member| it.node().address() == other && it.status() != MemberStatus::Down;
-    if !members.is_empty() && !members.iter().any(lives) {
+async fn former_member_reason(node: &WeakNode, other: &Address) -> Option<&'static str> {
+    let (members, cluster) = node.upgrade().map(|local| (members(&local), local.cluster()))?;
+    let is_live =
+        |member: &Member| member.node().address() == other && member.status() != MemberStatus::Down;
+    if !members.is_empty() && !members.iter().any(is_live) {
         return Some("is no member any more");
     }
     let has_left = cluster.explain().await.ok()?.has_left(other);

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::capture::Recorder;
 use super::diagnostics::{self, diagnostics};
-use super::history::Records;
-use super::query::{Question, Since, VERSION};
+use super::history::History;
+use super::query::{Cursor, Query, VERSION};
 use super::recording::{RecordedMessage, Recording};
 use super::report::{
     Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
@@ -31,87 +31,101 @@ use crate::path::ActorPath;
 use crate::settings::WhenDowned;
 
 /// Executes a query or command, and returns the JSON response or an error message. Commands are
-/// logged together with the caller `by`.
-pub(super) async fn answer(
+/// logged together with the caller `caller`.
+pub(super) async fn handle_query(
     node: &WeakNode,
-    question: Question,
-    by: &str,
+    query: Query,
+    caller: &str,
 ) -> Result<String, String> {
-    let records = node.upgrade().map(|node| Records::of(&node));
-    let (Some(records), Some(order)) = (records, order_to("this node", &question)) else {
-        return carry_out(node, question, by).await;
+    let history = node.upgrade().map(|node| History::of(&node));
+    let (Some(history), Some(command)) = (history, describe_command("this node", &query)) else {
+        return execute(node, query, caller).await;
     };
-    let mut is_logged = log_order(&records, by, &order);
-    if !is_logged && matches!(question, Question::Leave) {
+    let mut is_logged = log_command(&history, caller, &command);
+    if !is_logged && matches!(query, Query::Leave) {
         // Log before executing, because leaving may end the process.
-        is_logged = log_deed(&records, by, &order);
+        is_logged = log_effective_command(&history, caller, &command);
     }
-    let answer = carry_out(node, question, by).await;
-    match &answer {
+    let response = execute(node, query, caller).await;
+    match &response {
         // A count of 0 means that no record was retried, so the command had no effect.
-        Ok(count) if !is_logged && count != "0" => _ = log_deed(&records, by, &order),
+        Ok(count) if !is_logged && count != "0" => {
+            _ = log_effective_command(&history, caller, &command)
+        }
         Ok(_) => {}
-        Err(why) => log_refusal(is_logged, by, why),
+        Err(error) => log_command_failure(is_logged, caller, error),
     }
-    answer
+    response
 }
 
 /// Logs that a command was refused or has failed, provided that the command itself was logged.
-pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
+pub(super) fn log_command_failure(is_logged: bool, caller: &str, error: &str) {
     if is_logged {
         // Do not repeat the command, so that a search of the log finds each command exactly once.
-        tracing::info!(by, why = cut(why), "an operator's order was refused, or has failed");
+        tracing::info!(
+            caller,
+            why = truncate(error),
+            "an operator's order was refused, or has failed"
+        );
     }
 }
 
-async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<String, String> {
+async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, String> {
     // Upgrade on demand and never hold the node across a wait, because the node stops when its last
     // handle is dropped.
-    let here = || node.upgrade().ok_or(STOPPED);
-    let cluster = || here().map(|node| node.cluster());
-    let records = || here().map(|node| Records::of(&node));
-    match question {
-        Question::Ping => json(&()),
-        Question::Node => {
+    let local_node = || node.upgrade().ok_or(NODE_STOPPED);
+    let cluster = || local_node().map(|node| node.cluster());
+    let history = || local_node().map(|node| History::of(&node));
+    match query {
+        Query::Ping => json(&()),
+        Query::Node => {
             let explanation = cluster()?.explain().await.ok();
-            json(&report(&here()?, explanation.as_ref()).await)
+            json(&node_report(&local_node()?, explanation.as_ref()).await)
         }
-        Question::Problems => json(&lines(&diagnostics::current(node).await.ok_or(STOPPED)?)),
-        Question::Diagnostics => json(&diagnostics::current(node).await.ok_or(STOPPED)?),
-        Question::OtherClusters => {
-            let islands = cluster()?.explain().await.map(|known| known.islands).unwrap_or_default();
+        Query::Problems => json(&lines(&diagnostics::current(node).await.ok_or(NODE_STOPPED)?)),
+        Query::Diagnostics => json(&diagnostics::current(node).await.ok_or(NODE_STOPPED)?),
+        Query::OtherClusters => {
+            let islands = cluster()?
+                .explain()
+                .await
+                .map(|explanation| explanation.islands)
+                .unwrap_or_default();
             json(&Vec::from_iter(islands.iter().map(Island::diagnostic)))
         }
-        Question::Stores => json(&journals::stores(&here()?)),
-        Question::Explain => json_or_why(cluster()?.explain().await.map(|it| it.to_string())),
-        Question::Links => json(&links(&here()?)),
-        Question::Groups => json(&groups(&here()?)),
-        Question::Entities => json(&entities::list(&here()?)),
-        Question::Home { kind, key } => json(&entities::home(&here()?, &kind, &key)?),
-        Question::Counts => json(&counts(&here()?)),
-        Question::Events(since) => json(&Recent::from(records()?.events.after(since).await)),
-        Question::DeadLetters(since) => {
-            json(&Recent::from(records()?.dead_letters.after(since).await))
+        Query::Stores => json(&journals::stores(&local_node()?)),
+        Query::Explain => {
+            json_or_error(cluster()?.explain().await.map(|explanation| explanation.to_string()))
         }
-        Question::Messages { with, payloads, since } => {
-            let recorder = record(&here()?, &with, payloads, by)?;
-            json(&recording(&recorder, payloads, since).await)
+        Query::Links => json(&links(&local_node()?)),
+        Query::Groups => json(&groups(&local_node()?)),
+        Query::Entities => json(&entities::list(&local_node()?)),
+        Query::Home { kind, key } => json(&entities::location(&local_node()?, &kind, &key)?),
+        Query::Counts => json(&counts(&local_node()?)),
+        Query::Events(since) => json(&Recent::from(history()?.events.after(since).await)),
+        Query::DeadLetters(since) => {
+            json(&Recent::from(history()?.dead_letters.after(since).await))
         }
-        Question::SetAside => json(&journals::set_aside(&here()?).await?),
-        Question::TryAgain { journal, number } => {
-            json(&journals::try_again(&here()?, &journal, number).await?)
+        Query::Messages { with, payloads, since } => {
+            let recorder = start_recording(&local_node()?, &with, payloads, caller)?;
+            json(&read_recording(&recorder, payloads, since).await)
         }
-        Question::Forget { journal, follower } => {
-            let forgotten = journals::forget(&here()?, &journal, &follower).await;
-            json_or_why(forgotten.map_err(|why| why.replace(&follower, shown_follower(&follower))))
+        Query::SetAside => json(&journals::parked(&local_node()?).await?),
+        Query::TryAgain { journal, number } => {
+            json(&journals::retry(&local_node()?, &journal, number).await?)
         }
-        Question::Join { seeds } => json(&join::join(node, seeds).await?),
-        Question::Leave => {
+        Query::Forget { journal, follower } => {
+            let forgotten = journals::forget(&local_node()?, &journal, &follower).await;
+            json_or_error(
+                forgotten.map_err(|error| error.replace(&follower, redact_follower(&follower))),
+            )
+        }
+        Query::Join { seeds } => json(&join::join(node, seeds).await?),
+        Query::Leave => {
             let cluster = cluster()?;
             let was_outside = cluster.phase() == Phase::Joining;
-            json_or_why(cluster.leave().await.map(|cause| match cause {
+            json_or_error(cluster.leave().await.map(|cause| match cause {
                 _ if was_outside => format!("this node was in no cluster; {STAYS_OUT}"),
-                StopCause::Left if cluster.view().borrow().is_left() => cause.to_string(),
+                StopCause::Left if cluster.view().borrow().has_left() => cause.to_string(),
                 StopCause::Left => format!(
                     "{cause}, but no member that stays is known to have heard of it: if they go on \
                      to list it, `tellwire down` it there"
@@ -119,101 +133,116 @@ async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<Stri
                 _ => format!("{cause}; {STAYS_OUT}"),
             }))
         }
-        Question::Down { node, warn } => {
-            let address = node.parse().map_err(|error| format!("`{}`: {error}", shown(&node)))?;
+        Query::Down { node, warn } => {
+            let address =
+                node.parse().map_err(|error| format!("`{}`: {error}", redact_addresses(&node)))?;
             let warnings = cluster()?.down_with_warnings(&address).await;
-            json_or_why(warnings.map(|warnings| warn.then_some(warnings)))
+            json_or_error(warnings.map(|warnings| warn.then_some(warnings)))
         }
     }
 }
 
 /// Returns the recorded messages after `since`, waiting for new messages if there are none.
-async fn recording(recorder: &Recorder, payloads: bool, since: Since) -> Recording {
+async fn read_recording(recorder: &Recorder, payloads: bool, since: Cursor) -> Recording {
     let mut recording = Recording::from(recorder.messages.after(since).await);
     if !payloads {
         // The recorder may be capturing payloads for another caller.
-        recording.messages.iter_mut().for_each(RecordedMessage::strip);
+        recording.messages.iter_mut().for_each(RecordedMessage::strip_payload);
     }
     recording
 }
 
-/// Returns the recorder for the traffic with the peer `with`. If a new recording starts, logs the
+/// Returns the recorder for the traffic with the peer `peer`. If a new recording starts, logs the
 /// caller.
-fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recorder>, String> {
-    let with: Address = with.parse().map_err(|error| format!("`{}`: {error}", shown(with)))?;
-    let records = Records::of(node);
-    let (recorder, is_new) = records.recorders.of(node, &with, payloads, by)?;
+fn start_recording(
+    node: &Node,
+    peer: &str,
+    payloads: bool,
+    caller: &str,
+) -> Result<Arc<Recorder>, String> {
+    let peer: Address =
+        peer.parse().map_err(|error| format!("`{}`: {error}", redact_addresses(peer)))?;
+    let history = History::of(node);
+    let (recorder, is_new) = history.recorders.get_or_start(node, &peer, payloads, caller)?;
     if is_new {
-        let what =
+        let content =
             if payloads { "messages and their payloads" } else { "kind and size of messages" };
-        let order = format!("this node records {what} to and from {with}");
-        if !log_order(&records, by, &order) {
-            log_deed(&records, by, &order);
+        let command = format!("this node records {content} to and from {peer}");
+        if !log_command(&history, caller, &command) {
+            log_effective_command(&history, caller, &command);
         }
     }
     Ok(recorder)
 }
 
-/// Describes a command for the log, or returns `None` for a query. `at` names the node that
+/// Describes a command for the log, or returns `None` for a query. `executor` names the node that
 /// executes the command.
-pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
-    Some(match question {
-        Question::Join { seeds } => format!("{at} joins {}", shown(&seeds.join(", "))),
-        Question::Leave => format!("{at} leaves its cluster"),
-        Question::Down { node: dead, .. } => format!("{at} declares {} dead", shown(dead)),
-        Question::TryAgain { journal, .. } => format!("{at} tries records of {journal} again"),
-        Question::Forget { journal, follower } => {
-            format!("{at} keeps nothing of {journal} for {}", shown_follower(follower))
+pub(super) fn describe_command(executor: &str, query: &Query) -> Option<String> {
+    Some(match query {
+        Query::Join { seeds } => {
+            format!("{executor} joins {}", redact_addresses(&seeds.join(", ")))
+        }
+        Query::Leave => format!("{executor} leaves its cluster"),
+        Query::Down { node: member, .. } => {
+            format!("{executor} declares {} dead", redact_addresses(member))
+        }
+        Query::TryAgain { journal, .. } => format!("{executor} tries records of {journal} again"),
+        Query::Forget { journal, follower } => {
+            format!("{executor} keeps nothing of {journal} for {}", redact_follower(follower))
         }
         _ => return None,
     })
 }
 
 /// Formats a user-supplied list of addresses, redacting any parts that may contain secrets.
-fn shown(addresses: &str) -> String {
-    let all = addresses.split([',', ';', ' ']).filter(|it| !it.is_empty());
-    Vec::from_iter(all.map(Excerpt::before_secrets)).join(", ")
+fn redact_addresses(addresses: &str) -> String {
+    let parts = addresses.split([',', ';', ' ']).filter(|part| !part.is_empty());
+    Vec::from_iter(parts.map(Excerpt::before_secrets)).join(", ")
 }
 
 /// Redacts possible secrets from a follower's name, which may be a malformed actor path.
-fn shown_follower(name: &str) -> &str {
-    let is_no_path = name.contains("://") && name.parse::<ActorPath>().is_err();
-    if is_no_path { Excerpt::before_secrets(name) } else { name }
+fn redact_follower(name: &str) -> &str {
+    let is_invalid_path = name.contains("://") && name.parse::<ActorPath>().is_err();
+    if is_invalid_path { Excerpt::before_secrets(name) } else { name }
 }
 
 /// Logs a command and its caller, using a throttle separate from other log messages. Returns
 /// `false` if the entry was throttled.
-pub(super) fn log_order(records: &Records, by: &str, order: &str) -> bool {
-    log(records.orders.admit(), by, order)
+pub(super) fn log_command(history: &History, caller: &str, command: &str) -> bool {
+    log(history.command_throttle.admit(), caller, command)
 }
 
 /// Logs a command that has an effect. A separate throttle ensures that a flood of other commands
 /// cannot hide the entry.
-fn log_deed(records: &Records, by: &str, order: &str) -> bool {
-    log(records.deeds.admit_once(format!("{by} {order}")), by, order)
+fn log_effective_command(history: &History, caller: &str, command: &str) -> bool {
+    log(
+        history.effective_command_throttle.admit_once(format!("{caller} {command}")),
+        caller,
+        command,
+    )
 }
 
-fn log(admitted: Option<Option<u64>>, by: &str, order: &str) -> bool {
+fn log(admitted: Option<Option<u64>>, caller: &str, command: &str) -> bool {
     let Some(held_back) = admitted else { return false };
-    let order = cut(order);
-    tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
+    let command = truncate(command);
+    tracing::info!(caller, command, held_back, "an operator's order has come; it may be refused");
     true
 }
 
 /// Truncates a command, or an error that may quote the command, to the maximum length for the log.
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(LONGEST_ORDER) {
+fn truncate(text: &str) -> String {
+    match text.char_indices().nth(MAX_LOGGED_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-fn json(answer: &impl Serialize) -> Result<String, String> {
-    serde_json::to_string(answer).map_err(|error| error.to_string())
+fn json(response: &impl Serialize) -> Result<String, String> {
+    serde_json::to_string(response).map_err(|error| error.to_string())
 }
 
-fn json_or_why<T: Serialize, E: ToString>(answer: Result<T, E>) -> Result<String, String> {
-    json(&answer.map_err(|error| error.to_string())?)
+fn json_or_error<T: Serialize, E: ToString>(result: Result<T, E>) -> Result<String, String> {
+    json(&result.map_err(|error| error.to_string())?)
 }
 
 /// Returns whether the node is ready: open, not stopping, and either `Up` or `WeaklyUp` in a
@@ -221,36 +250,38 @@ fn json_or_why<T: Serialize, E: ToString>(answer: Result<T, E>) -> Result<String
 pub(super) fn is_ready(node: &Node) -> bool {
     let cluster = node.cluster();
     let is_up = |status| matches!(status, MemberStatus::Up | MemberStatus::WeaklyUp);
-    let takes_part = match cluster.phase() {
+    let is_participating = match cluster.phase() {
         Phase::Idle => true,
         Phase::Member => cluster.self_member().is_some_and(|member| is_up(member.status())),
         _ => false,
     };
-    takes_part && node.is_open() && !node.core().is_stopping()
+    is_participating && node.is_open() && !node.core().is_stopping()
 }
 
 /// Builds the report on a node's identity and the state of its cluster.
-pub(super) async fn report(node: &Node, explanation: Option<&Explanation>) -> NodeReport {
+pub(super) async fn node_report(node: &Node, explanation: Option<&Explanation>) -> NodeReport {
     let diagnostics = diagnostics(node, explanation).await;
-    let downing = explanation.and_then(|known| known.downing.as_ref()).map(|next| DowningReport {
-        due_in_ms: u64::try_from(next.due_in.as_millis()).unwrap_or(u64::MAX),
-        nodes: next.nodes.iter().map(|node| node.address().to_string()).collect(),
+    let downing = explanation.and_then(|explanation| explanation.downing.as_ref()).map(|downing| {
+        DowningReport {
+            due_in_ms: u64::try_from(downing.due_in.as_millis()).unwrap_or(u64::MAX),
+            nodes: downing.nodes.iter().map(|node| node.address().to_string()).collect(),
+        }
     });
     let state = node.cluster().state();
-    let known = members(node);
-    let accusers = |member: &UniqueAddress| {
-        let accusations = explanation.into_iter().flat_map(|it| &it.accusations);
-        let of_member = accusations.filter(|it| it.subject == *member);
-        of_member.flat_map(|it| &it.observers).map(ToString::to_string).collect()
+    let current_members = members(node);
+    let observers = |member: &UniqueAddress| {
+        let accusations = explanation.into_iter().flat_map(|explanation| &explanation.accusations);
+        let of_member = accusations.filter(|accusation| accusation.subject == *member);
+        of_member.flat_map(|accusation| &accusation.observers).map(ToString::to_string).collect()
     };
-    let up = known.iter().filter(|member| member.up_number().is_some());
+    let up = current_members.iter().filter(|member| member.up_number().is_some());
     let oldest = up.min_by(|one, other| one.age_order(other)).map(Member::node);
-    let members = known.iter().map(|member| MemberReport {
+    let members = current_members.iter().map(|member| MemberReport {
         node: member.node().to_string(),
         status: member.status().to_string(),
         is_reachable: !state.unreachable().contains(member.node()),
         is_oldest: oldest == Some(member.node()),
-        unreachable_by: accusers(member.node()),
+        unreachable_by: observers(member.node()),
         roles: member.profile().roles().map(ToString::to_string).collect(),
         app_version: member.profile().app_version().to_string(),
         data_centre: member.profile().data_centre().to_string(),
@@ -259,7 +290,10 @@ pub(super) async fn report(node: &Node, explanation: Option<&Explanation>) -> No
         node: node.unique_address().to_string(),
         tellwire: VERSION.to_owned(),
         phase: match explanation {
-            Some(it) if it.phase == Phase::Stopped(StopCause::Left) && it.cluster.is_none() => {
+            Some(explanation)
+                if explanation.phase == Phase::Stopped(StopCause::Left)
+                    && explanation.cluster.is_none() =>
+            {
                 "told to leave while it looked for one".to_owned()
             }
             Some(explanation) => explanation.phase.to_string(),
@@ -285,7 +319,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 }
 
 /// Returns a description of why the node is not ready.
-pub(super) fn why_not_ready(node: &Node) -> String {
+pub(super) fn not_ready_reason(node: &Node) -> String {
     let core = node.core();
     match core.is_stopping() {
         true => "it is about to stop".to_owned(),
@@ -294,10 +328,10 @@ pub(super) fn why_not_ready(node: &Node) -> String {
             Some(member) if node.cluster().phase() == Phase::Member => {
                 format!("it is {} in its cluster", member.status())
             }
-            _ if node.cluster().stays_out() => {
+            _ if node.cluster().will_not_rejoin() => {
                 let phase = node.cluster().phase();
-                let would_return = core.settings.cluster.when_downed == WhenDowned::Rejoin;
-                let why = match would_return || phase == Phase::Stopped(StopCause::Left) {
+                let would_rejoin = core.settings.cluster.when_downed == WhenDowned::Rejoin;
+                let reason = match would_rejoin || phase == Phase::Stopped(StopCause::Left) {
                     true => "as it was told to leave",
                     false => "by `cluster.when_downed`",
                 };
@@ -305,7 +339,7 @@ pub(super) fn why_not_ready(node: &Node) -> String {
                     Some(_) => phase.to_string(),
                     None => "in no cluster".to_owned(),
                 };
-                format!("it is {phase}; {STAYS_OUT}, {why}")
+                format!("it is {phase}; {STAYS_OUT}, {reason}")
             }
             _ => format!("it is {}", node.cluster().phase()),
         },
@@ -315,14 +349,15 @@ pub(super) fn why_not_ready(node: &Node) -> String {
 /// Returns a report for each of the node's associations, sorted by peer address.
 pub(super) fn links(node: &Node) -> Vec<LinkReport> {
     // Omit disconnected clients, whose associations are retained for a while.
-    let counts =
-        |it: &&AssociationSnapshot| !it.address.is_nowhere() || it.state == AssociationState::Up;
-    let mut links: Vec<_> = node.associations().iter().filter(counts).map(link).collect();
+    let is_listed = |association: &&AssociationSnapshot| {
+        !association.address.is_nowhere() || association.state == AssociationState::Up
+    };
+    let mut links: Vec<_> = node.associations().iter().filter(is_listed).map(link_report).collect();
     links.sort_by(|one, other| one.peer.cmp(&other.peer));
     links
 }
 
-fn link(association: &AssociationSnapshot) -> LinkReport {
+fn link_report(association: &AssociationSnapshot) -> LinkReport {
     LinkReport {
         peer: association.address.to_string(),
         state: association.state.to_string(),
@@ -332,7 +367,7 @@ fn link(association: &AssociationSnapshot) -> LinkReport {
         refused: association.refused,
         lost: association.lost,
         queued: association.queued_frames as u64,
-        queued_bytes: waiting_bytes(association) as u64,
+        queued_bytes: queued_message_bytes(association) as u64,
         waiting_asks: association.waiting_asks as u64,
         last_failure: association.last_failure.clone(),
     }
@@ -342,7 +377,7 @@ fn link(association: &AssociationSnapshot) -> LinkReport {
 ///
 /// The control lane is excluded: control messages are also queued for a peer that is gone, and do
 /// not indicate a backlog for the peer's actors.
-pub(super) fn waiting_bytes(association: &AssociationSnapshot) -> usize {
+pub(super) fn queued_message_bytes(association: &AssociationSnapshot) -> usize {
     association.queued_bytes.saturating_sub(association.queued(Lane::Control).bytes)
 }
 
@@ -350,18 +385,18 @@ pub(super) fn waiting_bytes(association: &AssociationSnapshot) -> usize {
 pub(super) fn groups(node: &Node) -> Vec<GroupReport> {
     let report = |name: String| {
         let members = node.group(&name).members();
-        let first = members.iter().take(MOST_OF_GROUP).map(ToString::to_string).collect();
+        let first = members.iter().take(MAX_GROUP_MEMBERS).map(ToString::to_string).collect();
         GroupReport { name: OneLine(name).to_string(), size: members.len(), members: first }
     };
-    node.groups().into_iter().take(MOST_GROUPS).map(report).collect()
+    node.groups().into_iter().take(MAX_GROUPS).map(report).collect()
 }
 
 /// Returns the node's counters.
 pub(super) fn counts(node: &Node) -> Counts {
     let (stats, links) = (node.stats(), node.associations());
-    let there = |counted: Vec<(String, u64)>| counted.into_iter().filter(|(_, count)| *count > 0);
+    let nonzero = |counts: Vec<(String, u64)>| counts.into_iter().filter(|(_, count)| *count > 0);
     Counts {
-        running_for: now().saturating_duration_since(Records::of(node).since).as_secs(),
+        running_for: now().saturating_duration_since(History::of(node).started_at).as_secs(),
         tells_sent: stats.tells_sent,
         tells_received: stats.tells_received,
         delivered: stats.delivered,
@@ -376,14 +411,14 @@ pub(super) fn counts(node: &Node) -> Counts {
             .filter_map(|link| link.round_trip)
             .max()
             .map(milliseconds),
-        dead_letters: there(by_reason(&stats.dead_letters)).collect(),
-        unanswered_asks: there(unanswered(&stats.unanswered_asks)).collect(),
+        dead_letters: nonzero(by_reason(&stats.dead_letters)).collect(),
+        unanswered_asks: nonzero(unanswered_by_reason(&stats.unanswered_asks)).collect(),
         handshakes_refused: stats.handshakes_refused,
     }
 }
 
 /// Returns the number of asks that ended without a reply, by reason.
-pub(super) fn unanswered(asks: &UnansweredAsks) -> Vec<(String, u64)> {
+pub(super) fn unanswered_by_reason(asks: &UnansweredAsks) -> Vec<(String, u64)> {
     let others =
         [("late", asks.late), ("given_up", asks.given_up), ("actor_failed", asks.actor_failed)];
     let others = others.into_iter().map(|(reason, count)| (reason.to_owned(), count));
@@ -391,10 +426,11 @@ pub(super) fn unanswered(asks: &UnansweredAsks) -> Vec<(String, u64)> {
 }
 
 /// Returns the count for every reason, including zero counts.
-pub(super) fn by_reason(counted: &[(Reason, u64)]) -> Vec<(String, u64)> {
-    let count =
-        |reason| counted.iter().find(|(it, _)| *it == reason).map_or(0, |(_, count)| *count);
-    Reason::ALL.into_iter().map(|it| (label(&format!("{it:?}")), count(it))).collect()
+pub(super) fn by_reason(counts: &[(Reason, u64)]) -> Vec<(String, u64)> {
+    let count = |reason| {
+        counts.iter().find(|(candidate, _)| *candidate == reason).map_or(0, |(_, count)| *count)
+    };
+    Reason::ALL.into_iter().map(|reason| (label(&format!("{reason:?}")), count(reason))).collect()
 }
 
 fn milliseconds(time: Duration) -> f64 {
@@ -402,9 +438,9 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// The maximum number of groups in a response.
-const MOST_GROUPS: usize = 1_000;
+const MAX_GROUPS: usize = 1_000;
 /// The maximum number of members listed per group.
-const MOST_OF_GROUP: usize = 100;
+const MAX_GROUP_MEMBERS: usize = 100;
 /// The maximum length of a command in the log, in characters.
-const LONGEST_ORDER: usize = 300;
-const STOPPED: &str = "the node has stopped";
+const MAX_LOGGED_CHARS: usize = 300;
+const NODE_STOPPED: &str = "the node has stopped";

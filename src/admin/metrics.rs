@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::Value::{Counter, Counters, Gauge, Gauges, Names, Times};
-use super::handlers::{by_reason, is_ready, members, unanswered, waiting_bytes};
-use super::history::Records;
+use self::Value::{Counter, Counters, Gauge, Gauges, Histogram, Names};
+use super::handlers::{by_reason, is_ready, members, queued_message_bytes, unanswered_by_reason};
+use super::history::History;
 use super::report::{EntitiesReport, label};
-use super::unresponsive::silent_actors;
+use super::unresponsive::unresponsive_actors;
 use super::{diagnostics, entities, journals};
 use crate::association::AssociationState;
 use crate::diagnostic::Code;
@@ -22,7 +22,7 @@ use crate::membership::MemberStatus;
 use crate::node::{AssociationSnapshot, Node, RoundTrips, Stats, WeakNode};
 
 /// A metric with its name, help text and current values.
-pub(super) struct Figure {
+pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     pub(super) value: Value,
@@ -41,7 +41,7 @@ pub(super) enum Value {
         &'static str,
         Vec<String>,
     ),
-    Times(RoundTrips),
+    Histogram(RoundTrips),
 }
 
 /// The data from which the metrics are computed.
@@ -58,60 +58,61 @@ struct Source<'a> {
 #[derive(Default)]
 struct RecentCodes(Mutex<Option<(Instant, Vec<Code>)>>);
 
-type Take = fn(&Source<'_>) -> Value;
+type Sampler = fn(&Source<'_>) -> Value;
 
 /// The table of metrics: the name, the help text, and the function that computes the value.
 #[rustfmt::skip]
-const FIGURES: &[(&str, &str, Take)] = &[
-    ("tellwire_tells_sent_total", "Tells and asks sent", |it| Counter(it.stats.tells_sent)),
-    ("tellwire_tells_received_total", "Tells and asks received", |it| Counter(it.stats.tells_received)),
-    ("tellwire_replies_sent_total", "Replies sent", |it| Counter(it.stats.replies_sent)),
-    ("tellwire_replies_received_total", "Replies received", |it| Counter(it.stats.replies_received)),
-    ("tellwire_sent_bytes_total", "Bytes written to links", |it| Counter(it.stats.bytes_sent)),
-    ("tellwire_received_bytes_total", "Bytes read from links", |it| Counter(it.stats.bytes_received)),
+const METRICS: &[(&str, &str, Sampler)] = &[
+    ("tellwire_tells_sent_total", "Tells and asks sent", |source| Counter(source.stats.tells_sent)),
+    ("tellwire_tells_received_total", "Tells and asks received", |source| Counter(source.stats.tells_received)),
+    ("tellwire_replies_sent_total", "Replies sent", |source| Counter(source.stats.replies_sent)),
+    ("tellwire_replies_received_total", "Replies received", |source| Counter(source.stats.replies_received)),
+    ("tellwire_sent_bytes_total", "Bytes written to links", |source| Counter(source.stats.bytes_sent)),
+    ("tellwire_received_bytes_total", "Bytes read from links", |source| Counter(source.stats.bytes_received)),
     ("tellwire_dead_letters_total", "Messages that were not delivered",
-        |it| Counters("reason", by_reason(&it.stats.dead_letters))),
+        |source| Counters("reason", by_reason(&source.stats.dead_letters))),
     ("tellwire_refused_by_peers_total", "Messages that peers could not deliver",
-        |it| Counters("reason", by_reason(&it.stats.refused_by_peers))),
+        |source| Counters("reason", by_reason(&source.stats.refused_by_peers))),
     ("tellwire_possibly_lost_total", "Messages that broken links may have lost",
-        |it| Counter(it.stats.possibly_lost)),
-    ("tellwire_handshakes_refused_total", "Handshakes refused", |it| Counter(it.stats.handshakes_refused)),
+        |source| Counter(source.stats.possibly_lost)),
+    ("tellwire_handshakes_refused_total", "Handshakes refused", |source| Counter(source.stats.handshakes_refused)),
     ("tellwire_certificate_troubles", "What is wrong with the certificates of this node, or soon will be",
-        |it| Gauge(it.node.core().certificate_problems().len() as u64)),
-    ("tellwire_gossip_dropped_total", "Gossip without room", |it| Counter(it.stats.gossip_dropped)),
-    ("tellwire_round_trip_seconds", "Round trips to peers", |it| Times(it.stats.round_trips.clone())),
-    ("tellwire_ready", "1 if the node takes part", |it| Gauge(u64::from(is_ready(it.node)))),
-    ("tellwire_diagnostics", "Subjects with an active problem", |it| Gauges("code", it.diagnostics())),
-    ("tellwire_members", "Members of the cluster", |it| Gauges("status", it.members())),
+        |source| Gauge(source.node.core().certificate_problems().len() as u64)),
+    ("tellwire_gossip_dropped_total", "Gossip without room", |source| Counter(source.stats.gossip_dropped)),
+    ("tellwire_round_trip_seconds", "Round trips to peers", |source| Histogram(source.stats.round_trips.clone())),
+    ("tellwire_ready", "1 if the node takes part", |source| Gauge(u64::from(is_ready(source.node)))),
+    ("tellwire_diagnostics", "Subjects with an active problem", |source| Gauges("code", source.diagnostics())),
+    ("tellwire_members", "Members of the cluster", |source| Gauges("status", source.members())),
     ("tellwire_unreachable_members", "Members that somebody cannot reach",
-        |it| Gauge(it.unreachable())),
-    ("tellwire_associations", "Associations with peers", |it| Gauges("state", it.states())),
-    ("tellwire_queued_messages", "Messages that wait to be sent", |it| it.sum(|link| link.queued_frames)),
-    ("tellwire_queued_bytes", "Bytes that wait to be sent", |it| it.sum(waiting_bytes)),
+        |source| Gauge(source.unreachable())),
+    ("tellwire_associations", "Associations with peers", |source| Gauges("state", source.states())),
+    ("tellwire_queued_messages", "Messages that wait to be sent", |source| source.sum(|link| link.queued_frames)),
+    ("tellwire_queued_bytes", "Bytes that wait to be sent", |source| source.sum(queued_message_bytes)),
     ("tellwire_unanswered_asks_total", "Asks that ended without a reply",
-        |it| Counters("reason", unanswered(&it.stats.unanswered_asks))),
-    ("tellwire_silent_actors", "Actors that do not answer", |it| Names("actor", it.silent())),
+        |source| Counters("reason", unanswered_by_reason(&source.stats.unanswered_asks))),
+    ("tellwire_silent_actors", "Actors that do not answer", |source| Names("actor", source.unresponsive_actors())),
     ("tellwire_waiting_records", "Records of journals that wait for those who get them",
-        |it| Gauges("by", journals::waiting(it.node))),
-    ("tellwire_entities", "Entities on this node", |it| it.by_kind(|kind| kind.here)),
-    ("tellwire_entity_shards", "Shards of entities on this node", |it| it.by_kind(|kind| kind.shards)),
+        |source| Gauges("by", journals::pending_records(source.node))),
+    ("tellwire_entities", "Entities on this node", |source| source.by_kind(|kind| kind.here)),
+    ("tellwire_entity_shards", "Shards of entities on this node", |source| source.by_kind(|kind| kind.shards)),
     ("tellwire_all_entity_shards", "Shards of entities on all nodes",
-        |it| it.by_kind(|kind| kind.all_shards)),
+        |source| source.by_kind(|kind| kind.all_shards)),
     ("tellwire_moving_entity_shards", "Shards of entities on their way to another node",
-        |it| it.by_kind(|kind| kind.moving)),
+        |source| source.by_kind(|kind| kind.moving)),
     ("tellwire_waiting_entity_tells", "Tells that wait until the home of their entity can be reached",
-        |it| it.by_kind(|kind| kind.waiting)),
-    ("tellwire_waiting_asks", "Asks that wait for a reply", |it| it.sum(|link| link.waiting_asks)),
+        |source| source.by_kind(|kind| kind.waiting)),
+    ("tellwire_waiting_asks", "Asks that wait for a reply", |source| source.sum(|link| link.waiting_asks)),
 ];
 
 /// Returns the current metrics of a node, or `None` once the node has stopped.
-pub(super) async fn figures(node: &WeakNode) -> Option<Vec<Figure>> {
+pub(super) async fn collect_metrics(node: &WeakNode) -> Option<Vec<Metric>> {
     let codes = active_codes(node).await?;
     let node = &node.upgrade()?;
     let (stats, links) = (node.stats(), node.associations());
     let source = Source { node, stats, links, entities: entities::list(node), codes };
-    let figure = |&(name, help, take): &(_, _, Take)| Figure { name, help, value: take(&source) };
-    Some(FIGURES.iter().map(figure).collect())
+    let metric =
+        |&(name, help, sample): &(_, _, Sampler)| Metric { name, help, value: sample(&source) };
+    Some(METRICS.iter().map(metric).collect())
 }
 
 async fn active_codes(node: &WeakNode) -> Option<Vec<Code>> {
@@ -119,10 +120,11 @@ async fn active_codes(node: &WeakNode) -> Option<Vec<Code>> {
     if !node.upgrade()?.is_open() {
         return Some(Vec::new());
     }
-    let recent = node.upgrade()?.core().slots.get_or(std::sync::Arc::<RecentCodes>::default);
+    let recent = node.upgrade()?.core().slots.get_or_init(std::sync::Arc::<RecentCodes>::default);
     let mut recent = recent.0.lock().await;
-    if recent.as_ref().is_none_or(|(at, _)| at.elapsed() >= MAX_CODES_AGE) {
-        let codes = diagnostics::current(node).await?.iter().map(|next| next.code).collect();
+    if recent.as_ref().is_none_or(|(cached_at, _)| cached_at.elapsed() >= MAX_CODES_AGE) {
+        let codes =
+            diagnostics::current(node).await?.iter().map(|diagnostic| diagnostic.code).collect();
         *recent = Some((Instant::now(), codes));
     }
     recent.as_ref().map(|(_, codes)| codes.clone())
@@ -134,18 +136,22 @@ impl Source<'_> {
         Code::ALL.iter().map(|code| (code.to_string(), count(code))).collect()
     }
 
-    fn sum(&self, of: fn(&AssociationSnapshot) -> usize) -> Value {
-        Gauge(self.links.iter().map(|link| of(link) as u64).sum())
+    fn sum(&self, value: fn(&AssociationSnapshot) -> usize) -> Value {
+        Gauge(self.links.iter().map(|link| value(link) as u64).sum())
     }
 
-    fn by_kind(&self, of: fn(&EntitiesReport) -> u64) -> Value {
-        Gauges("kind", self.entities.iter().map(|it| (it.kind.clone(), of(it))).collect())
+    fn by_kind(&self, value: fn(&EntitiesReport) -> u64) -> Value {
+        Gauges(
+            "kind",
+            self.entities.iter().map(|report| (report.kind.clone(), value(report))).collect(),
+        )
     }
 
     /// Counts the members by status.
     fn members(&self) -> Vec<(String, u64)> {
         let members = members(self.node);
-        let statuses = MemberStatus::ALL.into_iter().filter(|it| *it != MemberStatus::Removed);
+        let statuses =
+            MemberStatus::ALL.into_iter().filter(|status| *status != MemberStatus::Removed);
         let count = |status: MemberStatus| {
             let count = members.iter().filter(|member| member.status() == status).count();
             (label(&status.to_string()), count as u64)
@@ -155,8 +161,8 @@ impl Source<'_> {
 
     /// Returns the number of unreachable members, which is 0 for a node whose membership has ended.
     fn unreachable(&self) -> u64 {
-        let lost = self.node.cluster().state().unreachable().len();
-        lost.min(members(self.node).len()) as u64
+        let count = self.node.cluster().state().unreachable().len();
+        count.min(members(self.node).len()) as u64
     }
 
     /// Counts the associations by state.
@@ -168,17 +174,17 @@ impl Source<'_> {
         STATES.into_iter().map(count).collect()
     }
 
-    fn silent(&self) -> Vec<String> {
-        let silent = silent_actors(self.node, &Records::of(self.node).awaited);
-        silent.into_iter().take(MOST_SILENT).map(|actor| actor.subject.name).collect()
+    fn unresponsive_actors(&self) -> Vec<String> {
+        let actors = unresponsive_actors(self.node, &History::of(self.node).stalls);
+        actors.into_iter().take(MAX_UNRESPONSIVE_ACTORS).map(|actor| actor.subject.name).collect()
     }
 }
 
 /// Formats the metrics in the Prometheus text exposition format.
 #[cfg(feature = "page")]
-pub(super) fn prometheus(figures: &[Figure]) -> String {
+pub(super) fn prometheus(metrics: &[Metric]) -> String {
     let mut text = String::new();
-    for Figure { name, help, value } in figures {
+    for Metric { name, help, value } in metrics {
         let (kind, lines) = match value {
             Value::Counter(value) => ("counter", format!("{name} {value}\n")),
             Value::Gauge(value) => ("gauge", format!("{name} {value}\n")),
@@ -188,7 +194,7 @@ pub(super) fn prometheus(figures: &[Figure]) -> String {
                 let rows: Vec<_> = names.iter().map(|name| (name.clone(), 1)).collect();
                 ("gauge", labelled(name, label, &rows))
             }
-            Value::Times(times) => ("histogram", histogram(name, times)),
+            Value::Histogram(round_trips) => ("histogram", histogram(name, round_trips)),
         };
         text += &format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{lines}");
     }
@@ -198,20 +204,21 @@ pub(super) fn prometheus(figures: &[Figure]) -> String {
 #[cfg(feature = "page")]
 fn labelled(name: &str, label: &str, rows: &[(String, u64)]) -> String {
     // Escape label values, because the name of an entity kind is arbitrary.
-    let quoted = |of: &str| of.replace('\\', r"\\").replace('"', r#"\""#);
-    let line =
-        |(of, value): &(String, u64)| format!("{name}{{{label}=\"{}\"}} {value}\n", quoted(of));
+    let escape = |text: &str| text.replace('\\', r"\\").replace('"', r#"\""#);
+    let line = |(label_value, value): &(String, u64)| {
+        format!("{name}{{{label}=\"{}\"}} {value}\n", escape(label_value))
+    };
     rows.iter().map(line).collect()
 }
 
 #[cfg(feature = "page")]
-fn histogram(name: &str, times: &RoundTrips) -> String {
+fn histogram(name: &str, round_trips: &RoundTrips) -> String {
     let seconds = Duration::as_secs_f64;
-    let within = times.within.iter();
-    let text: String = within
-        .map(|(at, count)| format!("{name}_bucket{{le=\"{}\"}} {count}\n", seconds(at)))
+    let buckets = round_trips.within.iter();
+    let text: String = buckets
+        .map(|(bound, count)| format!("{name}_bucket{{le=\"{}\"}} {count}\n", seconds(bound)))
         .collect();
-    let (count, total) = (times.count, seconds(&times.total));
+    let (count, total) = (round_trips.count, seconds(&round_trips.total));
     text + &format!(
         "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {total}\n{name}_count {count}\n"
     )
@@ -219,7 +226,7 @@ fn histogram(name: &str, times: &RoundTrips) -> String {
 
 const MAX_CODES_AGE: Duration = Duration::from_secs(1);
 /// The maximum number of unresponsive actors named in the metrics.
-const MOST_SILENT: usize = 16;
+const MAX_UNRESPONSIVE_ACTORS: usize = 16;
 const STATES: [AssociationState; 7] = [
     AssociationState::Idle,
     AssociationState::Dialing,

@@ -12,14 +12,14 @@ use metrics::{
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::metrics::{Figure, Value, figures};
+use super::metrics::{Metric, Value, collect_metrics};
 use crate::node::{NodeBuilder, RoundTrips};
 
 /// A single node's contribution to the sums.
 #[derive(Default)]
-struct Part {
-    counted: BTreeMap<Key, u64>,
-    gauged: BTreeMap<Key, u64>,
+struct NodeContribution {
+    counters: BTreeMap<Key, u64>,
+    gauges: BTreeMap<Key, u64>,
     round_trips: RoundTrips,
 }
 
@@ -40,17 +40,17 @@ impl NodeBuilder {
         self.before_opening(move |node| {
             let weak = node.downgrade();
             node.core().tasks.spawn(async move {
-                let mut ticks = interval(every.max(SHORTEST));
+                let mut ticks = interval(every.max(MIN_INTERVAL));
                 ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-                let mut part = Part::default();
+                let mut contribution = NodeContribution::default();
                 let mut is_first = true;
                 loop {
                     ticks.tick().await;
-                    let Some(figures) = figures(&weak).await else { return };
+                    let Some(snapshot) = collect_metrics(&weak).await else { return };
                     if std::mem::take(&mut is_first) {
-                        figures.iter().for_each(describe);
+                        snapshot.iter().for_each(describe);
                     }
-                    figures.into_iter().for_each(|figure| part.record(figure));
+                    snapshot.into_iter().for_each(|metric| contribution.record(metric));
                 }
             });
             Ok(())
@@ -58,101 +58,104 @@ impl NodeBuilder {
     }
 }
 
-fn describe(figure: &Figure) {
-    let (name, help) = (figure.name, figure.help);
+fn describe(metric: &Metric) {
+    let (name, help) = (metric.name, metric.help);
     let unit = match name {
         _ if name.contains("bytes") => Unit::Bytes,
         _ if name.contains("seconds") => Unit::Seconds,
         _ => Unit::Count,
     };
-    match figure.value {
+    match metric.value {
         Value::Counter(_) | Value::Counters(..) => describe_counter!(name, unit, help),
         Value::Gauge(_) | Value::Gauges(..) | Value::Names(..) => {
             describe_gauge!(name, unit, help);
         }
-        Value::Times(_) => describe_histogram!(name, unit, help),
+        Value::Histogram(_) => describe_histogram!(name, unit, help),
     }
 }
 
-impl Part {
-    fn record(&mut self, Figure { name, value, .. }: Figure) {
+impl NodeContribution {
+    fn record(&mut self, Metric { name, value, .. }: Metric) {
         match value {
             Value::Counter(value) => self.count((name, Vec::new()), value),
             Value::Counters(label, rows) => {
-                rows.into_iter()
-                    .for_each(|(of, value)| self.count((name, vec![(label, of)]), value));
+                rows.into_iter().for_each(|(label_value, value)| {
+                    self.count((name, vec![(label, label_value)]), value)
+                });
             }
             Value::Gauge(value) => self.gauge((name, Vec::new()), value),
             Value::Gauges(label, rows) => {
-                rows.into_iter()
-                    .for_each(|(of, value)| self.gauge((name, vec![(label, of)]), value));
+                rows.into_iter().for_each(|(label_value, value)| {
+                    self.gauge((name, vec![(label, label_value)]), value)
+                });
             }
             // Only the count is exported, because a recorder would retain each name forever.
             Value::Names(_, names) => self.gauge((name, Vec::new()), names.len() as u64),
-            Value::Times(times) => {
-                for (bound, count) in new_within(&self.round_trips, &times) {
+            Value::Histogram(round_trips) => {
+                for (bound, count) in new_counts_per_bucket(&self.round_trips, &round_trips) {
                     histogram!(name).record_many(bound.as_secs_f64(), count);
                 }
-                self.round_trips = times;
+                self.round_trips = round_trips;
             }
         }
     }
 
     fn count(&mut self, key: Key, value: u64) {
-        let before = self.counted.insert(key.clone(), value).unwrap_or_default();
-        add(&key, before, value, |sum| counter!(key.0, &key.1).absolute(sum));
+        let previous = self.counters.insert(key.clone(), value).unwrap_or_default();
+        add(&key, previous, value, |sum| counter!(key.0, &key.1).absolute(sum));
     }
 
     fn gauge(&mut self, key: Key, value: u64) {
-        let before = self.gauged.insert(key.clone(), value).unwrap_or_default();
-        set(&key, before, value);
+        let previous = self.gauges.insert(key.clone(), value).unwrap_or_default();
+        set(&key, previous, value);
     }
 }
 
-impl Drop for Part {
+impl Drop for NodeContribution {
     fn drop(&mut self) {
         // The counters of a stopped node stay in the sums. Its gauges drop to zero, because the
         // node has nothing queued any more.
-        self.gauged.iter().for_each(|(key, value)| set(key, *value, 0));
+        self.gauges.iter().for_each(|(key, value)| set(key, *value, 0));
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-fn set(key: &Key, before: u64, now: u64) {
-    add(key, before, now, |sum| gauge!(key.0, &key.1).set(sum as f64));
+fn set(key: &Key, previous: u64, current: u64) {
+    add(key, previous, current, |sum| gauge!(key.0, &key.1).set(sum as f64));
 }
 
-/// Updates a node's contribution to a sum, and passes the new sum to `give`.
-fn add(key: &Key, before: u64, now: u64, give: impl FnOnce(u64)) {
+/// Updates a node's contribution to a sum, and passes the new sum to `publish`.
+fn add(key: &Key, previous: u64, current: u64, publish: impl FnOnce(u64)) {
     let mut sums = SUMS.lock();
     let sum = sums.entry(key.clone()).or_default();
-    *sum = (*sum + now).saturating_sub(before);
+    *sum = (*sum + current).saturating_sub(previous);
     // The sum is published under the lock, so that it cannot overwrite a newer sum from another
     // node.
-    give(*sum);
+    publish(*sum);
 }
 
 /// Returns the number of new round trips in each histogram bucket, excluding the round trips of
 /// lower buckets. A round trip above the last bound is recorded as twice the last bound.
-fn new_within(before: &RoundTrips, now: &RoundTrips) -> Vec<(Duration, usize)> {
-    let last = now.within.last().map_or(Duration::ZERO, |(bound, _)| *bound);
-    let beyond = (last * 2, now.count);
-    let mut shorter = 0;
+fn new_counts_per_bucket(previous: &RoundTrips, current: &RoundTrips) -> Vec<(Duration, usize)> {
+    let last = current.within.last().map_or(Duration::ZERO, |(bound, _)| *bound);
+    let overflow = (last * 2, current.count);
+    let mut new_below = 0;
     let mut new = Vec::new();
-    for (place, (bound, count)) in now.within.iter().chain([&beyond]).enumerate() {
-        let known = before.within.get(place).map_or(before.count, |(_, count)| *count);
-        let more = count.saturating_sub(known);
-        let alone = usize::try_from(more.saturating_sub(shorter)).unwrap_or(usize::MAX);
-        if alone > 0 {
-            new.push((*bound, alone));
+    for (index, (bound, count)) in current.within.iter().chain([&overflow]).enumerate() {
+        let previous_count = previous.within.get(index).map_or(previous.count, |(_, count)| *count);
+        let new_cumulative = count.saturating_sub(previous_count);
+        let new_in_bucket =
+            usize::try_from(new_cumulative.saturating_sub(new_below)).unwrap_or(usize::MAX);
+        if new_in_bucket > 0 {
+            new.push((*bound, new_in_bucket));
         }
-        shorter = more;
+        new_below = new_cumulative;
     }
     new
 }
 
 /// The minimum interval between two exports.
-const SHORTEST: Duration = Duration::from_millis(100);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -161,15 +164,18 @@ mod tests {
     #[test]
     fn each_round_trip_is_recorded_once_by_its_own_bound() {
         let ms = Duration::from_millis;
-        let times = |one, two, count| RoundTrips {
+        let round_trips = |one, two, count| RoundTrips {
             within: vec![(ms(1), one), (ms(10), two)],
             count,
             total: Duration::ZERO,
         };
-        let first = times(2, 5, 6);
+        let first = round_trips(2, 5, 6);
         let all = [(ms(1), 2), (ms(10), 3), (ms(20), 1)];
-        assert_eq!(new_within(&RoundTrips::default(), &first), all);
-        assert_eq!(new_within(&first, &first), []);
-        assert_eq!(new_within(&first, &times(2, 6, 8)), [(ms(10), 1), (ms(20), 1)]);
+        assert_eq!(new_counts_per_bucket(&RoundTrips::default(), &first), all);
+        assert_eq!(new_counts_per_bucket(&first, &first), []);
+        assert_eq!(
+            new_counts_per_bucket(&first, &round_trips(2, 6, 8)),
+            [(ms(10), 1), (ms(20), 1)]
+        );
     }
 }

@@ -65,11 +65,11 @@ pub use self::report::{
     NodeReport, Recent, RecentEntry,
 };
 
-use self::forward::pass_on;
-use self::handlers::answer;
-use self::history::Records;
-use self::query::{Asked, PATH, Question};
-use self::quota::{Turn, Turns};
+use self::forward::forward_query;
+use self::handlers::handle_query;
+use self::history::History;
+use self::query::{PATH, Query, QueryRequest};
+use self::quota::{Permit, RequestQuota};
 use crate::address::Address;
 use crate::event::Reason;
 use crate::node::{
@@ -99,119 +99,130 @@ impl NodeBuilder {
 }
 
 fn serve(node: &Node, from: Peers) -> Result<(), RegisterError> {
-    Records::of(node);
-    let [at_once, waiting] = [(); 2].map(|()| Turns::new(AT_A_TIME));
-    let mailbox = Questions { node: node.downgrade(), at_once, waiting };
+    History::of(node);
+    let [immediate, long_running] = [(); 2].map(|()| RequestQuota::new(MAX_CONCURRENT_REQUESTS));
+    let mailbox = AdminMailbox { node: node.downgrade(), immediate, long_running };
     node.registration(PATH).accept::<String, _>(mailbox).only_from(from).register().map(drop)
 }
 
 /// The mailbox of the admin service, which spawns a task for each request.
-struct Questions {
+struct AdminMailbox {
     node: WeakNode,
-    at_once: Arc<Turns>,
+    immediate: Arc<RequestQuota>,
     /// The quota for long-running requests, kept separate so that they cannot exhaust the quota of
     /// immediate requests.
-    waiting: Arc<Turns>,
+    long_running: Arc<RequestQuota>,
 }
 
-impl Mailbox<String> for Questions {
+impl Mailbox<String> for AdminMailbox {
     fn try_deliver(&self, delivery: Delivery<String>) -> Result<(), Refused<String>> {
         let (Some(asker), Some(node)) = (delivery.envelope.reply, self.node.upgrade()) else {
             // Ignore a tell, because there is no caller to answer.
             return Ok(());
         };
-        match self.admit(&delivery.message, &node.address(), &asker.who()) {
-            Ok((asked, turn)) => {
-                node.core().tasks.spawn(work(self.node.clone(), asked, asker, turn))
+        match self.admit(&delivery.message, &node.address(), &asker.describe_caller()) {
+            Ok((request, permit)) => {
+                node.core().tasks.spawn(handle_request(self.node.clone(), request, asker, permit))
             }
-            Err(why) => asker.fail_with(why),
+            Err(error) => asker.fail_with(error),
         }
         Ok(())
     }
 }
 
-impl Questions {
+impl AdminMailbox {
     /// Parses a request and reserves quota for the request, or returns an error message.
     fn admit(
         &self,
-        asked: &str,
-        own: &Address,
-        by: &str,
-    ) -> Result<((Option<Address>, Asked), Turn), String> {
-        let (of, asked) = Asked::read(asked, own)?;
-        let turns = if asked.question.waits() { &self.waiting } else { &self.at_once };
+        json: &str,
+        self_address: &Address,
+        caller: &str,
+    ) -> Result<((Option<Address>, QueryRequest), Permit), String> {
+        let (target, request) = QueryRequest::parse(json, self_address)?;
+        let quota =
+            if request.question.is_long_poll() { &self.long_running } else { &self.immediate };
         // A forwarded request counts double. The target member charges the request to this node's
         // quota, and a single caller must not be able to exhaust this quota.
-        let count = if of.is_some() { 2 } else { 1 };
-        let turn = turns.take(by, count).ok_or("too many questions wait already; ask again later");
-        Ok(((of, asked), turn?))
+        let count = if target.is_some() { 2 } else { 1 };
+        let permit = quota
+            .try_acquire(caller, count)
+            .ok_or("too many questions wait already; ask again later");
+        Ok(((target, request), permit?))
     }
 }
 
 /// Executes or forwards a request, sends the response, and then releases the request's quota.
-async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: ReplyTo, turn: Turn) {
-    let (by, question) = (asked.who(asker.who()), asked.question);
-    let is_to_leave = matches!(question, Question::Leave);
-    let answered = match of {
+async fn handle_request(
+    node: WeakNode,
+    (target, request): (Option<Address>, QueryRequest),
+    asker: ReplyTo,
+    permit: Permit,
+) {
+    let (caller, query) = (request.describe_caller(asker.describe_caller()), request.question);
+    let is_leave = matches!(query, Query::Leave);
+    let result = match target {
         // Keep waiting even if the caller has gone, because the target member still holds the
         // request.
-        Some(other) => tokio::select! { biased;
-            answered = pass_on(&node, &other, &question, &by) => answered,
-            () = closing(&node), if question.waits() => match is_to_leave {
-                true => Err(UNSEEN.to_owned()),
+        Some(member) => tokio::select! { biased;
+            result = forward_query(&node, &member, &query, &caller) => result,
+            () = wait_for_shutdown(&node), if query.is_long_poll() => match is_leave {
+                true => Err(FORWARDER_SHUTTING_DOWN.to_owned()),
                 false => return asker.fail(Reason::NodeStopped),
             },
         },
-        None if question.waits() => tokio::select! { biased;
-            answered = answer(&node, question, &by) => answered,
-            () = unheard(&asker) => return,
-            () = closing(&node) => match is_to_leave {
-                true => Ok(serde_json::json!(SHUTS_DOWN).to_string()),
+        None if query.is_long_poll() => tokio::select! { biased;
+            result = handle_query(&node, query, &caller) => result,
+            () = wait_for_caller_gone(&asker) => return,
+            () = wait_for_shutdown(&node) => match is_leave {
+                true => Ok(serde_json::json!(LEAVING_BY_SHUTDOWN).to_string()),
                 false => return asker.fail(Reason::NodeStopped),
             },
         },
-        None => answer(&node, question, &by).await,
+        None => handle_query(&node, query, &caller).await,
     };
-    match answered {
+    match result {
         // The caller has disconnected, for example after following events, and needs no response.
-        Ok(_) if !asker.is_heard() => drop(asker),
-        Ok(answer) => asker.answer(&answer),
-        Err(why) => asker.fail_with(why),
+        Ok(_) if !asker.is_connected() => drop(asker),
+        Ok(response) => asker.reply_from_service(&response),
+        Err(error) => asker.fail_with(error),
     }
-    drop(turn);
+    drop(permit);
 }
 
 /// Waits until the node starts to shut down. From then on, every pending request would delay the
 /// node's departure from the cluster.
-async fn closing(node: &WeakNode) {
+async fn wait_for_shutdown(node: &WeakNode) {
     while node.upgrade().is_some_and(|node| !node.core().directory.is_closing()) {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until the caller has disconnected or its timeout has passed.
-async fn unheard(asker: &ReplyTo) {
-    let (asked, patience, mut silent) = (Instant::now(), asker.wait(), 0);
-    while silent < GONE && patience.is_none_or(|patience| asked.elapsed() <= patience) {
-        sleep(LOOK_EVERY).await;
-        silent = if asker.is_heard() { 0 } else { silent + 1 };
+async fn wait_for_caller_gone(asker: &ReplyTo) {
+    let (start, timeout, mut missed_polls) = (Instant::now(), asker.wait(), 0);
+    while missed_polls < MAX_MISSED_POLLS
+        && timeout.is_none_or(|timeout| start.elapsed() <= timeout)
+    {
+        sleep(POLL_INTERVAL).await;
+        missed_polls = if asker.is_connected() { 0 } else { missed_polls + 1 };
     }
 }
 
 /// The response to a `Leave` command that was overtaken by a shutdown.
-const SHUTS_DOWN: &str = "this node shuts down, and leaves with that; its log says how that ends";
+const LEAVING_BY_SHUTDOWN: &str =
+    "this node shuts down, and leaves with that; its log says how that ends";
 /// The error for a forwarded `Leave` command if the forwarding node shuts down first.
-const UNSEEN: &str = "the node that passed the order on shuts down, and does not see what comes of \
+const FORWARDER_SHUTTING_DOWN: &str = "the node that passed the order on shuts down, and does not see what comes of \
     it: `tellwire members` at another one shows that";
 /// The maximum number of concurrent requests. The limit applies separately to immediate and
 /// long-running requests.
-const AT_A_TIME: usize = 1_024;
+const MAX_CONCURRENT_REQUESTS: usize = 1_024;
 /// The interval for polling whether the caller is still connected and whether the node is shutting
 /// down.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls without a link after which a caller counts as gone. Several
 /// polls are required because a broken link is usually restored quickly.
-const GONE: u32 = 3;
+const MAX_MISSED_POLLS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -229,21 +240,25 @@ mod tests {
         let client = builder().client().start().await.unwrap();
         let admin = Admin::new(&client, &node.address()).unwrap();
         let last = admin.events(None, Duration::ZERO).await.unwrap().last;
-        let asked = async move { admin.events(Some(last), Duration::from_secs(30)).await };
-        let asked = tokio::spawn(asked);
-        let waits = || {
+        let request = async move { admin.events(Some(last), Duration::from_secs(30)).await };
+        let request = tokio::spawn(request);
+        let is_pending = || {
             let unanswered = |peer: Arc<Peer>| peer.unanswered.load(Ordering::Relaxed) > 0;
             node.core().peers.remote().into_iter().any(unanswered)
         };
-        while !waits() {
+        while !is_pending() {
             sleep(Duration::from_millis(1)).await;
         }
         client.shutdown(Duration::ZERO).await;
-        let gone = Instant::now();
-        while waits() {
+        let disconnected_at = Instant::now();
+        while is_pending() {
             sleep(Duration::from_millis(100)).await;
         }
-        assert!(gone.elapsed() < Duration::from_secs(10), "{:?}", gone.elapsed());
-        asked.await.unwrap().unwrap_err();
+        assert!(
+            disconnected_at.elapsed() < Duration::from_secs(10),
+            "{:?}",
+            disconnected_at.elapsed()
+        );
+        request.await.unwrap().unwrap_err();
     }
 }

@@ -8,6 +8,6 @@ pub(super) fn list(_: &Node) -> Vec<EntitiesReport> {
     Vec::new()
 }
 
-pub(super) fn home(_: &Node, _: &str, _: &str) -> Result<Option<String>, String> {
+pub(super) fn location(_: &Node, _: &str, _: &str) -> Result<Option<String>, String> {
     Err("it knows no entities: it is built without the feature `entities`".to_owned())
 }

@@ -14,15 +14,15 @@ pub(super) fn stores(_: &Node) -> Vec<StoreReport> {
 }
 
 #[cfg(any(feature = "metrics", feature = "page"))]
-pub(super) fn waiting(_: &Node) -> Vec<(String, u64)> {
+pub(super) fn pending_records(_: &Node) -> Vec<(String, u64)> {
     ["follow", "share", "sync"].map(|by| (by.to_owned(), 0)).into()
 }
 
-pub(super) async fn set_aside(_: &Node) -> Result<Vec<AsideReport>, String> {
+pub(super) async fn parked(_: &Node) -> Result<Vec<AsideReport>, String> {
     Ok(Vec::new())
 }
 
-pub(super) async fn try_again(_: &Node, _: &str, _: Option<u64>) -> Result<u64, String> {
+pub(super) async fn retry(_: &Node, _: &str, _: Option<u64>) -> Result<u64, String> {
     Ok(0)
 }
 

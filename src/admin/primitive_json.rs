@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::codec::{Bincode, Codec, RemoteMessage};
 use crate::node::Encoded;
 
-macro_rules! plain {
+macro_rules! decode_primitive {
     ($reply:ident: $($type:ty),*) => {
         $(if $reply.wire_name == format!("{}:{}", <Bincode as Codec<$type>>::NAME, <$type>::MANIFEST) {
             let value: $type = <Bincode as Codec<$type>>::decode(&$reply.payload).ok()?;
@@ -24,7 +24,7 @@ impl Encoded {
         if self.wire_name.starts_with("json:") {
             return serde_json::from_slice(&self.payload).ok();
         }
-        plain!(self: (), bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
+        decode_primitive!(self: (), bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
         None
     }
 }

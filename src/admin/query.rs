@@ -11,42 +11,45 @@ use crate::path::{ActorPath, PathError};
 
 /// A query, addressed either to the receiving node or to another node through the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct QueryRequest {
     /// The address of the target node, or `None` for the receiving node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) of: Option<String>,
-    pub(super) question: Question,
+    pub(super) question: Query,
     /// The original caller of a forwarded command, as claimed by the forwarding member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<String>,
 }
 
-impl Asked {
-    /// Parses a query received by the node with the address `own`.
+impl QueryRequest {
+    /// Parses a query received by the node with the address `local_address`.
     ///
     /// Returns the query, together with its target if the target is another node. Returns an error
     /// message if the query is too long or invalid.
-    pub(super) fn read(text: &str, own: &Address) -> Result<(Option<Address>, Self), String> {
-        if text.len() > LONGEST {
-            return Err(format!("a question of more than {LONGEST} bytes"));
+    pub(super) fn parse(
+        text: &str,
+        local_address: &Address,
+    ) -> Result<(Option<Address>, Self), String> {
+        if text.len() > MAX_QUERY_BYTES {
+            return Err(format!("a question of more than {MAX_QUERY_BYTES} bytes"));
         }
-        let asked: Self = serde_json::from_str(text).map_err(|error| {
-            format!("tellwire {VERSION} {}: {}", phrase::UNKNOWN_QUERY, misread(&error))
+        let request: Self = serde_json::from_str(text).map_err(|error| {
+            format!("tellwire {VERSION} {}: {}", phrase::UNKNOWN_QUERY, describe_json_error(&error))
         })?;
-        let Some(of) = &asked.of else { return Ok((None, asked)) };
-        let of: Address = of.parse().map_err(|error| format!("`{of}`: {error}"))?;
-        Ok((Some(of).filter(|of| of != own), asked))
+        let Some(target) = &request.of else { return Ok((None, request)) };
+        let target: Address = target.parse().map_err(|error| format!("`{target}`: {error}"))?;
+        Ok((Some(target).filter(|target| target != local_address), request))
     }
 
     /// Describes the caller for the log: the peer and, for a forwarded command, the original caller
     /// that the peer claims.
-    pub(super) fn who(&self, peer: String) -> String {
+    pub(super) fn describe_caller(&self, peer: String) -> String {
         // Recordings are tracked per caller, so a peer must not be able to choose its name for a
         // query.
-        match self.by.as_ref().filter(|_| self.question.is_order()) {
-            Some(by) => {
-                let by: String = by.chars().take(LONGEST_NAME).collect();
-                format!("{peer}, which says that it passes this on for {}", OneLine(&by))
+        match self.by.as_ref().filter(|_| self.question.is_command()) {
+            Some(caller) => {
+                let caller: String = caller.chars().take(MAX_CALLER_CHARS).collect();
+                format!("{peer}, which says that it passes this on for {}", OneLine(&caller))
             }
             None => peer,
         }
@@ -56,7 +59,7 @@ impl Asked {
 /// An admin query or command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Question {
+pub(super) enum Query {
     /// The node's identity and its view of the cluster.
     Node,
     /// The diagnostics as lines of text, the only format that older clients understand.
@@ -81,8 +84,8 @@ pub(super) enum Question {
     },
     Counts,
     /// The events after a given entry. Waits for an event if there is none.
-    Events(Since),
-    DeadLetters(Since),
+    Events(Cursor),
+    DeadLetters(Cursor),
     /// The messages that the association with a peer carries from now on. The recording ends when
     /// no caller polls any more.
     Messages {
@@ -90,7 +93,7 @@ pub(super) enum Question {
         /// Whether to include the payloads, in addition to the type and size of each message.
         #[serde(default)]
         payloads: bool,
-        since: Since,
+        since: Cursor,
     },
     /// The parked records of the node's journals, on which a follower has failed too often.
     SetAside,
@@ -122,10 +125,10 @@ pub(super) enum Question {
     },
 }
 
-impl Question {
+impl Query {
     /// Returns whether the query is a command. A command has side effects, so the caller needs to
     /// know whether the node received the command.
-    pub(super) fn is_order(&self) -> bool {
+    pub(super) fn is_command(&self) -> bool {
         // A recording does not count as a command, because a recording ends automatically.
         matches!(
             self,
@@ -139,7 +142,7 @@ impl Question {
 
     /// Returns whether the response waits for an event. The node can abandon such a response when
     /// the caller stops waiting; a command that has started still runs to completion.
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn is_long_poll(&self) -> bool {
         match self {
             Self::Events(since) | Self::DeadLetters(since) | Self::Messages { since, .. } => {
                 since.wait_ms > 0
@@ -152,38 +155,38 @@ impl Question {
 
 /// The start position and the maximum wait of a long poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Since {
+pub(super) struct Cursor {
     /// The number of the last entry that the caller has seen, or `None` to get all retained
     /// entries.
     pub(super) after: Option<u64>,
     pub(super) wait_ms: u64,
 }
 
-impl Since {
+impl Cursor {
     pub(super) fn wait(self) -> Duration {
-        Duration::from_millis(self.wait_ms).min(LONGEST_WAIT)
+        Duration::from_millis(self.wait_ms).min(MAX_POLL_WAIT)
     }
 }
 
 /// Describes a JSON parse error by its position, without quoting any of the input.
-pub(super) fn misread(error: &serde_json::Error) -> String {
-    let what = if error.is_data() { "another type was expected" } else { "it is no whole JSON" };
-    format!("{what} at column {}", error.column())
+pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
+    let problem = if error.is_data() { "another type was expected" } else { "it is no whole JSON" };
+    format!("{problem} at column {}", error.column())
 }
 
 /// Returns the path of the admin service on the node with the given address.
-pub(super) fn path_at(address: &Address) -> Result<ActorPath, PathError> {
+pub(super) fn admin_path(address: &Address) -> Result<ActorPath, PathError> {
     PATH.parse::<ActorPath>()?.at(address)
 }
 
 /// The local path of the admin service.
-pub(super) const PATH: &str = crate::node::losses::QUESTIONS;
+pub(super) const PATH: &str = crate::node::losses::ADMIN_PATH;
 /// This node's tellwire version, which is included in the error for an unknown query.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The maximum size of a query in bytes, which exceeds the size of the longest allowed seed list.
-const LONGEST: usize = 64 * 1024;
+const MAX_QUERY_BYTES: usize = 64 * 1024;
 /// The maximum length, in characters, of the name of a command's original caller. The name consists
 /// of an address and a certificate's owner.
-const LONGEST_NAME: usize = 300;
+const MAX_CALLER_CHARS: usize = 300;
 /// The maximum time that a long poll waits for a new entry.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
+const MAX_POLL_WAIT: Duration = Duration::from_secs(30);

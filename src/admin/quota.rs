@@ -1,4 +1,4 @@
-//! Concurrency limit for admin queries, in total and per caller; see [`Turns`].
+//! Concurrency limit for admin queries, in total and per caller; see [`RequestQuota`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,47 +9,47 @@ use parking_lot::Mutex;
 ///
 /// A caller gets a permit only if the caller then holds no more permits than were free. The first
 /// caller can therefore take half of the permits, the next caller half of the rest, and so on.
-pub(super) struct Turns {
-    most: usize,
+pub(super) struct RequestQuota {
+    capacity: usize,
     /// The number of permits held by each caller.
-    taken: Mutex<HashMap<Arc<str>, usize>>,
+    held: Mutex<HashMap<Arc<str>, usize>>,
 }
 
 /// The permits of a single query, which are released on drop.
-pub(super) struct Turn {
-    turns: Arc<Turns>,
-    by: Arc<str>,
+pub(super) struct Permit {
+    quota: Arc<RequestQuota>,
+    caller: Arc<str>,
     count: usize,
 }
 
-impl Turns {
-    pub(super) fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { most, taken: Mutex::default() })
+impl RequestQuota {
+    pub(super) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self { capacity, held: Mutex::default() })
     }
 
     /// Acquires `count` permits for a query. Returns `None` if too few are free, or if the caller
     /// already holds too many.
-    pub(super) fn take(self: &Arc<Self>, by: &str, count: usize) -> Option<Turn> {
-        let by = Arc::from(by);
-        let mut taken = self.taken.lock();
-        let free = self.most.saturating_sub(taken.values().sum());
-        let own = taken.get(&by).map_or(count, |own| own + count);
-        if own > free {
+    pub(super) fn try_acquire(self: &Arc<Self>, caller: &str, count: usize) -> Option<Permit> {
+        let caller = Arc::from(caller);
+        let mut held = self.held.lock();
+        let free = self.capacity.saturating_sub(held.values().sum());
+        let caller_count = held.get(&caller).map_or(count, |caller_count| caller_count + count);
+        if caller_count > free {
             return None;
         }
-        taken.insert(Arc::clone(&by), own);
-        drop(taken);
-        Some(Turn { turns: Arc::clone(self), by, count })
+        held.insert(Arc::clone(&caller), caller_count);
+        drop(held);
+        Some(Permit { quota: Arc::clone(self), caller, count })
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.turns.taken.lock();
-        let Some(own) = taken.get_mut(&self.by) else { return };
-        *own -= self.count;
-        if *own == 0 {
-            taken.remove(&self.by);
+        let mut held = self.quota.held.lock();
+        let Some(caller_count) = held.get_mut(&self.caller) else { return };
+        *caller_count -= self.count;
+        if *caller_count == 0 {
+            held.remove(&self.caller);
         }
     }
 }
@@ -60,14 +60,16 @@ mod tests {
 
     #[test]
     fn each_asker_leaves_turns_to_others_and_gives_his_back() {
-        let turns = Turns::new(16);
-        let all_of = |by: &str| Vec::from_iter(std::iter::from_fn(|| turns.take(by, 1)));
-        let (first, second, third) = (all_of("first"), all_of("second"), all_of("third"));
+        let quota = RequestQuota::new(16);
+        let acquire_all =
+            |caller: &str| Vec::from_iter(std::iter::from_fn(|| quota.try_acquire(caller, 1)));
+        let (first, second, third) =
+            (acquire_all("first"), acquire_all("second"), acquire_all("third"));
         assert_eq!([first.len(), second.len(), third.len()], [8, 4, 2]);
-        assert!(turns.take("fourth", 3).is_none());
+        assert!(quota.try_acquire("fourth", 3).is_none());
         drop((first, third));
-        assert_eq!(all_of("fourth").len(), 6);
+        assert_eq!(acquire_all("fourth").len(), 6);
         drop(second);
-        assert!(turns.taken.lock().is_empty());
+        assert!(quota.held.lock().is_empty());
     }
 }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::buffer::Found;
+use super::buffer::Batch;
 use super::report::address_of;
 
 /// The messages that an association has carried since the previous query.
@@ -137,14 +137,14 @@ impl RecordedMessage {
 
     /// Removes the payload and the entity key. A failure of size 0 keeps its text, because the text
     /// comes from the node and not from an actor.
-    pub(super) fn strip(&mut self) {
+    pub(super) fn strip_payload(&mut self) {
         if self.kind != MessageKind::Failure || self.size > 0 {
             (self.text, self.hex, self.entity) = (None, None, None);
         }
     }
 
     /// Stores the encoded payload, as text or in hexadecimal.
-    pub(super) fn put(&mut self, payload: &[u8]) {
+    pub(super) fn set_payload(&mut self, payload: &[u8]) {
         let is_json = self.wire_name.as_ref().is_some_and(|name| name.starts_with("json:"));
         match std::str::from_utf8(payload) {
             // JSON escapes a control character with up to six bytes, so such payloads are stored in
@@ -174,8 +174,8 @@ fn from_hex(hex: &str) -> Option<Vec<u8>> {
     pairs.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
 }
 
-impl From<Found<RecordedMessage>> for Recording {
-    fn from(Found { entries, missed, last }: Found<RecordedMessage>) -> Self {
+impl From<Batch<RecordedMessage>> for Recording {
+    fn from(Batch { entries, missed, last }: Batch<RecordedMessage>) -> Self {
         Self { messages: entries, missed, last }
     }
 }
@@ -192,7 +192,7 @@ mod tests {
         {
             let wire_name = Some(format!("{format}:shop.v1.AddItem"));
             let mut message = RecordedMessage { wire_name, ..RecordedMessage::default() };
-            message.put(payload);
+            message.set_payload(payload);
             let line = serde_json::to_string(&message).unwrap();
             let read: RecordedMessage = serde_json::from_str(&line).unwrap();
             assert_eq!(read.payload().as_deref(), Some(payload), "{line}");

@@ -92,17 +92,18 @@ impl NodeReport {
     /// unless the observer is this node or reaches no other member.
     #[must_use]
     pub fn members_up(&self) -> usize {
-        let reaches_some = |by: &String| {
+        let reaches_others = |observer: &String| {
             // New members do not report on reachability yet.
-            let is_new = |it: &MemberReport| matches!(&*it.status, "Joining" | "WeaklyUp");
-            let reached = self.members.iter().filter(|it| !it.unreachable_by.contains(by));
-            reached.filter(|it| !is_new(it)).count() > 1
+            let is_new = |member: &MemberReport| matches!(&*member.status, "Joining" | "WeaklyUp");
+            let reached =
+                self.members.iter().filter(|member| !member.unreachable_by.contains(observer));
+            reached.filter(|member| !is_new(member)).count() > 1
         };
-        let is_reached = |it: &&MemberReport| {
-            it.is_reachable
-                || matches!(&it.unreachable_by[..], [by] if *by != self.node && reaches_some(by))
+        let is_reached = |member: &&MemberReport| {
+            member.is_reachable
+                || matches!(&member.unreachable_by[..], [observer] if *observer != self.node && reaches_others(observer))
         };
-        self.members.iter().filter(|it| it.status == "Up").filter(is_reached).count()
+        self.members.iter().filter(|member| member.status == "Up").filter(is_reached).count()
     }
 }
 

@@ -19,11 +19,11 @@ use crate::path::ActorPath;
 
 /// Tracks the progress of the local actors and entities that have queued messages.
 #[derive(Default)]
-pub(super) struct Awaited(Mutex<Seen>);
+pub(super) struct StallDetector(Mutex<State>);
 
 #[derive(Default)]
-struct Seen {
-    looks: u64,
+struct State {
+    polls: u64,
     /// Whether any asks were pending at the last poll. An operator's query is itself an ask, so an
     /// ask is always pending during a query.
     has_asks: bool,
@@ -35,69 +35,71 @@ struct Seen {
     entities: Vec<(String, Arc<str>, Instant)>,
 }
 
-impl Awaited {
+impl StallDetector {
     /// Polls the mailboxes to find out which actors are making progress.
-    pub(super) fn look(&self, core: &Core) {
-        let (now, mut seen) = (now(), self.0.lock());
-        seen.looks += 1;
-        seen.has_asks = core.peers.unanswered() > 0;
-        if seen.looks % THOROUGH_EVERY == 0 {
+    pub(super) fn poll(&self, core: &Core) {
+        let (now, mut state) = (now(), self.0.lock());
+        state.polls += 1;
+        state.has_asks = core.peers.unanswered() > 0;
+        if state.polls % POLLS_PER_FULL_SCAN == 0 {
             #[cfg(feature = "entities")]
             {
-                seen.entities = crate::service::entity::metrics::awaited(core);
+                state.entities = crate::service::entity::metrics::oldest_backlogs(core);
             }
-        } else if !seen.has_asks {
+        } else if !state.has_asks {
             return;
         }
-        let before = std::mem::take(&mut seen.actors);
-        seen.actors.extend(core.directory.awaited().into_iter().map(|(path, turns)| {
-            let same = before.get(&path).filter(|(before, _)| *before == turns);
-            let since = same.map_or(now, |(_, since)| *since);
-            (path, (turns, since))
-        }));
+        let before = std::mem::take(&mut state.actors);
+        state.actors.extend(core.directory.actors_with_queued_messages().into_iter().map(
+            |(path, receive_count)| {
+                let same = before.get(&path).filter(|(before, _)| *before == receive_count);
+                let since = same.map_or(now, |(_, since)| *since);
+                (path, (receive_count, since))
+            },
+        ));
     }
 
-    fn stuck(&self, core: &Core) -> Vec<Diagnostic> {
-        let (now, seen) = (now(), self.0.lock());
-        let patience = if seen.has_asks { PATIENCE } else { LONG_PATIENCE };
-        let silent = |path: &str, what: &str, since: Instant| {
+    fn stall_diagnostics(&self, core: &Core) -> Vec<Diagnostic> {
+        let (now, state) = (now(), self.0.lock());
+        let timeout = if state.has_asks { STALL_TIMEOUT_WITH_ASKS } else { STALL_TIMEOUT };
+        let diagnostic = |path: &str, activity: &str, since: Instant| {
             let detail =
-                format!("messages wait, and {what} for {} s at least", (now - since).as_secs());
+                format!("messages wait, and {activity} for {} s at least", (now - since).as_secs());
             unresponsive(core.address(), path).caused_by(Code::ActorBusy).with_detail(detail)
         };
-        let actors = seen.actors.iter().filter(|(_, (_, since))| now >= *since + patience);
+        let actors = state.actors.iter().filter(|(_, (_, since))| now >= *since + timeout);
         let actors = actors.map(|(path, (_, since))| {
-            silent(path, "it has been busy with those that it took", *since)
+            diagnostic(path, "it has been busy with those that it took", *since)
         });
-        let entities = seen.entities.iter().filter(|(.., since)| now >= *since + LONG_PATIENCE);
+        let entities = state.entities.iter().filter(|(.., since)| now >= *since + STALL_TIMEOUT);
         let entities = entities.map(|(path, key, since)| {
-            silent(path, &format!("`{key}` has been busy with one"), *since)
+            diagnostic(path, &format!("`{key}` has been busy with one"), *since)
         });
         actors.chain(entities).collect()
     }
 }
 
 /// Returns a diagnostic for each actor that this node knows to be unresponsive.
-pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<Diagnostic> {
+pub(super) fn unresponsive_actors(node: &Node, stalls: &StallDetector) -> Vec<Diagnostic> {
     let core = node.core();
     // Only connected peers count, because no actor of a disconnected peer can answer.
     let mut peers = core.peers.linked();
-    peers.push(Arc::clone(core.peers.own()));
-    let of_peer = peers.iter().flat_map(|peer| {
-        let silent = peer.asks.silent().into_iter();
-        let silent = silent.filter(|actor| !runs_elsewhere(node, &peer.address, &actor.path));
-        silent.map(|actor| {
+    peers.push(Arc::clone(core.peers.local()));
+    let timed_out = peers.iter().flat_map(|peer| {
+        let actors = peer.asks.unresponsive().into_iter();
+        let actors = actors.filter(|actor| !runs_elsewhere(node, &peer.address, &actor.path));
+        actors.map(|actor| {
             let detail = format!("asks of this node that have timed out: {}", actor.asks);
             unresponsive(&peer.address, &actor.path).with_detail(detail)
         })
     });
     // Deduplication keeps the first diagnostic for an actor. Stalled queues come first, because
     // their diagnostics may name an entity key.
-    let mut all = awaited.stuck(core);
-    all.extend(of_peer);
-    all.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
-    all.dedup_by(|one, other| one.subject == other.subject);
-    all
+    let mut diagnostics = stalls.stall_diagnostics(core);
+    diagnostics.extend(timed_out);
+    diagnostics.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
+    diagnostics.dedup_by(|one, other| one.subject == other.subject);
+    diagnostics
 }
 
 fn unresponsive(node: &Address, path: &str) -> Diagnostic {
@@ -110,24 +112,25 @@ fn unresponsive(node: &Address, path: &str) -> Diagnostic {
 /// Returns whether `path` names a singleton that, according to its group, no longer runs on `host`.
 /// Another node is then responsible for answering.
 fn runs_elsewhere(node: &Node, host: &Address, path: &str) -> bool {
-    let name = path.strip_prefix(SINGLETONS).filter(|_| node.cluster().phase() == Phase::Member);
+    let name =
+        path.strip_prefix(SINGLETON_PREFIX).filter(|_| node.cluster().phase() == Phase::Member);
     let Some(name) = name else { return false };
     let members = node.group(name).members();
-    let is_there = |it: &ActorPath| it.local() == path && it.address() == Some(host);
-    !members.iter().any(is_there)
+    let is_on_host = |member: &ActorPath| member.local() == path && member.address() == Some(host);
+    !members.iter().any(is_on_host)
 }
 
 /// The path prefix of singletons.
-const SINGLETONS: &str = "/singleton/";
+const SINGLETON_PREFIX: &str = "/singleton/";
 /// The polling interval.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an actor may stay busy with earlier messages while asks are pending.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT_WITH_ASKS: Duration = Duration::from_secs(5);
 /// How long an actor may stay busy while no asks are pending. Entities always use this limit.
-const LONG_PATIENCE: Duration = Duration::from_secs(30);
-/// The number of polls per full scan for `LONG_PATIENCE`. Full scans are less frequent because they
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of polls per full scan for `STALL_TIMEOUT`. Full scans are less frequent because they
 /// visit all actors and entities.
-const THOROUGH_EVERY: u64 = 4;
+const POLLS_PER_FULL_SCAN: u64 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -151,30 +154,32 @@ mod tests {
         let till = node.resolve("/user/till").unwrap();
         let ask = || {
             let till = till.clone();
-            tokio::spawn(async move { till.ask::<_, u32>(&1_u32, 100 * PATIENCE).await })
+            tokio::spawn(
+                async move { till.ask::<_, u32>(&1_u32, 100 * STALL_TIMEOUT_WITH_ASKS).await },
+            )
         };
-        let awaited = Awaited::default();
-        let silent = || {
-            awaited.look(node.core());
-            silent_actors(&node, &awaited)
+        let stalls = StallDetector::default();
+        let reported = || {
+            stalls.poll(node.core());
+            unresponsive_actors(&node, &stalls)
                 .into_iter()
                 .map(|actor| actor.subject.name)
                 .collect::<Vec<_>>()
         };
 
         let first = ask();
-        tokio::time::sleep(PATIENCE).await;
-        assert_eq!(silent(), [""; 0], "one message may take its time");
+        tokio::time::sleep(STALL_TIMEOUT_WITH_ASKS).await;
+        assert_eq!(reported(), [""; 0], "one message may take its time");
         let second = ask();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(silent(), [""; 0]);
-        advance(PATIENCE).await;
-        assert_eq!(silent(), [format!("{}/user/till", node.address())]);
+        assert_eq!(reported(), [""; 0]);
+        advance(STALL_TIMEOUT_WITH_ASKS).await;
+        assert_eq!(reported(), [format!("{}/user/till", node.address())]);
 
         GATE.notify_one();
         first.await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(silent(), [""; 0]);
+        assert_eq!(reported(), [""; 0]);
         GATE.notify_one();
         second.await.unwrap().unwrap();
     }

@@ -49,7 +49,7 @@ impl Throttle {
 
     /// Creates a throttle that suppresses only repeats: lines whose key was admitted within
     /// `repeat_period`.
-    pub(crate) fn of_repeats(repeat_period: Duration) -> Self {
+    pub(crate) fn repeats_only(repeat_period: Duration) -> Self {
         Self { repeat_period, ..Self::new(u32::MAX) }
     }
 
@@ -93,13 +93,13 @@ impl Throttle {
         let mut state = self.state.lock();
         let mut key = Key { hash, first_logged: now, lines: 0, held_back: 0 };
         if let Some(index) = state.keys.iter().position(|key| key.hash == hash) {
-            let known = &mut state.keys[index];
-            if now < known.first_logged + self.repeat_period {
-                if known.lines >= max_lines {
-                    known.held_back += 1;
+            let existing = &mut state.keys[index];
+            if now < existing.first_logged + self.repeat_period {
+                if existing.lines >= max_lines {
+                    existing.held_back += 1;
                     return None;
                 }
-                (key.first_logged, key.lines) = (known.first_logged, known.lines);
+                (key.first_logged, key.lines) = (existing.first_logged, existing.lines);
             }
             state.held_back += state.keys.remove(index).held_back;
         }
@@ -140,37 +140,40 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cause_has_a_line_a_minute_and_takes_no_room_from_others() {
-        let limit = Throttle::new(2);
-        let lines = ["a", "a", "a", "b", "c"].map(|cause| limit.admit_once(cause));
+        let throttle = Throttle::new(2);
+        let lines = ["a", "a", "a", "b", "c"].map(|cause| throttle.admit_once(cause));
         assert_eq!(lines, [Some(None), None, None, Some(None), None]);
         tokio::time::advance(MINUTE / 2).await;
-        assert_eq!(["a", "c"].map(|cause| limit.admit_once(cause)), [None, Some(Some(1))]);
+        assert_eq!(["a", "c"].map(|cause| throttle.admit_once(cause)), [None, Some(Some(1))]);
         tokio::time::advance(MINUTE / 2).await;
-        assert_eq!(limit.admit_once("a"), Some(Some(3)));
+        assert_eq!(throttle.admit_once("a"), Some(Some(3)));
     }
 
     #[test]
     fn ever_more_causes_take_no_more_memory() {
-        let limit = Throttle::new(u32::MAX);
-        assert!((0..1000).all(|cause| limit.admit_once(cause.to_string()).is_some()));
-        assert_eq!(limit.state.lock().keys.len(), MAX_KEYS);
+        let throttle = Throttle::new(u32::MAX);
+        assert!((0..1000).all(|cause| throttle.admit_once(cause.to_string()).is_some()));
+        assert_eq!(throttle.state.lock().keys.len(), MAX_KEYS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_lines_are_limited_and_the_rest_is_counted() {
-        let limit = Throttle::new(2);
-        assert_eq!([limit.admit(), limit.admit(), limit.admit()], [Some(None), Some(None), None]);
+        let throttle = Throttle::new(2);
+        assert_eq!(
+            [throttle.admit(), throttle.admit(), throttle.admit()],
+            [Some(None), Some(None), None]
+        );
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(limit.admit(), Some(Some(1)));
+        assert_eq!(throttle.admit(), Some(Some(1)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_goes_on_is_a_line_a_minute_with_its_count() {
-        let (limit, none) = (Throttle::each_minute(10), Throttle::each_minute(0));
+        let (throttle, disabled) = (Throttle::each_minute(10), Throttle::each_minute(0));
         let mut lines = Vec::new();
         for _ in 0..121 {
-            lines.extend(limit.admit());
-            assert_eq!(none.admit(), None);
+            lines.extend(throttle.admit());
+            assert_eq!(disabled.admit(), None);
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(lines, [None, Some(59), Some(59)]);

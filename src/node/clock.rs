@@ -36,7 +36,7 @@ pub(crate) struct Moment {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WallClock {
     source: Source,
-    shown: Arc<Mutex<Option<Shown>>>,
+    reading: Arc<Mutex<Option<Reading>>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -49,20 +49,20 @@ enum Source {
 
 /// The latest reading of a wall clock, and the monotonic time of the reading.
 #[derive(Debug, Clone, Copy)]
-struct Shown {
+struct Reading {
     since_1970: Duration,
     at: Instant,
     /// The time since which the source has disagreed with the expected time.
-    doubted: Option<Instant>,
+    diverged_since: Option<Instant>,
 }
 
 impl WallClock {
     /// Returns the time since the Unix epoch, or zero for an earlier time.
     pub(crate) fn since_1970(&self) -> Duration {
         let (now, source) = self.source.read();
-        let mut shown = self.shown.lock();
-        let next = Shown::next(*shown, now, source);
-        *shown = Some(next);
+        let mut reading = self.reading.lock();
+        let next = Reading::next(*reading, now, source);
+        *reading = Some(next);
         next.since_1970
     }
 
@@ -93,31 +93,32 @@ impl Source {
     }
 }
 
-impl Shown {
+impl Reading {
     fn next(last: Option<Self>, now: Instant, source: Duration) -> Self {
-        let right = Self { since_1970: source, at: now, doubted: None };
-        let Some(last) = last else { return right };
+        let adopted = Self { since_1970: source, at: now, diverged_since: None };
+        let Some(last) = last else { return adopted };
         let expected = last.since_1970.saturating_add(now.saturating_duration_since(last.at));
-        let doubted = last.doubted.unwrap_or(now);
-        let is_near = source.abs_diff(expected) <= NEAR;
-        if is_near || now.saturating_duration_since(doubted) >= DOUBTED_FOR {
-            return right;
+        let diverged_since = last.diverged_since.unwrap_or(now);
+        let is_small_step = source.abs_diff(expected) <= MAX_IMMEDIATE_STEP;
+        if is_small_step || now.saturating_duration_since(diverged_since) >= STEP_CONFIRMATION_TIME
+        {
+            return adopted;
         }
-        Self { since_1970: expected, at: now, doubted: Some(doubted) }
+        Self { since_1970: expected, at: now, diverged_since: Some(diverged_since) }
     }
 }
 
 #[cfg(feature = "testkit")]
 impl From<&TestClock> for WallClock {
     fn from(clock: &TestClock) -> Self {
-        Self { source: Source::Test(clock.clone()), shown: Arc::default() }
+        Self { source: Source::Test(clock.clone()), reading: Arc::default() }
     }
 }
 
 /// The largest jump that is adopted immediately. Ordinary clock corrections are within this range.
-const NEAR: Duration = Duration::from_secs(60);
+const MAX_IMMEDIATE_STEP: Duration = Duration::from_secs(60);
 /// How long a larger jump must persist before being adopted.
-const DOUBTED_FOR: Duration = Duration::from_secs(60);
+const STEP_CONFIRMATION_TIME: Duration = Duration::from_secs(60);
 
 /// A wall clock for tests, which can be set, stepped and made to drift.
 ///
@@ -139,13 +140,13 @@ const DOUBTED_FOR: Duration = Duration::from_secs(60);
 #[cfg(feature = "testkit")]
 #[derive(Debug, Clone)]
 pub struct TestClock {
-    hands: Arc<Mutex<Hands>>,
+    state: Arc<Mutex<TestClockState>>,
 }
 
 /// The state of a test clock at its latest change.
 #[cfg(feature = "testkit")]
 #[derive(Debug, Clone, Copy)]
-struct Hands {
+struct TestClockState {
     at: Instant,
     since_1970: Duration,
     /// The drift in parts per million. A negative value makes the clock run slow.
@@ -157,8 +158,8 @@ impl TestClock {
     /// Creates a clock that starts at `time`.
     #[must_use]
     pub fn new(time: SystemTime) -> Self {
-        let hands = Hands { at: now(), since_1970: since_1970(time), drift: 0 };
-        Self { hands: Arc::new(Mutex::new(hands)) }
+        let state = TestClockState { at: now(), since_1970: since_1970(time), drift: 0 };
+        Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Returns the clock's current time, which is never before the Unix epoch.
@@ -169,17 +170,17 @@ impl TestClock {
 
     /// Sets the clock to `time`.
     pub fn set(&self, time: SystemTime) {
-        self.touch(|hands| hands.since_1970 = since_1970(time));
+        self.update(|state| state.since_1970 = since_1970(time));
     }
 
     /// Moves the clock forward.
     pub fn step_ahead(&self, by: Duration) {
-        self.touch(|hands| hands.since_1970 = hands.since_1970.saturating_add(by).min(LATEST));
+        self.update(|state| state.since_1970 = state.since_1970.saturating_add(by).min(MAX_TIME));
     }
 
     /// Moves the clock back, but not before the Unix epoch.
     pub fn step_back(&self, by: Duration) {
-        self.touch(|hands| hands.since_1970 = hands.since_1970.saturating_sub(by));
+        self.update(|state| state.since_1970 = state.since_1970.saturating_sub(by));
     }
 
     /// Makes the clock gain `per_million` microseconds per second from now on, or lose time if the
@@ -187,42 +188,42 @@ impl TestClock {
     ///
     /// A quartz clock drifts by up to 100 parts per million. A value of -1,000,000 stops the clock.
     pub fn drift(&self, per_million: i32) {
-        self.touch(|hands| hands.drift = per_million.max(-1_000_000));
+        self.update(|state| state.drift = per_million.max(-1_000_000));
     }
 
-    fn touch(&self, change: impl FnOnce(&mut Hands)) {
-        let mut hands = self.hands.lock();
+    fn update(&self, change: impl FnOnce(&mut TestClockState)) {
+        let mut state = self.state.lock();
         let at = now();
-        *hands = Hands { at, since_1970: hands.read(at), drift: hands.drift };
-        change(&mut hands);
+        *state = TestClockState { at, since_1970: state.read(at), drift: state.drift };
+        change(&mut state);
     }
 
     fn since_1970(&self) -> Duration {
-        self.hands.lock().read(now())
+        self.state.lock().read(now())
     }
 }
 
 #[cfg(feature = "testkit")]
-impl Hands {
+impl TestClockState {
     fn read(&self, now: Instant) -> Duration {
-        let passed = now.saturating_duration_since(self.at);
-        let drift = passed.mul_f64(f64::from(self.drift.unsigned_abs()) / 1e6);
-        let passed = match self.drift {
-            ..0 => passed.saturating_sub(drift),
-            0.. => passed.saturating_add(drift),
+        let elapsed = now.saturating_duration_since(self.at);
+        let drift = elapsed.mul_f64(f64::from(self.drift.unsigned_abs()) / 1e6);
+        let elapsed = match self.drift {
+            ..0 => elapsed.saturating_sub(drift),
+            0.. => elapsed.saturating_add(drift),
         };
-        self.since_1970.saturating_add(passed).min(LATEST)
+        self.since_1970.saturating_add(elapsed).min(MAX_TIME)
     }
 }
 
 #[cfg(feature = "testkit")]
 fn since_1970(time: SystemTime) -> Duration {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().min(LATEST)
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().min(MAX_TIME)
 }
 
 /// The upper limit of a test clock: the year 9999, which every platform can represent.
 #[cfg(feature = "testkit")]
-const LATEST: Duration = Duration::from_secs(253_370_764_800);
+const MAX_TIME: Duration = Duration::from_secs(253_370_764_800);
 
 #[cfg(all(test, feature = "testkit"))]
 mod tests {
@@ -234,41 +235,41 @@ mod tests {
     async fn a_node_does_not_follow_a_clock_that_is_wrong_for_a_moment() {
         let test = TestClock::new(SystemTime::UNIX_EPOCH + 1_000_000 * SECOND);
         let clock = WallClock::from(&test);
-        let shows = async |after: Duration| {
+        let seconds = async |after: Duration| {
             tokio::time::sleep(after).await;
             clock.since_1970().as_secs()
         };
-        assert_eq!(shows(SECOND).await, 1_000_001);
+        assert_eq!(seconds(SECOND).await, 1_000_001);
         test.step_ahead(50 * SECOND);
-        assert_eq!(shows(SECOND).await, 1_000_052, "that is set right");
+        assert_eq!(seconds(SECOND).await, 1_000_052, "that is set right");
         test.step_back(500_000 * SECOND);
-        assert_eq!(shows(SECOND).await, 1_000_053);
+        assert_eq!(seconds(SECOND).await, 1_000_053);
         test.step_ahead(500_000 * SECOND);
-        assert_eq!(shows(SECOND).await, 1_000_054);
+        assert_eq!(seconds(SECOND).await, 1_000_054);
         test.step_ahead(1_000_000 * SECOND);
-        assert_eq!(shows(SECOND).await, 1_000_055);
-        assert_eq!(shows(59 * SECOND).await, 1_000_114);
-        assert_eq!(shows(SECOND).await, 2_000_115, "it stays so");
+        assert_eq!(seconds(SECOND).await, 1_000_055);
+        assert_eq!(seconds(59 * SECOND).await, 1_000_114);
+        assert_eq!(seconds(SECOND).await, 2_000_115, "it stays so");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_clock_of_a_test_is_set_stepped_and_drifts() {
         let clock = TestClock::new(SystemTime::UNIX_EPOCH + 100 * SECOND);
-        let shows = || clock.since_1970().as_secs();
+        let seconds = || clock.since_1970().as_secs();
         tokio::time::sleep(5 * SECOND).await;
-        assert_eq!(shows(), 105);
+        assert_eq!(seconds(), 105);
         clock.step_ahead(1_000 * SECOND);
         clock.step_back(100 * SECOND);
-        assert_eq!(shows(), 1_005);
+        assert_eq!(seconds(), 1_005);
         clock.drift(500_000);
         tokio::time::sleep(10 * SECOND).await;
         clock.drift(-1_000_000);
         tokio::time::sleep(10 * SECOND).await;
-        assert_eq!(shows(), 1_020);
+        assert_eq!(seconds(), 1_020);
         clock.step_back(5_000 * SECOND);
-        assert_eq!(shows(), 0);
+        assert_eq!(seconds(), 0);
         clock.set(SystemTime::UNIX_EPOCH + Duration::MAX / 4_000_000_000);
         clock.step_ahead(Duration::MAX);
-        assert_eq!(clock.since_1970(), LATEST);
+        assert_eq!(clock.since_1970(), MAX_TIME);
     }
 }

@@ -21,19 +21,21 @@ use crate::node::losses::Losses;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::backlog::{self, Backlog};
-use crate::node::mailbox::directory::{Directory, Life, RegisterError, Registered};
-use crate::node::mailbox::route::{Acceptor, Grant};
+use crate::node::mailbox::directory::{
+    Directory, RegisterError, RegistrationGuard, RegistrationState,
+};
+use crate::node::mailbox::route::{Acceptor, AuthorizedRoute};
 use crate::node::mailbox::sink::{DeliverError, GossipSink, RemoteMessageSink};
 use crate::node::observers::Observers;
 use crate::node::peer::table::PeerTable;
 use crate::node::peer::{Peer, recv_window};
 use crate::node::schedule::timer_slack::TimerSlack;
 use crate::node::tasks::Tasks;
-use crate::node::type_map::Slots;
+use crate::node::type_map::TypeMap;
 use crate::path::ActorPath;
 use crate::secret::SharedSecret;
 use crate::settings::Settings;
-use crate::transport::{Plaintext, Privacy, Transport};
+use crate::transport::{PlaintextPolicy, Privacy, Transport};
 
 /// The state that all tasks of a node share.
 pub(crate) struct Core {
@@ -45,15 +47,15 @@ pub(crate) struct Core {
     pub(crate) settings: Settings,
     /// Whether to compress frames for peers that also enable compression.
     #[cfg(feature = "lz4")]
-    pub(crate) packs: bool,
+    pub(crate) compression: bool,
     /// The shared secret that peers must know in order to connect.
     pub(crate) secret: Option<SharedSecret>,
     pub(crate) registry: CodecRegistry,
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
     /// The policy for which hosts this node may dial without encryption.
-    pub(crate) plaintext: Plaintext,
+    pub(crate) plaintext: PlaintextPolicy,
     pub(crate) directory: Directory,
-    pub(crate) slots: Slots,
+    pub(crate) slots: TypeMap,
     /// The user's sink, which receives tells in place of the directory.
     pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
     /// The receiver of gossip: this node's membership, or a sink provided by the user.
@@ -90,10 +92,10 @@ pub(crate) struct CoreParts {
     pub(crate) settings: Settings,
     pub(crate) secret: Option<SharedSecret>,
     #[cfg(feature = "lz4")]
-    pub(crate) packs: bool,
+    pub(crate) compression: bool,
     pub(crate) registry: CodecRegistry,
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
-    pub(crate) plaintext: Plaintext,
+    pub(crate) plaintext: PlaintextPolicy,
     pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
     pub(crate) gossip: Arc<dyn GossipSink>,
 }
@@ -102,7 +104,7 @@ impl Core {
     /// Creates the core and the loopback peer. Must be called inside a tokio runtime.
     pub(crate) fn new(parts: CoreParts, runtime: Handle) -> Arc<Self> {
         let address = parts.identity.local.address().clone();
-        let own = Peer::new(address.clone(), &parts.settings, None, parts.entropy.draw());
+        let loopback = Peer::new(address.clone(), &parts.settings, None, parts.entropy.next_u64());
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
         let directory = Directory::default();
         Arc::new(Self {
@@ -118,15 +120,15 @@ impl Core {
             settings: parts.settings,
             secret: parts.secret,
             #[cfg(feature = "lz4")]
-            packs: parts.packs,
+            compression: parts.compression,
             registry: parts.registry,
             transports: parts.transports,
             plaintext: parts.plaintext,
             directory,
-            slots: Slots::default(),
+            slots: TypeMap::default(),
             sink: parts.sink,
             gossip: parts.gossip,
-            peers: PeerTable::new(own),
+            peers: PeerTable::new(loopback),
             tasks: Tasks::new(runtime),
         })
     }
@@ -155,11 +157,11 @@ impl Core {
     ///
     /// Actors and the messages queued for peers are kept. Returns the new incarnation once no link
     /// of the previous incarnation remains.
-    pub(crate) async fn renew(&self) -> UniqueAddress {
-        self.uid.store(self.entropy.draw(), Ordering::Release);
+    pub(crate) async fn new_incarnation(&self) -> UniqueAddress {
+        self.uid.store(self.entropy.next_u64(), Ordering::Release);
         // Peers created from this point on already use the new identity.
         for peer in self.peers.remote() {
-            peer.renew(self.identity()).await;
+            peer.rejoin(self.identity()).await;
         }
         self.local()
     }
@@ -171,15 +173,17 @@ impl Core {
     /// Returns the problems that the transports have with this node's certificate.
     pub(crate) fn certificate_problems(&self) -> Vec<Diagnostic> {
         // Transports that share a certificate report the same problems.
-        deduplicate(self.transports.values().flat_map(|next| next.diagnostics(self.address())))
+        deduplicate(
+            self.transports.values().flat_map(|transport| transport.diagnostics(self.address())),
+        )
     }
 
     /// Updates the certificate problems in the diagnostics registry, and publishes new problems as
     /// events.
     pub(crate) fn check_certificates(&self) {
-        let own = self.address().into();
+        let subject = self.address().into();
         for problem in
-            self.diagnostics().set(Code::NodeCertificate, &own, self.certificate_problems())
+            self.diagnostics().set(Code::NodeCertificate, &subject, self.certificate_problems())
         {
             self.observers.publish_event(NodeEvent::Certificate { why: problem.message });
         }
@@ -187,7 +191,7 @@ impl Core {
 
     /// Returns the reason why the node at `to` would treat this node as a client when dialled, if
     /// any.
-    pub(crate) fn why_no_member(&self, to: &Address) -> Option<String> {
+    pub(crate) fn client_only_reason(&self, to: &Address) -> Option<String> {
         self.transports.get(to.scheme())?.why_no_member()
     }
 
@@ -198,7 +202,7 @@ impl Core {
         acceptors: Vec<Box<dyn Acceptor>>,
         when_full: WhenFull,
         from: Option<Peers>,
-    ) -> Result<(Arc<Registered>, Arc<Life>), RegisterError> {
+    ) -> Result<(Arc<RegistrationState>, Arc<RegistrationGuard>), RegisterError> {
         if self.tasks.closing.is_cancelled() || self.directory.has_ended() {
             return Err(RegisterError::Stopped);
         }
@@ -217,7 +221,7 @@ impl Core {
 
     /// Returns the codec entry for a message addressed to a local path.
     pub(crate) fn codec(&self, local: &str, wire_name: &str) -> Option<&'static CodecEntry> {
-        self.registry.find(wire_name).or_else(|| self.directory.entry(local, wire_name))
+        self.registry.find(wire_name).or_else(|| self.directory.codec_entry(local, wire_name))
     }
 
     /// Creates a route to an actor or a service, for one message type from one peer.
@@ -229,23 +233,25 @@ impl Core {
         local: &str,
         codec: Option<&'static CodecEntry>,
         peer: &Arc<Peer>,
-    ) -> Result<Grant, DeliverError> {
+    ) -> Result<AuthorizedRoute, DeliverError> {
         let (directory, observers) = (&self.directory, &self.observers);
         let service =
             codec.and_then(|codec| directory.service_route(local, codec, observers, peer));
-        let is_of_actor = service.is_none();
+        let is_actor_route = service.is_none();
         let route = match service {
             Some(route) => route,
             None => directory.route(local, codec, observers, peer)?,
         };
-        let of_type = codec.and_then(|codec| directory.services().speakers(codec));
-        let of_actor = route.registered().from().filter(|_| is_of_actor);
-        let mut is_limited = false;
-        for peers in of_type.into_iter().chain(of_actor).filter(|it| **it != Peers::Any) {
+        let type_senders = codec.and_then(|codec| directory.services().allowed_senders(codec));
+        let actor_senders = route.registered().allowed_peers().filter(|_| is_actor_route);
+        let mut is_restricted = false;
+        for peers in
+            type_senders.into_iter().chain(actor_senders).filter(|peers| **peers != Peers::Any)
+        {
             peers.check(peer, &*self.gossip)?;
-            is_limited = true;
+            is_restricted = true;
         }
-        Ok(Grant { route, is_limited })
+        Ok(AuthorizedRoute { route, is_restricted })
     }
 
     /// Returns whether `node` currently belongs to `peers`.
@@ -262,7 +268,7 @@ impl Core {
     /// A member may also hold tells that were sent to another member and then moved with a shard.
     #[cold]
     pub(crate) fn plausible_refusals(&self, peer: &Peer, reported: u64) -> u64 {
-        let sent = peer.outbox.counts().tells;
+        let sent = peer.outbox.metrics().tells;
         if reported <= sent || Peers::Members.check(peer, &*self.gossip).is_err() {
             return reported.min(sent);
         }
@@ -271,12 +277,12 @@ impl Core {
 
     /// Returns whether a node is excluded from the cluster as a client, even if the node is listed
     /// as a member.
-    pub(crate) fn keeps_out(&self, node: &Address) -> bool {
-        self.peers.view(node, |peer| peer.view().is_outsider()).unwrap_or(false)
+    pub(crate) fn is_excluded(&self, node: &Address) -> bool {
+        self.peers.view(node, |peer| peer.view().is_client_only()).unwrap_or(false)
     }
 
     /// Returns whether `generation` is still the current generation of the member set.
-    pub(crate) fn is_present(&self, generation: Option<u64>) -> bool {
+    pub(crate) fn is_current_generation(&self, generation: Option<u64>) -> bool {
         generation.is_some() && generation == self.gossip.generation()
     }
 
@@ -287,7 +293,7 @@ impl Core {
     }
 
     /// Removes the given registration, but not a later registration at the same path.
-    pub(crate) fn unregister_exactly(&self, registered: &Arc<Registered>) {
+    pub(crate) fn unregister_exactly(&self, registered: &Arc<RegistrationState>) {
         self.directory.remove_registered(registered);
         self.abandon(registered);
     }
@@ -309,24 +315,29 @@ impl Core {
     /// The limit is needed because waiting messages outlive their sender, and each new client gets
     /// fresh credit.
     pub(crate) fn may_hold_more(&self, peer: &Peer) -> bool {
-        let most = (self.settings.inbound.max_held_bytes as u64).saturating_mul(PEERS_IN_ALL);
-        self.observers.counters.held.load(Ordering::Relaxed) < most
+        let limit =
+            (self.settings.inbound.max_held_bytes as u64).saturating_mul(NODE_BACKLOG_FACTOR);
+        self.observers.counters.held_bytes.load(Ordering::Relaxed) < limit
             || Peers::Members.check(peer, &*self.gossip).is_ok()
     }
 
     /// Turns the backlog of a removed registration into dead letters.
-    fn abandon(&self, registered: &Registered) {
+    fn abandon(&self, registered: &RegistrationState) {
         if let Some(backlog) = registered.backlog() {
-            backlog::abandon(&self.observers, registered, backlog.end());
+            backlog::abandon(&self.observers, registered, backlog.close());
         }
     }
 
     /// Reports that a peer's codec registry differs from this node's.
-    pub(crate) fn registry_differs(&self, peer: UniqueAddress, difference: RegistryDifference) {
+    pub(crate) fn report_registry_difference(
+        &self,
+        peer: UniqueAddress,
+        difference: RegistryDifference,
+    ) {
         if !difference.mismatches.is_empty() {
             if let Some(held_back) = self.log.admit() {
-                let all = difference.mismatches.iter().map(SchemaMismatch::to_string);
-                let mismatches = OneLine(all.collect::<Vec<_>>().join("; "));
+                let descriptions = difference.mismatches.iter().map(SchemaMismatch::to_string);
+                let mismatches = OneLine(descriptions.collect::<Vec<_>>().join("; "));
                 tracing::warn!(%peer, %mismatches, held_back, "messages with different schemas are refused");
             }
         }
@@ -343,7 +354,7 @@ impl Entropy {
 
     /// Returns 64 random bits. Randomness from the operating system is obtained through the keys of
     /// a `RandomState`.
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn next_u64(&self) -> u64 {
         match self {
             Self::System => RandomState::new().hash_one(Instant::now()),
             Self::Seeded(rng) => rng.lock().u64(..),
@@ -352,7 +363,7 @@ impl Entropy {
 
     /// Draws a UID for a starting node, and returns the node's unique address.
     pub(crate) fn incarnation(&self, address: Address) -> UniqueAddress {
-        UniqueAddress::new(address, Uid::new(self.draw()))
+        UniqueAddress::new(address, Uid::new(self.next_u64()))
     }
 }
 
@@ -364,4 +375,4 @@ impl std::fmt::Debug for Core {
 
 /// The node-wide limit on waiting messages, as a multiple of the per-peer limit
 /// `inbound.max_held_bytes`. Above the limit, only members may add messages.
-const PEERS_IN_ALL: u64 = 8;
+const NODE_BACKLOG_FACTOR: u64 = 8;

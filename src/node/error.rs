@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::codec::{CodecError, DecodeError};
 use crate::event::{OneLine, Reason};
 use crate::path::PathError;
-use crate::transport::how_to_add;
+use crate::transport::missing_transport_hint;
 
 /// The error returned when a path cannot be resolved to a reference.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum ResolveError {
     #[error(transparent)]
     Path(#[from] PathError),
     /// This node has no transport for the scheme of the path's address.
-    #[error("no transport for scheme `{scheme}`: {}", how_to_add(scheme))]
+    #[error("no transport for scheme `{scheme}`: {}", missing_transport_hint(scheme))]
     UnknownScheme {
         /// The unsupported scheme.
         scheme: String,
@@ -171,7 +171,7 @@ pub enum AskError {
     /// [`Reason::Panicked`], the actor may have processed the ask. The same applies to
     /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may refer to the reply. With any
     /// other reason, the ask was not processed.
-    #[error("the ask has failed: {}{}", .0, where_to_look(*.0))]
+    #[error("the ask has failed: {}{}", .0, hint(*.0))]
     Failed(Reason),
     /// The peer could not be reached in time. A queued message may still be delivered if the peer
     /// becomes reachable soon.
@@ -211,7 +211,7 @@ impl AskError {
 }
 
 /// Returns a hint on where to find the underlying cause, for reasons that cannot carry the details.
-fn where_to_look(reason: Reason) -> &'static str {
+fn hint(reason: Reason) -> &'static str {
     match reason {
         Reason::HandshakeRefused => " (the log says why, as does `NodeEvent::HandshakeRefused`)",
         Reason::Unreachable => " (the log says why, or `explain`)",
@@ -235,22 +235,22 @@ mod tests {
     #[test]
     fn an_ask_that_surely_did_not_run_is_told_from_one_that_may_have() {
         let unreached = AskError::Unreached { why: "Connection refused".to_owned() };
-        for may in [
+        for error in [
             AskError::Timeout(Duration::from_secs(1)),
             unreached,
             AskError::ActorFailed("no tea".to_owned()),
             AskError::Failed(Reason::LinkLost),
             AskError::Failed(Reason::TooLarge),
         ] {
-            assert!(may.may_have_run(), "{may}");
+            assert!(error.may_have_run(), "{error}");
         }
-        for no in [
+        for error in [
             AskError::Tell(TellError::Full),
             AskError::TooManyAsks { limit: 1 },
             AskError::Failed(Reason::UnknownPath),
             AskError::Failed(Reason::PeerStopped),
         ] {
-            assert!(!no.may_have_run(), "{no}");
+            assert!(!error.may_have_run(), "{error}");
         }
     }
 }

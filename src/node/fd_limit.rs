@@ -10,9 +10,9 @@ use std::fs;
 ///
 /// The argument and the result are a limit and its display name. Without the cap, descriptors would
 /// run out before any connection is evicted.
-pub(crate) fn within_open_files(limit: (usize, &'static str)) -> (usize, &'static str) {
-    match most().map(|files| files.div_ceil(4)) {
-        Some(most) if most < limit.0 => (most, "a quarter of the open files (`ulimit -n`)"),
+pub(crate) fn cap_to_fd_limit(limit: (usize, &'static str)) -> (usize, &'static str) {
+    match soft_limit().map(|files| files.div_ceil(4)) {
+        Some(cap) if cap < limit.0 => (cap, "a quarter of the open files (`ulimit -n`)"),
         _ => limit,
     }
 }
@@ -22,20 +22,20 @@ pub(crate) fn within_open_files(limit: (usize, &'static str)) -> (usize, &'stati
 ///
 /// Local clients may use half of the reserve, so that an operator on the same machine can still
 /// query the node.
-pub(crate) fn are_kept_from_client(peers: usize, is_local: bool) -> bool {
+pub(crate) fn must_refuse_client(peers: usize, is_local: bool) -> bool {
     // With so few peers, the application itself has used up the descriptors. Admit the client, so
     // that an operator can investigate.
     if peers <= FEW_PEERS {
         return false;
     }
-    let open = open();
-    let Some(most) = most() else { return open == usize::MAX };
-    let kept = (most / 8).min(MOST_KEPT);
-    peers > kept / 2 && open > most - if is_local { kept / 2 } else { kept }
+    let open_fds = open_fd_count();
+    let Some(limit) = soft_limit() else { return open_fds == usize::MAX };
+    let reserved = (limit / 8).min(MAX_RESERVED_FDS);
+    peers > reserved / 2 && open_fds > limit - if is_local { reserved / 2 } else { reserved }
 }
 
 /// Returns the process's soft limit on open file descriptors.
-fn most() -> Option<usize> {
+fn soft_limit() -> Option<usize> {
     let limits = fs::read_to_string("/proc/self/limits").ok()?;
     limits.split_once("Max open files")?.1.trim_start().split_once(' ')?.0.parse().ok()
 }
@@ -43,24 +43,24 @@ fn most() -> Option<usize> {
 /// Returns a lower bound on the number of open file descriptors, without listing the descriptors.
 /// Returns `usize::MAX` if the limit has been reached.
 #[cfg(target_os = "linux")]
-fn open() -> usize {
+fn open_fd_count() -> usize {
     use std::os::fd::AsRawFd;
     /// `EMFILE`.
-    const TOO_MANY: i32 = 24;
+    const EMFILE: i32 = 24;
     match fs::File::open("/proc/self/fd") {
         // Since Linux 6.2, the directory's size is the number of open descriptors. On older
         // kernels, rely on all descriptors below the newly opened descriptor being in use.
-        Ok(folder) => {
-            let size = folder.metadata().map_or(0, |it| it.len());
-            usize::try_from(size.max(folder.as_raw_fd().unsigned_abs().into())).unwrap_or(0)
+        Ok(dir) => {
+            let size = dir.metadata().map_or(0, |metadata| metadata.len());
+            usize::try_from(size.max(dir.as_raw_fd().unsigned_abs().into())).unwrap_or(0)
         }
-        Err(error) if error.raw_os_error() == Some(TOO_MANY) => usize::MAX,
+        Err(error) if error.raw_os_error() == Some(EMFILE) => usize::MAX,
         Err(_) => 0,
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn open() -> usize {
+fn open_fd_count() -> usize {
     0
 }
 
@@ -68,4 +68,4 @@ fn open() -> usize {
 const FEW_PEERS: usize = 4;
 /// The maximum number of descriptors that are unavailable to clients: enough for the links of a
 /// large cluster.
-const MOST_KEPT: usize = 4_096;
+const MAX_RESERVED_FDS: usize = 4_096;

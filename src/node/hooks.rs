@@ -15,7 +15,7 @@ use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::route::{Acceptor, acceptor};
-use crate::node::mailbox::services::{BeforeLeaving, Farewell, StartedService};
+use crate::node::mailbox::services::{LeaveFuture, LeaveHook, StartedService};
 use crate::node::mailbox::{Delivery, Mailbox, Refused};
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
@@ -27,12 +27,12 @@ pub(crate) struct ServicePlan {
     /// The service's own message types.
     pub(crate) codecs: &'static [CodecEntry],
     /// The peers that may send these message types, to any path.
-    pub(crate) from: Peers,
-    /// Starts the service, and returns the acceptor for its messages, as created by [`takes`].
-    pub(crate) start: Start,
+    pub(crate) allowed_senders: Peers,
+    /// Starts the service, and returns the acceptor for its messages, as created by [`service_acceptor`].
+    pub(crate) start: StartFn,
 }
 
-type Start = fn(&Arc<Core>, &Cluster) -> Option<Box<dyn Acceptor>>;
+type StartFn = fn(&Arc<Core>, &Cluster) -> Option<Box<dyn Acceptor>>;
 
 /// A notification that a local actor has stopped and released its path.
 #[derive(Debug)]
@@ -66,9 +66,9 @@ impl Node {
     /// });
     /// # Ok(()) }
     /// ```
-    pub fn on_actor_end(&self, call: impl Fn(&ActorEnd<'_>) + Send + Sync + 'static) {
+    pub fn on_actor_end(&self, callback: impl Fn(&ActorEnd<'_>) + Send + Sync + 'static) {
         self.core().directory.services().on_end(Arc::new(move |registered, has_panicked| {
-            call(&ActorEnd { path: registered.local(), has_panicked });
+            callback(&ActorEnd { path: registered.local(), has_panicked });
         }));
     }
 
@@ -100,20 +100,20 @@ impl Node {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let work = move |time| -> Farewell { Box::pin(work(time)) };
-        self.core().directory.services().handing_over(Arc::new(work));
+        let work = move |time_limit| -> LeaveFuture { Box::pin(work(time_limit)) };
+        self.core().directory.services().on_handoff(Arc::new(work));
     }
 }
 
 /// Starts the services of a node.
-pub(super) fn open(core: &Arc<Core>, cluster: &Cluster, plans: &[ServicePlan]) {
+pub(super) fn start_services(core: &Arc<Core>, cluster: &Cluster, plans: &[ServicePlan]) {
     let start = |plan: &ServicePlan| StartedService {
         path: plan.path,
         codecs: plan.codecs,
-        from: plan.from.clone(),
+        allowed_peers: plan.allowed_senders.clone(),
         acceptor: (plan.start)(core, cluster),
     };
-    core.directory.services().begin(plans.iter().map(start).collect());
+    core.directory.services().init(plans.iter().map(start).collect());
 }
 
 /// Registers a service's handover of data that only this node has.
@@ -121,31 +121,34 @@ pub(super) fn open(core: &Arc<Core>, cluster: &Cluster, plans: &[ServicePlan]) {
 /// The handover starts as soon as the node begins to leave, while all actors are still running and
 /// peers are still admitted.
 #[cfg(feature = "entities")]
-pub(crate) fn handing_over<S, F>(core: &Core, service: &Arc<S>, give: fn(Arc<S>, Duration) -> F)
+pub(crate) fn on_handover<S, F>(core: &Core, service: &Arc<S>, hand_over: fn(Arc<S>, Duration) -> F)
 where
     S: Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    core.directory.services().handing_over(farewell(service, give));
+    core.directory.services().on_handoff(weak_hook(service, hand_over));
 }
 
 /// Records for the shutdown report that a service could not complete its handover.
 #[cfg(feature = "entities")]
-pub(crate) fn leave_undone(core: &Core) {
-    core.directory.services().leave_undone();
+pub(crate) fn mark_handover_incomplete(core: &Core) {
+    core.directory.services().mark_handoff_failed();
 }
 
 /// Passes each message of type `M` to a service, together with its sender.
 ///
 /// The acceptor lives as long as the core, and services hold handles to the core. To avoid a cycle,
 /// the acceptor refers to the service weakly; the node's slots must own the service.
-pub(crate) fn takes<S, M>(service: &Arc<S>, take: Take<S, M>) -> Option<Box<dyn Acceptor>>
+pub(crate) fn service_acceptor<S, M>(
+    service: &Arc<S>,
+    handler: ServiceHandler<S, M>,
+) -> Option<Box<dyn Acceptor>>
 where
     S: Send + Sync + 'static,
     M: RemoteMessage,
 {
     let service = Arc::downgrade(service);
-    Some(acceptor::<M>(Arc::new(ServiceMailbox { service, take, message: PhantomData })))
+    Some(acceptor::<M>(Arc::new(ServiceMailbox { service, handler, message: PhantomData })))
 }
 
 /// Registers a service callback for each actor registration that ends. The callback receives the
@@ -153,36 +156,36 @@ where
 pub(crate) fn on_end<S: Send + Sync + 'static>(
     core: &Core,
     service: &Arc<S>,
-    ended: fn(&Arc<S>, u64, bool),
+    callback: fn(&Arc<S>, u64, bool),
 ) {
     let service = Arc::downgrade(service);
     core.directory.services().on_end(Arc::new(move |registered, has_panicked| {
         if let Some(service) = service.upgrade() {
-            ended(&service, registered.number, has_panicked);
+            callback(&service, registered.number, has_panicked);
         }
     }));
 }
 
 /// Registers work that a service runs before its node leaves the cluster.
-pub(crate) fn before_leaving<S, F>(core: &Core, service: &Arc<S>, leave: fn(Arc<S>, Duration) -> F)
+pub(crate) fn before_leaving<S, F>(core: &Core, service: &Arc<S>, work: fn(Arc<S>, Duration) -> F)
 where
     S: Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    core.directory.services().before_leaving(farewell(service, leave));
+    core.directory.services().before_leaving(weak_hook(service, work));
 }
 
-fn farewell<S, F>(service: &Arc<S>, leave: fn(Arc<S>, Duration) -> F) -> Arc<BeforeLeaving>
+fn weak_hook<S, F>(service: &Arc<S>, work: fn(Arc<S>, Duration) -> F) -> Arc<LeaveHook>
 where
     S: Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     let service = Arc::downgrade(service);
-    Arc::new(move |time| {
-        let leaving = service.upgrade().map(|service| leave(service, time));
+    Arc::new(move |time_limit| {
+        let future = service.upgrade().map(|service| work(service, time_limit));
         Box::pin(async move {
-            if let Some(leaving) = leaving {
-                leaving.await;
+            if let Some(future) = future {
+                future.await;
             }
         })
     })
@@ -190,11 +193,11 @@ where
 
 /// A service's message handler. The handler receives the message, the sender's path and, for an
 /// ask, the reply handle.
-type Take<S, M> = fn(&Arc<S>, M, &ActorPath, Option<ReplyTo>);
+type ServiceHandler<S, M> = fn(&Arc<S>, M, &ActorPath, Option<ReplyTo>);
 
 struct ServiceMailbox<S, M> {
     service: Weak<S>,
-    take: Take<S, M>,
+    handler: ServiceHandler<S, M>,
     message: PhantomData<fn(M)>,
 }
 
@@ -204,7 +207,7 @@ impl<S: Send + Sync + 'static, M: RemoteMessage> Mailbox<M> for ServiceMailbox<S
         // Drop a message without a sender: it cannot be answered, and services always name their
         // sender.
         if let Some((service, from)) = self.service.upgrade().zip(envelope.sender.as_ref()) {
-            (self.take)(&service, message, from, envelope.reply);
+            (self.handler)(&service, message, from, envelope.reply);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ pub(crate) struct Losses {
 ///
 /// A lost query is not a dead letter, because the query is not an application message and its
 /// caller is notified.
-pub(crate) const QUESTIONS: &str = "/system/admin";
+pub(crate) const ADMIN_PATH: &str = "/system/admin";
 
 impl Losses {
     pub(crate) fn new(observers: &Arc<Observers>, services: &Arc<Services>) -> Self {
@@ -30,13 +30,15 @@ impl Losses {
 
     /// Turns all messages queued for a peer into dead letters, and fails the asks among them with
     /// `reason`. Returns the number of dead letters.
-    pub(crate) fn discard(&self, peer: &Peer, reason: Reason, why: &str) -> u64 {
+    pub(crate) fn discard(&self, peer: &Peer, reason: Reason, detail: &str) -> u64 {
         let mut count = 0;
         let passed = peer.outbox.discard(|undelivered| {
-            if !self.is_of_service(&undelivered) {
+            if !self.is_service_message(&undelivered) {
                 count += 1;
-                let missed = u64::from(!undelivered.is_ask());
-                self.unsent(reason, (1, missed), || describe(reason, peer, undelivered, why));
+                let unnoticed = u64::from(!undelivered.is_ask());
+                self.record_unsent(reason, (1, unnoticed), || {
+                    dead_letter_for(reason, peer, undelivered, detail)
+                });
             }
             if let Undelivered::Tell { ask: Some(ask), .. } = undelivered {
                 // An ask that was waiting for credit has no frame position, so `fail_passed` below
@@ -52,24 +54,28 @@ impl Losses {
     /// corresponding asks with `Reason::TooLarge`.
     pub(crate) fn discard_large(&self, peer: &Peer) {
         let (limit, reason) = (peer.max_message(), Reason::TooLarge);
-        let why = format!("the peer takes {limit} bytes (`inbound.max_message`)");
-        peer.outbox.limit(limit, |undelivered| self.end_waiting(peer, undelivered, reason, &why));
+        let detail = format!("the peer takes {limit} bytes (`inbound.max_message`)");
+        peer.outbox.set_max_message_size(limit, |undelivered| {
+            self.discard_one(peer, undelivered, reason, &detail)
+        });
     }
 
     /// Rewinds a large message whose link broke, so that the next link sends the message from the
     /// start. After too many broken links, the message becomes a dead letter.
     pub(crate) fn restart_large_message(&self, peer: &Peer) {
-        let why = "it was begun on too many links that broke";
+        let detail = "it was begun on too many links that broke";
         let reason = Reason::LinkLost;
-        peer.outbox.rewind(|undelivered| self.end_waiting(peer, undelivered, reason, why));
+        peer.outbox.rewind(|undelivered| self.discard_one(peer, undelivered, reason, detail));
     }
 
     /// Turns a message queued for a peer into a dead letter, and reports the reason to the caller
     /// of the corresponding ask.
-    fn end_waiting(&self, peer: &Peer, undelivered: Undelivered<'_>, reason: Reason, why: &str) {
-        if !self.is_of_service(&undelivered) {
-            let missed = u64::from(!undelivered.is_ask());
-            self.unsent(reason, (1, missed), || describe(reason, peer, undelivered, why));
+    fn discard_one(&self, peer: &Peer, undelivered: Undelivered<'_>, reason: Reason, detail: &str) {
+        if !self.is_service_message(&undelivered) {
+            let unnoticed = u64::from(!undelivered.is_ask());
+            self.record_unsent(reason, (1, unnoticed), || {
+                dead_letter_for(reason, peer, undelivered, detail)
+            });
         }
         match undelivered {
             Undelivered::Tell { ask: Some(ask), .. } => {
@@ -93,7 +99,7 @@ impl Losses {
         target: &str,
         manifest: String,
     ) {
-        if self.services.is_theirs(target, &manifest) {
+        if self.services.is_service_traffic(target, &manifest) {
             return tracing::debug!(peer = %peer.address, %reason, target, manifest, "refused");
         }
         Counters::add(&peer.refused, count);
@@ -114,8 +120,8 @@ impl Losses {
 
     /// Records frames that may be lost because a link broke.
     pub(crate) fn lost(&self, peer: &Peer, reason: Reason, count: u64) {
-        let missed = count.saturating_sub(peer.outbox.take_unmissed());
-        self.unsent(reason, (count, missed), || {
+        let unnoticed = count.saturating_sub(peer.outbox.take_handled_losses());
+        self.record_unsent(reason, (count, unnoticed), || {
             let mut letter = DeadLetter::new(reason);
             letter.peer = Some(peer.address.clone());
             letter.count = count;
@@ -125,29 +131,34 @@ impl Losses {
 
     /// Returns whether a message belongs to a built-in service. Such a message is not a dead
     /// letter, because services repeat lost messages.
-    fn is_of_service(&self, undelivered: &Undelivered<'_>) -> bool {
+    fn is_service_message(&self, undelivered: &Undelivered<'_>) -> bool {
         let (Undelivered::Tell { manifest, .. } | Undelivered::Reply { manifest, .. }) =
             undelivered;
-        self.services.say(manifest)
-            || matches!(undelivered, Undelivered::Tell { target: QUESTIONS, ask: Some(_), .. })
+        self.services.owns_wire_name(manifest)
+            || matches!(undelivered, Undelivered::Tell { target: ADMIN_PATH, ask: Some(_), .. })
     }
 
     /// Records `count` dead letters for outbound messages.
     ///
-    /// `missed` is the number of these messages whose loss could go unnoticed. The number excludes
+    /// `unnoticed` is the number of these messages whose loss could go unnoticed. The number excludes
     /// asks, because their callers are notified.
-    fn unsent(
+    fn record_unsent(
         &self,
         reason: Reason,
-        (count, missed): (u64, u64),
+        (count, unnoticed): (u64, u64),
         letter: impl FnOnce() -> DeadLetter,
     ) {
-        Counters::add(&self.observers.counters.unsent, missed);
+        Counters::add(&self.observers.counters.unsent, unnoticed);
         self.observers.dead_letter(reason, count, letter);
     }
 }
 
-fn describe(reason: Reason, peer: &Peer, undelivered: Undelivered<'_>, why: &str) -> DeadLetter {
+fn dead_letter_for(
+    reason: Reason,
+    peer: &Peer,
+    undelivered: Undelivered<'_>,
+    detail: &str,
+) -> DeadLetter {
     let (target, manifest) = match undelivered {
         Undelivered::Tell { target, manifest, .. } => (Some(target), manifest),
         Undelivered::Reply { manifest, .. } => (None, manifest),
@@ -157,6 +168,6 @@ fn describe(reason: Reason, peer: &Peer, undelivered: Undelivered<'_>, why: &str
     letter.target = target.and_then(|target| target.at(&peer.address).ok());
     letter.manifest = Some(manifest.to_owned());
     letter.peer = Some(peer.address.clone());
-    letter.detail = Some(why.to_owned()).filter(|why| !why.is_empty());
+    letter.detail = Some(detail.to_owned()).filter(|detail| !detail.is_empty());
     letter
 }

@@ -70,7 +70,7 @@ pub use self::untyped::Encoded;
 pub use crate::trace::TraceParent;
 
 #[cfg(feature = "admin")]
-pub(crate) use self::inbound::{HEADER_ROOM, reassembly::Reassembly};
+pub(crate) use self::inbound::{MAX_FRAME_OVERHEAD, reassembly::Reassembly};
 
 use crate::address::{Address, Endpoint, UniqueAddress};
 use crate::association::quarantine::FenceCause;
@@ -80,7 +80,7 @@ use crate::node::mailbox::received;
 use crate::node::mailbox::route::{Acceptor, acceptor};
 use crate::node::peer::input::Input;
 use crate::node::shutdown::Shutdown;
-use crate::node::startup::Opening;
+use crate::node::startup::PendingStartup;
 use crate::node::stateful::Stateful;
 use crate::path::{ActorPath, IntoActorPath, PathError};
 
@@ -120,22 +120,22 @@ use crate::path::{ActorPath, IntoActorPath, PathError};
 /// ```
 #[derive(Clone)]
 pub struct Node {
-    owner: Arc<Owner>,
+    inner: Arc<NodeInner>,
 }
 
 /// A handle to a node that does not keep the node alive.
 ///
 /// Use a weak handle in values that the node owns, such as services, to avoid a reference cycle.
 #[derive(Debug, Clone)]
-pub struct WeakNode(Weak<Owner>);
+pub struct WeakNode(Weak<NodeInner>);
 
 /// The state shared by all `Node` handles. Stops the node when the last handle is dropped.
-struct Owner {
+struct NodeInner {
     core: Arc<Core>,
     cluster: Cluster,
     /// The components to start when the node opens. `None` once the node has opened or begun to
     /// shut down.
-    opening: Mutex<Option<Opening>>,
+    startup: Mutex<Option<PendingStartup>>,
 }
 
 /// A builder that collects the message types and mailboxes for a path.
@@ -145,7 +145,7 @@ pub struct Registration {
     path: Result<ActorPath, RegisterError>,
     acceptors: Vec<Box<dyn Acceptor>>,
     when_full: WhenFull,
-    from: Option<Peers>,
+    allowed_peers: Option<Peers>,
 }
 
 /// The error returned when a gossip PDU cannot be sent.
@@ -181,21 +181,21 @@ impl Node {
         NodeBuilder::new(system.into())
     }
 
-    fn new(core: Arc<Core>, cluster: Cluster, opening: Opening) -> Self {
-        Self { owner: Arc::new(Owner { core, cluster, opening: Mutex::new(Some(opening)) }) }
+    fn new(core: Arc<Core>, cluster: Cluster, startup: PendingStartup) -> Self {
+        Self { inner: Arc::new(NodeInner { core, cluster, startup: Mutex::new(Some(startup)) }) }
     }
 
     /// Returns a handle that does not keep the node alive.
     #[must_use]
     pub fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.owner))
+        WeakNode(Arc::downgrade(&self.inner))
     }
 
-    /// Returns this node's instance of the custom service `S`, calling `begin` to create the
+    /// Returns this node's instance of the custom service `S`, calling `init` to create the
     /// instance on first use.
     ///
     /// A node stores a single value of each type, which all callers share. The value lives as long
-    /// as the node, so the value must hold a [`WeakNode`] instead of a `Node`. `begin` must not
+    /// as the node, so the value must hold a [`WeakNode`] instead of a `Node`. `init` must not
     /// request the same type. See `examples/service.rs` for a complete service.
     ///
     /// ```standalone_crate
@@ -211,8 +211,8 @@ impl Node {
     /// assert_eq!(*node.service(|_| Visits::default()).0.lock().unwrap(), 1);
     /// # Ok(()) }
     /// ```
-    pub fn service<S: Send + Sync + 'static>(&self, begin: impl FnOnce(&Self) -> S) -> Arc<S> {
-        self.core().slots.get_or(|| Arc::new(begin(self)))
+    pub fn service<S: Send + Sync + 'static>(&self, init: impl FnOnce(&Self) -> S) -> Arc<S> {
+        self.core().slots.get_or_init(|| Arc::new(init(self)))
     }
 
     /// Starts accepting peers and joins the cluster through the seeds, if the node was started
@@ -220,16 +220,16 @@ impl Node {
     ///
     /// Has no effect if the node is already open.
     pub fn open(&self) {
-        let opening = self.owner.opening.lock().take();
-        if let Some(opening) = opening {
-            opening.run(self.core(), &self.owner.cluster);
+        let startup = self.inner.startup.lock().take();
+        if let Some(startup) = startup {
+            startup.run(self.core(), &self.inner.cluster);
         }
     }
 
     /// Returns whether the node has opened. Also returns `true` once a shutdown has begun.
     #[cfg(feature = "admin")]
     pub(crate) fn is_open(&self) -> bool {
-        self.owner.opening.lock().is_none()
+        self.inner.startup.lock().is_none()
     }
 
     /// Returns the address at which peers reach this node.
@@ -323,9 +323,9 @@ impl Node {
 
     /// Returns a builder for registering a path that accepts several message types.
     pub fn registration(&self, path: impl IntoActorPath) -> Registration {
-        let (core, path) = (Arc::clone(self.core()), self.own_path(path));
-        let (when_full, from) = (WhenFull::default(), None);
-        Registration { core, path, acceptors: Vec::new(), when_full, from }
+        let (core, path) = (Arc::clone(self.core()), self.local_path(path));
+        let (when_full, allowed_peers) = (WhenFull::default(), None);
+        Registration { core, path, acceptors: Vec::new(), when_full, allowed_peers }
     }
 
     /// Removes the registration at a local path, and returns whether the path was registered.
@@ -338,7 +338,7 @@ impl Node {
     ///
     /// Returns [`RegisterError`] if the path is malformed or belongs to another node.
     pub fn unregister(&self, path: impl IntoActorPath) -> Result<bool, RegisterError> {
-        let path = self.own_path(path)?;
+        let path = self.local_path(path)?;
         Ok(self.core().unregister(path.local()))
     }
 
@@ -368,7 +368,7 @@ impl Node {
 
     /// Starts a stateful actor at a local path.
     ///
-    /// The closure `handle` is called for each message, with the state as the first argument.
+    /// The closure `handler` is called for each message, with the state as the first argument.
     ///
     /// ```standalone_crate
     /// # use tellwire::{Node, node::Context};
@@ -391,14 +391,14 @@ impl Node {
         &self,
         path: impl IntoActorPath,
         state: S,
-        handle: F,
+        handler: F,
     ) -> Result<LocalActor, RegisterError>
     where
         S: Send + 'static,
         M: RemoteMessage,
         F: for<'a> StatefulFn<'a, S, M> + Send + 'static,
     {
-        self.spawn::<M, _>(path, Stateful { state, handle })
+        self.spawn::<M, _>(path, Stateful { state, handler })
     }
 
     /// Returns a builder for an actor that accepts several message types. Each message is converted
@@ -408,7 +408,7 @@ impl Node {
         T: Send + 'static,
         A: Actor<T>,
     {
-        ActorBuilder::new(Arc::clone(self.core()), self.own_path(path), actor)
+        ActorBuilder::new(Arc::clone(self.core()), self.local_path(path), actor)
     }
 
     /// Returns the directory of local actors.
@@ -434,7 +434,7 @@ impl Node {
         if peer.inputs.is_none() {
             return Err(GossipError::Own);
         }
-        peer.outbox.offer_gossip(pdu).map_err(|refused| match refused {
+        peer.outbox.offer_gossip(pdu).map_err(|error| match error {
             outbox::OfferError::Full
             | outbox::OfferError::Unframeable
             | outbox::OfferError::TooLarge { .. } => GossipError::Full,
@@ -458,13 +458,13 @@ impl Node {
     /// Returns a snapshot of the node's metrics, such as the number of messages sent and received.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        Stats::of(self.core(), &self.owner.cluster)
+        Stats::collect(self.core(), &self.inner.cluster)
     }
 
     /// Returns a snapshot of the association with each peer.
     #[must_use]
     pub fn associations(&self) -> Vec<AssociationSnapshot> {
-        self.core().peers.remote().iter().map(|peer| AssociationSnapshot::of(peer)).collect()
+        self.core().peers.remote().iter().map(|peer| AssociationSnapshot::from_peer(peer)).collect()
     }
 
     /// Quarantines an incarnation of a peer, refusing all further contact.
@@ -485,20 +485,20 @@ impl Node {
     pub async fn quarantine(&self, node: &UniqueAddress) -> Result<(), ResolveError> {
         let peer = self.core().peer(node.address())?;
         let Some(inputs) = &peer.inputs else { return Err(ResolveError::Own) };
-        let (done, carried_out) = oneshot::channel();
-        let asked = inputs
+        let (done, completion) = oneshot::channel();
+        let sent = inputs
             .send(Input::Quarantine { uid: node.uid(), cause: FenceCause::Final, done })
             .await;
-        asked.map_err(|_| ResolveError::Stopped)?;
+        sent.map_err(|_| ResolveError::Stopped)?;
         // Completion is signaled by dropping the sender, so an error is the expected result.
-        drop(carried_out.await);
+        drop(completion.await);
         Ok(())
     }
 
     /// Returns a handle for observing, joining and leaving the node's cluster.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
-        self.owner.cluster.clone()
+        self.inner.cluster.clone()
     }
 
     /// Shuts the node down gracefully. The shutdown affects every clone of this handle.
@@ -529,12 +529,12 @@ impl Node {
     /// shutdown continues in the background.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         // Prevent a node that never opened from joining a cluster later.
-        drop(self.owner.opening.lock().take());
+        drop(self.inner.startup.lock().take());
         let (core, cluster) = (Arc::clone(self.core()), self.cluster());
         if let Some(report) = shutdown::last_report(&core) {
             return report;
         }
-        let deadline = deadline.min(shutdown::LONGEST);
+        let deadline = deadline.min(shutdown::MAX_DEADLINE);
         let shutdown = Shutdown::new(&core, deadline);
         let (done, report) = oneshot::channel();
         // Run in a detached task, because the shutdown stops all actors, which may include the
@@ -542,16 +542,20 @@ impl Node {
         self.core().tasks.spawn_detached(async move {
             // Hand off first, because the cluster removes a leaving node as soon as any member
             // cannot reach the node.
-            if cluster.view().borrow().takes_part() {
-                cluster.while_inside(shutdown.hand_over(&core)).await;
+            if cluster.view().borrow().may_run_exclusive_work() {
+                cluster.while_in_cluster(shutdown.hand_over(&core)).await;
             }
-            let patience = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());
-            let (end, services) = (shutdown.left_by(), core.directory.services());
+            let leave_timeout = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());
+            let (leave_deadline, services) = (shutdown.leave_deadline(), core.directory.services());
             let work = async {
                 shutdown.finish_work(&core).await;
-                cluster.while_inside(services.take_leave(patience / 4, Some(end))).await;
+                cluster
+                    .while_in_cluster(
+                        services.run_leave_hooks(leave_timeout / 4, Some(leave_deadline)),
+                    )
+                    .await;
             };
-            let has_left = cluster.leave_after(work, patience, end).await;
+            let has_left = cluster.leave_after(work, leave_timeout, leave_deadline).await;
             drop(done.send(shutdown.run(&core, has_left).await));
         });
         report.await.unwrap_or_default()
@@ -563,7 +567,7 @@ impl Node {
         &self.core().settings
     }
 
-    fn own_path(&self, path: impl IntoActorPath) -> Result<ActorPath, RegisterError> {
+    fn local_path(&self, path: impl IntoActorPath) -> Result<ActorPath, RegisterError> {
         let path = path.into_actor_path()?;
         if path.address().is_some_and(|address| address != self.core().address()) {
             return Err(RegisterError::NotLocal { path });
@@ -572,7 +576,7 @@ impl Node {
     }
 
     pub(crate) fn core(&self) -> &Arc<Core> {
-        &self.owner.core
+        &self.inner.core
     }
 }
 
@@ -580,7 +584,7 @@ impl WeakNode {
     /// Returns a strong handle, or `None` if all `Node` handles have been dropped.
     #[must_use]
     pub fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(|owner| Node { owner })
+        self.0.upgrade().map(|inner| Node { inner })
     }
 }
 
@@ -621,7 +625,7 @@ impl Registration {
 
     /// Accepts messages only from `peers`. Actors on this node can always send to the path.
     pub fn only_from(mut self, peers: Peers) -> Self {
-        self.from = Some(peers);
+        self.allowed_peers = Some(peers);
         self
     }
 
@@ -634,12 +638,12 @@ impl Registration {
     /// is changed.
     pub fn register(self) -> Result<ActorPath, RegisterError> {
         let path = self.path?;
-        self.core.register(&path, self.acceptors, self.when_full, self.from)?;
+        self.core.register(&path, self.acceptors, self.when_full, self.allowed_peers)?;
         Ok(path)
     }
 }
 
-impl Drop for Owner {
+impl Drop for NodeInner {
     fn drop(&mut self) {
         self.core.tasks.closing.cancel();
         self.core.tasks.interrupt();
@@ -651,12 +655,12 @@ impl Drop for Owner {
     }
 }
 
-debug_by!(Node, |it| it.core().local().to_string());
+debug_by!(Node, |node| node.core().local().to_string());
 
-impl fmt::Debug for Owner {
+impl fmt::Debug for NodeInner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.core.local(), f)
     }
 }
 
-debug_by!(Registration, |it| accepts: it.acceptors.len());
+debug_by!(Registration, |registration| accepts: registration.acceptors.len());

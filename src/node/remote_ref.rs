@@ -22,10 +22,12 @@ use crate::node::error::{AskError, TellError};
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{AskHeader, Form, OfferError, Outgoing, WireName, send_budget};
 use crate::node::peer::Peer;
-use crate::node::peer::encode::{Unsent, encode_forms, encode_within, give_back, with_scratch};
-use crate::node::peer::negotiation::Chosen;
+use crate::node::peer::encode::{
+    SendFailure, encode_forms, encode_within, recycle_scratch, with_scratch,
+};
+use crate::node::peer::negotiation::ChosenEncoding;
 use crate::node::peer::reply_to::ReplyTo;
-use crate::node::schedule::coop_budget::let_others_run;
+use crate::node::schedule::coop_budget::yield_to_ready_tasks;
 use crate::path::ActorPath;
 use crate::trace::Trace;
 
@@ -119,9 +121,9 @@ impl RemoteRef {
     /// Returns a reference to the service at `path` on another node. Messages name the same service
     /// on this node as their sender.
     pub(crate) fn to_service(core: &Arc<Core>, path: &str, node: &Address) -> Option<Self> {
-        let own: ActorPath = path.parse().ok()?;
-        let (there, peer) = core.locate(own.at(node).ok()?).ok()?;
-        Some(Self::new(Arc::clone(core), peer, there).sent_by(&own))
+        let local_path: ActorPath = path.parse().ok()?;
+        let (remote_path, peer) = core.locate(local_path.at(node).ok()?).ok()?;
+        Some(Self::new(Arc::clone(core), peer, remote_path).sent_by(&local_path))
     }
 
     /// Returns the core of the node, for use by services.
@@ -148,28 +150,28 @@ impl RemoteRef {
         Self { sender: Some(sender), ..self }
     }
 
-    /// Returns whether there was no link to the actor's node for all of the last `time`, in which
+    /// Returns whether there was no link to the actor's node for all of the last `duration`, in which
     /// case the node has received nothing.
     #[cfg(feature = "entities")]
-    pub(crate) fn was_away_for(&self, time: Duration) -> bool {
-        self.peer.was_away_for(time)
+    pub(crate) fn was_unreachable_for(&self, duration: Duration) -> bool {
+        self.peer.has_been_disconnected_for(duration)
     }
 
     /// Returns a reference whose messages name no sender.
     #[cfg(feature = "entities")]
-    pub(crate) fn sent_by_nobody(self) -> Self {
+    pub(crate) fn without_sender(self) -> Self {
         Self { sender: None, ..self }
     }
 
     /// Returns whether the actor's node is unreachable, temporarily or permanently.
-    pub(crate) fn is_away(&self) -> bool {
-        self.peer.is_away.load(Ordering::Relaxed)
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.peer.is_disconnected.load(Ordering::Relaxed)
     }
 
     /// Returns a future that completes when the outbox has capacity or credit arrives. Create the
     /// future before the send attempt, so that no notification is missed.
-    pub(crate) fn room(&self) -> Notified<'_> {
-        self.peer.outbox.room()
+    pub(crate) fn capacity_available(&self) -> Notified<'_> {
+        self.peer.outbox.capacity_available()
     }
 
     /// Sends a message without waiting.
@@ -209,12 +211,12 @@ impl RemoteRef {
     ///
     /// Returns the same errors as [`tell`](Self::tell), except [`TellError::Full`].
     pub async fn send<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError> {
-        if send_budget::is_turn_over() {
-            let_others_run().await;
+        if send_budget::should_yield() {
+            yield_to_ready_tasks().await;
         }
         let mut unsent = None;
         match self.offer_first(message, None, &mut unsent) {
-            Err(Unsent::Full) => Ok(Box::pin(self.offer_again(message, None, unsent)).await?),
+            Err(SendFailure::Full) => Ok(Box::pin(self.offer_again(message, None, unsent)).await?),
             other => Ok(other?),
         }
     }
@@ -239,18 +241,18 @@ impl RemoteRef {
         M: RemoteMessage,
         R: RemoteMessage,
     {
-        if self.is_own_actor() {
+        if self.is_calling_actor() {
             return Err(AskError::SelfAsk);
         }
         let slot = Arc::new(ReplySlot::<R>::new(wait));
         let open = self.open_ask(Arc::clone(&slot) as _, wait)?;
         let (ask, mut unsent) = (Some(open.header(wait)), None);
         let offered = match self.offer_first(message, ask, &mut unsent) {
-            Err(Unsent::Full) => {
+            Err(SendFailure::Full) => {
                 let offered = Box::pin(self.offer_again(message, ask, unsent));
                 // Biased, so that an ask that has timed out is not sent.
                 tokio::select! { biased;
-                    ended = slot.recv() => return ended.map_err(|why| self.ended(why)),
+                    reply = slot.recv() => return reply.map_err(|error| self.refine_timeout(error)),
                     offered = offered => offered,
                 }
             }
@@ -259,11 +261,11 @@ impl RemoteRef {
         // A task must yield even if its asks are always refused or answered immediately.
         tokio::task::consume_budget().await;
         offered.map_err(TellError::from)?;
-        let answer = slot.recv().await;
+        let reply = slot.recv().await;
         // The completed ask has already been removed from the table, so the guard has nothing to
         // do.
         std::mem::forget(open);
-        answer.map_err(|why| self.ended(why))
+        reply.map_err(|error| self.refine_timeout(error))
     }
 
     /// Like [`ask`](Self::ask), but fails as soon as the peer is known to be unreachable, instead
@@ -281,37 +283,39 @@ impl RemoteRef {
         M: RemoteMessage,
         R: RemoteMessage,
     {
-        self.unless_away(self.ask(message, wait)).await
+        self.unless_unreachable(self.ask(message, wait)).await
     }
 
     /// Awaits an ask, but fails as soon as the peer is known to be unreachable.
-    pub(crate) async fn unless_away<R>(
+    pub(crate) async fn unless_unreachable<R>(
         &self,
-        asking: impl Future<Output = Result<R, AskError>>,
+        ask: impl Future<Output = Result<R, AskError>>,
     ) -> Result<R, AskError> {
         let failed = self.peer.dial_failed.notified();
         if self.peer.view().state == AssociationState::Backoff {
-            return Err(self.unreached());
+            return Err(self.unreached_error());
         }
         tokio::select! { biased;
-            answer = asking => answer,
-            () = failed => Err(self.unreached()),
+            reply = ask => reply,
+            () = failed => Err(self.unreached_error()),
         }
     }
 
     /// Converts a timeout into `Unreached` if there was no link for the whole wait, because the
     /// peer cannot have received the ask.
     #[cold]
-    pub(super) fn ended(&self, why: AskError) -> AskError {
-        match why {
-            AskError::Timeout(wait) if self.peer.was_away_for(wait) => self.unreached(),
-            why => why,
+    pub(super) fn refine_timeout(&self, error: AskError) -> AskError {
+        match error {
+            AskError::Timeout(wait) if self.peer.has_been_disconnected_for(wait) => {
+                self.unreached_error()
+            }
+            error => error,
         }
     }
 
-    fn unreached(&self) -> AskError {
-        let why = self.peer.view().last_message();
-        AskError::Unreached { why: why.unwrap_or_else(|| "there is no answer yet".to_owned()) }
+    fn unreached_error(&self) -> AskError {
+        let reason = self.peer.view().last_error_message();
+        AskError::Unreached { why: reason.unwrap_or_else(|| "there is no answer yet".to_owned()) }
     }
 
     /// Forwards an incoming ask without waiting. The reply returns through this node.
@@ -321,16 +325,16 @@ impl RemoteRef {
         message: &M,
         asker: ReplyTo,
     ) -> Result<(), AskError> {
-        self.relay_by(asker, |ask| self.offer(Some(sender), message, Some(ask), false))
+        self.relay_with(asker, |ask| self.offer(Some(sender), message, Some(ask), false))
     }
 
     /// Opens an ask on behalf of `asker`, and calls `offer` to send it.
-    fn relay_by(
+    fn relay_with(
         &self,
         asker: ReplyTo,
-        offer: impl FnOnce(AskHeader<'_>) -> Result<(), Unsent>,
+        offer: impl FnOnce(AskHeader<'_>) -> Result<(), SendFailure>,
     ) -> Result<(), AskError> {
-        let wait = asker.wait().unwrap_or(RELAY_WAIT).min(LONGEST_RELAY);
+        let wait = asker.wait().unwrap_or(DEFAULT_RELAY_TIMEOUT).min(MAX_RELAY_TIMEOUT);
         let formats = asker.formats();
         let open = self.open_ask(asker.into_completion(wait), wait)?;
         let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
@@ -364,10 +368,10 @@ impl RemoteRef {
         message: &M,
     ) -> Result<(), TellError> {
         loop {
-            let room = self.peer.outbox.room();
+            let capacity = self.peer.outbox.capacity_available();
             match self.tell_as(sender, message) {
-                Err(TellError::Full) => room.await,
-                told => return told,
+                Err(TellError::Full) => capacity.await,
+                result => return result,
             }
         }
     }
@@ -378,8 +382,8 @@ impl RemoteRef {
         wait: Duration,
     ) -> Result<OpenAsk<'_>, AskError> {
         let (limit, asks) = (self.core.settings.outbox.max_asks, &self.peer.asks);
-        let until = now() + wait.min(LONGEST_WAIT);
-        let opened = asks.open(self.path.shared_local(), completion, until);
+        let deadline = now() + wait.min(MAX_ASK_TIMEOUT);
+        let opened = asks.open(self.path.shared_local(), completion, deadline);
         let opened = opened.ok_or(AskError::TooManyAsks { limit })?;
         if opened.is_unwatched {
             self.core.tasks.spawn_detached(watch(asks));
@@ -389,7 +393,7 @@ impl RemoteRef {
 
     /// Returns whether the caller is a handler of the target actor.
     #[inline]
-    pub(super) fn is_own_actor(&self) -> bool {
+    pub(super) fn is_calling_actor(&self) -> bool {
         self.peer.inputs.is_none() && self.core.directory.is_run_by_caller(self.path.local())
     }
 
@@ -404,9 +408,9 @@ impl RemoteRef {
         message: &M,
         ask: Option<AskHeader<'_>>,
         unsent: &mut Option<EncodedMessage>,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let chosen = self.peer.negotiation.choose::<M>()?;
-        if Chosen::<M>::HAS_OTHERS && chosen.is_guess {
+        if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
             return self.offer_undecided(self.sender.as_deref(), message, ask, ask.is_none());
         }
         with_scratch(|scratch| {
@@ -415,13 +419,13 @@ impl RemoteRef {
             let name = chosen.wire_name();
             let offered = self.offer_encoded(
                 sender,
-                (name, const { may_be_of_service(M::MANIFEST) }),
+                (name, const { may_be_service_manifest(M::MANIFEST) }),
                 scratch,
                 ask,
                 ask.is_none(),
             );
-            if matches!(offered, Err(Unsent::Full)) {
-                *unsent = Some(EncodedMessage { by: name, bytes: std::mem::take(scratch) });
+            if matches!(offered, Err(SendFailure::Full)) {
+                *unsent = Some(EncodedMessage { wire_name: name, bytes: std::mem::take(scratch) });
             }
             offered
         })
@@ -437,21 +441,21 @@ impl RemoteRef {
         message: &M,
         ask: Option<AskHeader<'_>>,
         mut unsent: Option<EncodedMessage>,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let mut can_wait = ask.is_none();
         loop {
-            let room = self.peer.outbox.room();
+            let capacity = self.peer.outbox.capacity_available();
             let chosen = self.peer.negotiation.choose::<M>()?;
-            if Chosen::<M>::HAS_OTHERS && chosen.is_guess {
+            if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
                 match self.offer_undecided(self.sender.as_deref(), message, ask, can_wait) {
-                    Err(Unsent::Full) => room.await,
+                    Err(SendFailure::Full) => capacity.await,
                     other => return other,
                 }
                 can_wait = false;
                 continue;
             }
-            let by = chosen.wire_name();
-            let bytes = match unsent.take().filter(|encoded| encoded.by == by) {
+            let wire_name = chosen.wire_name();
+            let bytes = match unsent.take().filter(|encoded| encoded.wire_name == wire_name) {
                 Some(encoded) => encoded.bytes,
                 None => {
                     let mut bytes = Vec::new();
@@ -461,18 +465,18 @@ impl RemoteRef {
             };
             match self.offer_encoded(
                 self.sender.as_deref(),
-                (by, const { may_be_of_service(M::MANIFEST) }),
+                (wire_name, const { may_be_service_manifest(M::MANIFEST) }),
                 &bytes,
                 ask,
                 can_wait,
             ) {
-                Err(Unsent::Full) => room.await,
+                Err(SendFailure::Full) => capacity.await,
                 other => {
-                    give_back(bytes);
+                    recycle_scratch(bytes);
                     return other;
                 }
             }
-            unsent = Some(EncodedMessage { by, bytes });
+            unsent = Some(EncodedMessage { wire_name, bytes });
             // Other senders may always win the new credit, so flow control may hold a message that
             // has already waited once.
             can_wait = false;
@@ -485,16 +489,16 @@ impl RemoteRef {
         message: &M,
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let chosen = self.peer.negotiation.choose::<M>()?;
-        if Chosen::<M>::HAS_OTHERS && chosen.is_guess {
+        if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
             return self.offer_undecided(sender, message, ask, can_wait);
         }
         with_scratch(|scratch| {
             encode_within(message, &chosen, self.peer.max_message(), scratch)?;
             self.offer_encoded(
                 sender,
-                (chosen.wire_name(), const { may_be_of_service(M::MANIFEST) }),
+                (chosen.wire_name(), const { may_be_service_manifest(M::MANIFEST) }),
                 scratch,
                 ask,
                 can_wait,
@@ -511,7 +515,7 @@ impl RemoteRef {
         message: &M,
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let forms = encode_forms(message, self.peer.max_message())?;
         self.offer_forms(sender, (M::MANIFEST, &forms), ask, can_wait)
     }
@@ -522,8 +526,8 @@ impl RemoteRef {
         (manifest, forms): (&'static str, &[(Form, Vec<u8>)]),
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
-    ) -> Result<(), Unsent> {
-        let unknown = || Unsent::because(TellError::UnknownToPeer { manifest });
+    ) -> Result<(), SendFailure> {
+        let unknown = || SendFailure::other(TellError::UnknownToPeer { manifest });
         let (Form { name, .. }, payload) = forms.first().ok_or_else(unknown)?;
         let tell = Outgoing {
             target: self.path.local(),
@@ -537,7 +541,7 @@ impl RemoteRef {
             payload,
         };
         let offered = self.peer.outbox.offer_undecided(&tell, forms);
-        offered.map_err(|why| Unsent::of(why, payload.len()))?;
+        offered.map_err(|error| SendFailure::from_offer(error, payload.len()))?;
         // The negotiation may have completed in the meantime.
         self.peer.decide_forms();
         Ok(())
@@ -547,11 +551,11 @@ impl RemoteRef {
     fn offer_encoded(
         &self,
         sender: Option<&str>,
-        (manifest, may_be_of_service): (WireName, bool),
+        (manifest, may_be_service): (WireName, bool),
         payload: &[u8],
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let outgoing = Outgoing {
             target: self.path.local(),
             target_id: &self.id,
@@ -563,16 +567,16 @@ impl RemoteRef {
             can_wait,
             payload,
         };
-        let offered = match may_be_of_service {
+        let offered = match may_be_service {
             true => self.offer_for_service(&outgoing),
             false => self.peer.outbox.offer_tell(&outgoing),
         };
-        let position = offered.map_err(|why| Unsent::of(why, payload.len()))?;
+        let position = offered.map_err(|error| SendFailure::from_offer(error, payload.len()))?;
         let Some(position) = position else { return Ok(()) };
         if let Some(ask) = ask {
-            self.peer.note_asks([(ask.correlation, position)]);
-            if outgoing.target == super::losses::QUESTIONS && self.peer.inputs.is_some() {
-                self.peer.outbox.note_of_service(position);
+            self.peer.record_ask_positions([(ask.correlation, position)]);
+            if outgoing.target == super::losses::ADMIN_PATH && self.peer.inputs.is_some() {
+                self.peer.outbox.mark_service_frame(position);
             }
         }
         Ok(())
@@ -583,8 +587,10 @@ impl RemoteRef {
     #[cold]
     fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
         let WireName { codec, manifest, .. } = tell.manifest;
-        match self.peer.inputs.is_some() && self.core.directory.services().own(codec, manifest) {
-            true => self.peer.outbox.offer_of_service(tell),
+        match self.peer.inputs.is_some()
+            && self.core.directory.services().owns_manifest(codec, manifest)
+        {
+            true => self.peer.outbox.offer_service_message(tell),
             false => self.peer.outbox.offer_tell(tell),
         }
     }
@@ -608,10 +614,10 @@ impl RemoteRef {
         (name, payload): (WireName, &[u8]),
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let limit = self.peer.max_message();
         if payload.len() > limit {
-            return Err(Unsent::because(TellError::TooLarge { size: payload.len(), limit }));
+            return Err(SendFailure::other(TellError::TooLarge { size: payload.len(), limit }));
         }
         self.offer_encoded(sender, (name, false), payload, ask, can_wait)
     }
@@ -622,7 +628,7 @@ impl RemoteRef {
 ///
 /// Plain types have the same prefix as service messages, but continue in lower case, except for
 /// `String`.
-const fn may_be_of_service(manifest: &str) -> bool {
+const fn may_be_service_manifest(manifest: &str) -> bool {
     match manifest.as_bytes() {
         b"tellwire.v1.String" => false,
         [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', _, b'.', first, ..] => {
@@ -634,7 +640,7 @@ const fn may_be_of_service(manifest: &str) -> bool {
 
 /// An encoded message that has not been queued yet.
 struct EncodedMessage {
-    by: WireName,
+    wire_name: WireName,
     bytes: Vec<u8>,
 }
 
@@ -645,14 +651,14 @@ pub(super) struct OpenAsk<'a> {
 }
 
 impl OpenAsk<'_> {
-    pub(super) fn header(&self, wait: Duration) -> AskHeader<'static> {
-        AskHeader { correlation: self.correlation, wait, formats: None }
+    pub(super) fn header(&self, timeout: Duration) -> AskHeader<'static> {
+        AskHeader { correlation: self.correlation, timeout, formats: None }
     }
 }
 
 impl Drop for OpenAsk<'_> {
     fn drop(&mut self) {
-        self.peer.asks.forget(self.correlation);
+        self.peer.asks.cancel(self.correlation);
     }
 }
 
@@ -695,13 +701,13 @@ impl Hash for RemoteRef {
     }
 }
 
-debug_by!(RemoteRef, |it| it.path.to_string());
+debug_by!(RemoteRef, |remote| remote.path.to_string());
 
 /// The timeout of a forwarded ask whose caller did not specify a timeout.
-const RELAY_WAIT: Duration = Duration::from_secs(60);
+const DEFAULT_RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum timeout of a forwarded ask, which counts against this node's limit on pending asks.
-const LONGEST_RELAY: Duration = Duration::from_secs(3_600);
+const MAX_RELAY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The cap on ask timeouts: a century, which is effectively infinite but cannot overflow an
 /// `Instant`.
-const LONGEST_WAIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const MAX_ASK_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

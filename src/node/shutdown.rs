@@ -93,20 +93,20 @@ impl fmt::Display for ShutdownReport {
 /// A shutdown in progress.
 #[derive(Debug)]
 pub(crate) struct Shutdown {
-    begun: Instant,
+    started_at: Instant,
     deadline: Duration,
     /// The task that requested the shutdown, which may be an actor's task.
-    asking: Option<task::Id>,
+    requester: Option<task::Id>,
     unhandled_before: u64,
     /// Whether the handoff hooks of all services finished in time.
     is_handed_over: AtomicBool,
-    ending: Arc<Ending>,
+    shared: Arc<SharedShutdown>,
 }
 
 /// The state shared by all shutdowns of one node. Several shutdowns may run concurrently, and each
 /// reports the work left unfinished by all of them.
 #[derive(Debug, Default)]
-struct Ending {
+struct SharedShutdown {
     /// The baseline counts, recorded by the first shutdown.
     unhandled: OnceLock<u64>,
     unsent: OnceLock<u64>,
@@ -129,35 +129,35 @@ pub(crate) fn begin(core: &Arc<Core>, has_left: bool) {
 
 /// Waits until the node has stopped for any reason, and returns the shutdown report.
 #[cfg(feature = "signal")]
-pub(crate) async fn reported(core: &Core) -> ShutdownReport {
-    let mut reports = ending(core).report.subscribe();
+pub(crate) async fn wait_for_report(core: &Core) -> ShutdownReport {
+    let mut reports = shared_shutdown(core).report.subscribe();
     let report = reports.wait_for(Option::is_some).await.map(|report| report.clone());
     report.ok().flatten().unwrap_or_default()
 }
 
 /// Returns the shutdown report, if the node has already stopped.
 pub(crate) fn last_report(core: &Core) -> Option<ShutdownReport> {
-    ending(core).report.borrow().clone()
+    shared_shutdown(core).report.borrow().clone()
 }
 
 impl Core {
     /// Returns whether a shutdown has begun, or the node is stopping without a shutdown.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.slots.get::<Ending>().is_some_and(|it| it.unhandled.get().is_some())
+        self.slots.get::<SharedShutdown>().is_some_and(|shared| shared.unhandled.get().is_some())
             || self.directory.is_closing()
             || self.tasks.closing.is_cancelled()
     }
 }
 
-fn ending(core: &Core) -> Arc<Ending> {
-    core.slots.get_or(Arc::<Ending>::default)
+fn shared_shutdown(core: &Core) -> Arc<SharedShutdown> {
+    core.slots.get_or_init(Arc::<SharedShutdown>::default)
 }
 
-impl Ending {
-    fn keep(&self, report: &ShutdownReport) {
-        self.report.send_if_modified(|kept| {
-            let is_first = kept.is_none();
-            kept.get_or_insert_with(|| report.clone());
+impl SharedShutdown {
+    fn record_report(&self, report: &ShutdownReport) {
+        self.report.send_if_modified(|stored| {
+            let is_first = stored.is_none();
+            stored.get_or_insert_with(|| report.clone());
             is_first
         });
     }
@@ -166,118 +166,125 @@ impl Ending {
 impl Shutdown {
     /// Begins a shutdown on behalf of the calling task.
     pub(crate) fn new(core: &Core, deadline: Duration) -> Self {
-        let (begun, asking, ending) = (Instant::now(), task::try_id(), ending(core));
-        let unhandled_before = *ending.unhandled.get_or_init(|| unhandled(core));
+        let (started_at, requester, shared) =
+            (Instant::now(), task::try_id(), shared_shutdown(core));
+        let unhandled_before = *shared.unhandled.get_or_init(|| unhandled(core));
         let is_handed_over = AtomicBool::new(true);
-        let deadline = deadline.min(LONGEST);
-        Self { begun, deadline, asking, unhandled_before, is_handed_over, ending }
+        let deadline = deadline.min(MAX_DEADLINE);
+        Self { started_at, deadline, requester, unhandled_before, is_handed_over, shared }
     }
 
     /// Lets the services hand off what only this node holds. The services get most of the deadline,
     /// because anything that is not handed off is lost.
     pub(crate) async fn hand_over(&self, core: &Core) {
-        let is_whole = core.directory.services().hand_over(self.deadline / 8 * 5).await;
-        self.is_handed_over.store(is_whole, Ordering::Relaxed);
+        let is_complete = core.directory.services().run_handoff_hooks(self.deadline / 8 * 5).await;
+        self.is_handed_over.store(is_complete, Ordering::Relaxed);
     }
 
     /// Returns the time that remains for leaving the cluster.
     pub(crate) fn time_to_leave(&self) -> Duration {
-        (self.deadline / 4 * 3).saturating_sub(self.begun.elapsed())
+        (self.deadline / 4 * 3).saturating_sub(self.started_at.elapsed())
     }
 
     /// Returns the time at which leaving the cluster is abandoned, regardless of progress. The rest
     /// of the deadline is reserved for reporting unfinished work.
-    pub(crate) fn left_by(&self) -> Instant {
-        self.begun + self.deadline / 16 * 15
+    pub(crate) fn leave_deadline(&self) -> Instant {
+        self.started_at + self.deadline / 16 * 15
     }
 
     /// Refuses further messages from peers, and waits until the actors have drained their mailboxes
     /// and no peer is waiting for a reply.
     pub(crate) async fn finish_work(&self, core: &Core) {
         core.directory.close_to_peers();
-        let until = self.begun + self.deadline / 4 * 3;
+        let deadline = self.started_at + self.deadline / 4 * 3;
         // Two consecutive checks must succeed, because a message may have been in transit between
         // two actors during the first check.
-        let mut quiet_looks = 0;
-        while quiet_looks < 2 && Instant::now() < until {
-            quiet_looks = if self.is_quiet(core) { quiet_looks + 1 } else { 0 };
+        let mut idle_polls = 0;
+        while idle_polls < 2 && Instant::now() < deadline {
+            idle_polls = if self.is_idle(core) { idle_polls + 1 } else { 0 };
             sleep(POLL_INTERVAL).await;
         }
         let callers = self.callers(core);
         core.unregister_all();
         // Actors that were unregistered earlier may still have queued messages.
-        while core.tasks.actors.len() > callers && Instant::now() < until {
+        while core.tasks.actors.len() > callers && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             // An actor may have been registered concurrently with the previous call.
             core.unregister_all();
         }
     }
 
-    fn is_quiet(&self, core: &Core) -> bool {
-        core.directory.is_idle(self.asking)
-            && core.peers.own().outbox.is_drained()
+    fn is_idle(&self, core: &Core) -> bool {
+        core.directory.is_idle(self.requester)
+            && core.peers.local().outbox.is_drained()
             && core.peers.unanswered() <= self.callers(core)
     }
 
     /// Returns 1 if an actor is waiting for this shutdown and may owe a reply until the end, and 0
     /// otherwise. The result is valid once all other actors are idle.
     fn callers(&self, core: &Core) -> usize {
-        usize::from(self.asking.is_some() && !core.directory.is_idle(None))
+        usize::from(self.requester.is_some() && !core.directory.is_idle(None))
     }
 
     /// Shuts down everything except the membership, which the caller has already ended. `has_left`
     /// states whether the other members know of the departure.
     pub(crate) async fn run(self, core: &Arc<Core>, has_left: bool) -> ShutdownReport {
-        let until = self.begun + self.deadline;
-        let unsent_before = *self.ending.unsent.get_or_init(|| unsent(core));
+        let deadline = self.started_at + self.deadline;
+        let unsent_before = *self.shared.unsent.get_or_init(|| unsent(core));
         core.tasks.closing.cancel();
         core.unregister_all();
         core.tasks.interrupt();
         core.tasks.actors.close();
         // An actor that blocks its thread ends only when the blocking call returns, which may still
         // happen in time.
-        let half = Instant::now() + until.saturating_duration_since(Instant::now()) / 2;
-        let is_over =
-            timeout_at(half.max(Instant::now() + SHORT), core.tasks.actors.wait()).await.is_ok();
-        if !is_over {
+        let halfway = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let actors_stopped =
+            timeout_at(halfway.max(Instant::now() + MIN_GRACE), core.tasks.actors.wait())
+                .await
+                .is_ok();
+        if !actors_stopped {
             tracing::warn!(
                 actors = core.tasks.actors.len(),
                 "actors do not end: they block their threads, or wait for a store"
             );
         }
-        core.peers.own().outbox.close();
+        core.peers.local().outbox.close();
         for peer in core.peers.remote() {
             peer.outbox.close();
             peer.stop();
         }
         core.tasks.drivers.close();
-        let in_time = timeout_at(until, core.tasks.drivers.wait()).await.is_ok() && is_over;
-        core.tasks.last_writes.close();
+        let in_time =
+            timeout_at(deadline, core.tasks.drivers.wait()).await.is_ok() && actors_stopped;
+        core.tasks.final_writes.close();
         drop(
-            timeout_at(until.min(Instant::now() + LAST_WRITES), core.tasks.last_writes.wait())
-                .await,
+            timeout_at(
+                deadline.min(Instant::now() + FINAL_WRITES_TIMEOUT),
+                core.tasks.final_writes.wait(),
+            )
+            .await,
         );
         core.tasks.cancel.cancel();
         // A link whose peer has stopped reading keeps trying for a second. The shutdown need not
         // wait for that link.
-        drop(timeout_at(until.max(Instant::now() + SHORT), core.tasks.ended()).await);
+        drop(timeout_at(deadline.max(Instant::now() + MIN_GRACE), core.tasks.wait_for_all()).await);
         let report = ShutdownReport {
             unhandled: unhandled(core) - self.unhandled_before,
             unflushed: unsent(core) - unsent_before,
             in_time: in_time
                 && self.is_handed_over.load(Ordering::Relaxed)
-                && !core.directory.services().is_undone(),
+                && !core.directory.services().handoff_failed(),
             has_left,
         };
-        self.ending.keep(&report);
-        core.observers.end();
+        self.shared.record_report(&report);
+        core.observers.close();
         report
     }
 }
 
 /// Returns the number of messages that stopped actors have left unhandled.
 fn unhandled(core: &Core) -> u64 {
-    let counts = core.observers.counts();
+    let counts = core.observers.dead_letter_counts();
     counts.iter().find(|(reason, _)| *reason == Reason::ActorStopped).map_or(0, |(_, count)| *count)
 }
 
@@ -286,13 +293,13 @@ fn unsent(core: &Core) -> u64 {
 }
 
 /// The cap on deadlines: a year, which is effectively infinite but cannot overflow an `Instant`.
-pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+pub(crate) const MAX_DEADLINE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// How often a shutdown checks for remaining work. A notification would add a cost to each message.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout for the final writes to a store. If the writes fail, a lease simply expires.
-const LAST_WRITES: Duration = Duration::from_secs(2);
+const FINAL_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time that cancelled tasks get to finish.
-const SHORT: Duration = Duration::from_millis(100);
+const MIN_GRACE: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -301,9 +308,9 @@ mod tests {
     #[test]
     fn a_program_that_returns_the_report_says_by_its_exit_code_whether_all_was_done() {
         let code = |report: ShutdownReport| format!("{:?}", report.report());
-        let whole = ShutdownReport { in_time: true, has_left: true, ..ShutdownReport::default() };
-        assert_eq!(code(whole.clone()), format!("{:?}", ExitCode::SUCCESS));
-        let late = ShutdownReport { unhandled: 301, ..whole };
-        assert_eq!(code(late), format!("{:?}", ExitCode::FAILURE));
+        let clean = ShutdownReport { in_time: true, has_left: true, ..ShutdownReport::default() };
+        assert_eq!(code(clean.clone()), format!("{:?}", ExitCode::SUCCESS));
+        let unclean = ShutdownReport { unhandled: 301, ..clean };
+        assert_eq!(code(unclean), format!("{:?}", ExitCode::FAILURE));
     }
 }

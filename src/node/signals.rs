@@ -1,7 +1,7 @@
 //! Signal handling: graceful shutdown on SIGTERM or Ctrl-C.
 //!
 //! Dropping a tokio runtime waits indefinitely for blocked threads, which keeps the process alive.
-//! After a termination signal, a [`Guard`] on a dedicated thread therefore ensures that the process
+//! After a termination signal, a [`ExitWatchdog`] on a dedicated thread therefore ensures that the process
 //! exits:
 //!
 //! ```text
@@ -55,40 +55,40 @@ impl Node {
     /// then zero, because nothing was counted.
     pub async fn run_until_signal(&self, deadline: Duration) -> ShutdownReport {
         let mut signals = Signals::new();
-        let guard = Guard::new(self.core(), deadline);
+        let watchdog = ExitWatchdog::new(self.core(), deadline);
         // Biased, because a node that has already stopped needs no shutdown.
         tokio::select! { biased;
-            report = shutdown::reported(self.core()) => return report,
+            report = shutdown::wait_for_report(self.core()) => return report,
             () = signals.next() => tracing::info!("told to end"),
         }
-        let for_the_rest = (deadline / 10).min(Duration::from_secs(1));
+        let exit_margin = (deadline / 10).min(Duration::from_secs(1));
         // Biased, so that a completed shutdown takes precedence over a second signal.
-        let (said, report) = tokio::select! { biased;
-            report = self.shutdown(deadline - for_the_rest) => (report.to_string(), report),
-            () = signals.next() => (AT_ONCE.to_owned(), ShutdownReport::default()),
+        let (message, report) = tokio::select! { biased;
+            report = self.shutdown(deadline - exit_margin) => (report.to_string(), report),
+            () = signals.next() => (SECOND_SIGNAL_MESSAGE.to_owned(), ShutdownReport::default()),
         };
-        say(&said, report.is_whole());
-        guard.returns(&report);
+        log_or_eprint(&message, report.is_whole());
+        watchdog.notify_returned(&report);
         report
     }
 }
 
 /// Writes a line to the log, or to standard error if the program has no `tracing` subscriber.
-fn say(what: &str, is_well: bool) {
+fn log_or_eprint(message: &str, is_clean: bool) {
     match tracing::dispatcher::has_been_set() {
-        true if is_well => tracing::info!("{what}"),
-        true => tracing::warn!("{what}"),
+        true if is_clean => tracing::info!("{message}"),
+        true => tracing::warn!("{message}"),
         // The program must be able to exit even if standard error is closed.
-        false => drop(writeln!(io::stderr(), "{what}")),
+        false => drop(writeln!(io::stderr(), "{message}")),
     }
 }
 
 /// A watchdog that terminates the process if the process does not exit on its own after a signal.
 /// Dropping the guard before a signal disarms the watchdog.
-struct Guard(oneshot::Sender<bool>);
+struct ExitWatchdog(oneshot::Sender<bool>);
 
 /// The state of the watchdog thread.
-struct Watch {
+struct WatchdogThread {
     signals: Signals,
     deadline: Duration,
     /// Receives whether the shutdown was clean, when `run_until_signal` returns.
@@ -97,29 +97,29 @@ struct Watch {
     runtime: oneshot::Receiver<Infallible>,
 }
 
-impl Guard {
-    // Inline, like `Watch::run`, so that only programs that wait for signals compile this code.
+impl ExitWatchdog {
+    // Inline, like `WatchdogThread::run`, so that only programs that wait for signals compile this code.
     #[inline]
     fn new(core: &Core, deadline: Duration) -> Self {
         let ((done, returned), (mut alive, runtime)) = (oneshot::channel(), oneshot::channel());
         core.tasks.spawn_detached(async move { alive.closed().await });
-        let deadline = deadline.clamp(LEAST, shutdown::LONGEST);
-        let watch = Watch { signals: Signals::new(), deadline, returned, runtime };
-        let start = thread::Builder::new().name("tellwire-end".to_owned());
-        if let Err(error) = start.spawn(move || watch.run()) {
+        let deadline = deadline.clamp(MIN_DEADLINE, shutdown::MAX_DEADLINE);
+        let watchdog = WatchdogThread { signals: Signals::new(), deadline, returned, runtime };
+        let builder = thread::Builder::new().name("tellwire-end".to_owned());
+        if let Err(error) = builder.spawn(move || watchdog.run()) {
             tracing::warn!(%error, "threads that block may keep this process from ending");
         }
         Self(done)
     }
 
-    fn returns(self, report: &ShutdownReport) {
+    fn notify_returned(self, report: &ShutdownReport) {
         if self.0.send(report.is_whole()).is_err() {
             tracing::trace!("no guard could be started");
         }
     }
 }
 
-impl Watch {
+impl WatchdogThread {
     #[inline]
     fn run(self) {
         // The watchdog needs its own runtime, because the program's runtime may be blocked or
@@ -131,9 +131,10 @@ impl Watch {
         };
         let Some(code) = code else { return };
         // Log from another thread, because the logger may be the blocked component.
-        let last = || say("the process has to end, whatever its threads still do", false);
-        drop(thread::Builder::new().spawn(last));
-        thread::sleep(MOMENT);
+        let log_exit =
+            || log_or_eprint("the process has to end, whatever its threads still do", false);
+        drop(thread::Builder::new().spawn(log_exit));
+        thread::sleep(EXIT_GRACE);
         std::process::exit(code)
     }
 
@@ -145,18 +146,18 @@ impl Watch {
             () = signals.next() => {}
             _ = &mut returned => return None,
         }
-        let until = Instant::now() + deadline;
+        let exit_at = Instant::now() + deadline;
         let overdue = async {
             // The shutdown itself misses the deadline if a thread that the node needs is blocked.
-            let Ok(is_whole) = timeout_at(until, returned).await else { return 1 };
+            let Ok(is_clean) = timeout_at(exit_at, returned).await else { return 1 };
             drop(runtime.await);
-            sleep_until(until.max(Instant::now() + MOMENT)).await;
-            i32::from(is_whole != Ok(true))
+            sleep_until(exit_at.max(Instant::now() + EXIT_GRACE)).await;
+            i32::from(is_clean != Ok(true))
         };
         tokio::select! { biased;
             code = overdue => Some(code),
             () = signals.next() => {
-                sleep(MOMENT).await;
+                sleep(EXIT_GRACE).await;
                 Some(1)
             }
         }
@@ -250,10 +251,10 @@ impl Sources {
 }
 
 /// The minimum deadline, which leaves the program time to report the outcome.
-const LEAST: Duration = Duration::from_secs(1);
+const MIN_DEADLINE: Duration = Duration::from_secs(1);
 /// The grace period for the program to exit after a second signal, and for the logger to write the
 /// last line.
-const MOMENT: Duration = Duration::from_millis(100);
+const EXIT_GRACE: Duration = Duration::from_millis(100);
 /// The message that replaces the report after a second signal.
-const AT_ONCE: &str = "a second signal ends the node at once: what its actors and links still have \
+const SECOND_SIGNAL_MESSAGE: &str = "a second signal ends the node at once: what its actors and links still have \
     is lost and not counted, and its cluster may find it unreachable";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::address::Endpoint;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
-use crate::node::cluster::discovery::{Seeker, SeekerParts};
+use crate::node::cluster::discovery::{DiscoveryParts, SeedDiscovery};
 use crate::node::cluster::gossiper::{Gossiper, GossiperParts};
 use crate::node::cluster::members_file::{self, MembersFile};
 use crate::node::core::Core;
@@ -14,28 +14,28 @@ use crate::node::link::accept;
 use crate::transport::{Listener, Privacy};
 
 /// The components that are started when a node opens.
-pub(super) struct Opening {
+pub(super) struct PendingStartup {
     pub(super) listeners: Vec<Box<dyn Listener>>,
     /// `None` if a custom gossip sink replaces the built-in membership.
-    pub(super) membership: Option<(GossiperParts, SeekerParts)>,
+    pub(super) membership: Option<(GossiperParts, DiscoveryParts)>,
     pub(super) members_file: Option<MembersFile>,
 }
 
-impl Opening {
+impl PendingStartup {
     /// Starts accepting peers, and joins the cluster through the node's seeds.
     pub(super) fn run(self, core: &Arc<Core>, cluster: &Cluster) {
-        if let Some((mut gossiper, seeker)) = self.membership {
+        if let Some((mut gossiper, discovery)) = self.membership {
             gossiper.machine.handle_open(now());
-            core.tasks.spawn(Seeker::new(Arc::clone(core), seeker).run());
+            core.tasks.spawn(SeedDiscovery::new(Arc::clone(core), discovery).run());
             core.tasks.spawn(Gossiper::new(Arc::clone(core), gossiper).run());
         }
         if let Some(file) = self.members_file {
             core.tasks.spawn(members_file::run(Arc::clone(core), file, cluster.clone()));
         }
         let observed = Arc::clone(core);
-        core.tasks.spawn(async move { observed.observers.follow().await });
-        note_plain(core);
-        let handshakes = accept::handshakes(core);
+        core.tasks.spawn(async move { observed.observers.run().await });
+        log_plaintext_endpoints(core);
+        let handshakes = accept::handshake_slots(core);
         for listener in self.listeners {
             core.tasks.spawn(accept::run(Arc::clone(core), Arc::clone(&handshakes), listener));
         }
@@ -51,17 +51,19 @@ impl Opening {
 
 /// Logs each plaintext endpoint of a node that also has encrypted endpoints, because a plaintext
 /// endpoint admits peers without a certificate.
-fn note_plain(core: &Core) {
-    let with = |privacy: Privacy| {
-        let of = move |at: &&Endpoint| {
-            core.transports.get(at.scheme()).is_some_and(|it| it.privacy() == privacy)
+fn log_plaintext_endpoints(core: &Core) {
+    let endpoints_with = |privacy: Privacy| {
+        let has_privacy = move |endpoint: &&Endpoint| {
+            core.transports
+                .get(endpoint.scheme())
+                .is_some_and(|transport| transport.privacy() == privacy)
         };
-        core.bound.iter().filter(of)
+        core.bound.iter().filter(has_privacy)
     };
-    if with(Privacy::Encrypted).next().is_none() {
+    if endpoints_with(Privacy::Encrypted).next().is_none() {
         return;
     }
-    for endpoint in with(Privacy::Plaintext) {
+    for endpoint in endpoints_with(Privacy::Plaintext) {
         tracing::info!(%endpoint, "in the clear, without certificates: who reaches it may do what a member may");
     }
 }

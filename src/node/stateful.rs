@@ -17,7 +17,7 @@ pub trait StatefulFn<'a, S: 'a, M>: FnMut(&'a mut S, M, &'a mut Context) -> Self
 #[derive(Clone)]
 pub(crate) struct Stateful<S, F> {
     pub(crate) state: S,
-    pub(crate) handle: F,
+    pub(crate) handler: F,
 }
 
 impl<S, M, F> Actor<M> for Stateful<S, F>
@@ -27,8 +27,8 @@ where
     F: for<'a> StatefulFn<'a, S, M> + Send + 'static,
 {
     async fn receive(&mut self, message: M, cx: &mut Context) {
-        let failure = (self.handle)(&mut self.state, message, cx).await.failure();
-        cx.note(failure);
+        let failure = (self.handler)(&mut self.state, message, cx).await.failure();
+        cx.log_failure(failure);
     }
 }
 

@@ -119,11 +119,11 @@ impl Stats {
         found.map_or(0, |(_, count)| *count)
     }
 
-    pub(crate) fn of(core: &Core, cluster: &Cluster) -> Self {
+    pub(crate) fn collect(core: &Core, cluster: &Cluster) -> Self {
         let counters = &core.observers.counters;
         // Read the dead letters before `delivered`. An undecodable tell is subtracted from
         // `delivered` first, so this order never counts the tell twice.
-        let dead_letters = core.observers.counts();
+        let dead_letters = core.observers.dead_letter_counts();
         let mut stats = Self {
             tells_received: counters.tells_in.load(Ordering::Relaxed),
             replies_received: counters.replies_in.load(Ordering::Relaxed),
@@ -135,18 +135,18 @@ impl Stats {
             handshakes_refused: counters.handshakes_refused.load(Ordering::Relaxed),
             unknown_frames: counters.unknown_frames.load(Ordering::Relaxed),
             fenced_links: counters.fenced_links.load(Ordering::Relaxed),
-            tells_sent: core.peers.departed.tells.load(Ordering::Relaxed),
-            replies_sent: core.peers.departed.replies.load(Ordering::Relaxed),
-            possibly_lost: core.peers.departed.lost.load(Ordering::Relaxed),
-            bytes_received: core.peers.departed.bytes_in.load(Ordering::Relaxed),
-            bytes_sent: core.peers.departed.bytes_out.load(Ordering::Relaxed),
+            tells_sent: core.peers.evicted.tells.load(Ordering::Relaxed),
+            replies_sent: core.peers.evicted.replies.load(Ordering::Relaxed),
+            possibly_lost: core.peers.evicted.lost.load(Ordering::Relaxed),
+            bytes_received: core.peers.evicted.bytes_in.load(Ordering::Relaxed),
+            bytes_sent: core.peers.evicted.bytes_out.load(Ordering::Relaxed),
             round_trips: counters.round_trips.counts(),
             ..Self::default()
         };
-        let mut unanswered = core.peers.departed.unanswered().clone();
-        for peer in core.peers.remote().iter().chain([core.peers.own()]) {
+        let mut unanswered = core.peers.evicted.unanswered().clone();
+        for peer in core.peers.remote().iter().chain([core.peers.local()]) {
             peer.asks.add_unanswered(&mut unanswered);
-            let counts = peer.outbox.counts();
+            let counts = peer.outbox.metrics();
             stats.tells_sent += counts.tells;
             stats.replies_sent += counts.replies;
             stats.possibly_lost += counts.lost;
@@ -170,8 +170,8 @@ impl AssociationSnapshot {
         }
     }
 
-    pub(crate) fn of(peer: &Peer) -> Self {
-        let counts = peer.outbox.counts();
+    pub(crate) fn from_peer(peer: &Peer) -> Self {
+        let counts = peer.outbox.metrics();
         let received = peer.received();
         let view = peer.view();
         Self {

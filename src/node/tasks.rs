@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::node::mailbox::deferred::{Decoders, Decoding};
+use crate::node::mailbox::deferred::{DecodeJob, Decoders};
 
 /// A boxed task. Using one type for all tasks avoids instantiating the runtime's generic code for
 /// each caller.
@@ -29,7 +29,7 @@ pub(crate) struct Tasks {
     pub(crate) actors: TaskTracker,
     pub(crate) drivers: TaskTracker,
     /// Tracks the final writes that are due when the node closes, such as the release of a lease.
-    pub(crate) last_writes: TaskTracker,
+    pub(crate) final_writes: TaskTracker,
     others: TaskTracker,
     decoders: Arc<Decoders>,
     pub(crate) runtime: Handle,
@@ -45,7 +45,7 @@ impl Tasks {
             cancel,
             actors: TaskTracker::new(),
             drivers: TaskTracker::new(),
-            last_writes: TaskTracker::new(),
+            final_writes: TaskTracker::new(),
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),
             runtime,
@@ -78,7 +78,7 @@ impl Tasks {
     }
 
     /// Decodes a message on a blocking thread. A shutdown waits for the decoding.
-    pub(crate) fn decode(&self, decoding: Decoding) {
+    pub(crate) fn decode(&self, decoding: DecodeJob) {
         if self.decoders.add(decoding) {
             let decoders = Arc::clone(&self.decoders);
             self.others.spawn_blocking_on(move || decoders.work(), &self.runtime);
@@ -87,7 +87,10 @@ impl Tasks {
 
     /// Runs disk I/O on a blocking thread. Returns `None` if `work` panics.
     #[cfg(feature = "store")]
-    pub(crate) async fn block<T>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T>
+    pub(crate) async fn run_blocking<T>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T>
     where
         T: Send + 'static,
     {
@@ -105,7 +108,7 @@ impl Tasks {
     }
 
     /// Waits until every task has ended.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_for_all(&self) {
         for tasks in [&self.drivers, &self.actors, &self.others] {
             tasks.close();
             tasks.wait().await;

@@ -1,4 +1,4 @@
-//! Per-node service state: the type map [`Slots`].
+//! Per-node service state: the type map [`TypeMap`].
 
 use std::any::{Any, TypeId};
 use std::sync::{Arc, OnceLock};
@@ -7,13 +7,13 @@ use dashmap::DashMap;
 
 /// A map with one value per type, in which services store their per-node state.
 #[derive(Default)]
-pub(crate) struct Slots(DashMap<TypeId, Arc<OnceLock<Slot>>>);
+pub(crate) struct TypeMap(DashMap<TypeId, Arc<OnceLock<Slot>>>);
 
 type Slot = Arc<dyn Any + Send + Sync>;
 
-impl Slots {
-    pub(crate) fn put<T: Any + Send + Sync>(&self, value: Arc<T>) {
-        self.get_or(|| value);
+impl TypeMap {
+    pub(crate) fn insert<T: Any + Send + Sync>(&self, value: Arc<T>) {
+        self.get_or_init(|| value);
     }
 
     pub(crate) fn get<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
@@ -21,12 +21,15 @@ impl Slots {
         slot.downcast().ok()
     }
 
-    /// Returns the value of type `T`, and creates the value with `make` if necessary. Concurrent
+    /// Returns the value of type `T`, and creates the value with `init` if necessary. Concurrent
     /// callers block until the value exists.
-    pub(crate) fn get_or<T: Any + Send + Sync>(&self, make: impl FnOnce() -> Arc<T>) -> Arc<T> {
+    pub(crate) fn get_or_init<T: Any + Send + Sync>(
+        &self,
+        init: impl FnOnce() -> Arc<T>,
+    ) -> Arc<T> {
         let slot = Arc::clone(&self.0.entry(TypeId::of::<T>()).or_default());
-        // The map's lock is released first, because `make` may use other slots.
-        let value = Arc::clone(slot.get_or_init(|| make()));
+        // The map's lock is released first, because `init` may use other slots.
+        let value = Arc::clone(slot.get_or_init(|| init()));
         value.downcast().unwrap_or_else(|_| unreachable!("a slot holds a value of its own type"))
     }
 

@@ -50,12 +50,12 @@ pub trait Takes<M: RemoteMessage> {
 /// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Takes).
 pub struct TypedRef<A> {
     untyped: RemoteRef,
-    kind: PhantomData<fn(A)>,
+    actor_type: PhantomData<fn(A)>,
 }
 
 impl<A> TypedRef<A> {
     pub(crate) fn new(untyped: RemoteRef) -> Self {
-        Self { untyped, kind: PhantomData }
+        Self { untyped, actor_type: PhantomData }
     }
 
     /// Returns the underlying reference, which can send messages of any type.
@@ -117,4 +117,4 @@ impl<A> Clone for TypedRef<A> {
     }
 }
 
-debug_by!(TypedRef<A>, |it| it.untyped.path().to_string());
+debug_by!(TypedRef<A>, |typed| typed.untyped.path().to_string());

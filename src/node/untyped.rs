@@ -13,10 +13,10 @@ use crate::event::Reason;
 use crate::node::ask::Answer;
 use crate::node::error::{AskError, TellError};
 use crate::node::outbox::{AskHeader, WireName};
-use crate::node::peer::encode::Unsent;
+use crate::node::peer::encode::SendFailure;
 #[cfg(feature = "entities")]
 use crate::node::peer::encode::encode_within;
-use crate::node::peer::wire_names::name_for;
+use crate::node::peer::wire_names::resolve_name;
 use crate::node::remote_ref::RemoteRef;
 
 /// An encoded message with its wire name.
@@ -52,7 +52,7 @@ impl RemoteRef {
         (wire_name, payload): (&str, &[u8]),
         if_ready: bool,
     ) -> Result<(), TellError> {
-        let name = name_for(self.peer(), wire_name)?;
+        let name = resolve_name(self.peer(), wire_name)?;
         Ok(self.offer_untyped(sender, (name, payload), None, if_ready)?)
     }
 
@@ -67,8 +67,8 @@ impl RemoteRef {
     ///
     /// Returns the same errors as [`tell_encoded`](Self::tell_encoded), except [`TellError::Full`].
     pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), TellError> {
-        let name = name_for(self.peer(), wire_name)?;
-        Ok(self.offer_with_room(name, payload, None).await?)
+        let name = resolve_name(self.peer(), wire_name)?;
+        Ok(self.offer_when_ready(name, payload, None).await?)
     }
 
     /// Sends an already encoded message as an ask, and returns the reply without decoding it.
@@ -94,31 +94,31 @@ impl RemoteRef {
         payload: &[u8],
         wait: Duration,
     ) -> Result<Encoded, AskError> {
-        if self.is_own_actor() {
+        if self.is_calling_actor() {
             return Err(AskError::SelfAsk);
         }
-        let name = name_for(self.peer(), wire_name)?;
+        let name = resolve_name(self.peer(), wire_name)?;
         let (done, answer) = oneshot::channel();
         let done = Mutex::new(Some(done));
         let completion = move |answer: Answer<'_>| {
             let done = done.lock().take();
             // Sending fails only if the caller has stopped waiting.
-            done.into_iter().for_each(|done| drop(done.send(taken(answer, wait))));
+            done.into_iter().for_each(|done| drop(done.send(into_result(answer, wait))));
         };
         let open = self.open_ask(Arc::new(completion), wait)?;
         let ask = Some(open.header(wait));
-        let sending = self.offer_with_room(name, payload, ask);
+        let sending = self.offer_when_ready(name, payload, ask);
         let mut answer = pin!(answer);
         // Biased, so that an ask that has timed out is not sent.
-        let answered = tokio::select! { biased;
-            answered = answer.as_mut() => answered,
+        let result = tokio::select! { biased;
+            result = answer.as_mut() => result,
             sent = sending => {
                 sent.map_err(TellError::from)?;
                 answer.await
             }
         };
-        let over = Err(AskError::Failed(Reason::NodeStopped));
-        answered.unwrap_or(over).map_err(|why| self.ended(why))
+        let stopped = Err(AskError::Failed(Reason::NodeStopped));
+        result.unwrap_or(stopped).map_err(|error| self.refine_timeout(error))
     }
 
     /// Encodes a value in a version and format that the peer accepts, so that a service can embed
@@ -131,17 +131,17 @@ impl RemoteRef {
         Ok(Encoded { wire_name: format!("{}:{}", name.codec, name.manifest), payload })
     }
 
-    async fn offer_with_room(
+    async fn offer_when_ready(
         &self,
         name: WireName,
         payload: &[u8],
         ask: Option<AskHeader<'_>>,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let mut can_wait = ask.is_none();
         loop {
-            let room = self.room();
+            let capacity = self.capacity_available();
             match self.offer_untyped(self.sender(), (name, payload), ask, can_wait) {
-                Err(Unsent::Full) => room.await,
+                Err(SendFailure::Full) => capacity.await,
                 offered => return offered,
             }
             // Other senders may always win the new credit, so flow control may hold a message that
@@ -151,13 +151,13 @@ impl RemoteRef {
     }
 }
 
-fn taken(answer: Answer<'_>, wait: Duration) -> Result<Encoded, AskError> {
+fn into_result(answer: Answer<'_>, wait: Duration) -> Result<Encoded, AskError> {
     match answer {
         Answer::Reply { wire_name, payload, .. } => {
             Ok(Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() })
         }
         Answer::Failed(reason) => Err(AskError::Failed(reason)),
         Answer::ActorFailed(text) => Err(AskError::ActorFailed(text.to_owned())),
-        Answer::Late => Err(AskError::Timeout(wait)),
+        Answer::TimedOut => Err(AskError::Timeout(wait)),
     }
 }

@@ -52,15 +52,15 @@ pub trait Seeds: fmt::Debug + Send + Sync + 'static {
 
 /// The error returned when a seed lookup fails.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{message}")]
 pub struct SeedsError {
-    why: String,
+    message: String,
 }
 
 impl SeedsError {
     /// Creates an error. The message should state what was queried and how the query failed.
-    pub fn new(why: impl Into<String>) -> Self {
-        Self { why: why.into() }
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into() }
     }
 }
 

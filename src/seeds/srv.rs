@@ -115,7 +115,8 @@ fn candidates(mut name: Name, config: &ResolverConfig, ndots: usize) -> Vec<Name
         return vec![name];
     }
     let domains = config.domain().into_iter().chain(config.search());
-    let mut names: Vec<_> = domains.filter_map(|it| name.clone().append_domain(it).ok()).collect();
+    let mut names: Vec<_> =
+        domains.filter_map(|domain| name.clone().append_domain(domain).ok()).collect();
     names.dedup();
     let position = if usize::from(name.num_labels()) > ndots { 0 } else { names.len() };
     name.set_fqdn(true);
@@ -184,7 +185,9 @@ mod tests {
         for (domain, is_error) in [("broken.test", true), ("empty.test", false)] {
             let (mut config, options) = srv.config().unwrap();
             // The test owns only the UDP port.
-            config.name_servers[0].connections.retain(|it| it.protocol == ProtocolConfig::Udp);
+            config.name_servers[0]
+                .connections
+                .retain(|connection| connection.protocol == ProtocolConfig::Udp);
             config.add_search(Name::from_ascii(domain).unwrap());
             config.add_search(Name::from_ascii("other.test").unwrap());
             assert_eq!(srv.records(config, options).await.is_err(), is_error, "{domain}");

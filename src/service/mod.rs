@@ -30,7 +30,7 @@ use crate::node::{Node, NodeBuilder, StartError};
 /// The services that every node starts.
 const SERVICES: &[ServicePlan] = &[
     watch::SERVICE,
-    watch::ENDS,
+    watch::TERMINATED_SERVICE,
     state::SERVICE,
     group::SERVICE,
     singleton::SERVICE,

@@ -16,14 +16,14 @@ use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
 use super::{
-    Aside, KeptState, Passed, Position, Progress, Record, Snapshot, StoreError, Stored, Tables,
-    Term,
+    EncodedState, ParkedEntry, PartDelta, Position, Record, RedbBackend, Snapshot, StoreError,
+    StoredRecord, Term, VersionEntry,
 };
 use crate::lease::Lease;
 
 /// A follower that has not confirmed the last record of its journal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Behind {
+pub(crate) struct LaggingFollower {
     pub(crate) journal: Arc<str>,
     pub(crate) follower: Arc<str>,
     /// The last record that the follower has confirmed.
@@ -54,7 +54,7 @@ pub(crate) trait Backend:
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "for the operator"))]
     fn health(&self) -> &Health;
     /// Creates an error that names this store.
-    fn error_of(&self, why: &str) -> StoreError;
+    fn store_error(&self, reason: &str) -> StoreError;
     /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.
     fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 
@@ -65,7 +65,7 @@ pub(crate) trait Backend:
 
     /// Returns the tables of a store in a file or in memory.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
-    fn local(&self) -> Option<&Tables> {
+    fn local(&self) -> Option<&RedbBackend> {
         None
     }
 }
@@ -82,7 +82,7 @@ pub(crate) trait JournalCache {
     }
 
     /// Returns the numbers of the records that retention has not removed.
-    fn there(&self, journal: &str) -> RangeInclusive<u64> {
+    fn retained(&self, journal: &str) -> RangeInclusive<u64> {
         let range =
             self.journal(journal).map(|info| info.first.clamp(1, info.last + 1)..=info.last);
         range.unwrap_or(RangeInclusive::new(1, 0))
@@ -114,14 +114,14 @@ impl<T: JournalCache> JournalCache for Arc<T> {
 
 /// Read access to journal records, and to the snapshots of folds.
 pub(crate) trait LogStorage: JournalCache {
-    /// Reads the records after the record number `after`. `most` limits the number of records and
+    /// Reads the records after the record number `after`. `limits` limits the number of records and
     /// their total bytes, but the first record is always returned.
     fn read(
         &self,
         journal: &str,
         after: u64,
-        most: (usize, usize),
-    ) -> Result<Vec<Stored>, StoreError>;
+        limits: (usize, usize),
+    ) -> Result<Vec<StoredRecord>, StoreError>;
     /// Returns the number of the first retained record, or 1 if there is none.
     fn first(&self, journal: &str) -> Result<u64, StoreError>;
     /// Returns a [format](crate::format) with its hashes. Cached once a record in the format has
@@ -137,64 +137,73 @@ pub(crate) trait LogStorage: JournalCache {
 /// actors.
 pub(crate) trait OffsetStorage {
     /// Returns the positions of local actors in the journals that they follow, by key. Cached.
-    fn handled(&self) -> HashMap<Arc<str>, Position>;
+    fn positions(&self) -> HashMap<Arc<str>, Position>;
     /// Returns the last handled record of each exact position, by its [key without the
-    /// term](super::of_any_term). Cached.
-    fn exact(&self) -> HashMap<String, u64>;
+    /// term](super::key_without_term). Cached.
+    fn exact_positions(&self) -> HashMap<String, u64>;
     /// Returns a counter that increases whenever a retry of parked records is requested. Cached.
-    fn asked_times(&self) -> u64;
+    fn retry_generation(&self) -> u64;
     /// Describes a follower's latest run of consecutive parked records: returns the last record
     /// handled before the run and the last record of the run, or zeros if there is none.
-    fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
-    /// Returns the first parked records of one follower, or of all followers. `most` limits the
+    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
+    /// Returns the first parked records of one follower, or of all followers. `limits` limits the
     /// number of records and their total bytes, but the first record is always returned.
-    fn aside(
+    fn parked(
         &self,
         journal: &str,
         follower: Option<&str>,
-        most: (usize, usize),
-    ) -> Result<Vec<Aside>, StoreError>;
-    /// Counts the parked records of a follower, up to `most`.
+        limits: (usize, usize),
+    ) -> Result<Vec<ParkedEntry>, StoreError>;
+    /// Counts the parked records of a follower, up to `limit`.
     #[cfg(feature = "admin")]
-    fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError>;
-    /// Returns the next parked record whose retry was requested, except for the numbers in `but`.
-    fn asked(
+    fn count_parked(
         &self,
         journal: &str,
         follower: &str,
-        but: &[u64],
+        limit: usize,
+    ) -> Result<usize, StoreError>;
+    /// Returns the next parked record whose retry was requested, except for the numbers in `except`.
+    fn next_retry(
+        &self,
+        journal: &str,
+        follower: &str,
+        except: &[u64],
     ) -> Result<Option<Record>, StoreError>;
     /// Counts the parked records of a follower whose retry was requested.
-    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
+    fn count_retries(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
     /// Returns the lagging followers of the given journals, except for followers that another
     /// process serves. Blocks only in a shared store.
-    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
+    fn lagging(&self, journals: &[Arc<str>]) -> Result<Vec<LaggingFollower>, StoreError>;
     /// Returns the last record that a receiver has reached, and the earlier records that the
     /// receiver still lacks.
-    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
+    fn receiver_progress(
+        &self,
+        journal: &str,
+        receiver: &str,
+    ) -> Result<(u64, Vec<u64>), StoreError>;
 }
 
 /// The reads needed to synchronize a journal with another store.
 pub(crate) trait SyncStorage {
     /// Returns the version vector of a journal.
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError>;
+    fn version_vector(&self, journal: &str) -> Result<Vec<VersionEntry>, StoreError>;
     /// Returns the number of parts of a journal.
-    fn writers(&self, journal: &str) -> Result<usize, StoreError>;
+    fn writer_count(&self, journal: &str) -> Result<usize, StoreError>;
     /// Returns the time of a record, given its number within its part. Returns 0 if the record does
     /// not exist.
-    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError>;
-    /// Returns the records of each part after `behind` and up to `until`, in the order of this
-    /// journal. Returns at most `most` bytes, but at least one record.
+    fn record_time(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError>;
+    /// Returns the records of each part after `after` and up to `until`, in the order of this
+    /// journal. Returns at most `max_bytes` bytes, but at least one record.
     ///
     /// The result ends before the first record beyond `until`, because the writers of later records
     /// may have seen that record.
-    fn lacking(
+    fn deltas(
         &self,
         journal: &str,
-        behind: &HashMap<u128, u64>,
+        after: &HashMap<u128, u64>,
         until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError>;
+        max_bytes: usize,
+    ) -> Result<Vec<PartDelta>, StoreError>;
 }
 
 /// The additional operations of a database that several nodes share. All methods may block, except
@@ -203,7 +212,11 @@ pub(crate) trait SyncStorage {
 pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the stored state of an entity, if any.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
-    async fn entity(&self, kind: Arc<str>, key: Arc<str>) -> Result<Option<KeptState>, StoreError>;
+    async fn entity(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+    ) -> Result<Option<EncodedState>, StoreError>;
     /// Lists entity keys as `Store::keys` does.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     async fn keys(
@@ -220,21 +233,21 @@ pub(crate) trait SharedBackend: Send + Sync {
     /// Like [`JournalCache::last`], but queries the server.
     fn read_last(&self, journal: &str) -> Result<u64, StoreError>;
     /// Registers a follower, and returns the last record that the follower has confirmed.
-    fn begin(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
+    fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
     /// Returns the last record that a follower has confirmed, or `None` if the follower was
     /// forgotten.
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
     /// Returns the last record that survived a failover, among the records up to the number and the
-    /// time in `at`. Returns 0 if there is no such record. A time of 0 matches every record.
-    fn read_left(&self, journal: &str, at: (u64, u64)) -> Result<u64, StoreError>;
+    /// time in `up_to`. Returns 0 if there is no such record. A time of 0 matches every record.
+    fn last_surviving(&self, journal: &str, up_to: (u64, u64)) -> Result<u64, StoreError>;
     /// Like [`LogStorage::read`], but returns `None` if a failover has lost the record with the
     /// number and the time in `after`. A time of 0 matches every record.
-    fn read_behind(
+    fn read_after_checked(
         &self,
         journal: &str,
         after: (u64, u64),
-        most: (usize, usize),
-    ) -> Result<Option<Vec<Stored>>, StoreError>;
+        limits: (usize, usize),
+    ) -> Result<Option<Vec<StoredRecord>>, StoreError>;
     /// Returns the time and the number of the last record that an actor has handled under `key`.
     ///
     /// The second value is the number of the last record handled in any term, if that position is

@@ -10,7 +10,7 @@ use crate::codec::Bytes;
 
 /// An entry of a version vector: the last record that a store holds of a writer's part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct VersionEntry {
     pub(crate) part: u128,
     pub(crate) last: u64,
     /// The time of the last record, which differs between diverged copies of a store.
@@ -27,16 +27,16 @@ pub(crate) struct RecordId {
 
 /// Consecutive records of one writer, in the form sent to another store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Passed {
+pub(crate) struct PartDelta {
     pub(crate) part: u128,
     /// The ID of the record that precedes `records`.
     pub(crate) before: RecordId,
-    pub(crate) records: Vec<PassedRecord>,
+    pub(crate) records: Vec<DeltaRecord>,
 }
 
 /// A record, delta-encoded against the previous record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PassedRecord {
+pub(crate) struct DeltaRecord {
     /// The number of records that retention has removed between the previous record and this
     /// record.
     pub(crate) skipped: u64,
@@ -50,7 +50,7 @@ impl RecordId {
     pub(super) const NONE: Self = Self { number: 0, time: 0 };
 
     /// Returns the ID of `record`, which follows the record with this ID.
-    pub(super) fn next(self, record: &PassedRecord) -> Self {
+    pub(super) fn next(self, record: &DeltaRecord) -> Self {
         Self {
             number: self.number.saturating_add(record.skipped).saturating_add(1),
             time: self.time.wrapping_add(record.later),
@@ -60,18 +60,18 @@ impl RecordId {
 
 /// Returns the ID of the part that starts at a record where two copies of a store have diverged.
 /// The upper half is a hash, and the lower half is the number of the record.
-pub(crate) fn part_of(number: u64, time: u64) -> u128 {
+pub(crate) fn fork_part_id(number: u64, time: u64) -> u128 {
     let digest = Sha256::new().chain_update(number.to_le_bytes()).chain_update(time.to_le_bytes());
     let hash = digest.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u128::from(*byte));
     hash << 64 | u128::from(number)
 }
 
-/// Returns the record number in an ID from [`part_of`]. For the ID of a store, the result is random
+/// Returns the record number in an ID from [`fork_part_id`]. For the ID of a store, the result is random
 /// and far above any record number.
-pub(crate) fn begin_of(part: u128) -> u64 {
+pub(crate) fn fork_start(part: u128) -> u64 {
     u64::try_from(part & u128::from(u64::MAX)).unwrap_or(0)
 }
 
 /// The upper bound on record numbers from other stores. The bound leaves headroom for later
 /// appends.
-pub(super) const MOST_NUMBER: u64 = 1 << 62;
+pub(super) const MAX_RECORD_NUMBER: u64 = 1 << 62;

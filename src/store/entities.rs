@@ -9,12 +9,12 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::{Outcome, Step, Store, StoreError, Tables};
+use super::{Outcome, RedbBackend, Store, StoreError, WriteOp};
 use crate::format;
 use crate::hash::{fnv1a, spread};
 
 /// An encoded state: its [format](crate::format), and the bytes.
-pub(crate) type KeptState = (String, Vec<u8>);
+pub(crate) type EncodedState = (String, Vec<u8>);
 
 /// Identifies the stored state of an entity, for a compare-and-set.
 ///
@@ -49,7 +49,7 @@ pub(crate) fn slot_of(key: &str) -> u16 {
 impl Store {
     /// Returns the ID of the store, which is the same on all nodes.
     pub(crate) fn id(&self) -> u128 {
-        self.tables().id()
+        self.backend().id()
     }
 
     /// Returns whether several nodes can use the store at the same time.
@@ -58,42 +58,42 @@ impl Store {
         if self.0.simulation.is_some() {
             return true;
         }
-        self.tables().shared().is_some()
+        self.backend().shared().is_some()
     }
 
     /// Starts a new epoch of a shard. From then on, writes with a lower epoch are refused.
-    pub(crate) async fn begin_stay(
+    pub(crate) async fn begin_epoch(
         &self,
         kind: &Arc<str>,
-        (shard, number): (u16, u64),
+        (shard, epoch): (u16, u64),
     ) -> Result<(), StoreError> {
         let kind = Arc::clone(kind);
-        self.write(vec![Step::Stay { kind, shard, number }]).await.map(drop)
+        self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch }]).await.map(drop)
     }
 
     /// Writes or removes the state of an entity, and returns the new version. Returns `None` and
     /// writes nothing if the stored state is not at the version `base`.
     ///
-    /// Fails with [`StoreError::Refused`] unless `number` is the shard's current epoch.
-    pub(crate) async fn keep_entity(
+    /// Fails with [`StoreError::Refused`] unless `epoch` is the shard's current epoch.
+    pub(crate) async fn write_entity(
         &self,
         kind: &Arc<str>,
-        (shard, number): (u16, u64),
+        (shard, epoch): (u16, u64),
         key: &Arc<str>,
         base: Version,
-        state: Option<KeptState>,
+        state: Option<EncodedState>,
     ) -> Result<Option<Version>, StoreError> {
         let version =
             state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
         let (kind, key) = (Arc::clone(kind), Arc::clone(key));
-        let step = Step::Entity { kind, shard, number, key, base, state };
-        Ok((self.write(vec![step]).await? != Outcome::Stale).then_some(version))
+        let op = WriteOp::WriteEntity { kind, shard, epoch, key, base, state };
+        Ok((self.write(vec![op]).await? != Outcome::Stale).then_some(version))
     }
 
     /// Returns whether this is a local store that holds states of this kind. May block on the disk.
     pub(crate) fn has_local_states(&self, kind: &str) -> bool {
-        let first = |tables: &Tables| tables.keys(kind, (&(0..=u16::MAX), ""), 1).ok();
-        self.tables().local().and_then(first).is_some_and(|keys| !keys.is_empty())
+        let first = |tables: &RedbBackend| tables.keys(kind, (&(0..=u16::MAX), ""), 1).ok();
+        self.backend().local().and_then(first).is_some_and(|keys| !keys.is_empty())
     }
 
     /// Checks that entity states can be read and written, within [`PROBE_TIMEOUT`].
@@ -101,23 +101,23 @@ impl Store {
     /// A database is probed through the queues and connections that entities use. A file is not
     /// accessed, because its writer retries after a failure and keeps the health status current.
     pub(crate) async fn probe_entities(&self) -> Result<(), StoreError> {
-        let tables = self.tables();
-        let Some(shared) = tables.shared() else {
+        let backend = self.backend();
+        let Some(shared) = backend.shared() else {
             #[cfg(feature = "testkit")]
             timeout(PROBE_TIMEOUT, self.cross_simulated_link())
                 .await
-                .map_err(|_| tables.error_of("the simulated connection is cut"))??;
-            return tables.health().trouble().map_or(Ok(()), Err);
+                .map_err(|_| backend.store_error("the simulated connection is cut"))??;
+            return backend.health().error().map_or(Ok(()), Err);
         };
         let read = shared.entity("".into(), "".into());
-        let probe = async { tokio::try_join!(read, self.write(vec![Step::Probe])) };
-        let Ok(probed) = timeout(PROBE_TIMEOUT, probe).await else {
-            let silence = || tables.error_of(&format!("no answer within {PROBE_TIMEOUT:?}"));
-            return Err(tables.health().trouble().unwrap_or_else(silence));
+        let probe = async { tokio::try_join!(read, self.write(vec![WriteOp::Probe])) };
+        let Ok(result) = timeout(PROBE_TIMEOUT, probe).await else {
+            let timed_out = || backend.store_error(&format!("no answer within {PROBE_TIMEOUT:?}"));
+            return Err(backend.health().error().unwrap_or_else(timed_out));
         };
-        match probed? {
+        match result? {
             (_, Outcome::Written(0)) => Ok(()),
-            _ => Err(tables.error_of(
+            _ => Err(backend.store_error(
                 "the user needs `GRANT SELECT, INSERT, UPDATE, DELETE ON tellwire.entities, \
                  tellwire.shards`",
             )),

@@ -25,18 +25,18 @@ struct Status {
 
 impl Default for Health {
     fn default() -> Self {
-        Self { status: Mutex::default(), throttle: Throttle::of_repeats(Duration::from_secs(60)) }
+        Self { status: Mutex::default(), throttle: Throttle::repeats_only(Duration::from_secs(60)) }
     }
 }
 
 impl Health {
     /// Returns the error that currently prevents writes, if any.
-    pub(crate) fn trouble(&self) -> Option<StoreError> {
+    pub(crate) fn error(&self) -> Option<StoreError> {
         self.status.lock().error.clone()
     }
 
     /// Records the outcome of a write (`None` for success), and logs any change of status.
-    pub(super) fn note(&self, error: Option<StoreError>) {
+    pub(super) fn record(&self, error: Option<StoreError>) {
         // The error names the store.
         let problem = |error| Diagnostic::new(Code::StoreWriteFailed, Subject::cluster(), error);
         let mut status = self.status.lock();
@@ -70,20 +70,20 @@ pub(super) mod tests {
         let (health, levels) = (Health::default(), Levels::default());
         let subscriber = tracing_subscriber::registry().with(levels.clone());
         let _guard = tracing::subscriber::set_default(subscriber);
-        let lines = |trouble: &Option<StoreError>| {
-            health.note(trouble.clone());
+        let lines = |error: &Option<StoreError>| {
+            health.record(error.clone());
             std::mem::take(&mut *levels.0.lock())
         };
         let full = Some(StoreError::Full { path: "a".into() });
         let gone = Some(StoreError::File { path: "a".into(), why: "gone".to_owned() });
-        let (warning, news) = (vec![tracing::Level::WARN], vec![tracing::Level::INFO]);
+        let (warning, info) = (vec![tracing::Level::WARN], vec![tracing::Level::INFO]);
         assert_eq!([lines(&None), lines(&full), lines(&full)], [vec![], warning.clone(), vec![]]);
         assert_eq!([lines(&gone), lines(&gone)], [warning.clone(), vec![]]);
-        assert_eq!([lines(&None), lines(&None)], [news.clone(), vec![]]);
+        assert_eq!([lines(&None), lines(&None)], [info.clone(), vec![]]);
         tokio::time::advance(Duration::from_secs(120)).await;
         // A flapping problem, such as a disk that other programs keep filling, ends with a warning.
-        for end in [&news, &news, &warning] {
-            assert_eq!([&lines(&full), &lines(&None)], [&warning, end]);
+        for recovery in [&info, &info, &warning] {
+            assert_eq!([&lines(&full), &lines(&None)], [&warning, recovery]);
         }
         assert!([lines(&full), lines(&None), lines(&full)].concat().is_empty());
         tokio::time::advance(Duration::from_secs(120)).await;

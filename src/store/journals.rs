@@ -13,28 +13,28 @@ use tokio_util::sync::CancellationToken;
 /// The journals of a store that are open in this process.
 #[derive(Default)]
 pub(crate) struct Journals {
-    used: Arc<Mutex<Used>>,
+    registry: Arc<Mutex<Registry>>,
 }
 
 #[derive(Default)]
-struct Used {
+struct Registry {
     /// The message type of each open journal, and the guard that its handles share.
     open: HashMap<Arc<str>, (TypeId, Weak<OpenJournal>)>,
     /// The latest delivery task of each follower.
-    followers: HashMap<(Arc<str>, String), Arc<Feeding>>,
-    /// The names of the followers that have a `Hold`, by journal.
+    followers: HashMap<(Arc<str>, String), Arc<DeliveryTask>>,
+    /// The names of the followers that have a `RetentionHold`, by journal.
     holds: HashMap<Arc<str>, Vec<Arc<str>>>,
 }
 
 /// A guard that keeps a journal open.
 pub(crate) struct OpenJournal {
-    used: Arc<Mutex<Used>>,
+    registry: Arc<Mutex<Registry>>,
     pub(crate) name: Arc<str>,
 }
 
 /// A handle to the task that delivers records to a follower.
 #[derive(Default)]
-pub(crate) struct Feeding {
+pub(crate) struct DeliveryTask {
     pub(crate) stop: CancellationToken,
     /// Cancelled when the task has ended and will make no further writes.
     pub(crate) ended: CancellationToken,
@@ -42,29 +42,37 @@ pub(crate) struct Feeding {
 
 /// A guard that makes retention take a follower into account, even if the follower is not stored
 /// yet. Storing the follower takes time and may fail.
-pub(crate) struct Hold {
-    used: Arc<Mutex<Used>>,
+pub(crate) struct RetentionHold {
+    registry: Arc<Mutex<Registry>>,
     journal: Arc<str>,
     follower: Arc<str>,
 }
 
 impl Journals {
     /// Opens a journal. Returns `None` if the journal is already open with another message type.
-    pub(crate) fn open(&self, journal: &Arc<str>, message: TypeId) -> Option<Arc<OpenJournal>> {
-        let mut used = self.used.lock();
+    pub(crate) fn open(
+        &self,
+        journal: &Arc<str>,
+        message_type: TypeId,
+    ) -> Option<Arc<OpenJournal>> {
+        let mut registry = self.registry.lock();
         // No guard may be dropped here, because its destructor takes the lock.
-        match used.open.get(journal) {
-            Some((other, guard)) if *other != message && guard.strong_count() > 0 => return None,
-            Some((same, guard)) if *same == message => {
+        match registry.open.get(journal) {
+            Some((other, guard)) if *other != message_type && guard.strong_count() > 0 => {
+                return None;
+            }
+            Some((same, guard)) if *same == message_type => {
                 if let Some(guard) = guard.upgrade() {
                     return Some(guard);
                 }
             }
             _ => {}
         }
-        let guard =
-            Arc::new(OpenJournal { used: Arc::clone(&self.used), name: Arc::clone(journal) });
-        used.open.insert(Arc::clone(journal), (message, Arc::downgrade(&guard)));
+        let guard = Arc::new(OpenJournal {
+            registry: Arc::clone(&self.registry),
+            name: Arc::clone(journal),
+        });
+        registry.open.insert(Arc::clone(journal), (message_type, Arc::downgrade(&guard)));
         Some(guard)
     }
 
@@ -73,60 +81,77 @@ impl Journals {
     ///
     /// Otherwise returns the new handle, together with the previous task's handle if that task is
     /// still stopping.
-    pub(crate) fn begin(
+    pub(crate) fn begin_delivery(
         &self,
         journal: &Arc<str>,
         follower: &str,
-    ) -> Option<(Arc<Feeding>, Option<Arc<Feeding>>)> {
-        let (key, mut used) = ((Arc::clone(journal), follower.to_owned()), self.used.lock());
-        if used.followers.get(&key).is_some_and(|it| !it.stop.is_cancelled()) {
+    ) -> Option<(Arc<DeliveryTask>, Option<Arc<DeliveryTask>>)> {
+        let (key, mut registry) =
+            ((Arc::clone(journal), follower.to_owned()), self.registry.lock());
+        if registry.followers.get(&key).is_some_and(|task| !task.stop.is_cancelled()) {
             return None;
         }
-        let feeding = Arc::<Feeding>::default();
-        Some((Arc::clone(&feeding), used.followers.insert(key, feeding)))
+        let task = Arc::<DeliveryTask>::default();
+        Some((Arc::clone(&task), registry.followers.insert(key, task)))
     }
 
-    pub(crate) fn end(&self, journal: &Arc<str>, follower: &str, feeding: &Arc<Feeding>) {
-        let (key, mut used) = ((Arc::clone(journal), follower.to_owned()), self.used.lock());
-        if used.followers.get(&key).is_some_and(|it| Arc::ptr_eq(it, feeding)) {
-            used.followers.remove(&key);
+    pub(crate) fn end_delivery(
+        &self,
+        journal: &Arc<str>,
+        follower: &str,
+        task: &Arc<DeliveryTask>,
+    ) {
+        let (key, mut registry) =
+            ((Arc::clone(journal), follower.to_owned()), self.registry.lock());
+        if registry.followers.get(&key).is_some_and(|current| Arc::ptr_eq(current, task)) {
+            registry.followers.remove(&key);
         }
-        drop(used);
-        feeding.ended.cancel();
+        drop(registry);
+        task.ended.cancel();
     }
 
-    pub(crate) fn hold(&self, journal: &Arc<str>, follower: &str) -> Hold {
+    pub(crate) fn hold(&self, journal: &Arc<str>, follower: &str) -> RetentionHold {
         let follower = Arc::from(follower);
-        self.used.lock().holds.entry(Arc::clone(journal)).or_default().push(Arc::clone(&follower));
-        Hold { used: Arc::clone(&self.used), journal: Arc::clone(journal), follower }
+        self.registry
+            .lock()
+            .holds
+            .entry(Arc::clone(journal))
+            .or_default()
+            .push(Arc::clone(&follower));
+        RetentionHold {
+            registry: Arc::clone(&self.registry),
+            journal: Arc::clone(journal),
+            follower,
+        }
     }
 
     /// Returns the followers that have a hold on a journal.
     pub(super) fn holders(&self, journal: &str) -> Vec<Arc<str>> {
-        self.used.lock().holds.get(journal).cloned().unwrap_or_default()
+        self.registry.lock().holds.get(journal).cloned().unwrap_or_default()
     }
 
     /// Releases all holds of a follower.
     pub(super) fn release(&self, journal: &str, follower: &str) {
-        self.used.lock().remove_holds(journal, |name| **name == *follower);
+        self.registry.lock().remove_holds(journal, |name| **name == *follower);
     }
 
     /// Returns the journals that are open.
     pub(crate) fn opened(&self) -> Vec<Arc<str>> {
-        self.used.lock().open.keys().cloned().collect()
+        self.registry.lock().open.keys().cloned().collect()
     }
 
     #[cfg(feature = "postgres")]
     pub(super) fn is_open(&self, journal: &str) -> bool {
-        self.used.lock().open.contains_key(journal)
+        self.registry.lock().open.contains_key(journal)
     }
 
     /// Returns the journals that have a delivery task in this process.
     #[cfg(feature = "postgres")]
     pub(super) fn followed(&self) -> Vec<Arc<str>> {
-        let used = self.used.lock();
-        let mut followed: Vec<_> = used.followers.keys().map(|(of, _)| Arc::clone(of)).collect();
-        drop(used);
+        let registry = self.registry.lock();
+        let mut followed: Vec<_> =
+            registry.followers.keys().map(|(journal, _)| Arc::clone(journal)).collect();
+        drop(registry);
         followed.sort_unstable();
         followed.dedup();
         followed
@@ -134,32 +159,32 @@ impl Journals {
 
     /// Returns whether this process delivers records to a follower, or is waiting to take over the
     /// delivery.
-    pub(crate) fn is_fed(&self, journal: &Arc<str>, follower: &str) -> bool {
-        self.used.lock().followers.contains_key(&(Arc::clone(journal), follower.to_owned()))
+    pub(crate) fn is_delivering(&self, journal: &Arc<str>, follower: &str) -> bool {
+        self.registry.lock().followers.contains_key(&(Arc::clone(journal), follower.to_owned()))
     }
 
     /// Returns the journal and follower name of each current delivery task.
     #[cfg(feature = "admin")]
     pub(super) fn followers(&self) -> Vec<(Arc<str>, String)> {
-        self.used.lock().followers.keys().cloned().collect()
+        self.registry.lock().followers.keys().cloned().collect()
     }
 
     /// Stops the delivery task of a follower, and waits until the task makes no further writes.
     /// Returns whether the follower had a task.
     pub(crate) async fn stop(&self, journal: &Arc<str>, follower: &str) -> bool {
-        let (key, mut was_there) = ((Arc::clone(journal), follower.to_owned()), false);
+        let (key, mut was_running) = ((Arc::clone(journal), follower.to_owned()), false);
         loop {
-            let Some(feeding) = self.used.lock().followers.get(&key).cloned() else {
-                return was_there;
+            let Some(task) = self.registry.lock().followers.get(&key).cloned() else {
+                return was_running;
             };
-            feeding.stop.cancel();
-            was_there = true;
-            feeding.ended.cancelled().await;
+            task.stop.cancel();
+            was_running = true;
+            task.ended.cancelled().await;
         }
     }
 }
 
-impl Used {
+impl Registry {
     fn remove_holds(&mut self, journal: &str, is_removed: impl Fn(&Arc<str>) -> bool) {
         let Some(holds) = self.holds.get_mut(journal) else { return };
         holds.retain(|follower| !is_removed(follower));
@@ -173,9 +198,13 @@ impl OpenJournal {
     /// Closes the journal, so that the journal can be reopened with another message type. Has no
     /// effect on a later opening of the same name.
     pub(crate) fn close(&self) {
-        let mut used = self.used.lock();
-        if used.open.get(&self.name).is_some_and(|(_, guard)| std::ptr::eq(guard.as_ptr(), self)) {
-            used.open.remove(&self.name);
+        let mut registry = self.registry.lock();
+        if registry
+            .open
+            .get(&self.name)
+            .is_some_and(|(_, guard)| std::ptr::eq(guard.as_ptr(), self))
+        {
+            registry.open.remove(&self.name);
         }
     }
 }
@@ -186,8 +215,8 @@ impl Drop for OpenJournal {
     }
 }
 
-impl Drop for Hold {
+impl Drop for RetentionHold {
     fn drop(&mut self) {
-        self.used.lock().remove_holds(&self.journal, |name| Arc::ptr_eq(name, &self.follower));
+        self.registry.lock().remove_holds(&self.journal, |name| Arc::ptr_eq(name, &self.follower));
     }
 }

@@ -35,23 +35,23 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-pub(crate) use self::backend::{Backend, Behind, SharedBackend};
-use self::blocking::{MAX_THREADS, from_thread};
-pub(crate) use self::delta::{Passed, Progress, begin_of, part_of};
-pub(crate) use self::entities::{KeptState, Version, slot_of};
-pub(crate) use self::journals::{Feeding, Hold, Journals, OpenJournal};
+pub(crate) use self::backend::{Backend, LaggingFollower, SharedBackend};
+use self::blocking::{MAX_THREADS, recv_from_thread};
+pub(crate) use self::delta::{PartDelta, VersionEntry, fork_part_id, fork_start};
+pub(crate) use self::entities::{EncodedState, Version, slot_of};
+pub(crate) use self::journals::{DeliveryTask, Journals, OpenJournal, RetentionHold};
 pub(crate) use self::op::{
-    Outcome, Step, Write, done_by_new, is_snapshot_follower, snapshot_follower,
+    Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker, snapshot_follower,
 };
-pub(crate) use self::position::{Gaps, Position, is_of_any_term, of_any_term, was_handled};
+pub(crate) use self::position::{Gaps, Position, eq_ignoring_term, key_without_term, was_handled};
 pub use self::record::Keep;
-pub(crate) use self::record::{Aside, Record, Snapshot, Stored, Term};
-pub(crate) use self::redb::Tables;
+pub(crate) use self::record::{ParkedEntry, Record, Snapshot, StoredRecord, Term};
+pub(crate) use self::redb::RedbBackend;
 #[cfg(test)]
-pub(crate) use self::redb::too_many;
+pub(crate) use self::redb::excess_positions;
 #[cfg(feature = "testkit")]
 pub(crate) use self::simulated::SimulatedLink;
-use crate::files::shown;
+use crate::files::display_path;
 use crate::lease::{Lease, LeaseError, Taken};
 
 /// A handle to the storage for journals and entity states: a file, a PostgreSQL database, or
@@ -68,7 +68,7 @@ pub struct Store(Arc<Inner>);
 pub(crate) struct WeakStore(Weak<Inner>);
 
 struct Inner {
-    tables: Arc<dyn Backend>,
+    backend: Arc<dyn Backend>,
     /// The queue of the writer thread, or `None` while the store is closing.
     writes: Option<mpsc::Sender<Write>>,
     writer: Option<JoinHandle<()>>,
@@ -117,7 +117,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The operating system failed to open, read or write the file.
-    #[error("{}: {why}", shown(path))]
+    #[error("{}: {why}", display_path(path))]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -155,30 +155,32 @@ impl Store {
     /// version, or cannot be accessed. The file is left unchanged.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
-        if ["postgres://", "postgresql://"].iter().any(|it| path.to_string_lossy().starts_with(it))
+        if ["postgres://", "postgresql://"]
+            .iter()
+            .any(|scheme| path.to_string_lossy().starts_with(scheme))
         {
             // Omit the rest of the URL, which may contain a password.
-            let why = "that is no file: `Store::connect` opens a database".to_owned();
-            return Err(StoreError::File { path: "postgres://…".into(), why });
+            let reason = "that is no file: `Store::connect` opens a database".to_owned();
+            return Err(StoreError::File { path: "postgres://…".into(), why: reason });
         }
-        Ok(Self::new(Tables::open(path)?))
+        Ok(Self::new(RedbBackend::open(path)?))
     }
 
     /// Creates a store in memory. The data is lost when the store is closed or the process exits.
     #[must_use]
     pub fn in_memory() -> Self {
-        Self::new(Tables::in_memory())
+        Self::new(RedbBackend::in_memory())
     }
 
-    fn new(tables: Tables) -> Self {
+    fn new(tables: RedbBackend) -> Self {
         let tables = Arc::new(tables);
-        let (writes, gathered) = mpsc::channel(MOST_WAITING);
+        let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
         let journals = Arc::<Journals>::default();
-        let (at, used) = (Arc::clone(&tables), Arc::clone(&journals));
+        let (writer_tables, writer_journals) = (Arc::clone(&tables), Arc::clone(&journals));
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
-            .spawn(move || self::redb::run_writer(&at, used, gathered, commits));
+            .spawn(move || self::redb::run_writer(&writer_tables, writer_journals, queue, commits));
         // If the thread cannot be spawned, every write fails as if the store were closed.
         Self(Arc::new(Inner::new(tables, Some(writes), writer.ok(), committed, journals)))
     }
@@ -200,10 +202,10 @@ impl Store {
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
         let to = to.as_ref().to_owned();
         let path = to.clone();
-        let copied = self.on_own_thread("tellwire-backup", move |store, is_wanted| {
-            store.tables().back_up(&path, is_wanted)
+        let copied = self.run_on_new_thread("tellwire-backup", move |store, is_wanted| {
+            store.backend().back_up(&path, is_wanted)
         });
-        let failed = |why: &str| StoreError::File { path: to.clone(), why: why.to_owned() };
+        let failed = |reason: &str| StoreError::File { path: to.clone(), why: reason.to_owned() };
         let copied = copied.await.map_err(|error| failed(&error.to_string()))?;
         copied.unwrap_or_else(|| Err(failed("the thread that writes it has ended")))
     }
@@ -220,7 +222,7 @@ impl Store {
     /// Returns the format of a journal's first record as `codec:manifest`, if there is a record.
     /// May block in a shared store.
     pub(crate) fn first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
-        match (self.tables().first_format(journal), self.tables().shared()) {
+        match (self.backend().first_format(journal), self.backend().shared()) {
             (None, Some(shared)) => shared.read_first_format(journal),
             (known, _) => Ok(known),
         }
@@ -228,23 +230,23 @@ impl Store {
 
     /// Returns the number of the last record appended by any node, or 0 if there is no record. May
     /// block in a shared store.
-    pub(crate) fn newest(&self, journal: &str) -> Result<u64, StoreError> {
-        let shared = self.tables().shared();
-        shared.map_or_else(|| Ok(self.tables().last(journal)), |it| it.read_last(journal))
+    pub(crate) fn read_last(&self, journal: &str) -> Result<u64, StoreError> {
+        let shared = self.backend().shared();
+        shared.map_or_else(|| Ok(self.backend().last(journal)), |shared| shared.read_last(journal))
     }
 
     /// Applies the steps atomically, and waits until the write is durable.
-    pub(crate) async fn write(&self, steps: Vec<Step>) -> Result<Outcome, StoreError> {
+    pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
         let (done, written) = oneshot::channel();
-        let write = Write { steps, done: Some(done) };
+        let write = Write { ops, done: Some(done) };
         if let Some(writes) = &self.0.writes {
             // Sending fails only if the writer has ended, which `written` also reports.
             drop(writes.send(write).await);
         }
-        let ended = || self.0.tables.error_of("the thread that writes has ended");
-        let outcome = from_thread(written).await.unwrap_or_else(|| Err(ended()))?;
+        let writer_stopped = || self.0.backend.store_error("the thread that writes has ended");
+        let outcome = recv_from_thread(written).await.unwrap_or_else(|| Err(writer_stopped()))?;
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
         match outcome {
@@ -255,16 +257,17 @@ impl Store {
 
     /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if
     /// the write queue is full.
-    pub(crate) fn write_later(&self, step: Step) -> bool {
-        let write = Write { steps: vec![step], done: None };
+    pub(crate) fn try_write(&self, op: WriteOp) -> bool {
+        let write = Write { ops: vec![op], done: None };
         self.0.writes.as_ref().is_some_and(|writes| writes.try_send(write).is_ok())
     }
 
     /// Returns the names of a journal's running and stored followers.
     #[cfg(feature = "admin")]
     pub(crate) fn followers_of(&self, journal: &str) -> BTreeSet<String> {
-        let present = self.journals().followers().into_iter().filter(|(of, _)| **of == *journal);
-        present.map(|(_, follower)| follower).chain(self.tables().followers(journal)).collect()
+        let running =
+            self.journals().followers().into_iter().filter(|(name, _)| **name == *journal);
+        running.map(|(_, follower)| follower).chain(self.backend().followers(journal)).collect()
     }
 
     /// Returns the running and stored followers of all journals that are open in this process.
@@ -272,8 +275,8 @@ impl Store {
     pub(crate) fn followers(&self) -> BTreeSet<(Arc<str>, String)> {
         let mut all = BTreeSet::from_iter(self.journals().followers());
         for journal in self.journals().opened() {
-            let known = self.tables().followers(&journal).into_iter();
-            all.extend(known.map(|follower| (Arc::clone(&journal), follower)));
+            let stored = self.backend().followers(&journal).into_iter();
+            all.extend(stored.map(|follower| (Arc::clone(&journal), follower)));
         }
         all
     }
@@ -284,13 +287,13 @@ impl Store {
         journal: &Arc<str>,
         follower: &str,
     ) -> Result<bool, StoreError> {
-        let has_followed = self.journals().stop(journal, follower).await;
+        let was_running = self.journals().stop(journal, follower).await;
         self.journals().release(journal, follower);
-        let is_known = self.tables().confirmed(journal, follower).is_some();
+        let is_known = self.backend().confirmed(journal, follower).is_some();
         let (journal, follower) = (Arc::clone(journal), follower.into());
-        let forgotten = self.write(vec![Step::Forget { journal, follower }]).await?;
+        let forgotten = self.write(vec![WriteOp::Forget { journal, follower }]).await?;
         // In a shared store, the follower may be known only to the server.
-        Ok(has_followed || is_known || matches!(forgotten, Outcome::Written(1..)))
+        Ok(was_running || is_known || matches!(forgotten, Outcome::Written(1..)))
     }
 
     pub(crate) fn downgrade(&self) -> WeakStore {
@@ -298,12 +301,12 @@ impl Store {
     }
 
     /// Returns whether both handles refer to the same store.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    pub(crate) fn tables(&self) -> &dyn Backend {
-        &*self.0.tables
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        &*self.0.backend
     }
 
     pub(crate) fn journals(&self) -> &Journals {
@@ -325,16 +328,22 @@ impl Leases {
         if let Some(simulation) = &self.0.0.simulation {
             return Ok(simulation.link.leases());
         }
-        let shared = self.0.tables().shared();
-        let none = || LeaseError::new("a store in a file has no leases: only one process uses it");
-        Ok(shared.ok_or_else(none)?.leases())
+        let shared = self.0.backend().shared();
+        let unsupported =
+            || LeaseError::new("a store in a file has no leases: only one process uses it");
+        Ok(shared.ok_or_else(unsupported)?.leases())
     }
 }
 
 #[async_trait]
 impl Lease for Leases {
-    async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
-        self.shared()?.take(name, holder, time).await
+    async fn take(
+        &self,
+        name: &str,
+        holder: &str,
+        duration: Duration,
+    ) -> Result<Taken, LeaseError> {
+        self.shared()?.take(name, holder, duration).await
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
@@ -346,7 +355,7 @@ impl Lease for Leases {
     }
 }
 
-debug_by!(Leases, |it| it.0);
+debug_by!(Leases, |leases| leases.0);
 
 impl WeakStore {
     /// Returns a strong handle, unless the store is closed.
@@ -362,14 +371,14 @@ impl WeakStore {
 
 impl Inner {
     fn new(
-        tables: Arc<dyn Backend>,
+        backend: Arc<dyn Backend>,
         writes: Option<mpsc::Sender<Write>>,
         writer: Option<JoinHandle<()>>,
         committed: watch::Receiver<u64>,
         journals: Arc<Journals>,
     ) -> Self {
         Self {
-            tables,
+            backend,
             writes,
             writer,
             committed,
@@ -385,12 +394,12 @@ impl Drop for Inner {
     fn drop(&mut self) {
         self.writes = None;
         if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
-            tracing::error!(store = %self.tables, "the thread that writes has panicked");
+            tracing::error!(store = %self.backend, "the thread that writes has panicked");
         }
     }
 }
 
-debug_by!(Store, |it| it.0.tables.to_string());
+debug_by!(Store, |store| store.0.backend.to_string());
 
 /// The capacity of the write queue. Further callers wait for capacity.
-const MOST_WAITING: usize = 4_096;
+const WRITE_QUEUE_CAPACITY: usize = 4_096;

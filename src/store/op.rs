@@ -7,14 +7,14 @@ use tokio::sync::oneshot;
 
 use super::Gaps;
 use super::Keep;
-use super::Passed;
+use super::PartDelta;
 use super::Record;
 use super::StoreError;
-use super::{KeptState, Version};
+use super::{EncodedState, Version};
 
 /// A group of steps that is applied atomically.
 pub(crate) struct Write {
-    pub(crate) steps: Vec<Step>,
+    pub(crate) ops: Vec<WriteOp>,
     /// The channel for the outcome, or `None` for a best-effort write that no caller awaits.
     pub(crate) done: Option<oneshot::Sender<Result<Outcome, StoreError>>>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Write {
     not(all(feature = "entities", feature = "postgres")),
     allow(dead_code, reason = "only entities have states, and only a shared store compares times")
 )]
-pub(crate) enum Step {
+pub(crate) enum WriteOp {
     /// Appends a message. The [format](crate::format) is given as two parts, split at its first
     /// colon.
     Append { journal: Arc<str>, format: (&'static str, &'static str), message: Vec<u8> },
@@ -38,15 +38,15 @@ pub(crate) enum Step {
     Confirm { journal: Arc<str>, follower: Arc<str>, number: u64, time: u64 },
     /// Rewinds a follower's offset to record `number`, so that later records are delivered again.
     /// Used when the follower's work on those records was lost.
-    GoBack { journal: Arc<str>, follower: Arc<str>, number: u64 },
+    Rewind { journal: Arc<str>, follower: Arc<str>, number: u64 },
     /// Deletes a follower.
     Forget { journal: Arc<str>, follower: Arc<str> },
     /// Stores the position of a local actor. With `is_first`, the whole write is refused if the
     /// record was already marked as handled.
     ///
-    /// A shared store also refuses the write if the stored position is before record `behind`,
+    /// A shared store also refuses the write if the stored position is before record `previous_committed`,
     /// which means that a failover has lost earlier transactions.
-    Handled {
+    SetPosition {
         key: Arc<str>,
         time: u64,
         number: u64,
@@ -55,15 +55,15 @@ pub(crate) enum Step {
         gaps: Gaps,
         is_first: bool,
         #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
-        behind: u64,
+        previous_committed: u64,
     },
     /// Evicts the [positions](super::position) of actors that exceed their size limit.
     Trim,
     /// Sets the retention policy of a journal.
-    Keep { journal: Arc<str>, keep: Keep },
+    SetRetention { journal: Arc<str>, retention: Keep },
     /// Appends records from other stores. Each record refers to its format by an index into
     /// `formats`. This step must be the only step of its write.
-    Merge { journal: Arc<str>, formats: Vec<String>, passed: Vec<Passed> },
+    Merge { journal: Arc<str>, formats: Vec<String>, deltas: Vec<PartDelta> },
     /// Moves the records of `part` that follow record `after` to the part `new`. Has no effect
     /// unless `new` is the ID derived from the first of those records.
     Split { journal: Arc<str>, part: u128, after: u64, new: u128 },
@@ -71,15 +71,15 @@ pub(crate) enum Step {
     ///
     /// If `after` is set, the follower continues with the next record, and `after` is the
     /// follower's previous offset.
-    SetAside {
+    Park {
         journal: Arc<str>,
         follower: Arc<str>,
         record: Record,
-        why: String,
+        reason: String,
         after: Option<u64>,
     },
     /// Requests a retry of a follower's parked records.
-    TryAgain { journal: Arc<str>, follower: Arc<str>, numbers: RangeInclusive<u64> },
+    Retry { journal: Arc<str>, follower: Arc<str>, numbers: RangeInclusive<u64> },
     /// Deletes parked records.
     Discard { journal: Arc<str>, follower: Arc<str>, numbers: RangeInclusive<u64> },
     /// Stores out-of-order progress: the last record that a receiver has reached, and the earlier
@@ -87,21 +87,26 @@ pub(crate) enum Step {
     ///
     /// `done` is `None` if the receiver's offset alone describes the progress. `time` has the same
     /// meaning as in `Confirm`.
-    Done { journal: Arc<str>, receiver: Arc<str>, done: Option<(u64, Vec<u64>)>, time: u64 },
+    SaveProgress {
+        journal: Arc<str>,
+        receiver: Arc<str>,
+        progress: Option<(u64, Vec<u64>)>,
+        time: u64,
+    },
     /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
     /// Starts the epoch `number` of an entity shard. Refused if the shard already has a later
     /// epoch.
-    Stay { kind: Arc<str>, shard: u16, number: u64 },
+    BeginEpoch { kind: Arc<str>, shard: u16, epoch: u64 },
     /// Writes or removes the state of an entity. The whole write is refused unless `number` is the
     /// shard's current epoch and the stored state is at the version `base`.
-    Entity {
+    WriteEntity {
         kind: Arc<str>,
         shard: u16,
-        number: u64,
+        epoch: u64,
         key: Arc<str>,
         base: Version,
-        state: Option<KeptState>,
+        state: Option<EncodedState>,
     },
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
@@ -115,40 +120,40 @@ pub(crate) enum Outcome {
     /// was appended. For steps on parked records, the value is the number of records affected.
     Written(u64),
     /// Nothing was written, because the record had already been handled.
-    WasHandled,
+    AlreadyHandled,
     /// Nothing was written, because the next record would not have had the expected number, or the
     /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
     /// Nothing was written, because the state of an entity changed since it was read.
     Stale,
-    /// A merge added `new` records from other stores. `differs` is set if records were skipped
+    /// A merge added `new` records from other stores. `has_conflict` is set if records were skipped
     /// because they conflict with local records.
-    Merged { new: u64, differs: bool },
+    Merged { new: u64, has_conflict: bool },
 }
 
 impl Write {
     /// Returns whether this write adds data to the file.
-    pub(super) fn grows(&self) -> bool {
-        self.steps.iter().any(|step| match step {
-            Step::Append { .. }
-            | Step::Merge { .. }
-            | Step::Split { .. }
-            | Step::SetAside { .. }
-            | Step::Snapshot { .. }
-            | Step::Stay { .. }
-            | Step::Entity { state: Some(_), .. } => true,
-            Step::Expect { .. }
-            | Step::Confirm { .. }
-            | Step::GoBack { .. }
-            | Step::Forget { .. }
-            | Step::TryAgain { .. }
-            | Step::Discard { .. }
-            | Step::Done { .. }
-            | Step::Handled { .. }
-            | Step::Entity { state: None, .. }
-            | Step::Probe
-            | Step::Trim
-            | Step::Keep { .. } => false,
+    pub(super) fn adds_data(&self) -> bool {
+        self.ops.iter().any(|op| match op {
+            WriteOp::Append { .. }
+            | WriteOp::Merge { .. }
+            | WriteOp::Split { .. }
+            | WriteOp::Park { .. }
+            | WriteOp::Snapshot { .. }
+            | WriteOp::BeginEpoch { .. }
+            | WriteOp::WriteEntity { state: Some(_), .. } => true,
+            WriteOp::Expect { .. }
+            | WriteOp::Confirm { .. }
+            | WriteOp::Rewind { .. }
+            | WriteOp::Forget { .. }
+            | WriteOp::Retry { .. }
+            | WriteOp::Discard { .. }
+            | WriteOp::SaveProgress { .. }
+            | WriteOp::SetPosition { .. }
+            | WriteOp::WriteEntity { state: None, .. }
+            | WriteOp::Probe
+            | WriteOp::Trim
+            | WriteOp::SetRetention { .. } => false,
         })
     }
 
@@ -156,83 +161,83 @@ impl Write {
     ///
     /// Such writes increment a change counter, which is the only way to detect that a copy of the
     /// file lacks the change.
-    pub(super) fn is_counted(&self) -> bool {
-        self.steps.iter().any(|step| match step {
-            Step::SetAside { .. }
-            | Step::TryAgain { .. }
-            | Step::Discard { .. }
-            | Step::GoBack { .. }
-            | Step::Forget { .. }
-            | Step::Stay { .. }
-            | Step::Entity { .. } => true,
+    pub(super) fn bumps_change_counter(&self) -> bool {
+        self.ops.iter().any(|op| match op {
+            WriteOp::Park { .. }
+            | WriteOp::Retry { .. }
+            | WriteOp::Discard { .. }
+            | WriteOp::Rewind { .. }
+            | WriteOp::Forget { .. }
+            | WriteOp::BeginEpoch { .. }
+            | WriteOp::WriteEntity { .. } => true,
             // These steps either concern records, or store data that is written again if lost.
-            Step::Append { .. }
-            | Step::Expect { .. }
-            | Step::Merge { .. }
-            | Step::Split { .. }
-            | Step::Snapshot { .. }
-            | Step::Confirm { .. }
-            | Step::Done { .. }
-            | Step::Handled { .. }
-            | Step::Probe
-            | Step::Trim
-            | Step::Keep { .. } => false,
+            WriteOp::Append { .. }
+            | WriteOp::Expect { .. }
+            | WriteOp::Merge { .. }
+            | WriteOp::Split { .. }
+            | WriteOp::Snapshot { .. }
+            | WriteOp::Confirm { .. }
+            | WriteOp::SaveProgress { .. }
+            | WriteOp::SetPosition { .. }
+            | WriteOp::Probe
+            | WriteOp::Trim
+            | WriteOp::SetRetention { .. } => false,
         })
     }
 
     /// Returns whether this write belongs to a sync. Such a write is not batched with other writes.
     #[cfg(feature = "postgres")]
     pub(super) fn is_sync(&self) -> bool {
-        let is_sync = |step: &Step| matches!(step, Step::Merge { .. } | Step::Split { .. });
-        self.steps.iter().any(is_sync)
+        let is_sync = |op: &WriteOp| matches!(op, WriteOp::Merge { .. } | WriteOp::Split { .. });
+        self.ops.iter().any(is_sync)
     }
 
     /// Returns whether this write only parks records. Such a write may use reserved disk space,
     /// because followers would otherwise stall on a full disk.
-    pub(super) fn sets_aside(&self) -> bool {
-        let is_aside = |step: &Step| matches!(step, Step::SetAside { .. });
-        !self.steps.is_empty() && self.steps.iter().all(is_aside)
+    pub(super) fn is_park_only(&self) -> bool {
+        let is_park = |op: &WriteOp| matches!(op, WriteOp::Park { .. });
+        !self.ops.is_empty() && self.ops.iter().all(is_park)
     }
 
     /// Returns whether this write only sets retention policies, which are not persisted.
-    pub(super) fn is_to_keep(&self) -> bool {
-        self.steps.iter().all(|step| matches!(step, Step::Keep { .. }))
+    pub(super) fn is_retention_only(&self) -> bool {
+        self.ops.iter().all(|op| matches!(op, WriteOp::SetRetention { .. }))
     }
 }
 
-impl Step {
+impl WriteOp {
     /// Returns the approximate payload size of this step in bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Append { message, .. } => message.len(),
-            Self::Merge { passed, .. } => {
-                let records = passed.iter().flat_map(|passed| &passed.records);
+            Self::Merge { deltas, .. } => {
+                let records = deltas.iter().flat_map(|delta| &delta.records);
                 records.map(|record| record.message.0.len()).sum()
             }
-            Self::Snapshot { state, .. } | Self::Entity { state: Some((_, state)), .. } => {
+            Self::Snapshot { state, .. } | Self::WriteEntity { state: Some((_, state)), .. } => {
                 state.len()
             }
-            Self::SetAside { record, .. } => record.message.0.len(),
+            Self::Park { record, .. } => record.message.0.len(),
             _ => 0,
         }
     }
 
     /// Returns the key under which this step can be coalesced, if only the latest step for that key
     /// matters.
-    pub(super) fn about(&self) -> Option<(Arc<str>, Option<Arc<str>>)> {
+    pub(super) fn coalescing_key(&self) -> Option<(Arc<str>, Option<Arc<str>>)> {
         match self {
             Self::Confirm { journal, follower, .. } => {
                 Some((Arc::clone(journal), Some(Arc::clone(follower))))
             }
-            Self::Handled { key, .. } => Some((Arc::clone(key), None)),
+            Self::SetPosition { key, .. } => Some((Arc::clone(key), None)),
             _ => None,
         }
     }
 }
 
-/// Returns the [`Step::Done`] marker of a new follower whose node has not yet reset its position.
+/// Returns the [`WriteOp::SaveProgress`] marker of a new follower whose node has not yet reset its position.
 /// The marker lists only record 0, which never exists.
-pub(crate) fn done_by_new() -> (u64, Vec<u64>) {
+pub(crate) fn new_follower_marker() -> (u64, Vec<u64>) {
     (0, vec![0])
 }
 

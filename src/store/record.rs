@@ -40,12 +40,12 @@ pub(crate) struct Record {
 
 /// A record as read from a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRecord {
     pub(crate) number: u64,
     /// Microseconds since 1970, later than the time of the previous record.
     pub(crate) time: u64,
     /// The timestamp of the append in the store where the record originated.
-    pub(crate) written: u64,
+    pub(crate) origin_time: u64,
     pub(crate) format: u16,
     pub(crate) message: Vec<u8>,
 }
@@ -62,11 +62,11 @@ pub(crate) struct Snapshot {
 
 /// A parked record: a record for which a follower has used up all attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Aside {
+pub(crate) struct ParkedEntry {
     pub(crate) follower: String,
     /// When the record was parked, in microseconds since 1970.
-    pub(crate) at: u64,
-    pub(crate) why: String,
+    pub(crate) parked_at: u64,
+    pub(crate) reason: String,
     pub(crate) record: Record,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Term {
 
 impl Record {
     /// Returns the time and the number of the record.
-    pub(crate) fn at(&self) -> (u64, u64) {
+    pub(crate) fn time_and_number(&self) -> (u64, u64) {
         (self.time, self.number)
     }
 

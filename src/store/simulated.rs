@@ -12,7 +12,7 @@ use crate::lease::Lease;
 #[async_trait]
 pub(crate) trait SimulatedLink: Send + Sync {
     /// Transmits a request or response. Returns false if the message is lost.
-    async fn cross(&self) -> bool;
+    async fn transmit(&self) -> bool;
     fn leases(&self) -> Arc<dyn Lease>;
 }
 
@@ -24,10 +24,10 @@ pub(super) struct Simulation {
 
 impl Store {
     /// Returns a handle to the same contents that is accessed through `link`.
-    pub(crate) fn behind(&self, link: Arc<dyn SimulatedLink>) -> Self {
-        let Inner { tables, writes, committed, journals, .. } = &*self.0;
+    pub(crate) fn with_simulated_link(&self, link: Arc<dyn SimulatedLink>) -> Self {
+        let Inner { backend, writes, committed, journals, .. } = &*self.0;
         let mut inner = Inner::new(
-            Arc::clone(tables),
+            Arc::clone(backend),
             writes.clone(),
             None,
             committed.clone(),
@@ -40,7 +40,7 @@ impl Store {
     /// Crosses the simulated link, if any. Returns `StoreError::Away` if the message is lost.
     pub(crate) async fn cross_simulated_link(&self) -> Result<(), StoreError> {
         match &self.0.simulation {
-            Some(simulation) if !simulation.link.cross().await => Err(StoreError::Away {
+            Some(simulation) if !simulation.link.transmit().await => Err(StoreError::Away {
                 store: "in a simulated database".to_owned(),
                 why: "the connection is cut".to_owned(),
             }),

@@ -68,7 +68,10 @@ impl SimulatedDatabase {
         let is_up = watch::Sender::new(true);
         let link =
             Arc::new(Link { is_up, latency: self.latency, leases: self.leases.another_way() });
-        DatabaseConnection { store: self.store.behind(Arc::<Link>::clone(&link)), link }
+        DatabaseConnection {
+            store: self.store.with_simulated_link(Arc::<Link>::clone(&link)),
+            link,
+        }
     }
 }
 
@@ -100,7 +103,7 @@ impl DatabaseConnection {
 
 #[async_trait]
 impl SimulatedLink for Link {
-    async fn cross(&self) -> bool {
+    async fn transmit(&self) -> bool {
         if !self.latency.is_zero() {
             sleep(self.latency).await;
         }

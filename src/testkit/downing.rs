@@ -67,19 +67,19 @@ pub enum Gap {
 /// strategy passes a check listed in `gaps`.
 pub fn conforms(strategy: &dyn DowningStrategy, roles: &[&str], gaps: &[Gap]) {
     let roles = roles.iter().map(ToString::to_string).collect();
-    let candidate = Candidate { strategy, roles, nodes: (0..MOST).map(node).collect() };
-    let keep = |gap, found: Result<(), String>| match (gaps.contains(&gap), found) {
-        (false, Err(found)) => panic!("{strategy:?}: {found}; is it a gap, {gap:?}?"),
+    let candidate = Candidate { strategy, roles, nodes: (0..MAX_MEMBERS).map(node).collect() };
+    let verify = |gap, result: Result<(), String>| match (gaps.contains(&gap), result) {
+        (false, Err(violation)) => panic!("{strategy:?}: {violation}; is it a gap, {gap:?}?"),
         (true, Ok(())) => panic!("{strategy:?}: {gap:?} is no gap: every check was passed"),
         (false, Ok(())) | (true, Err(_)) => {}
     };
     let identity = strategy.identity();
     assert!(!identity.is_empty(), "{strategy:?} has no identity");
-    candidate.survives_odd_views();
-    candidate.repeats_itself();
-    keep(Gap::BothSides, candidate.keeps_one_side());
-    keep(Gap::UnevenNews, candidate.keeps_one_side_of_uneven_news());
-    keep(Gap::IndirectlyConnected, candidate.keeps_nobody_indirectly_connected());
+    candidate.check_inconsistent_views();
+    candidate.check_pure();
+    verify(Gap::BothSides, candidate.check_partitions());
+    verify(Gap::UnevenNews, candidate.check_partitions_with_divergent_views());
+    verify(Gap::IndirectlyConnected, candidate.check_indirectly_connected());
     assert_eq!(strategy.identity(), identity, "the identity of {strategy:?} has changed");
 }
 
@@ -98,7 +98,7 @@ struct SampleCluster {
     statuses: Vec<ViewStatus>,
     /// Bit mask of the members that have the roles.
     with_role: u32,
-    ages: Ages,
+    age_order: AgeOrder,
     /// Bit mask of the members that were not initially `Up`. Such members are younger than the
     /// others.
     late: u32,
@@ -106,61 +106,62 @@ struct SampleCluster {
 
 /// The age order of the members, by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ages {
+enum AgeOrder {
     FirstIsOldest,
     LastIsOldest,
-    AllTheSame,
+    AllEqual,
 }
 
 impl Candidate<'_> {
     /// Returns the strategy's decision. If the strategy panics, panics again with a description of
     /// the view.
     fn decide(&self, view: &View) -> Decision {
-        let decided = catch_unwind(AssertUnwindSafe(|| self.strategy.decide(view)));
-        decided.unwrap_or_else(|_| panic!("{:?} panicked at {}", self.strategy, describe(view)))
+        let result = catch_unwind(AssertUnwindSafe(|| self.strategy.decide(view)));
+        result.unwrap_or_else(|_| panic!("{:?} panicked at {}", self.strategy, describe(view)))
     }
 
-    fn survives_odd_views(&self) {
-        for view in self.odd_views() {
+    fn check_inconsistent_views(&self) {
+        for view in self.inconsistent_views() {
             drop(self.decide(&view).nodes(self.strategy, &view));
         }
     }
 
     /// Checks that the strategy is pure: a decision does not depend on earlier calls.
-    fn repeats_itself(&self) {
-        let views = self.odd_views();
+    fn check_pure(&self) {
+        let views = self.inconsistent_views();
         let first: Vec<_> = views.iter().map(|view| self.decide(view)).collect();
         for (view, first) in views.iter().zip(first).rev() {
-            let again = [self.decide(view), self.decide(view)];
+            let repeated = [self.decide(view), self.decide(view)];
             let (strategy, view) = (self.strategy, describe(view));
             assert_eq!(
-                [first; 2], again,
+                [first; 2], repeated,
                 "{strategy:?} is not pure: it changes its mind on {view}"
             );
         }
     }
 
-    fn keeps_one_side(&self) -> Result<(), String> {
+    fn check_partitions(&self) -> Result<(), String> {
         for cluster in self.clusters() {
             // Both sides see the same cluster, so by symmetry the first member can always be in
             // `here`.
-            for here in (1..cluster.everybody()).step_by(2) {
-                self.keeps_one(&cluster, &cluster, here)?;
+            for here in (1..cluster.all_members()).step_by(2) {
+                self.check_at_most_one_survivor(&cluster, &cluster, here)?;
             }
         }
         Ok(())
     }
 
     /// Checks partitions in which one side has not seen the leader's latest status changes.
-    fn keeps_one_side_of_uneven_news(&self) -> Result<(), String> {
-        let old = [ViewStatus::Up, ViewStatus::Leaving, ViewStatus::Joining, ViewStatus::WeaklyUp];
-        let [two, three] = [2, 3].map(|size| words(&old, size));
-        for statuses in [two, three, words(&old[..3], 4)].concat() {
+    fn check_partitions_with_divergent_views(&self) -> Result<(), String> {
+        let initial =
+            [ViewStatus::Up, ViewStatus::Leaving, ViewStatus::Joining, ViewStatus::WeaklyUp];
+        let [two, three] = [2, 3].map(|size| status_sequences(&initial, size));
+        for statuses in [two, three, status_sequences(&initial[..3], 4)].concat() {
             let behind = self.cluster(statuses);
             for moved in 1..1 << behind.statuses.len() {
                 let Some(ahead) = behind.after(moved) else { continue };
-                for here in 1..behind.everybody() {
-                    self.keeps_one(&behind, &ahead, here)?;
+                for here in 1..behind.all_members() {
+                    self.check_at_most_one_survivor(&behind, &ahead, here)?;
                 }
             }
         }
@@ -169,18 +170,18 @@ impl Candidate<'_> {
 
     /// Checks that at most one side survives when the members in `here` see the cluster as `one`
     /// and the remaining members see the cluster as `other`.
-    fn keeps_one(
+    fn check_at_most_one_survivor(
         &self,
         one: &SampleCluster,
         other: &SampleCluster,
         here: u32,
     ) -> Result<(), String> {
-        let there = !here & one.everybody();
-        let Some((view, decision)) = self.survives(one, here) else { return Ok(()) };
-        match self.survives(other, there) {
+        let there = !here & one.all_members();
+        let Some((view, decision)) = self.surviving_decision(one, here) else { return Ok(()) };
+        match self.surviving_decision(other, there) {
             None => Ok(()),
-            Some((other, theirs)) => Err(format!(
-                "both sides go on: {decision:?} on {}, and {theirs:?} on {}",
+            Some((other, other_decision)) => Err(format!(
+                "both sides go on: {decision:?} on {}, and {other_decision:?} on {}",
                 describe(&view),
                 describe(&other)
             )),
@@ -191,30 +192,31 @@ impl Candidate<'_> {
     /// downed.
     ///
     /// Tries the first and the last eligible member of the side as the deciding member.
-    fn survives(&self, cluster: &SampleCluster, side: u32) -> Option<(View, Decision)> {
-        let may_act = |status| matches!(status, ViewStatus::Up | ViewStatus::WeaklyUp);
-        let mut deciders = cluster.places(side).filter(|place| may_act(cluster.statuses[*place]));
+    fn surviving_decision(&self, cluster: &SampleCluster, side: u32) -> Option<(View, Decision)> {
+        let can_decide = |status| matches!(status, ViewStatus::Up | ViewStatus::WeaklyUp);
+        let mut deciders =
+            cluster.indices(side).filter(|index| can_decide(cluster.statuses[*index]));
         let deciders = [deciders.next(), deciders.last()].into_iter().flatten();
-        let mut views = deciders.map(|own| self.split(cluster, side, own));
+        let mut views = deciders.map(|decider| self.split(cluster, side, decider));
         views.find_map(|view| {
             let decision = self.decide(&view);
             let downed = decision.nodes(self.strategy, &view);
-            let mut here = view.downable().filter(|node| view.is_reachable(node));
-            here.any(|node| !downed.contains(node)).then_some((view.clone(), decision))
+            let mut reachable = view.downable().filter(|node| view.is_reachable(node));
+            reachable.any(|node| !downed.contains(node)).then_some((view.clone(), decision))
         })
     }
 
     /// Checks every combination of unreachability reports among up to four members that still
     /// receive each other's gossip.
-    fn keeps_nobody_indirectly_connected(&self) -> Result<(), String> {
+    fn check_indirectly_connected(&self) -> Result<(), String> {
         for size in 2..=4 {
             let cluster = self.cluster(vec![ViewStatus::Up; size]);
-            let ends = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
-            let ends: Vec<_> = ends.filter(|(from, to)| from != to).collect();
-            for chosen in 1_u32..1 << ends.len() {
-                let is_chosen = |(place, _): &(usize, _)| chosen >> place & 1 == 1;
-                let rows = ends.iter().enumerate().filter(is_chosen).map(|(_, row)| *row);
-                self.keeps_nobody_accused(&cluster, &rows.collect::<Vec<_>>())?;
+            let pairs = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
+            let pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
+            for chosen in 1_u32..1 << pairs.len() {
+                let is_chosen = |(index, _): &(usize, _)| chosen >> index & 1 == 1;
+                let reports = pairs.iter().enumerate().filter(is_chosen).map(|(_, report)| *report);
+                self.check_no_reported_pair_remains(&cluster, &reports.collect::<Vec<_>>())?;
             }
         }
         Ok(())
@@ -222,19 +224,21 @@ impl Candidate<'_> {
 
     /// Checks that no observer and subject of an unreachability report both remain after all
     /// decisions are applied.
-    fn keeps_nobody_accused(
+    fn check_no_reported_pair_remains(
         &self,
         cluster: &SampleCluster,
-        rows: &[(usize, usize)],
+        reports: &[(usize, usize)],
     ) -> Result<(), String> {
-        let everybody = cluster.everybody();
-        let views = cluster.places(everybody).map(|own| self.view(cluster, own, rows, everybody));
+        let all_members = cluster.all_members();
+        let views = cluster
+            .indices(all_members)
+            .map(|decider| self.view(cluster, decider, reports, all_members));
         let views: Vec<_> = views.collect();
         let deciders = views.iter().filter(|view| view.is_responsible() && view.awaits_decision());
         let downed: BTreeSet<_> =
             deciders.flat_map(|view| self.decide(view).nodes(self.strategy, view)).collect();
-        let stays = |place: usize| !downed.contains(&self.nodes[place]);
-        match rows.iter().find(|(from, to)| stays(*from) && stays(*to)) {
+        let remains = |index: usize| !downed.contains(&self.nodes[index]);
+        match reports.iter().find(|(from, to)| remains(*from) && remains(*to)) {
             None => Ok(()),
             Some((from, to)) => {
                 let views: Vec<_> = views.iter().map(describe).collect();
@@ -249,74 +253,81 @@ impl Candidate<'_> {
         let mut clusters = Vec::new();
         for size in 2..=5 {
             for with_role in 0..if self.roles.is_empty() { 1 } else { 1 << size } {
-                for ages in [Ages::FirstIsOldest, Ages::LastIsOldest, Ages::AllTheSame] {
+                for age_order in
+                    [AgeOrder::FirstIsOldest, AgeOrder::LastIsOldest, AgeOrder::AllEqual]
+                {
                     let statuses = vec![ViewStatus::Up; size];
-                    clusters.push(SampleCluster { statuses, with_role, ages, late: 0 });
+                    clusters.push(SampleCluster { statuses, with_role, age_order, late: 0 });
                 }
             }
         }
         for size in 6..=8 {
             clusters.push(self.cluster(vec![ViewStatus::Up; size]));
         }
-        let words = [words(&STATUSES, 2), words(&STATUSES, 3), words(&SOME_STATUSES, 4)];
-        clusters.extend(words.concat().into_iter().map(|statuses| self.cluster(statuses)));
+        let sequences = [
+            status_sequences(&STATUSES, 2),
+            status_sequences(&STATUSES, 3),
+            status_sequences(&STATUS_SUBSET, 4),
+        ];
+        clusters.extend(sequences.concat().into_iter().map(|statuses| self.cluster(statuses)));
         clusters
     }
 
     /// Returns a cluster in which all members have the roles.
     fn cluster(&self, statuses: Vec<ViewStatus>) -> SampleCluster {
         let arriving = statuses.iter().enumerate().filter(|(_, status)| status.is_arriving());
-        let late = arriving.fold(0, |late, (place, _)| late | 1 << place);
-        SampleCluster { statuses, with_role: u32::MAX, ages: Ages::FirstIsOldest, late }
+        let late = arriving.fold(0, |late, (index, _)| late | 1 << index);
+        SampleCluster { statuses, with_role: u32::MAX, age_order: AgeOrder::FirstIsOldest, late }
     }
 
-    /// Returns the view of member `own` in a clean partition. All members in `side` report all
+    /// Returns the view of member `decider` in a clean partition. All members in `side` report all
     /// other members as unreachable, and the other members have not seen the reports.
-    fn split(&self, cluster: &SampleCluster, side: u32, own: usize) -> View {
-        let there = !side & cluster.everybody();
-        let is_told = |place: &usize| cluster.statuses[*place] != ViewStatus::Down;
-        let observers = cluster.places(side).filter(is_told);
-        let rows = observers.flat_map(|from| cluster.places(there).map(move |to| (from, to)));
-        self.view(cluster, own, &rows.collect::<Vec<_>>(), side)
+    fn split(&self, cluster: &SampleCluster, side: u32, decider: usize) -> View {
+        let there = !side & cluster.all_members();
+        let is_observer = |index: &usize| cluster.statuses[*index] != ViewStatus::Down;
+        let observers = cluster.indices(side).filter(is_observer);
+        let reports = observers.flat_map(|from| cluster.indices(there).map(move |to| (from, to)));
+        self.view(cluster, decider, &reports.collect::<Vec<_>>(), side)
     }
 
     fn view(
         &self,
         cluster: &SampleCluster,
-        own: usize,
-        rows: &[(usize, usize)],
+        decider: usize,
+        reports: &[(usize, usize)],
         seen: u32,
     ) -> View {
-        let members = cluster.statuses.iter().enumerate().map(|(place, status)| {
-            let has_role = cluster.with_role >> place & 1 == 1;
+        let members = cluster.statuses.iter().enumerate().map(|(index, status)| {
+            let has_role = cluster.with_role >> index & 1 == 1;
             let roles = if has_role { self.roles.clone() } else { BTreeSet::new() };
-            let (address, up_number) = (self.node(place), cluster.age(place));
+            let (address, up_number) = (self.node(index), cluster.age(index));
             ViewMember { address, status: *status, roles, up_number }
         });
-        let lost: BTreeSet<_> = rows.iter().map(|(_, to)| *to).filter(|to| *to != own).collect();
-        let may_lead = |place: &usize| {
-            let is_up = cluster.statuses[*place].is_counted() || *place == own;
-            is_up && !lost.contains(place)
+        let unreachable: BTreeSet<_> =
+            reports.iter().map(|(_, to)| *to).filter(|to| *to != decider).collect();
+        let may_lead = |index: &usize| {
+            let is_up = cluster.statuses[*index].is_counted() || *index == decider;
+            is_up && !unreachable.contains(index)
         };
         let leader =
-            cluster.places(cluster.everybody()).find(may_lead).map(|place| self.node(place));
-        let rows = rows.iter().map(|(from, to)| self.row(*from, *to));
-        let seen = cluster.places(seen).map(|place| self.node(place)).collect();
-        View::new(self.node(own), leader, members.collect(), rows, seen)
+            cluster.indices(cluster.all_members()).find(may_lead).map(|index| self.node(index));
+        let reports = reports.iter().map(|(from, to)| self.report(*from, *to));
+        let seen = cluster.indices(seen).map(|index| self.node(index)).collect();
+        View::new(self.node(decider), leader, members.collect(), reports, seen)
     }
 
-    fn row(&self, from: usize, to: usize) -> Unreachability {
+    fn report(&self, from: usize, to: usize) -> Unreachability {
         Unreachability { observer: self.node(from), subject: self.node(to) }
     }
 
-    fn node(&self, place: usize) -> UniqueAddress {
-        self.nodes[place].clone()
+    fn node(&self, index: usize) -> UniqueAddress {
+        self.nodes[index].clone()
     }
 
     /// Returns inconsistent views that should never occur on a real node.
-    fn odd_views(&self) -> Vec<View> {
+    fn inconsistent_views(&self) -> Vec<View> {
         let three = self.cluster(vec![ViewStatus::Up; 3]);
-        let all_lost = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
+        let all_unreachable = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
         let many = self.cluster(vec![ViewStatus::Up; 31]);
         let mut views = vec![
             View::new(self.node(0), None, Vec::new(), [], BTreeSet::new()),
@@ -324,23 +335,23 @@ impl Candidate<'_> {
                 self.node(0),
                 Some(self.node(7)),
                 Vec::new(),
-                [self.row(0, 7)],
+                [self.report(0, 7)],
                 [self.node(7)].into(),
             ),
             self.view(&three, 9, &[(0, 1)], 0),
-            self.view(&three, 0, &[], three.everybody()),
-            self.view(&three, 0, &[(1, 0), (2, 0)], three.everybody()),
-            self.view(&three, 0, &[(0, 0)], three.everybody()),
-            self.view(&three, 0, &all_lost, 0),
-            self.view(&three, 0, &all_lost, three.everybody()),
+            self.view(&three, 0, &[], three.all_members()),
+            self.view(&three, 0, &[(1, 0), (2, 0)], three.all_members()),
+            self.view(&three, 0, &[(0, 0)], three.all_members()),
+            self.view(&three, 0, &all_unreachable, 0),
+            self.view(&three, 0, &all_unreachable, three.all_members()),
             self.view(&many, 30, &[(30, 0), (0, 30)], 1),
         ];
         for status in STATUSES {
-            let alike = self.cluster(vec![status; 3]);
-            views.push(self.view(&alike, 1, &[(1, 0), (1, 2)], 2));
-            views.push(self.view(&alike, 1, &all_lost, 0));
+            let uniform = self.cluster(vec![status; 3]);
+            views.push(self.view(&uniform, 1, &[(1, 0), (1, 2)], 2));
+            views.push(self.view(&uniform, 1, &all_unreachable, 0));
         }
-        let twins = three.statuses.iter().map(|status| ViewMember {
+        let duplicates = three.statuses.iter().map(|status| ViewMember {
             address: self.node(0),
             status: *status,
             roles: BTreeSet::new(),
@@ -349,8 +360,8 @@ impl Candidate<'_> {
         views.push(View::new(
             self.node(0),
             None,
-            twins.collect(),
-            [self.row(0, 0)],
+            duplicates.collect(),
+            [self.report(0, 0)],
             BTreeSet::new(),
         ));
         views
@@ -358,22 +369,22 @@ impl Candidate<'_> {
 }
 
 impl SampleCluster {
-    fn everybody(&self) -> u32 {
+    fn all_members(&self) -> u32 {
         (1 << self.statuses.len()) - 1
     }
 
     /// Returns the member indices whose bits are set in `bits`.
-    fn places(&self, bits: u32) -> impl Iterator<Item = usize> + use<> {
-        (0..self.statuses.len()).filter(move |place| bits >> place & 1 == 1)
+    fn indices(&self, bits: u32) -> impl Iterator<Item = usize> + use<> {
+        (0..self.statuses.len()).filter(move |index| bits >> index & 1 == 1)
     }
 
-    fn age(&self, place: usize) -> u64 {
-        let is_late = self.late >> place & 1 == 1;
-        let place = if is_late { 200 } else { 0 } + place as u64;
-        match self.ages {
-            Ages::FirstIsOldest => 1 + place,
-            Ages::LastIsOldest => 1_000 - place,
-            Ages::AllTheSame => 1,
+    fn age(&self, index: usize) -> u64 {
+        let is_late = self.late >> index & 1 == 1;
+        let index = if is_late { 200 } else { 0 } + index as u64;
+        match self.age_order {
+            AgeOrder::FirstIsOldest => 1 + index,
+            AgeOrder::LastIsOldest => 1_000 - index,
+            AgeOrder::AllEqual => 1,
         }
     }
 
@@ -381,8 +392,8 @@ impl SampleCluster {
     /// status, or `None` if any such member has no next status.
     fn after(&self, moved: u32) -> Option<Self> {
         let mut after = self.clone();
-        for place in self.places(moved) {
-            let status = after.statuses.get_mut(place)?;
+        for index in self.indices(moved) {
+            let status = after.statuses.get_mut(index)?;
             *status = match status {
                 ViewStatus::Joining | ViewStatus::WeaklyUp => ViewStatus::Up,
                 ViewStatus::Leaving => ViewStatus::Exiting,
@@ -393,21 +404,21 @@ impl SampleCluster {
     }
 }
 
-/// Returns every sequence of `length` statuses drawn from `letters`.
-fn words(letters: &[ViewStatus], length: usize) -> Vec<Vec<ViewStatus>> {
-    (0..length).fold(vec![Vec::new()], |words, _| {
-        let longer = words.iter().flat_map(|word| {
-            letters.iter().map(|letter| word.iter().chain([letter]).copied().collect())
+/// Returns every sequence of `length` statuses drawn from `statuses`.
+fn status_sequences(statuses: &[ViewStatus], length: usize) -> Vec<Vec<ViewStatus>> {
+    (0..length).fold(vec![Vec::new()], |sequences, _| {
+        let longer = sequences.iter().flat_map(|sequence| {
+            statuses.iter().map(|status| sequence.iter().chain([status]).copied().collect())
         });
         longer.collect()
     })
 }
 
-/// Returns the address of the member with index `place`.
-fn node(place: usize) -> UniqueAddress {
-    let address = Address::new("mem", "Test", &format!("node-{place}"), 1);
-    let address = address.unwrap_or_else(|error| panic!("node {place}: {error}"));
-    UniqueAddress::new(address, Uid::new(1 + place as u64))
+/// Returns the address of the member with index `index`.
+fn node(index: usize) -> UniqueAddress {
+    let address = Address::new("mem", "Test", &format!("node-{index}"), 1);
+    let address = address.unwrap_or_else(|error| panic!("node {index}: {error}"));
+    UniqueAddress::new(address, Uid::new(1 + index as u64))
 }
 
 /// Formats a view as a single line, such as `node-0 of [node-0:Up node-1:Up(unreachable)]`.
@@ -422,7 +433,7 @@ fn describe(view: &View) -> String {
 }
 
 /// The number of precomputed addresses: the member count of the largest view plus one.
-const MOST: usize = 32;
+const MAX_MEMBERS: usize = 32;
 /// All member statuses.
 const STATUSES: [ViewStatus; 6] = [
     ViewStatus::Joining,
@@ -433,5 +444,5 @@ const STATUSES: [ViewStatus; 6] = [
     ViewStatus::Down,
 ];
 /// The statuses used in clusters of four members. A subset keeps the test short.
-const SOME_STATUSES: [ViewStatus; 4] =
+const STATUS_SUBSET: [ViewStatus; 4] =
     [ViewStatus::Joining, ViewStatus::Up, ViewStatus::Leaving, ViewStatus::Exiting];

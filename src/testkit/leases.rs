@@ -33,12 +33,12 @@ use crate::lease::{Lease, LeaseError, Taken};
 #[derive(Debug, Clone, Default)]
 pub struct Leases {
     table: Arc<Mutex<Table>>,
-    is_away: Arc<AtomicBool>,
+    is_unavailable: Arc<AtomicBool>,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    last: u64,
+    last_token: u64,
     by_name: HashMap<String, (String, u64, Instant)>,
 }
 
@@ -53,17 +53,17 @@ impl Leases {
     /// independently.
     #[must_use]
     pub fn another_way(&self) -> Self {
-        Self { table: Arc::clone(&self.table), is_away: Arc::default() }
+        Self { table: Arc::clone(&self.table), is_unavailable: Arc::default() }
     }
 
     /// Starts or ends a simulated outage. While `is_away` is true, every `Lease` call on this
     /// connection and its clones fails.
     pub fn set_away(&self, is_away: bool) {
-        self.is_away.store(is_away, Ordering::Relaxed);
+        self.is_unavailable.store(is_away, Ordering::Relaxed);
     }
 
     fn table(&self) -> Result<MutexGuard<'_, Table>, LeaseError> {
-        match self.is_away.load(Ordering::Relaxed) {
+        match self.is_unavailable.load(Ordering::Relaxed) {
             true => Err(LeaseError::new("the leases of the test are away")),
             false => Ok(self.table.lock()),
         }
@@ -79,8 +79,8 @@ impl Leases {
     #[must_use]
     pub fn holder(&self, name: &str) -> Option<String> {
         let table = self.table.lock();
-        let (holder, _, until) = table.by_name.get(name)?;
-        (*until > Instant::now()).then(|| holder.clone())
+        let (holder, _, expires_at) = table.by_name.get(name)?;
+        (*expires_at > Instant::now()).then(|| holder.clone())
     }
 }
 
@@ -88,23 +88,26 @@ impl Leases {
 impl Lease for Leases {
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
         let (mut table, now) = (self.table()?, Instant::now());
-        let (next, known) = (table.last + 1, table.by_name.get(name).cloned());
-        let number = match known {
-            Some((known, number, _)) if known == holder => number,
-            Some((holder, _, until)) if until > now => return Ok(Taken::Others { holder }),
+        let (next, existing) = (table.last_token + 1, table.by_name.get(name).cloned());
+        let number = match existing {
+            Some((current_holder, number, _)) if current_holder == holder => number,
+            Some((holder, _, expires_at)) if expires_at > now => {
+                return Ok(Taken::Others { holder });
+            }
             _ => next,
         };
-        table.last = table.last.max(number);
+        table.last_token = table.last_token.max(number);
         table.by_name.insert(name.to_owned(), (holder.to_owned(), number, now + time));
         Ok(Taken::Yours { number })
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
         let mut table = self.table()?;
-        if let Some((known, _, until)) = table.by_name.get_mut(name).filter(|(it, ..)| it == holder)
+        if let Some((current_holder, _, expires_at)) =
+            table.by_name.get_mut(name).filter(|(owner, ..)| owner == holder)
         {
-            known.clear();
-            *until = Instant::now();
+            current_holder.clear();
+            *expires_at = Instant::now();
         }
         Ok(())
     }

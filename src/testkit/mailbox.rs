@@ -57,14 +57,14 @@ where
     M: PartialEq + Debug + 'static,
     S: Subject<M>,
 {
-    messages_come_out_once_and_in_order(make(8), &message);
-    a_full_mailbox_gives_the_message_back_and_has_room_again(make(8), &message);
-    a_batch_is_the_same_as_one_by_one(make(8), &message);
-    a_batch_beyond_the_room_is_given_back(make(8), &message);
-    a_closed_mailbox_is_gone_for_ever(make(8), &message);
+    delivers_once_and_in_order(make(8), &message);
+    full_mailbox_returns_message_and_recovers(make(8), &message);
+    batch_matches_individual_deliveries(make(8), &message);
+    batch_overflow_is_returned(make(8), &message);
+    closed_mailbox_always_reports_gone(make(8), &message);
 }
 
-fn messages_come_out_once_and_in_order<M: PartialEq + Debug + 'static>(
+fn delivers_once_and_in_order<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
@@ -77,7 +77,7 @@ fn messages_come_out_once_and_in_order<M: PartialEq + Debug + 'static>(
     assert_eq!(subject.take(), None, "once");
 }
 
-fn a_full_mailbox_gives_the_message_back_and_has_room_again<M: PartialEq + Debug + 'static>(
+fn full_mailbox_returns_message_and_recovers<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
@@ -91,7 +91,7 @@ fn a_full_mailbox_gives_the_message_back_and_has_room_again<M: PartialEq + Debug
     assert_eq!(subject.take(), None, "what was refused was not kept as well");
 }
 
-fn a_batch_is_the_same_as_one_by_one<M: PartialEq + Debug + 'static>(
+fn batch_matches_individual_deliveries<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
@@ -104,7 +104,7 @@ fn a_batch_is_the_same_as_one_by_one<M: PartialEq + Debug + 'static>(
     assert_eq!(subject.take(), None);
 }
 
-fn a_batch_beyond_the_room_is_given_back<M: PartialEq + Debug + 'static>(
+fn batch_overflow_is_returned<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
@@ -114,14 +114,14 @@ fn a_batch_beyond_the_room_is_given_back<M: PartialEq + Debug + 'static>(
     let mut refused = Vec::new();
     subject.mailbox().try_deliver_batch(&mut batch, &mut refused);
     assert!(batch.is_empty(), "a batch is used up, and what is refused is in the other list");
-    let refused: Vec<M> = refused.into_iter().map(full).collect();
+    let refused: Vec<M> = refused.into_iter().map(expect_full).collect();
     let taken: Vec<M> = std::iter::from_fn(|| subject.take()).skip(capacity as usize - 1).collect();
-    let all: Vec<M> = (capacity..capacity + 4).map(&message).collect();
-    let given: Vec<M> = taken.into_iter().chain(refused).collect();
-    assert_eq!(given, all, "what fits is taken from the front, the rest is given back");
+    let expected: Vec<M> = (capacity..capacity + 4).map(&message).collect();
+    let actual: Vec<M> = taken.into_iter().chain(refused).collect();
+    assert_eq!(actual, expected, "what fits is taken from the front, the rest is given back");
 }
 
-fn a_closed_mailbox_is_gone_for_ever<M: PartialEq + Debug + 'static>(
+fn closed_mailbox_always_reports_gone<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
@@ -129,7 +129,7 @@ fn a_closed_mailbox_is_gone_for_ever<M: PartialEq + Debug + 'static>(
     subject.close();
     for number in 1..4 {
         match subject.mailbox().try_deliver(delivery(message(number))) {
-            Err(Refused::Gone(given)) => assert_eq!(given.message, message(number)),
+            Err(Refused::Gone(returned)) => assert_eq!(returned.message, message(number)),
             other => panic!("a closed mailbox gave {other:?}"),
         }
     }
@@ -138,10 +138,10 @@ fn a_closed_mailbox_is_gone_for_ever<M: PartialEq + Debug + 'static>(
 /// Delivers messages until the mailbox is full. Returns the number of accepted messages, and the
 /// first refused message.
 fn fill<M: Debug + 'static>(subject: &impl Subject<M>, message: impl Fn(u32) -> M) -> (u32, M) {
-    for number in 0..=MOST {
+    for number in 0..=MAX_CAPACITY {
         if let Err(refused) = subject.mailbox().try_deliver(delivery(message(number))) {
             assert!(number > 0, "an empty mailbox refused");
-            return (number, full(refused));
+            return (number, expect_full(refused));
         }
     }
     panic!("nothing bounds the mailbox");
@@ -153,10 +153,10 @@ fn accept<M: Debug + 'static>(subject: &impl Subject<M>, message: M) {
     }
 }
 
-fn full<M: Debug + 'static>(refused: Refused<M>) -> M {
+fn expect_full<M: Debug + 'static>(refused: Refused<M>) -> M {
     match refused {
-        Refused::Full(given) | Refused::Overflow(given) => given.message,
-        Refused::Gone(given) => panic!("a full mailbox said that it is gone: {given:?}"),
+        Refused::Full(returned) | Refused::Overflow(returned) => returned.message,
+        Refused::Gone(returned) => panic!("a full mailbox said that it is gone: {returned:?}"),
     }
 }
 
@@ -169,4 +169,4 @@ fn delivery<M>(message: M) -> Delivery<M> {
 }
 
 /// The maximum number of messages that a mailbox with a requested capacity of 8 may hold.
-const MOST: u32 = 65_536;
+const MAX_CAPACITY: u32 = 65_536;

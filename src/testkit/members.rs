@@ -63,7 +63,8 @@ impl Members {
     /// Starts watching `nodes`. Expectations time out after 60 s by default.
     #[must_use]
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Self {
-        let mut members = Self { watches: Vec::new(), known: BTreeSet::new(), limit: USUAL };
+        let mut members =
+            Self { watches: Vec::new(), known: BTreeSet::new(), limit: DEFAULT_TIMEOUT };
         nodes.into_iter().for_each(|node| members.watch(node));
         members
     }
@@ -90,15 +91,15 @@ impl Members {
     /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn all_up(&mut self, count: usize) -> impl Future<Output = ()> {
-        let what = format!("all see the same {count} members Up and reachable");
-        self.expect(what, None, move |states| {
+        let description = format!("all see the same {count} members Up and reachable");
+        self.expect(description, None, move |states| {
             let (mut sets, mut ids) = (BTreeSet::new(), BTreeSet::new());
             for state in states {
                 sets.insert(state.members().iter().map(Member::node).collect::<Vec<_>>());
                 ids.insert(state.cluster());
             }
-            let is_alike = sets.len() == 1 && ids.len() == 1;
-            is_alike && states.iter().all(|state| is_all_up(state, count))
+            let views_agree = sets.len() == 1 && ids.len() == 1;
+            views_agree && states.iter().all(|state| is_all_up(state, count))
         })
     }
 
@@ -109,9 +110,9 @@ impl Members {
     /// or if no watched node is left.
     #[track_caller]
     pub fn removed(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (what, gone) = (format!("{node} is removed"), node.clone());
+        let (description, gone) = (format!("{node} is removed"), node.clone());
         let is_gone = move |state: &ClusterState| state.member(&gone).is_none();
-        self.expect(what, Some(node), move |states| states.iter().all(&is_gone))
+        self.expect(description, Some(node), move |states| states.iter().all(&is_gone))
     }
 
     /// Waits until all other watched nodes see `node` as unreachable.
@@ -120,9 +121,9 @@ impl Members {
     /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn unreachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (what, lost) = (format!("{node} is unreachable"), node.clone());
-        let is_lost = move |state: &ClusterState| state.unreachable().contains(&lost);
-        self.expect(what, Some(node), move |states| states.iter().all(&is_lost))
+        let (description, lost) = (format!("{node} is unreachable"), node.clone());
+        let is_unreachable = move |state: &ClusterState| state.unreachable().contains(&lost);
+        self.expect(description, Some(node), move |states| states.iter().all(&is_unreachable))
     }
 
     /// Waits until all other watched nodes see `node` as a reachable member.
@@ -131,11 +132,11 @@ impl Members {
     /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn reachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (what, found) = (format!("{node} is a reachable member"), node.clone());
+        let (description, found) = (format!("{node} is a reachable member"), node.clone());
         let is_found = move |state: &ClusterState| {
             state.member(&found).is_some() && !state.unreachable().contains(&found)
         };
-        self.expect(what, Some(node), move |states| states.iter().all(&is_found))
+        self.expect(description, Some(node), move |states| states.iter().all(&is_found))
     }
 
     /// Waits until all watched nodes see `node` as the leader.
@@ -144,93 +145,94 @@ impl Members {
     /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn leader_is(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (what, leader) = (format!("{node} leads"), node.clone());
+        let (description, leader) = (format!("{node} leads"), node.clone());
         let is_leader = move |state: &ClusterState| state.leader() == Some(&leader);
-        self.expect(what, None, move |states| states.iter().all(&is_leader))
+        self.expect(description, None, move |states| states.iter().all(&is_leader))
     }
 
-    /// Waits until the predicate `is_so` holds for the state of every watched node.
+    /// Waits until the predicate `predicate` holds for the state of every watched node.
     ///
     /// The predicate is evaluated after each event, and once more at the timeout.
     ///
     /// # Panics
-    /// Panics on timeout, with `what` in the message. Panics immediately if no watched node is
+    /// Panics on timeout, with `description` in the message. Panics immediately if no watched node is
     /// left.
     #[track_caller]
     pub fn until(
         &mut self,
-        what: &str,
-        is_so: impl Fn(&ClusterState) -> bool,
+        description: &str,
+        predicate: impl Fn(&ClusterState) -> bool,
     ) -> impl Future<Output = ()> {
-        self.expect(what.to_owned(), None, move |states| states.iter().all(&is_so))
+        self.expect(description.to_owned(), None, move |states| states.iter().all(&predicate))
     }
 
-    /// Waits until `is_so` holds for the states of all watched nodes except `about`. Cancel safe.
+    /// Waits until `predicate` holds for the states of all watched nodes except `subject`. Cancel safe.
     #[track_caller]
     fn expect(
         &mut self,
-        what: String,
-        about: Option<&UniqueAddress>,
-        is_so: impl Fn(&[ClusterState]) -> bool,
+        description: String,
+        subject: Option<&UniqueAddress>,
+        predicate: impl Fn(&[ClusterState]) -> bool,
     ) -> impl Future<Output = ()> {
-        let (caller, about) = (Location::caller(), about.cloned());
+        let (caller, subject) = (Location::caller(), subject.cloned());
         async move {
-            let (start, about) = (Instant::now(), about.as_ref());
-            let come = tokio::time::timeout(self.limit, self.come(about, &is_so)).await;
-            let why = match come {
+            let (start, subject) = (Instant::now(), subject.as_ref());
+            let outcome =
+                tokio::time::timeout(self.limit, self.wait_until(subject, &predicate)).await;
+            let reason = match outcome {
                 Ok(Ok(())) => return,
-                Ok(Err(why)) => format!("{why}, after {:?}", start.elapsed()),
+                Ok(Err(reason)) => format!("{reason}, after {:?}", start.elapsed()),
                 // The state may have changed without an event.
-                Err(_) if is_so(&self.states(about)) => return,
+                Err(_) if predicate(&self.states(subject)) => return,
                 Err(_) => format!("not within {:?}", self.limit),
             };
-            panic!("{caller}: expected: {what}; {why}\n{}", self.standing().await);
+            panic!("{caller}: expected: {description}; {reason}\n{}", self.describe_views().await);
         }
     }
 
-    async fn come(
+    async fn wait_until(
         &mut self,
-        about: Option<&UniqueAddress>,
-        is_so: impl Fn(&[ClusterState]) -> bool,
+        subject: Option<&UniqueAddress>,
+        predicate: impl Fn(&[ClusterState]) -> bool,
     ) -> Result<(), &'static str> {
         loop {
             for watch in &mut self.watches {
                 watch.catch_up(&mut self.known);
             }
-            if about.is_some_and(|node| !self.known.contains(node)) {
+            if subject.is_some_and(|node| !self.known.contains(node)) {
                 return Err("it was never a member in the eyes of those that are watched");
             }
-            let states = self.states(about);
+            let states = self.states(subject);
             if states.is_empty() {
                 return Err("nobody is left to be asked");
             }
-            if is_so(&states) {
+            if predicate(&states) {
                 return Ok(());
             }
-            self.news(about).await;
+            self.next_event(subject).await;
         }
     }
 
-    /// Waits for an event from any watched node except `about`.
-    async fn news(&mut self, about: Option<&UniqueAddress>) {
-        let asked = self.watches.iter_mut().filter(|watch| watch.is_asked(about));
-        let mut told: Vec<_> = asked.map(|watch| Box::pin(watch.hear())).collect();
+    /// Waits for an event from any watched node except `subject`.
+    async fn next_event(&mut self, subject: Option<&UniqueAddress>) {
+        let relevant = self.watches.iter_mut().filter(|watch| watch.is_relevant(subject));
+        let mut receives: Vec<_> = relevant.map(|watch| Box::pin(watch.recv())).collect();
         // The first event suffices, because the other nodes' events are drained before the next
         // check.
         let first = std::future::poll_fn(|cx| {
-            let mut polled = told.iter_mut().map(|told| told.as_mut().poll(cx));
+            let mut polled = receives.iter_mut().map(|receive| receive.as_mut().poll(cx));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
         self.known.extend(first.await);
     }
 
-    fn states(&self, about: Option<&UniqueAddress>) -> Vec<ClusterState> {
-        let asked = self.watches.iter().filter(|watch| watch.is_asked(about));
-        asked.map(|watch| watch.cluster.state()).collect()
+    fn states(&self, subject: Option<&UniqueAddress>) -> Vec<ClusterState> {
+        let relevant = self.watches.iter().filter(|watch| watch.is_relevant(subject));
+        relevant.map(|watch| watch.cluster.state()).collect()
     }
 
     /// Formats each node's view and explanation for a panic message.
-    async fn standing(&self) -> String {
+    async fn describe_views(&self) -> String {
         let mut text = String::new();
         for watch in &self.watches {
             watch.describe(&mut text).await;
@@ -240,26 +242,26 @@ impl Members {
 }
 
 impl WatchedNode {
-    /// Returns whether this node's view counts for an expectation about the node `about`.
-    fn is_asked(&self, about: Option<&UniqueAddress>) -> bool {
-        !self.has_ended && about != Some(self.cluster.state().own())
+    /// Returns whether this node's view counts for an expectation about the node `subject`.
+    fn is_relevant(&self, subject: Option<&UniqueAddress>) -> bool {
+        !self.has_ended && subject != Some(self.cluster.state().own())
     }
 
     /// Drains pending events without waiting, and adds the mentioned members to `known`.
     fn catch_up(&mut self, known: &mut BTreeSet<UniqueAddress>) {
         let mut cx = Context::from_waker(Waker::noop());
         while !self.has_ended {
-            let Poll::Ready(members) = pin!(self.hear()).poll(&mut cx) else { return };
+            let Poll::Ready(members) = pin!(self.recv()).poll(&mut cx) else { return };
             known.extend(members);
         }
     }
 
     /// Waits for the node's next event or the end of the subscription, and returns the members that
     /// the event mentions. Cancel safe.
-    async fn hear(&mut self) -> Vec<UniqueAddress> {
-        let told = self.updates.next().await;
-        self.has_ended = told.is_none() || matches!(self.cluster.phase(), Phase::Stopped(_));
-        match told {
+    async fn recv(&mut self) -> Vec<UniqueAddress> {
+        let update = self.updates.next().await;
+        self.has_ended = update.is_none() || matches!(self.cluster.phase(), Phase::Stopped(_));
+        match update {
             Some(ClusterUpdate::Snapshot { state, .. }) => {
                 state.members().iter().map(|member| member.node().clone()).collect()
             }
@@ -273,14 +275,14 @@ impl WatchedNode {
     async fn describe(&self, text: &mut String) {
         let state = self.cluster.state();
         let members = state.members().iter().map(|member| {
-            let is_lost = state.unreachable().contains(member.node());
-            let mark = if is_lost { ", unreachable" } else { "" };
+            let is_unreachable = state.unreachable().contains(member.node());
+            let mark = if is_unreachable { ", unreachable" } else { "" };
             format!("    {} {}{mark}\n", member.node(), member.status())
         });
         let members: String = members.collect();
         // Writing to a `String` cannot fail.
         write!(text, "{} sees\n{members}", state.own()).ok();
-        match tokio::time::timeout(PATIENCE, self.cluster.explain()).await {
+        match tokio::time::timeout(EXPLAIN_TIMEOUT, self.cluster.explain()).await {
             Ok(Ok(explanation)) => {
                 let lines = explanation.to_string().replace('\n', "\n    ");
                 writeln!(text, "  because\n    {lines}").ok();
@@ -299,9 +301,9 @@ fn is_all_up(state: &ClusterState, count: usize) -> bool {
         && state.unreachable().is_empty()
 }
 
-debug_by!(Members, |it| watched: it.watches.len(), limit: it.limit);
+debug_by!(Members, |members| watched: members.watches.len(), limit: members.limit);
 
 /// The default timeout of an expectation.
-const USUAL: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for obtaining a node's explanation of its view.
-const PATIENCE: Duration = Duration::from_secs(1);
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(1);

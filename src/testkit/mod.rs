@@ -245,13 +245,13 @@ impl RecordingSink {
         deadline: Duration,
     ) -> Result<Vec<RecordedTell>, TooFew> {
         let is_possible = count <= self.shared.capacity;
-        if is_possible && tokio::time::timeout(deadline, self.until(count)).await.is_ok() {
+        if is_possible && tokio::time::timeout(deadline, self.wait_for_count(count)).await.is_ok() {
             return Ok(self.take());
         }
         Err(TooFew { wanted: count, recorded: self.len(), deadline })
     }
 
-    async fn until(&self, count: usize) {
+    async fn wait_for_count(&self, count: usize) {
         loop {
             let mut arrived = std::pin::pin!(self.shared.arrived.notified());
             // Enable the notification before reading the count, so that no arrival in between is
@@ -283,4 +283,4 @@ impl RemoteMessageSink for RecordingSink {
     }
 }
 
-debug_by!(RecordingSink, |it| recorded: it.len(), capacity: it.shared.capacity);
+debug_by!(RecordingSink, |sink| recorded: sink.len(), capacity: sink.shared.capacity);

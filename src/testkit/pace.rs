@@ -7,17 +7,17 @@ use tokio::time::Instant;
 
 /// Computes arrival times for one direction of a link. Bytes are never reordered.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct Pacer {
     /// The time at which transmission of the last byte finishes, given the bandwidth.
-    left_at: Instant,
+    sent_at: Instant,
     /// The arrival time of the last byte.
     due: Instant,
 }
 
-impl Pace {
+impl Pacer {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Self { left_at: now, due: now }
+        Self { sent_at: now, due: now }
     }
 
     /// Returns the arrival time of `length` bytes sent now: `delay` after their transmission
@@ -28,12 +28,12 @@ impl Pace {
         delay: Duration,
         bandwidth: Option<NonZeroU64>,
     ) -> Instant {
-        let takes = bandwidth.map_or(Duration::ZERO, |rate| {
+        let send_time = bandwidth.map_or(Duration::ZERO, |rate| {
             let nanos = u128::from(1_000_000_000_u32) * length as u128 / u128::from(rate.get());
             Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
         });
-        self.left_at = self.left_at.max(Instant::now()) + takes;
-        self.due = self.due.max(self.left_at + delay);
+        self.sent_at = self.sent_at.max(Instant::now()) + send_time;
+        self.due = self.due.max(self.sent_at + delay);
         self.due
     }
 }
@@ -55,7 +55,7 @@ impl InFlight {
     }
 
     /// Returns the bytes not yet delivered.
-    pub(super) fn rest(&self) -> &[u8] {
+    pub(super) fn remaining(&self) -> &[u8] {
         self.bytes.get(self.sent..).unwrap_or_default()
     }
 }
@@ -66,12 +66,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_leave_one_after_the_other_and_never_overtake() {
-        let (mut pace, now, ms) = (Pace::new(), Instant::now(), Duration::from_millis);
+        let (mut pacer, now, ms) = (Pacer::new(), Instant::now(), Duration::from_millis);
         let rate = NonZeroU64::new(1_000);
-        assert_eq!(pace.due(100, ms(50), rate), now + ms(150));
-        assert_eq!(pace.due(100, ms(20), rate), now + ms(220));
-        assert_eq!(pace.due(0, ms(0), None), now + ms(220), "not before what was sent earlier");
+        assert_eq!(pacer.due(100, ms(50), rate), now + ms(150));
+        assert_eq!(pacer.due(100, ms(20), rate), now + ms(220));
+        assert_eq!(pacer.due(0, ms(0), None), now + ms(220), "not before what was sent earlier");
         tokio::time::advance(ms(300)).await;
-        assert_eq!(pace.due(100, ms(0), rate), now + ms(400), "an idle line saves nothing up");
+        assert_eq!(pacer.due(100, ms(0), rate), now + ms(400), "an idle line saves nothing up");
     }
 }

@@ -34,12 +34,12 @@ use parking_lot::Mutex;
 /// ```
 #[derive(Debug)]
 pub struct Postgres {
-    programs: PathBuf,
-    folder: PathBuf,
+    bin_dir: PathBuf,
+    dir: PathBuf,
     /// The user and group IDs of the server's processes. Set if the tests run as root, because
     /// PostgreSQL refuses to run as root.
     user: Option<(u32, u32)>,
-    keeper: Mutex<Keeper>,
+    supervisor: Mutex<Supervisor>,
     /// The port number, which is part of the socket's file name.
     port: u16,
     databases: AtomicU32,
@@ -47,10 +47,10 @@ pub struct Postgres {
 
 /// A shell process that starts and stops the server, and runs until its standard input is closed.
 #[derive(Debug)]
-struct Keeper {
+struct Supervisor {
     child: Child,
-    orders: Option<ChildStdin>,
-    answers: BufReader<ChildStdout>,
+    stdin: Option<ChildStdin>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Postgres {
@@ -72,17 +72,17 @@ impl Postgres {
     /// # Errors
     /// Returns the same errors as [`start`](Self::start).
     pub fn start_with(settings: &[&str]) -> io::Result<Option<Self>> {
-        let Some(programs) = programs()? else { return Ok(None) };
+        let Some(bin_dir) = find_bin_dir()? else { return Ok(None) };
         let name = format!("tellwire-{:08x}", fastrand::u32(..));
-        let folder = env::temp_dir().join(name);
-        fs::create_dir(&folder)?;
+        let dir = env::temp_dir().join(name);
+        fs::create_dir(&dir)?;
         // The owner of the new directory shows whether this process runs as root.
-        let is_root = fs::metadata(&folder)?.uid() == 0;
-        let user = if is_root { user_of_server() } else { None };
+        let is_root = fs::metadata(&dir)?.uid() == 0;
+        let user = if is_root { server_user() } else { None };
         if let Some((user, group)) = user {
-            chown(&folder, Some(user), Some(group))?;
+            chown(&dir, Some(user), Some(group))?;
         }
-        let made = run(as_user(&programs.join("initdb"), user).current_dir(&folder).args([
+        let initialized = run(as_user(&bin_dir.join("initdb"), user).current_dir(&dir).args([
             "-D",
             "data",
             "-U",
@@ -94,37 +94,38 @@ impl Postgres {
             "trust",
             "-N",
         ]));
-        made.and_then(|_| Self::keep(programs, &folder, user, settings)).map(Some).inspect_err(
+        initialized.and_then(|_| Self::launch(bin_dir, &dir, user, settings)).map(Some).inspect_err(
             |_| {
-                drop(fs::remove_dir_all(&folder));
+                drop(fs::remove_dir_all(&dir));
             },
         )
     }
 
-    fn keep(
-        programs: PathBuf,
-        folder: &Path,
+    fn launch(
+        bin_dir: PathBuf,
+        dir: &Path,
         user: Option<(u32, u32)>,
         settings: &[&str],
     ) -> io::Result<Self> {
         // Members of the role `guarded` need a password. All other users are trusted.
         let rules = "local all +guarded scram-sha-256\nlocal all all trust\nhost all all 127.0.0.1/32 trust\n";
-        fs::write(folder.join("data/pg_hba.conf"), rules)?;
-        let mut keeper = as_user(Path::new("/bin/sh"), user);
-        keeper.current_dir(folder).args(["-c", KEEPER, "keeper"]);
-        keeper.arg(programs.join("postgres")).arg(folder);
-        keeper.args(settings.iter().flat_map(|setting| ["-c", setting]));
+        fs::write(dir.join("data/pg_hba.conf"), rules)?;
+        let mut supervisor = as_user(Path::new("/bin/sh"), user);
+        supervisor.current_dir(dir).args(["-c", SUPERVISOR_SCRIPT, "keeper"]);
+        supervisor.arg(bin_dir.join("postgres")).arg(dir);
+        supervisor.args(settings.iter().flat_map(|setting| ["-c", setting]));
         // Use a separate process group: Ctrl-C ends only the test, whose exit then stops the
         // server.
-        keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        let mut child = keeper.spawn()?;
-        let none = || io::Error::other("the shell has no pipes");
-        let answers = BufReader::new(child.stdout.take().ok_or_else(none)?);
-        let keeper = Keeper { orders: child.stdin.take(), child, answers };
-        let (folder, databases) = (folder.to_owned(), AtomicU32::new(0));
+        supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
+        let mut child = supervisor.spawn()?;
+        let no_pipes = || io::Error::other("the shell has no pipes");
+        let stdout = BufReader::new(child.stdout.take().ok_or_else(no_pipes)?);
+        let supervisor = Supervisor { stdin: child.stdin.take(), child, stdout };
+        let (dir, databases) = (dir.to_owned(), AtomicU32::new(0));
         let port = settings.iter().find_map(|setting| setting.strip_prefix("port="));
         let port = port.map_or(Ok(PORT), str::parse).map_err(io::Error::other)?;
-        let server = Self { programs, folder, user, keeper: Mutex::new(keeper), port, databases };
+        let server =
+            Self { bin_dir, dir, user, supervisor: Mutex::new(supervisor), port, databases };
         server.start_again()?;
         Ok(server)
     }
@@ -143,15 +144,15 @@ impl Postgres {
     /// `name:password`.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
-        let folder = self.folder.to_string_lossy().replace('/', "%2F");
+        let dir = self.dir.to_string_lossy().replace('/', "%2F");
         // Without a port in the URL, `PGPORT` would apply.
-        format!("postgres://{user}@{folder}:{}/{database}", self.port)
+        format!("postgres://{user}@{dir}:{}/{database}", self.port)
     }
 
     /// Returns the path of the server's Unix socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.join(format!(".s.PGSQL.{}", self.port))
+        self.dir.join(format!(".s.PGSQL.{}", self.port))
     }
 
     /// Executes SQL and returns the output, with a line per row and `|` between columns.
@@ -159,9 +160,9 @@ impl Postgres {
     /// # Errors
     /// Returns an error with the server's message if the SQL fails.
     pub fn run(&self, url: &str, sql: &str) -> io::Result<String> {
-        let mut psql = as_user(&self.programs.join("psql"), self.user);
+        let mut psql = as_user(&self.bin_dir.join("psql"), self.user);
         psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-c", sql, url]);
-        Ok(run(psql.current_dir(&self.folder))?.trim_end().to_owned())
+        Ok(run(psql.current_dir(&self.dir))?.trim_end().to_owned())
     }
 
     /// Kills the server to simulate a crash.
@@ -169,7 +170,7 @@ impl Postgres {
     /// # Errors
     /// Returns an error if the shell process that controls the server has exited.
     pub fn crash(&self) -> io::Result<()> {
-        self.keeper.lock().order("crash")
+        self.supervisor.lock().send("crash")
     }
 
     /// Restarts the server and waits until the server answers queries.
@@ -177,72 +178,73 @@ impl Postgres {
     /// # Errors
     /// Returns an error if the server does not answer within 60 s.
     pub fn start_again(&self) -> io::Result<()> {
-        let until = Instant::now() + TO_START;
+        let deadline = Instant::now() + START_TIMEOUT;
         let url = self.url("postgres", "postgres");
         loop {
             // Retry the start, because leftovers of the previous server may block the new server.
-            self.keeper.lock().order("start")?;
-            for _ in 0..LOOKS {
+            self.supervisor.lock().send("start")?;
+            for _ in 0..POLLS_PER_START {
                 match self.run(&url, "SELECT 1") {
                     Ok(_) => return Ok(()),
-                    Err(error) if Instant::now() > until => return Err(error),
-                    Err(_) => thread::sleep(LOOK_EVERY),
+                    Err(error) if Instant::now() > deadline => return Err(error),
+                    Err(_) => thread::sleep(POLL_INTERVAL),
                 }
             }
         }
     }
 }
 
-impl Keeper {
-    fn order(&mut self, what: &str) -> io::Result<()> {
-        let Some(orders) = &mut self.orders else { return Err(io::ErrorKind::BrokenPipe.into()) };
-        writeln!(orders, "{what}")?;
-        let mut answer = String::new();
-        match self.answers.read_line(&mut answer)? {
+impl Supervisor {
+    fn send(&mut self, command: &str) -> io::Result<()> {
+        let Some(stdin) = &mut self.stdin else { return Err(io::ErrorKind::BrokenPipe.into()) };
+        writeln!(stdin, "{command}")?;
+        let mut reply = String::new();
+        match self.stdout.read_line(&mut reply)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         // Closing the shell's input makes the shell stop the server and remove the directory.
-        self.orders = None;
+        self.stdin = None;
         drop(self.child.wait());
     }
 }
 
 /// Returns the directory of the PostgreSQL programs. Prefers the newest version among Debian's
 /// installations.
-fn programs() -> io::Result<Option<PathBuf>> {
-    let are_in = |folder: &PathBuf| {
-        ["postgres", "initdb", "psql"].iter().all(|it| folder.join(it).is_file())
+fn find_bin_dir() -> io::Result<Option<PathBuf>> {
+    let has_programs = |dir: &PathBuf| {
+        ["postgres", "initdb", "psql"].iter().all(|program| dir.join(program).is_file())
     };
-    if let Some(folder) = env::var_os(PROGRAMS).map(PathBuf::from) {
+    if let Some(dir) = env::var_os(BIN_DIR_VAR).map(PathBuf::from) {
         let missing = || {
-            let why = format!("{PROGRAMS}: {} lacks postgres, initdb or psql", folder.display());
-            io::Error::new(io::ErrorKind::NotFound, why)
+            let message =
+                format!("{BIN_DIR_VAR}: {} lacks postgres, initdb or psql", dir.display());
+            io::Error::new(io::ErrorKind::NotFound, message)
         };
-        return if are_in(&folder) { Ok(Some(folder)) } else { Err(missing()) };
+        return if has_programs(&dir) { Ok(Some(dir)) } else { Err(missing()) };
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let mut of_debian: Vec<_> = fs::read_dir("/usr/lib/postgresql")
+    let mut debian_dirs: Vec<_> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
         .filter_map(|version| Some(version.ok()?.path().join("bin")))
         .collect();
-    of_debian.sort_by_key(|folder| {
-        let version = folder.parent().and_then(Path::file_name).map(|name| name.to_string_lossy());
-        std::cmp::Reverse(version.and_then(|it| it.parse::<u32>().ok()))
+    debian_dirs.sort_by_key(|dir| {
+        let version = dir.parent().and_then(Path::file_name).map(|name| name.to_string_lossy());
+        std::cmp::Reverse(version.and_then(|version| version.parse::<u32>().ok()))
     });
-    let mut folders = env::split_paths(&path).chain(of_debian);
-    Ok(folders.find(are_in))
+    let mut dirs = env::split_paths(&path).chain(debian_dirs);
+    Ok(dirs.find(has_programs))
 }
 
 /// Returns the user and group IDs of the `postgres` user that Debian creates, falling back to the
 /// `nobody` user.
-fn user_of_server() -> Option<(u32, u32)> {
+fn server_user() -> Option<(u32, u32)> {
     let users = fs::read_to_string("/etc/passwd").ok()?;
     let ids = |name: &str| {
         let mut fields =
@@ -273,10 +275,10 @@ fn run(command: &mut Command) -> io::Result<String> {
 }
 
 /// The environment variable that specifies the directory of the PostgreSQL programs.
-const PROGRAMS: &str = "TELLWIRE_POSTGRES";
+const BIN_DIR_VAR: &str = "TELLWIRE_POSTGRES";
 /// A shell script that executes `start` and `crash` commands from standard input. At the end of
 /// input, the script stops the server and removes its directory.
-const KEEPER: &str = r#"
+const SUPERVISOR_SCRIPT: &str = r#"
     trap '' INT TERM HUP
     program=$1 folder=$2
     shift 2
@@ -295,7 +297,7 @@ const KEEPER: &str = r#"
 "#;
 /// The default PostgreSQL port.
 const PORT: u16 = 5_432;
-const TO_START: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of readiness polls before the server is started again.
-const LOOKS: u32 = 40;
+const POLLS_PER_START: u32 = 40;

@@ -66,7 +66,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
     /// Panics if no message arrives in time.
     #[track_caller]
     pub fn receive(&mut self) -> impl Future<Output = Delivery<M>> {
-        self.receive_within(USUAL)
+        self.receive_within(DEFAULT_TIMEOUT)
     }
 
     /// Waits up to `limit` for the next message, and returns the message with its sender and reply
@@ -98,7 +98,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
     where
         M: PartialEq,
     {
-        self.expect_within(expected, USUAL)
+        self.expect_within(expected, DEFAULT_TIMEOUT)
     }
 
     /// Asserts that the next message arrives within `limit` and equals `expected`. Returns the
@@ -134,15 +134,15 @@ impl<M: RemoteMessage + Debug> Probe<M> {
     pub fn expect_none(&mut self, time: Duration) -> impl Future<Output = ()> {
         let caller = std::panic::Location::caller();
         async move {
-            let until = Instant::now() + time;
-            match tokio::time::timeout_at(until, self.inbox.recv()).await {
+            let deadline = Instant::now() + time;
+            match tokio::time::timeout_at(deadline, self.inbox.recv()).await {
                 Err(_) => {}
                 Ok(Some(Delivery { message, .. })) => {
                     panic!("{caller}: {} got {message:?} and should get nothing", self.path)
                 }
                 // A stopped node delivers no more messages, but the caller expects the full time to
                 // elapse.
-                Ok(None) => tokio::time::sleep_until(until).await,
+                Ok(None) => tokio::time::sleep_until(deadline).await,
             }
         }
     }
@@ -166,22 +166,22 @@ impl<M: RemoteMessage + Debug> Probe<M> {
 /// ```
 ///
 /// # Panics
-/// Panics if the condition does not hold within `limit`, with `what` in the message.
+/// Panics if the condition does not hold within `limit`, with `description` in the message.
 #[track_caller]
 pub fn eventually(
-    what: &str,
+    description: &str,
     limit: Duration,
-    mut is_so: impl FnMut() -> bool,
+    mut condition: impl FnMut() -> bool,
 ) -> impl Future<Output = ()> {
     let caller = std::panic::Location::caller();
     async move {
-        let looking = async {
-            while !is_so() {
-                tokio::time::sleep(LOOK_EVERY).await;
+        let polling = async {
+            while !condition() {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(limit, looking).await.is_err() {
-            panic!("{caller}: it is not so within {limit:?} that {what}");
+        if tokio::time::timeout(limit, polling).await.is_err() {
+            panic!("{caller}: it is not so within {limit:?} that {description}");
         }
     }
 }
@@ -233,13 +233,15 @@ impl DeadLetters {
     pub fn expect(&mut self, reason: Reason) -> impl Future<Output = DeadLetter> {
         let caller = std::panic::Location::caller();
         async move {
-            match tokio::time::timeout(USUAL, self.letters.next()).await {
+            match tokio::time::timeout(DEFAULT_TIMEOUT, self.letters.next()).await {
                 Ok(Some(Observed::Item(letter))) if letter.reason == reason => letter,
                 Ok(other) => {
                     let found = describe(other);
                     panic!("{caller}: a dead letter for {reason} was expected, but {found}")
                 }
-                Err(_) => panic!("{caller}: no dead letter for {reason} within {USUAL:?}"),
+                Err(_) => {
+                    panic!("{caller}: no dead letter for {reason} within {DEFAULT_TIMEOUT:?}")
+                }
             }
         }
     }
@@ -252,13 +254,13 @@ impl DeadLetters {
     pub fn expect_none(&mut self, time: Duration) -> impl Future<Output = ()> {
         let caller = std::panic::Location::caller();
         async move {
-            let until = Instant::now() + time;
-            match tokio::time::timeout_at(until, self.letters.next()).await {
+            let deadline = Instant::now() + time;
+            match tokio::time::timeout_at(deadline, self.letters.next()).await {
                 Err(_) => {}
                 Ok(found @ Some(_)) => {
                     panic!("{caller}: no dead letter was expected, but {}", describe(found))
                 }
-                Ok(None) => tokio::time::sleep_until(until).await,
+                Ok(None) => tokio::time::sleep_until(deadline).await,
             }
         }
     }
@@ -276,10 +278,10 @@ fn describe(found: Option<Observed<DeadLetter>>) -> String {
     }
 }
 
-debug_by!(Probe<M>, |it| path: it.path.to_string());
+debug_by!(Probe<M>, |probe| path: probe.path.to_string());
 
 /// The capacity of a probe's mailbox, in messages.
 const CAPACITY: usize = 1_024;
 /// The default timeout of an expectation.
-const USUAL: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

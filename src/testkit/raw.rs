@@ -51,7 +51,7 @@ pub struct RawPeer {
     writer: Box<dyn AsyncWrite + Send + Unpin>,
     decoder: FrameDecoder,
     dictionary: Dictionary,
-    claims: UniqueAddress,
+    identity: UniqueAddress,
     node: Address,
 }
 
@@ -70,24 +70,24 @@ pub struct RawTell {
 }
 
 impl RawPeer {
-    /// Dials a node without sending any data. `claims` is the identity that this peer will present.
+    /// Dials a node without sending any data. `identity` is the identity that this peer will present.
     ///
     /// # Errors
     /// Returns the same errors as [`Transport::dial`].
     pub async fn dial(
         transport: &impl Transport,
         node: &Address,
-        claims: UniqueAddress,
+        identity: UniqueAddress,
     ) -> Result<Self, TransportError> {
-        Ok(Self::over(transport.dial(node).await?, node.clone(), claims))
+        Ok(Self::over(transport.dial(node).await?, node.clone(), identity))
     }
 
     /// Creates a peer on an open link, such as a link that the node has dialed.
     #[must_use]
-    pub fn over(link: Link, node: Address, claims: UniqueAddress) -> Self {
+    pub fn over(link: Link, node: Address, identity: UniqueAddress) -> Self {
         let (reader, writer) = link.split();
         let (decoder, dictionary) = (FrameDecoder::default(), Dictionary::new());
-        Self { reader, writer, decoder, dictionary, claims, node }
+        Self { reader, writer, decoder, dictionary, identity, node }
     }
 
     /// Completes a valid handshake as the dialer. Afterwards, tells can pass in both directions.
@@ -97,11 +97,11 @@ impl RawPeer {
     pub async fn join(&mut self) {
         self.send_hello().await;
         let mut activate = Vec::new();
-        in_order(encode_control(
+        expect_valid(encode_control(
             &ControlPdu::Activate { generation: 1, received: 0 },
             &mut activate,
         ));
-        let is_chooser = *self.claims.address() < self.node;
+        let is_chooser = *self.identity.address() < self.node;
         loop {
             match self.expect_control().await {
                 ControlPdu::Welcome(_) if is_chooser => self.send(&activate).await,
@@ -109,7 +109,7 @@ impl RawPeer {
                 ControlPdu::Activate { generation, .. } => {
                     let mut echo = Vec::new();
                     let pdu = ControlPdu::Activate { generation, received: 0 };
-                    in_order(encode_control(&pdu, &mut echo));
+                    expect_valid(encode_control(&pdu, &mut echo));
                     return self.send(&echo).await;
                 }
                 ControlPdu::Refuse(refusal) => panic!("the node refuses the handshake: {refusal}"),
@@ -125,14 +125,14 @@ impl RawPeer {
     /// Panics if the write fails or times out.
     pub async fn send_hello(&mut self) {
         let hello = Hello {
-            from: self.claims.clone(),
+            from: self.identity.clone(),
             to: self.node.clone(),
             limits: Limits { max_message: MAX_MESSAGE },
             registry: 0,
             seen: None,
         };
         let mut out = Vec::new();
-        in_order(encode_hello(&hello, versions(false), &mut out));
+        expect_valid(encode_hello(&hello, versions(false), &mut out));
         self.send(&out).await;
     }
 
@@ -141,7 +141,7 @@ impl RawPeer {
     /// # Panics
     /// Panics if the write fails or times out.
     pub async fn send(&mut self, bytes: &[u8]) {
-        let written = soon("the node to take bytes", self.writer.write_all(bytes)).await;
+        let written = with_timeout("the node to take bytes", self.writer.write_all(bytes)).await;
         if let Err(error) = written {
             panic!("the node does not take what is sent: {error}");
         }
@@ -155,7 +155,7 @@ impl RawPeer {
         let mut out = Vec::new();
         let mark = wire::begin(&mut out, kind);
         out.extend_from_slice(body);
-        in_order(wire::finish(&mut out, mark, usize::MAX));
+        expect_valid(wire::finish(&mut out, mark, usize::MAX));
         self.send(&out).await;
     }
 
@@ -166,7 +166,7 @@ impl RawPeer {
     pub async fn tell(&mut self, target: &str, wire_name: &str, payload: &[u8]) {
         let header = TellHeader::new(TextRef::Literal(target), TextRef::Literal(wire_name));
         let mut body = Vec::new();
-        in_order(header.encode(&mut body));
+        expect_valid(header.encode(&mut body));
         body.extend_from_slice(payload);
         self.send_frame(FrameKind::TELL, &body).await;
     }
@@ -176,7 +176,7 @@ impl RawPeer {
     /// # Panics
     /// Panics on timeout, or if the data is not a valid frame.
     pub async fn next_frame(&mut self) -> Option<(FrameKind, Vec<u8>)> {
-        soon("the node to send a frame", self.read_frame()).await
+        with_timeout("the node to send a frame", self.read_frame()).await
     }
 
     /// Reads until a frame of the given kind arrives, and returns its body.
@@ -189,7 +189,7 @@ impl RawPeer {
     pub async fn expect_frame(&mut self, kind: FrameKind) -> Vec<u8> {
         // Use a single timeout for all frames, because pings would keep resetting a per-frame
         // timeout.
-        soon(&format!("a frame of {kind:?}"), self.find_frame(kind)).await
+        with_timeout(&format!("a frame of {kind:?}"), self.find_frame(kind)).await
     }
 
     /// Reads until a tell arrives, in the same way as [`expect_frame`](Self::expect_frame).
@@ -198,8 +198,8 @@ impl RawPeer {
     /// Panics if a frame of another kind arrives, or if no tell arrives in time.
     pub async fn expect_tell(&mut self) -> RawTell {
         let body = self.expect_frame(FrameKind::TELL).await;
-        let (header, payload) = in_order(TellHeader::parse(&body));
-        let resolve = |text| in_order(self.dictionary.resolve(text)).to_owned();
+        let (header, payload) = expect_valid(TellHeader::parse(&body));
+        let resolve = |text| expect_valid(self.dictionary.resolve(text)).to_owned();
         RawTell {
             target: resolve(header.target),
             wire_name: resolve(header.manifest),
@@ -213,8 +213,8 @@ impl RawPeer {
     /// # Panics
     /// Panics if the node keeps the link open.
     pub async fn expect_end(&mut self) {
-        let to_the_end = async { while self.read_frame().await.is_some() {} };
-        soon("the node to end the link", to_the_end).await;
+        let drain = async { while self.read_frame().await.is_some() {} };
+        with_timeout("the node to end the link", drain).await;
     }
 
     async fn find_frame(&mut self, kind: FrameKind) -> Vec<u8> {
@@ -222,7 +222,7 @@ impl RawPeer {
             let Some((found, body)) = self.read_frame().await else {
                 panic!("the link ended where a frame of {kind:?} was due");
             };
-            self.learn(found, &body).await;
+            self.handle_frame(found, &body).await;
             match found {
                 found if found == kind => return body,
                 FrameKind::CONTROL | FrameKind::DEFINE => {}
@@ -237,15 +237,15 @@ impl RawPeer {
                 panic!("the link ended during the handshake");
             };
             if kind == FrameKind::CONTROL {
-                return in_order(decode_pdu(&body));
+                return expect_valid(decode_pdu(&body));
             }
         }
     }
 
-    async fn learn(&mut self, kind: FrameKind, body: &[u8]) {
+    async fn handle_frame(&mut self, kind: FrameKind, body: &[u8]) {
         if kind == FrameKind::DEFINE {
-            let define = in_order(Define::parse(body));
-            in_order(self.dictionary.define(define.id, define.text));
+            let define = expect_valid(Define::parse(body));
+            expect_valid(self.dictionary.define(define.id, define.text));
         } else if kind == FrameKind::CONTROL {
             if let Ok(ControlPdu::Ping { nonce, .. }) = decode_pdu(body) {
                 self.send_pong(nonce).await;
@@ -255,13 +255,13 @@ impl RawPeer {
 
     async fn send_pong(&mut self, nonce: u64) {
         let mut out = Vec::new();
-        in_order(encode_control(&ControlPdu::Pong { nonce, received: 0 }, &mut out));
+        expect_valid(encode_control(&ControlPdu::Pong { nonce, received: 0 }, &mut out));
         self.send(&out).await;
     }
 
     async fn read_frame(&mut self) -> Option<(FrameKind, Vec<u8>)> {
         loop {
-            if let Some(frame) = in_order(self.decoder.next_frame()) {
+            if let Some(frame) = expect_valid(self.decoder.next_frame()) {
                 return Some((frame.kind, frame.body.to_vec()));
             }
             match self.reader.read(self.decoder.space()).await {
@@ -273,23 +273,23 @@ impl RawPeer {
 }
 
 /// Unwraps `result`, and panics with a wire format message on error.
-fn in_order<T, E: fmt::Display>(result: Result<T, E>) -> T {
+fn expect_valid<T, E: fmt::Display>(result: Result<T, E>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => panic!("the script or the node breaks the format: {error}"),
     }
 }
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {PATIENCE:?} for {what}"),
+        Err(_) => panic!("waited {TIMEOUT:?} for {description}"),
     }
 }
 
-debug_by!(RawPeer, |it| claims: it.claims, node: it.node);
+debug_by!(RawPeer, |peer| identity: peer.identity, node: peer.node);
 
 /// The maximum message size that the peer advertises, in bytes.
 const MAX_MESSAGE: u32 = 1 << 20;
 /// The timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);

@@ -49,25 +49,25 @@ pub struct Subject {
 /// Panics if a check fails or times out. The message of a timeout names the check.
 pub async fn conforms(subject: Subject) {
     let subject = &subject;
-    within("bytes", bytes_travel_both_ways_in_order_and_intact(subject)).await;
-    within("end", a_dropped_link_ends_after_its_last_byte(subject)).await;
-    within("half", a_shut_down_writer_leaves_the_other_direction_open(subject)).await;
-    within("write", writing_to_a_dropped_link_fails(subject)).await;
-    within("slow", a_slow_reader_holds_its_writer_back(subject)).await;
-    within("port 0", port_zero_becomes_distinct_real_ports(subject)).await;
-    within("in use", a_taken_address_is_reported_as_such(subject)).await;
-    within("nobody", dialling_nobody_is_unreachable(subject)).await;
-    within("scheme", a_foreign_scheme_is_refused(subject)).await;
-    within("gone", accept_survives_diallers_that_go_away_at_once(subject)).await;
-    within("cancel", a_cancelled_accept_loses_no_link(subject)).await;
-    within("rebind", a_dropped_listener_gives_its_address_back(subject)).await;
-    within("many", fifty_links_work_at_once(subject)).await;
+    with_timeout("bytes", transfers_bytes_in_order_in_both_directions(subject)).await;
+    with_timeout("end", dropped_link_delivers_all_bytes_before_eof(subject)).await;
+    with_timeout("half", half_close_leaves_other_direction_open(subject)).await;
+    with_timeout("write", write_to_dropped_link_fails(subject)).await;
+    with_timeout("slow", slow_reader_applies_backpressure(subject)).await;
+    with_timeout("port 0", port_zero_binds_distinct_ports(subject)).await;
+    with_timeout("in use", bound_address_reports_address_in_use(subject)).await;
+    with_timeout("nobody", dial_without_listener_is_unreachable(subject)).await;
+    with_timeout("scheme", wrong_scheme_is_rejected(subject)).await;
+    with_timeout("gone", accept_survives_immediate_disconnects(subject)).await;
+    with_timeout("cancel", accept_is_cancel_safe(subject)).await;
+    with_timeout("rebind", dropped_listener_releases_address(subject)).await;
+    with_timeout("many", supports_fifty_concurrent_links(subject)).await;
 }
 
-async fn bytes_travel_both_ways_in_order_and_intact(subject: &Subject) {
+async fn transfers_bytes_in_order_in_both_directions(subject: &Subject) {
     let (near, far) = pair(subject).await;
     let ((mut near_in, mut near_out), (mut far_in, mut far_out)) = (near.split(), far.split());
-    let (up, down) = (noise(1 << 20, 1), noise(1 << 20, 2));
+    let (up, down) = (random_bytes(1 << 20, 1), random_bytes(1 << 20, 2));
     tokio::join!(
         write_in_odd_chunks(&mut near_out, &up),
         write_in_odd_chunks(&mut far_out, &down),
@@ -76,9 +76,9 @@ async fn bytes_travel_both_ways_in_order_and_intact(subject: &Subject) {
     );
 }
 
-async fn a_dropped_link_ends_after_its_last_byte(subject: &Subject) {
+async fn dropped_link_delivers_all_bytes_before_eof(subject: &Subject) {
     let ((near_in, mut near_out), (mut far_in, _far_out)) = open(subject).await;
-    let sent = noise(10_000, 3);
+    let sent = random_bytes(10_000, 3);
     near_out.write_all(&sent).await.unwrap();
     near_out.flush().await.unwrap();
     drop((near_in, near_out));
@@ -87,32 +87,32 @@ async fn a_dropped_link_ends_after_its_last_byte(subject: &Subject) {
     assert!(received == sent, "{} of {} bytes came", received.len(), sent.len());
 }
 
-async fn a_shut_down_writer_leaves_the_other_direction_open(subject: &Subject) {
+async fn half_close_leaves_other_direction_open(subject: &Subject) {
     let ((mut near_in, mut near_out), (mut far_in, mut far_out)) = open(subject).await;
     near_out.write_all(b"last words").await.unwrap();
     near_out.shutdown().await.unwrap();
-    let mut heard = Vec::new();
-    far_in.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, b"last words");
+    let mut received = Vec::new();
+    far_in.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, b"last words");
     far_out.write_all(b"understood").await.unwrap();
     expect_bytes(&mut near_in, b"understood").await;
 }
 
-async fn writing_to_a_dropped_link_fails(subject: &Subject) {
+async fn write_to_dropped_link_fails(subject: &Subject) {
     let (near, far) = pair(subject).await;
     drop(far);
     let (_near_in, mut near_out) = near.split();
-    let chunk = noise(64 * 1024, 4);
+    let chunk = random_bytes(64 * 1024, 4);
     // A write to a full pipe must also fail. If the write hangs, the check's timeout fails the
     // test.
     while near_out.write_all(&chunk).await.is_ok() {}
 }
 
-async fn a_slow_reader_holds_its_writer_back(subject: &Subject) {
+async fn slow_reader_applies_backpressure(subject: &Subject) {
     let ((_near_in, mut near_out), (mut far_in, _far_out)) = open(subject).await;
-    let chunk = noise(64 * 1024, 5);
+    let chunk = random_bytes(64 * 1024, 5);
     let mut accepted = 0;
-    while let Some(written) = write_now(&mut near_out, &chunk).await {
+    while let Some(written) = try_write(&mut near_out, &chunk).await {
         accepted += written;
         assert!(accepted < 64 << 20, "nothing bounds what is under way");
     }
@@ -130,7 +130,7 @@ async fn a_slow_reader_holds_its_writer_back(subject: &Subject) {
     written.unwrap();
 }
 
-async fn port_zero_becomes_distinct_real_ports(subject: &Subject) {
+async fn port_zero_binds_distinct_ports(subject: &Subject) {
     let first = listen(subject).await;
     let second = listen(subject).await;
     assert_ne!(first.endpoint().port(), 0);
@@ -139,7 +139,7 @@ async fn port_zero_becomes_distinct_real_ports(subject: &Subject) {
     assert_eq!(first.endpoint().with_port(0), subject.anywhere);
 }
 
-async fn a_taken_address_is_reported_as_such(subject: &Subject) {
+async fn bound_address_reports_address_in_use(subject: &Subject) {
     let mut first = listen(subject).await;
     let taken = first.endpoint().clone();
     match subject.transport.listen(&taken).await {
@@ -152,13 +152,13 @@ async fn a_taken_address_is_reported_as_such(subject: &Subject) {
 
 /// A transport that cannot detect the missing listener immediately may time out, or fail at the
 /// first read.
-async fn dialling_nobody_is_unreachable(subject: &Subject) {
+async fn dial_without_listener_is_unreachable(subject: &Subject) {
     match subject.transport.dial(&subject.nobody).await {
         Err(TransportError::Unreachable { endpoint, source }) => {
             assert_eq!(endpoint, subject.nobody.endpoint());
-            let is_known =
+            let is_expected =
                 |kind| matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut);
-            assert!(is_known(source.kind()), "{source:?}");
+            assert!(is_expected(source.kind()), "{source:?}");
         }
         Ok(link) => {
             let (mut reader, _writer) = link.split();
@@ -169,7 +169,7 @@ async fn dialling_nobody_is_unreachable(subject: &Subject) {
     }
 }
 
-async fn a_foreign_scheme_is_refused(subject: &Subject) {
+async fn wrong_scheme_is_rejected(subject: &Subject) {
     let scheme = subject.transport.scheme();
     assert_eq!(scheme, subject.anywhere.scheme());
     let listened = subject.transport.listen(&endpoint("pigeon://node:7")).await;
@@ -184,13 +184,13 @@ async fn a_foreign_scheme_is_refused(subject: &Subject) {
     }
 }
 
-async fn accept_survives_diallers_that_go_away_at_once(subject: &Subject) {
+async fn accept_survives_immediate_disconnects(subject: &Subject) {
     let mut listener = listen(subject).await;
-    let at = listener.endpoint().clone();
+    let bound = listener.endpoint().clone();
     for _ in 0..3 {
-        drop(dial(subject, &at).await);
+        drop(dial(subject, &bound).await);
     }
-    let mut patient = dial(subject, &at).await.split();
+    let mut client = dial(subject, &bound).await.split();
     let accepting = async {
         loop {
             let (mut reader, _writer) = listener.accept().await.unwrap().split();
@@ -199,21 +199,21 @@ async fn accept_survives_diallers_that_go_away_at_once(subject: &Subject) {
             }
         }
     };
-    let (written, byte) = tokio::join!(patient.1.write_all(b"!"), accepting);
+    let (written, byte) = tokio::join!(client.1.write_all(b"!"), accepting);
     written.unwrap();
     assert_eq!(byte, b'!');
 }
 
-async fn a_cancelled_accept_loses_no_link(subject: &Subject) {
+async fn accept_is_cancel_safe(subject: &Subject) {
     let mut listener = listen(subject).await;
-    let at = listener.endpoint().clone();
+    let bound = listener.endpoint().clone();
     tokio::select! {
         biased; // poll the accept future before dropping the future
         // An unrelated client may still be dialing the previous owner of the port.
-        stranger = listener.accept() => drop(stranger),
+        unrelated = listener.accept() => drop(unrelated),
         () = std::future::ready(()) => {}
     }
-    let (_reader, mut writer) = dial(subject, &at).await.split();
+    let (_reader, mut writer) = dial(subject, &bound).await.split();
     let accepting = async {
         let (mut reader, _writer) = listener.accept().await.unwrap().split();
         expect_bytes(&mut reader, b"still here").await;
@@ -222,19 +222,19 @@ async fn a_cancelled_accept_loses_no_link(subject: &Subject) {
     written.unwrap();
 }
 
-async fn a_dropped_listener_gives_its_address_back(subject: &Subject) {
+async fn dropped_listener_releases_address(subject: &Subject) {
     // Another process may bind the released port, so a single success in several rounds suffices.
     for _ in 0..5 {
         let mut listener = listen(subject).await;
-        let at = listener.endpoint().clone();
-        let _dialled = dial(subject, &at).await;
+        let bound = listener.endpoint().clone();
+        let _dialled = dial(subject, &bound).await;
         // The acceptor closes first, so with TCP the listener's port remains in `TIME_WAIT`.
         drop(listener.accept().await.unwrap());
         drop(listener);
-        match subject.transport.listen(&at).await {
-            Ok(mut again) => {
-                assert_eq!(again.endpoint(), &at);
-                let (_dialled, accepted) = tokio::join!(dial(subject, &at), again.accept());
+        match subject.transport.listen(&bound).await {
+            Ok(mut rebound) => {
+                assert_eq!(rebound.endpoint(), &bound);
+                let (_dialled, accepted) = tokio::join!(dial(subject, &bound), rebound.accept());
                 accepted.unwrap();
                 return;
             }
@@ -245,13 +245,13 @@ async fn a_dropped_listener_gives_its_address_back(subject: &Subject) {
     panic!("the address never came back");
 }
 
-async fn fifty_links_work_at_once(subject: &Subject) {
+async fn supports_fifty_concurrent_links(subject: &Subject) {
     let mut listener = listen(subject).await;
-    let at = listener.endpoint().clone();
+    let bound = listener.endpoint().clone();
     let mut clients = JoinSet::new();
     for number in 0..50 {
-        let dialling = dial_from(Arc::clone(&subject.transport), at.clone());
-        clients.spawn(async move { hear_own_echo(dialling.await, number).await });
+        let dialling = dial_from(Arc::clone(&subject.transport), bound.clone());
+        clients.spawn(async move { expect_echo(dialling.await, number).await });
     }
     // Keep all links open until the last link is accepted.
     let mut links = Vec::new();
@@ -270,10 +270,10 @@ async fn fifty_links_work_at_once(subject: &Subject) {
     }
 }
 
-async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+async fn with_timeout<T>(check: &str, work: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(CHECK_TIMEOUT, work).await {
         Ok(value) => value,
-        Err(_) => panic!("{what}: took longer than {PATIENCE:?}"),
+        Err(_) => panic!("{check}: took longer than {CHECK_TIMEOUT:?}"),
     }
 }
 
@@ -292,8 +292,8 @@ async fn dial_from(transport: Arc<dyn Transport>, to: Endpoint) -> Link {
 /// Returns both ends of a new link: the dialer's end, then the acceptor's end.
 async fn pair(subject: &Subject) -> (Link, Link) {
     let mut listener = listen(subject).await;
-    let at = listener.endpoint().clone();
-    let (near, far) = tokio::join!(dial(subject, &at), listener.accept());
+    let bound = listener.endpoint().clone();
+    let (near, far) = tokio::join!(dial(subject, &bound), listener.accept());
     (near, far.unwrap())
 }
 
@@ -309,12 +309,12 @@ async fn open(subject: &Subject) -> (Halves, Halves) {
 
 type Halves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
-async fn hear_own_echo(link: Link, number: u8) {
+async fn expect_echo(link: Link, number: u8) {
     let (mut reader, mut writer) = link.split();
-    let said = noise(1000, number);
-    writer.write_all(&said).await.unwrap();
+    let sent = random_bytes(1000, number);
+    writer.write_all(&sent).await.unwrap();
     writer.shutdown().await.unwrap();
-    expect_bytes(&mut reader, &said).await;
+    expect_bytes(&mut reader, &sent).await;
 }
 
 async fn echo(link: Link) {
@@ -337,12 +337,12 @@ async fn write_in_odd_chunks(writer: &mut (impl AsyncWrite + Unpin), mut bytes: 
 async fn expect_bytes(reader: &mut (impl AsyncRead + Unpin), expected: &[u8]) {
     let mut received = vec![0; expected.len()];
     reader.read_exact(&mut received).await.unwrap();
-    let differs = received.iter().zip(expected).position(|(got, want)| got != want);
-    assert_eq!(differs, None, "first byte that differs");
+    let mismatch = received.iter().zip(expected).position(|(got, want)| got != want);
+    assert_eq!(mismatch, None, "first byte that differs");
 }
 
 /// Writes as many bytes as possible without waiting. Returns `None` if the write would block.
-async fn write_now(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Option<usize> {
+async fn try_write(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Option<usize> {
     // Unconstrained, because an exhausted cooperative scheduling budget is indistinguishable from a
     // full pipe.
     let attempt = std::future::poll_fn(|cx| {
@@ -355,14 +355,14 @@ async fn write_now(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Opti
 }
 
 /// Returns pseudorandom bytes with a long period, so that a lost or repeated chunk is detected.
-fn noise(len: usize, seed: u8) -> Vec<u8> {
-    let mut generator = noise_generator(u64::from(seed));
+fn random_bytes(len: usize, seed: u8) -> Vec<u8> {
+    let mut generator = byte_generator(u64::from(seed));
     (0..len).map(|_| generator()).collect()
 }
 
 /// Returns a 64-bit linear congruential generator (Knuth's MMIX constants) that yields its top
 /// byte.
-fn noise_generator(mut state: u64) -> impl FnMut() -> u8 {
+fn byte_generator(mut state: u64) -> impl FnMut() -> u8 {
     move || {
         state =
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -379,4 +379,4 @@ fn address(text: &str) -> Address {
 }
 
 /// The timeout of each check. Generous, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ impl From<TransportError> for LinkError {
             TransportError::Unresolvable { .. } => Self::new(LinkErrorKind::Dns, &message),
             // The summary omits the endpoint.
             TransportError::Unreachable { source, .. } => classify_dial(source),
-            _ => or_kind(&error, LinkErrorKind::Other),
+            _ => embedded_or_new(&error, LinkErrorKind::Other),
         };
         classified.with_message(message)
     }
@@ -20,7 +20,7 @@ impl From<TransportError> for LinkError {
 
 /// Classifies the error of a connection attempt.
 pub(super) fn classify_dial(error: &io::Error) -> LinkError {
-    or_kind(error, LinkErrorKind::Connect)
+    embedded_or_new(error, LinkErrorKind::Connect)
 }
 
 /// Classifies the error of a read or a write.
@@ -30,13 +30,13 @@ pub(crate) fn classify(error: &io::Error) -> LinkError {
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => LinkErrorKind::Closed,
         _ => LinkErrorKind::Other,
     };
-    or_kind(error, kind).with_message(error.to_string())
+    embedded_or_new(error, kind).with_message(error.to_string())
 }
 
 /// Returns the [`LinkError`] that the transport embedded in `error` or its source chain. Otherwise
 /// creates an error of the given kind, or an authentication error if the message mentions
 /// credentials.
-fn or_kind(error: &(dyn Error + 'static), kind: LinkErrorKind) -> LinkError {
+fn embedded_or_new(error: &(dyn Error + 'static), kind: LinkErrorKind) -> LinkError {
     // The source of an `io::Error` is the source of its payload, not the payload itself.
     let mut chain = std::iter::successors(Some(error), |&error| match error.downcast_ref() {
         Some(error) => io::Error::get_ref(error).map(|payload| payload as &(dyn Error + 'static)),

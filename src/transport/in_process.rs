@@ -93,10 +93,10 @@ impl Transport for InProcessNetwork {
         Privacy::Local
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
+    async fn listen(&self, requested: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, requested.scheme())?;
         let (queue, incoming) = mpsc::channel(self.settings.accept_backlog.get());
-        let (endpoint, generation) = self.listeners().register(at, queue)?;
+        let (endpoint, generation) = self.listeners().register(requested, queue)?;
         let listeners = Arc::clone(&self.listeners);
         Ok(Box::new(InProcessListener { endpoint, generation, incoming, listeners }))
     }
@@ -120,7 +120,7 @@ impl Transport for InProcessNetwork {
     }
 }
 
-debug_by!(InProcessNetwork, |it| settings: it.settings, listeners: it.listeners().slots.len());
+debug_by!(InProcessNetwork, |network| settings: network.settings, listeners: network.listeners().slots.len());
 
 struct InProcessListener {
     endpoint: Endpoint,
@@ -148,7 +148,7 @@ impl Drop for InProcessListener {
     }
 }
 
-debug_by!(InProcessListener, |it| endpoint: it.endpoint);
+debug_by!(InProcessListener, |listener| endpoint: listener.endpoint);
 
 /// The listeners of one network, by endpoint.
 #[derive(Default)]
@@ -171,10 +171,11 @@ struct Slot {
 impl Listeners {
     fn register(
         &mut self,
-        at: &Endpoint,
+        requested: &Endpoint,
         queue: mpsc::Sender<Link>,
     ) -> Result<(Endpoint, u64), TransportError> {
-        let endpoint = if at.port() == 0 { self.with_free_port(at)? } else { at.clone() };
+        let endpoint =
+            if requested.port() == 0 { self.with_free_port(requested)? } else { requested.clone() };
         if self.slots.contains_key(&endpoint) {
             return Err(TransportError::AddressInUse { endpoint });
         }
@@ -184,14 +185,14 @@ impl Listeners {
         Ok((endpoint, generation))
     }
 
-    fn with_free_port(&mut self, at: &Endpoint) -> Result<Endpoint, TransportError> {
-        let taken = |port| self.slots.contains_key(&at.with_port(port));
+    fn with_free_port(&mut self, requested: &Endpoint) -> Result<Endpoint, TransportError> {
+        let taken = |port| self.slots.contains_key(&requested.with_port(port));
         let Some(port) = free_port_after(self.last_port, taken) else {
             let source = io::Error::new(io::ErrorKind::AddrNotAvailable, "no free port");
-            return Err(TransportError::Bind { endpoint: at.clone(), source });
+            return Err(TransportError::Bind { endpoint: requested.clone(), source });
         };
         self.last_port = port;
-        Ok(at.with_port(port))
+        Ok(requested.with_port(port))
     }
 
     fn find(&mut self, endpoint: &Endpoint) -> Option<(mpsc::Sender<Link>, u64)> {
@@ -208,8 +209,8 @@ impl Listeners {
 }
 
 fn free_port_after(last: u16, taken: impl Fn(u16) -> bool) -> Option<u16> {
-    let behind = last.max(FIRST_PORT - 1).checked_add(1).unwrap_or(FIRST_PORT);
-    (behind..=u16::MAX).chain(FIRST_PORT..behind).find(|port| !taken(*port))
+    let start = last.max(FIRST_PORT - 1).checked_add(1).unwrap_or(FIRST_PORT);
+    (start..=u16::MAX).chain(FIRST_PORT..start).find(|port| !taken(*port))
 }
 
 fn refused(endpoint: Endpoint, reason: &'static str) -> TransportError {

@@ -16,26 +16,26 @@ pub(crate) async fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketA
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let host = host.to_owned();
-    on_a_thread(move || Ok((host.as_str(), port).to_socket_addrs()?.collect())).await
+    run_detached(move || Ok((host.as_str(), port).to_socket_addrs()?.collect())).await
 }
 
 /// Runs a blocking function on a detached thread, which does not delay runtime shutdown.
-async fn on_a_thread<T: Send + 'static>(
-    ask: impl FnOnce() -> io::Result<T> + Send + 'static,
+async fn run_detached<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    static FREE: Semaphore = Semaphore::const_new(MOST_AT_ONCE);
-    let place = FREE.acquire().await.map_err(io::Error::other)?;
-    let (answer, answered) = oneshot::channel();
+    static PERMITS: Semaphore = Semaphore::const_new(MAX_CONCURRENT_LOOKUPS);
+    let permit = PERMITS.acquire().await.map_err(io::Error::other)?;
+    let (sender, receiver) = oneshot::channel();
     thread::Builder::new().name("tellwire-names".to_owned()).spawn(move || {
         // Sending fails only if the caller is no longer waiting.
-        drop(answer.send(ask()));
-        drop(place);
+        drop(sender.send(work()));
+        drop(permit);
     })?;
-    answered.await.map_err(io::Error::other)?
+    receiver.await.map_err(io::Error::other)?
 }
 
 /// The maximum number of concurrent lookups. Further lookups wait.
-const MOST_AT_ONCE: usize = 64;
+const MAX_CONCURRENT_LOOKUPS: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -45,23 +45,26 @@ mod tests {
 
     #[test]
     fn a_runtime_ends_while_a_name_server_does_not_answer() {
-        let (asked, is_asked) = mpsc::channel();
-        let (server, answer) = mpsc::channel::<()>();
+        let (started_tx, started_rx) = mpsc::channel();
+        let (response_tx, response_rx) = mpsc::channel::<()>();
         let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
-        runtime.spawn(on_a_thread(move || {
-            asked.send(()).unwrap();
-            answer.recv().map_err(io::Error::other)
+        runtime.spawn(run_detached(move || {
+            started_tx.send(()).unwrap();
+            response_rx.recv().map_err(io::Error::other)
         }));
-        is_asked.recv().unwrap();
+        started_rx.recv().unwrap();
         drop(runtime);
         // The lookup thread is still waiting after the runtime has shut down.
-        server.send(()).unwrap();
+        response_tx.send(()).unwrap();
     }
 
     #[tokio::test]
     async fn names_and_numbers_have_addresses() {
-        let here = lookup_host("localhost", 7).await.unwrap();
-        assert!(here.iter().all(|it| it.ip().is_loopback() && it.port() == 7) && !here.is_empty());
+        let addresses = lookup_host("localhost", 7).await.unwrap();
+        assert!(
+            addresses.iter().all(|address| address.ip().is_loopback() && address.port() == 7)
+                && !addresses.is_empty()
+        );
         assert_eq!(lookup_host("::1", 7).await.unwrap(), ["[::1]:7".parse().unwrap()]);
     }
 }

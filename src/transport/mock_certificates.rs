@@ -7,38 +7,39 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{
-    InProcessNetwork, Link, Listener, MayBe, PeerNames, Privacy, Proven, Transport, TransportError,
+    InProcessNetwork, Link, Listener, MayBe, PeerCertificate, PeerNames, Privacy, Transport,
+    TransportError,
 };
 use crate::address::{Address, Endpoint};
 
 /// A node's view of an in-process network, in which incoming peers present the certificate supplied
 /// by the test, if any.
 #[derive(Clone)]
-pub(crate) struct Certified {
+pub(crate) struct MockCertificates {
     net: InProcessNetwork,
-    shown: Shown,
+    next_certificate: NextCertificate,
 }
 
 /// A callback that returns the certificate of the next peer, if any.
-type Shown = Arc<dyn Fn() -> Option<Proven> + Send + Sync>;
+type NextCertificate = Arc<dyn Fn() -> Option<PeerCertificate> + Send + Sync>;
 
 /// Returns a client-only certificate that never expires.
-pub(crate) fn of_client() -> Proven {
+pub(crate) fn client_certificate() -> PeerCertificate {
     let (names, may_be, subject) = (Vec::new(), MayBe::Anybody, String::new());
-    Proven { names, may_be, is_of_client: true, subject, fault: Box::new(|| None) }
+    PeerCertificate { names, may_be, is_client_only: true, subject, revalidate: Box::new(|| None) }
 }
 
-impl Certified {
+impl MockCertificates {
     pub(crate) fn new(
         net: &InProcessNetwork,
-        shown: impl Fn() -> Option<Proven> + Send + Sync + 'static,
+        next_certificate: impl Fn() -> Option<PeerCertificate> + Send + Sync + 'static,
     ) -> Self {
-        Self { net: net.clone(), shown: Arc::new(shown) }
+        Self { net: net.clone(), next_certificate: Arc::new(next_certificate) }
     }
 }
 
 #[async_trait]
-impl Transport for Certified {
+impl Transport for MockCertificates {
     fn scheme(&self) -> &'static str {
         self.net.scheme()
     }
@@ -47,13 +48,16 @@ impl Transport for Certified {
         self.net.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        let listener = self.net.listen(at).await?;
-        Ok(Box::new(Door { listener, shown: Arc::clone(&self.shown) }))
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        let listener = self.net.listen(endpoint).await?;
+        Ok(Box::new(MockListener {
+            listener,
+            next_certificate: Arc::clone(&self.next_certificate),
+        }))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        if (self.shown)().is_some_and(|shown| shown.is_of_client) {
+        if (self.next_certificate)().is_some_and(|certificate| certificate.is_client_only) {
             let source = io::Error::other("the certificate of the peer is for clients alone");
             return Err(TransportError::Unreachable { endpoint: to.endpoint(), source });
         }
@@ -61,26 +65,26 @@ impl Transport for Certified {
     }
 }
 
-debug_by!(Certified, |it| it.net);
+debug_by!(MockCertificates, |transport| transport.net);
 
-struct Door {
+struct MockListener {
     listener: Box<dyn Listener>,
-    shown: Shown,
+    next_certificate: NextCertificate,
 }
 
 #[async_trait]
-impl Listener for Door {
+impl Listener for MockListener {
     fn endpoint(&self) -> &Endpoint {
         self.listener.endpoint()
     }
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
         let link = self.listener.accept().await?;
-        let Some(shown) = (self.shown)() else { return Ok(link) };
+        let Some(certificate) = (self.next_certificate)() else { return Ok(link) };
         let names = PeerNames::default();
-        names.note(shown);
+        names.record(certificate);
         Ok(link.with_peer_names(names))
     }
 }
 
-debug_by!(Door, |it| it.listener);
+debug_by!(MockListener, |mock| mock.listener);

@@ -54,7 +54,7 @@ pub use crate::link_error::{LinkError, LinkErrorKind};
 pub(crate) use classify::classify;
 pub use in_process::{InProcessNetwork, InProcessSettings};
 #[cfg(any(test, feature = "tls"))]
-pub(crate) use peer_names::Proven;
+pub(crate) use peer_names::PeerCertificate;
 pub use peer_names::{MayBe, PeerNames};
 #[cfg(feature = "quic")]
 pub use quic::Quic;
@@ -75,7 +75,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// plaintext traffic by accident.
     fn privacy(&self) -> Privacy;
 
-    /// Binds the endpoint `at` and starts queueing incoming links. Port 0 requests any free port.
+    /// Binds the endpoint `endpoint` and starts queueing incoming links. Port 0 requests any free port.
     ///
     /// This method is cancel safe: dropping the future leaves no endpoint bound.
     ///
@@ -84,7 +84,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// [`Bind`](TransportError::Bind) if binding fails for another reason,
     /// [`Unresolvable`](TransportError::Unresolvable) if the host name cannot be resolved, or
     /// [`WrongScheme`](TransportError::WrongScheme) if the scheme belongs to another transport.
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError>;
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError>;
 
     /// Opens a link to the node at `to`. The host name is resolved on every call.
     ///
@@ -97,7 +97,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// [`WrongScheme`](TransportError::WrongScheme) if the scheme belongs to another transport.
     async fn dial(&self, to: &Address) -> Result<Link, TransportError>;
 
-    /// Resolves the host name in `of` to its current addresses, without dialing. Returns an empty
+    /// Resolves the host name in `address` to its current addresses, without dialing. Returns an empty
     /// list if resolution fails.
     ///
     /// During cluster discovery, a node contacts every address of a seed, because a name can refer
@@ -105,26 +105,26 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// for transports without host names.
     ///
     /// There is no timeout, so callers must apply their own. This method is cancel safe.
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        vec![of.clone()]
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        vec![address.clone()]
     }
 
     /// Returns warnings about problems that will break links unless an operator acts, such as a
-    /// certificate that expires soon. `own` is the node's address.
+    /// certificate that expires soon. `address` is the node's address.
     ///
     /// A node calls this method every few seconds. The node logs each warning on first appearance
     /// and then at growing intervals, so a warning should not contain the current time. The default
     /// implementation returns no warnings.
-    fn concerns(&self, own: &Address) -> Vec<String> {
-        let _ = own;
+    fn concerns(&self, address: &Address) -> Vec<String> {
+        let _ = address;
         Vec::new()
     }
 
     /// Returns the [concerns](Self::concerns) as diagnostics with the code
     /// [`Code::NodeCertificate`]. Override this method to give them a cause.
-    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
-        let diagnostic = |concern| Diagnostic::new(Code::NodeCertificate, own, concern);
-        self.concerns(own).iter().map(diagnostic).collect()
+    fn diagnostics(&self, address: &Address) -> Vec<Diagnostic> {
+        let diagnostic = |concern| Diagnostic::new(Code::NodeCertificate, address, concern);
+        self.concerns(address).iter().map(diagnostic).collect()
     }
 
     /// Returns the reason why dialed peers treat this node as a client that cannot join a cluster,
@@ -207,17 +207,18 @@ impl Link {
         Self { is_local: host.to_canonical().is_loopback(), ..self }
     }
 
-    /// Records the remote IP address `host` and, if known, the local IP address `own` of the
+    /// Records the remote IP address `remote_ip` and, if known, the local IP address `local_ip` of the
     /// connection.
     ///
     /// Traffic to a machine's own address never leaves the machine, so the peer also counts as
     /// [local](Self::at_host) if both addresses are equal.
     #[cfg(feature = "tcp")]
     #[must_use]
-    pub(crate) fn between(self, own: Option<IpAddr>, host: IpAddr) -> Self {
-        let is_own = own.is_some_and(|own| own.to_canonical() == host.to_canonical());
-        let link = self.at_host(host);
-        Self { is_local: link.is_local || is_own, ..link }
+    pub(crate) fn with_ips(self, local_ip: Option<IpAddr>, remote_ip: IpAddr) -> Self {
+        let is_same_ip =
+            local_ip.is_some_and(|local_ip| local_ip.to_canonical() == remote_ip.to_canonical());
+        let link = self.at_host(remote_ip);
+        Self { is_local: link.is_local || is_same_ip, ..link }
     }
 
     /// Returns whether the other side is known to be on this machine.
@@ -255,7 +256,7 @@ impl Link {
     }
 }
 
-debug_by!(Link, |it| remote: it.remote);
+debug_by!(Link, |link| remote: link.remote);
 
 /// The confidentiality of a transport's links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -271,7 +272,7 @@ pub enum Privacy {
 
 /// The policy for where a node may use unencrypted transports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Plaintext {
+pub(crate) enum PlaintextPolicy {
     /// Plaintext is forbidden, even between processes on this machine.
     Nowhere,
     /// Plaintext is allowed on loopback only.
@@ -280,7 +281,7 @@ pub(crate) enum Plaintext {
     Anywhere,
 }
 
-impl Plaintext {
+impl PlaintextPolicy {
     /// Returns whether the policy allows `transport` to carry traffic to or from `host`.
     pub(crate) fn allows(self, transport: &dyn Transport, host: &str) -> bool {
         let is_allowed = match self {
@@ -292,7 +293,7 @@ impl Plaintext {
     }
 
     /// Returns the error message for an endpoint that the policy forbids dialing.
-    pub(crate) fn refusal(self, endpoint: &Endpoint) -> String {
+    pub(crate) fn refusal_message(self, endpoint: &Endpoint) -> String {
         let scheme = endpoint.scheme();
         match self {
             Self::Nowhere => format!(
@@ -307,7 +308,7 @@ impl Plaintext {
 }
 
 /// Returns a hint on how to enable the missing transport for `scheme`.
-pub(crate) fn how_to_add(scheme: &str) -> &'static str {
+pub(crate) fn missing_transport_hint(scheme: &str) -> &'static str {
     match scheme {
         "tcp" => "turn on the feature `tcp`",
         "tls" => "call `transport(Tls::new(identity))`, of the feature `tls`",
@@ -446,9 +447,10 @@ mod tests {
     #[cfg(feature = "tcp")]
     #[test]
     fn a_link_between_an_address_and_itself_is_one_within_the_machine() {
-        let is_local = |own: Option<&str>, host: &str| {
-            let link = Link::new(tokio::io::empty(), tokio::io::sink(), host);
-            link.between(own.map(|own| own.parse().unwrap()), host.parse().unwrap()).is_local()
+        let is_local = |local: Option<&str>, remote: &str| {
+            let link = Link::new(tokio::io::empty(), tokio::io::sink(), remote);
+            link.with_ips(local.map(|local| local.parse().unwrap()), remote.parse().unwrap())
+                .is_local()
         };
         assert!(is_local(Some("10.0.0.7"), "10.0.0.7"));
         assert!(is_local(Some("::ffff:10.0.0.7"), "10.0.0.7"));

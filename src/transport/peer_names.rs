@@ -12,22 +12,22 @@ use crate::address::Address;
 /// below `shop`, an IP address, or a URI such as `spiffe://shop/web`. The names are available once
 /// the first byte has been read from the link. All clones share the same state.
 #[derive(Clone, Default)]
-pub struct PeerNames(Arc<OnceLock<Proven>>);
+pub struct PeerNames(Arc<OnceLock<PeerCertificate>>);
 
 /// The verified contents of a peer's certificate.
-pub(crate) struct Proven {
+pub(crate) struct PeerCertificate {
     pub(crate) names: Vec<String>,
     pub(crate) may_be: MayBe,
     /// Whether the certificate is valid only for a client, and not for a node that accepts links.
-    pub(crate) is_of_client: bool,
+    pub(crate) is_client_only: bool,
     /// The certificate's subject. The subject never grants access.
     pub(crate) subject: String,
-    pub(crate) fault: FindFault,
+    pub(crate) revalidate: Revalidate,
 }
 
 /// A callback that revalidates the certificate and returns the reason for a rejection, if any. A
 /// certificate can expire, and its CA can be removed from the trusted set.
-pub(crate) type FindFault = Box<dyn Fn() -> Option<String> + Send + Sync>;
+pub(crate) type Revalidate = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The addresses that a peer is allowed to claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,20 +41,28 @@ pub enum MayBe {
 impl PeerNames {
     /// Records the peer's authenticated names. Only the first call has an effect.
     pub fn prove(&self, names: Vec<String>, may_be: MayBe) {
-        let (is_of_client, subject) = (false, String::new());
-        self.note(Proven { names, may_be, is_of_client, subject, fault: Box::new(|| None) });
+        let (is_client_only, subject) = (false, String::new());
+        self.record(PeerCertificate {
+            names,
+            may_be,
+            is_client_only,
+            subject,
+            revalidate: Box::new(|| None),
+        });
     }
 
     /// Records all verified details of the peer's certificate. Only the first call has an effect.
-    pub(crate) fn note(&self, proven: Proven) {
-        self.0.get_or_init(|| proven);
+    pub(crate) fn record(&self, certificate: PeerCertificate) {
+        self.0.get_or_init(|| certificate);
     }
 
     /// Describes the certificate's owner for logs, by its names or, if there are no names, by its
     /// subject.
-    pub(crate) fn owner(&self) -> String {
+    pub(crate) fn describe_owner(&self) -> String {
         match self.0.get() {
-            Some(Proven { names, subject, .. }) if names.is_empty() && !subject.is_empty() => {
+            Some(PeerCertificate { names, subject, .. })
+                if names.is_empty() && !subject.is_empty() =>
+            {
                 format!("the certificate of {subject}, without an alternative name that counts")
             }
             _ => self.to_string(),
@@ -62,38 +70,41 @@ impl PeerNames {
     }
 
     /// Returns whether the peer has presented a client-only certificate.
-    pub(crate) fn are_of_client(&self) -> bool {
-        self.0.get().is_some_and(|proven| proven.is_of_client)
+    pub(crate) fn is_client_only(&self) -> bool {
+        self.0.get().is_some_and(|certificate| certificate.is_client_only)
     }
 
     /// Returns the reason why the peer's certificate would now be rejected, or `None` if the
     /// certificate is still acceptable.
-    pub(crate) fn fault(&self) -> Option<String> {
-        (self.0.get()?.fault)()
+    pub(crate) fn revalidate(&self) -> Option<String> {
+        (self.0.get()?.revalidate)()
     }
 
     /// Returns whether the peer has presented a certificate, with or without names.
-    pub(crate) fn are_proved(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.0.get().is_some()
     }
 
     /// Returns the names, or an empty slice if the peer has not been authenticated yet.
     #[must_use]
     pub fn list(&self) -> &[String] {
-        self.0.get().map_or(&[], |proven| &proven.names)
+        self.0.get().map_or(&[], |certificate| &certificate.names)
     }
 
     /// Returns whether any name matches an entry of `allowed`. An entry is either an exact name or
     /// a prefix followed by `*`.
-    pub(crate) fn has(&self, allowed: &[String]) -> bool {
+    pub(crate) fn matches_any(&self, allowed: &[String]) -> bool {
         self.list().iter().any(|name| is_allowed(name, allowed))
     }
 
     /// Returns whether this certificate contains all names of the `earlier` certificate. If the
     /// earlier certificate has no names, compares the subjects instead.
-    pub(crate) fn succeed(&self, earlier: &Self) -> bool {
+    pub(crate) fn supersedes(&self, earlier: &Self) -> bool {
         match earlier.list() {
-            [] => self.0.get().map(|it| &it.subject) == earlier.0.get().map(|it| &it.subject),
+            [] => {
+                self.0.get().map(|certificate| &certificate.subject)
+                    == earlier.0.get().map(|certificate| &certificate.subject)
+            }
             names => names.iter().all(|name| self.list().contains(name)),
         }
     }
@@ -104,14 +115,14 @@ impl PeerNames {
     /// [client](crate::node::NodeBuilder::client), because such an address is never dialed.
     #[must_use]
     pub fn cover(&self, address: &Address) -> bool {
-        let Some(proven) = self.0.get() else { return false };
-        proven.may_be == MayBe::Anybody
+        let Some(certificate) = self.0.get() else { return false };
+        certificate.may_be == MayBe::Anybody
             || address.is_nowhere()
-            || proven.names.iter().any(|name| names_host(name, address.host()))
+            || certificate.names.iter().any(|name| matches_host(name, address.host()))
     }
 }
 
-debug_by!(PeerNames, |it| it.list());
+debug_by!(PeerNames, |names| names.list());
 
 impl fmt::Display for PeerNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -126,21 +137,22 @@ impl fmt::Display for PeerNames {
 /// ends in `*`.
 pub(crate) fn is_allowed(name: &str, allowed: &[String]) -> bool {
     allowed.iter().any(|allowed| {
-        allowed == name || allowed.strip_suffix('*').is_some_and(|begin| name.starts_with(begin))
+        allowed == name || allowed.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix))
     })
 }
 
 /// Returns whether a certificate name matches `host`. A wildcard must be the entire first label,
 /// and matches exactly one label.
-fn names_host(name: &str, host: &str) -> bool {
+fn matches_host(name: &str, host: &str) -> bool {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return name.parse() == Ok(ip);
     }
-    let below = |parent| host.split_once('.').is_some_and(|(_, rest)| same(rest, parent));
-    same(name, host) || name.strip_prefix("*.").is_some_and(below)
+    let is_child_of =
+        |parent| host.split_once('.').is_some_and(|(_, rest)| eq_ignore_case(rest, parent));
+    eq_ignore_case(name, host) || name.strip_prefix("*.").is_some_and(is_child_of)
 }
 
-fn same(one: &str, other: &str) -> bool {
+fn eq_ignore_case(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other)
 }
 
@@ -149,14 +161,14 @@ mod tests {
     use super::*;
 
     fn covers(names: &[&str], address: &str) -> bool {
-        let known = PeerNames::default();
-        known.prove(names.iter().map(ToString::to_string).collect(), MayBe::Named);
-        known.cover(&address.parse().unwrap())
+        let peer = PeerNames::default();
+        peer.prove(names.iter().map(ToString::to_string).collect(), MayBe::Named);
+        peer.cover(&address.parse().unwrap())
     }
 
     #[test]
     fn a_peer_may_be_whom_its_certificate_names() {
-        for (name, address, may_be) in [
+        for (name, address, expected) in [
             ("web-1.shop", "tls://Shop@web-1.shop:1", true),
             ("WEB-1.Shop", "tls://Shop@web-1.shop:1", true),
             ("web-1.shop", "tls://Shop@web-2.shop:1", false),
@@ -170,19 +182,19 @@ mod tests {
             ("spiffe://shop/web", "tls://Shop@web:1", false),
             ("shop", "tls://Shop@client-1.invalid:1", true),
         ] {
-            assert_eq!(covers(&[name], address), may_be, "{name} as {address}");
+            assert_eq!(covers(&[name], address), expected, "{name} as {address}");
         }
         assert!(!covers(&[], "tls://Shop@web:1"));
     }
 
     #[test]
     fn nothing_is_covered_before_it_is_proved_and_the_first_proof_counts() {
-        let (known, address) = (PeerNames::default(), "tls://Shop@web:1".parse().unwrap());
-        assert!(!known.cover(&address));
-        known.clone().prove(vec!["db".to_owned()], MayBe::Anybody);
-        known.prove(Vec::new(), MayBe::Named);
-        assert!(known.cover(&address));
-        assert_eq!(known.to_string(), "db");
+        let (peer, address) = (PeerNames::default(), "tls://Shop@web:1".parse().unwrap());
+        assert!(!peer.cover(&address));
+        peer.clone().prove(vec!["db".to_owned()], MayBe::Anybody);
+        peer.prove(Vec::new(), MayBe::Named);
+        assert!(peer.cover(&address));
+        assert_eq!(peer.to_string(), "db");
     }
 
     #[cfg(feature = "admin")]
@@ -192,10 +204,16 @@ mod tests {
             (vec![], "the certificate of CN=alice, without an alternative name that counts"),
             (vec!["alice.shop".to_owned()], "alice.shop"),
         ] {
-            let (known, subject) = (PeerNames::default(), "CN=alice".to_owned());
-            let (may_be, is_of_client) = (MayBe::Named, false);
-            known.note(Proven { names, may_be, is_of_client, subject, fault: Box::new(|| None) });
-            assert_eq!(known.owner(), owner);
+            let (peer, subject) = (PeerNames::default(), "CN=alice".to_owned());
+            let (may_be, is_client_only) = (MayBe::Named, false);
+            peer.record(PeerCertificate {
+                names,
+                may_be,
+                is_client_only,
+                subject,
+                revalidate: Box::new(|| None),
+            });
+            assert_eq!(peer.describe_owner(), owner);
         }
     }
 }

@@ -23,8 +23,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use self::{
-    happy_eyeballs::{Failures, Unanswered, no_addresses, race},
-    resolver::Names,
+    happy_eyeballs::{Failures, UnresponsiveAddresses, no_addresses, race},
+    resolver::Resolver,
 };
 use super::{Link, Listener, Privacy, Transport, TransportError, with_causes};
 use crate::address::{Address, Endpoint};
@@ -33,8 +33,8 @@ use crate::address::{Address, Endpoint};
 #[derive(Debug, Clone, Default)]
 pub struct TcpTransport {
     settings: TcpSettings,
-    names: Names,
-    unanswered: Unanswered,
+    resolver: Resolver,
+    unresponsive: UnresponsiveAddresses,
 }
 
 /// The socket options of a [`TcpTransport`].
@@ -124,15 +124,15 @@ impl TcpTransport {
     /// An address that is already in use ends the search, because binding another address of the
     /// same host name would give two nodes the same name.
     fn bind_first(&self, addresses: &[SocketAddr]) -> io::Result<TcpListener> {
-        let mut last = no_addresses();
+        let mut last_error = no_addresses();
         for address in addresses {
             match self.bind(*address) {
                 Ok(listener) => return Ok(listener),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
@@ -147,29 +147,30 @@ impl TcpTransport {
 
     async fn connect_first(&self, addresses: &[SocketAddr]) -> Result<TcpStream, Failures> {
         let connect = |address| async move {
-            self.unanswered.dialled(address);
+            self.unresponsive.record_attempt(address);
             let stream = self.connect(address).await?;
-            self.unanswered.answered(address);
+            self.unresponsive.record_success(address);
             Ok(stream)
         };
-        race(self.unanswered.order(addresses), connect).await
+        race(self.unresponsive.order(addresses), connect).await
     }
 
-    /// Listens on `at` without checking the scheme.
-    pub(super) async fn bind_to(&self, at: &Endpoint) -> Result<TcpAcceptor, TransportError> {
-        let addresses = self.look_up(at.host(), at.port()).await?;
-        let listener = self.bind_first(&addresses).map_err(|source| bind_error(at, source))?;
-        let bound = listener.local_addr().map_err(|source| bind_error(at, source))?;
+    /// Listens on `endpoint` without checking the scheme.
+    pub(super) async fn bind_to(&self, endpoint: &Endpoint) -> Result<TcpAcceptor, TransportError> {
+        let addresses = self.resolve(endpoint.host(), endpoint.port()).await?;
+        let listener =
+            self.bind_first(&addresses).map_err(|source| bind_error(endpoint, source))?;
+        let bound = listener.local_addr().map_err(|source| bind_error(endpoint, source))?;
         if bound.ip().is_loopback()
-            && at.host() != "localhost"
-            && at.host().parse::<IpAddr>().is_err()
+            && endpoint.host() != "localhost"
+            && endpoint.host().parse::<IpAddr>().is_err()
         {
             // Debian maps a machine's own host name to a loopback address in `/etc/hosts`.
-            let (host, ip) = (at.host(), bound.ip());
+            let (host, ip) = (endpoint.host(), bound.ip());
             tracing::warn!(host, %ip, "this name leads to this machine itself here, so no other can dial it");
         }
         let settings = self.settings.clone();
-        Ok(TcpAcceptor { endpoint: at.with_port(bound.port()), listener, settings })
+        Ok(TcpAcceptor { endpoint: endpoint.with_port(bound.port()), listener, settings })
     }
 
     /// Connects to `to` without checking the scheme.
@@ -177,34 +178,38 @@ impl TcpTransport {
         &self,
         to: &Address,
     ) -> Result<(TcpStream, SocketAddr), TransportError> {
-        let addresses = self.look_up(to.host(), to.port()).await?;
+        let addresses = self.resolve(to.host(), to.port()).await?;
         let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
         let connected = self.connect_first(&addresses).await;
-        let stream = connected.map_err(|failures| unreachable(failures.of(to.host())))?;
+        let stream = connected.map_err(|failures| unreachable(failures.into_error(to.host())))?;
         let remote = stream.peer_addr().map_err(unreachable)?;
         Ok((stream, remote))
     }
 
     /// Resolves a host name. A successful result contains at least one address.
-    pub(super) async fn look_up(
+    pub(super) async fn resolve(
         &self,
         host: &str,
         port: u16,
     ) -> Result<Vec<SocketAddr>, TransportError> {
-        let found = self.names.resolve(host, port).await.and_then(|found| only_here(host, found));
+        let found = self
+            .resolver
+            .resolve(host, port)
+            .await
+            .and_then(|found| restrict_localhost(host, found));
         found.map_err(|source| TransportError::Unresolvable { host: host.to_owned(), source })
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let connecting = self.settings.socket(address)?.connect(address);
-        let patience = self.settings.connect_timeout;
-        let late =
-            |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {patience:?}"));
-        let stream = tokio::time::timeout(patience, connecting).await.map_err(late)??;
+        let timeout = self.settings.connect_timeout;
+        let timed_out =
+            |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {timeout:?}"));
+        let stream = tokio::time::timeout(timeout, connecting).await.map_err(timed_out)??;
         if is_self_connected(&stream)? {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        self.settings.tune(&stream);
+        self.settings.set_options(&stream);
         Ok(stream)
     }
 }
@@ -219,9 +224,9 @@ impl Transport for TcpTransport {
         Privacy::Plaintext
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
-        Ok(Box::new(self.bind_to(at).await?))
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+        Ok(Box::new(self.bind_to(endpoint).await?))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -230,21 +235,27 @@ impl Transport for TcpTransport {
         Ok(link(stream, remote))
     }
 
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        let found = match self.look_up(of.host(), of.port()).await {
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        let found = match self.resolve(address.host(), address.port()).await {
             Ok(found) => found,
             Err(error) => {
-                let why = with_causes(&error);
-                tracing::debug!(%of, why, "a name without addresses");
+                let error = with_causes(&error);
+                tracing::debug!(%address, error, "a name without addresses");
                 return Vec::new();
             }
         };
-        let place = |at: SocketAddr| match at {
+        let to_address = |socket: SocketAddr| match socket {
             // An `Address` cannot hold the IPv6 zone that routing requires, so keep the host name.
-            SocketAddr::V6(at) if at.scope_id() != 0 => Some(of.clone()),
-            at => Address::new(of.scheme(), of.system(), &at.ip().to_string(), at.port()).ok(),
+            SocketAddr::V6(socket) if socket.scope_id() != 0 => Some(address.clone()),
+            socket => Address::new(
+                address.scheme(),
+                address.system(),
+                &socket.ip().to_string(),
+                socket.port(),
+            )
+            .ok(),
         };
-        found.into_iter().filter_map(place).collect()
+        found.into_iter().filter_map(to_address).collect()
     }
 }
 
@@ -265,12 +276,12 @@ impl TcpAcceptor {
                     // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses, which
                     // node addresses never use.
                     remote.set_ip(remote.ip().to_canonical());
-                    self.settings.tune(&stream);
+                    self.settings.set_options(&stream);
                     return Ok((stream, remote));
                 }
                 // The listener still works. The aborted connection has left the accept queue, so
                 // this loop cannot spin.
-                Err(error) if is_lost_dialler(&error) => {}
+                Err(error) if is_aborted_connection(&error) => {}
                 Err(source) => return Err(TransportError::Accept { source }),
             }
         }
@@ -307,36 +318,36 @@ impl TcpSettings {
     ///
     /// Failures are only logged, because they affect performance but not correctness. Some systems
     /// also report an error if the peer has just disconnected, which the first read detects anyway.
-    fn tune(&self, stream: &TcpStream) {
+    fn set_options(&self, stream: &TcpStream) {
         let socket = SockRef::from(stream);
-        note("nodelay", stream.set_nodelay(true));
-        if let Some(silence) = self.keepalive {
-            let silence = silence.clamp(Duration::from_secs(1), LONGEST_KEEPALIVE);
-            let probes = TcpKeepalive::new().with_time(silence).with_interval(silence);
-            note("keepalive", socket.set_tcp_keepalive(&probes));
+        log_option_error("nodelay", stream.set_nodelay(true));
+        if let Some(idle_time) = self.keepalive {
+            let idle_time = idle_time.clamp(Duration::from_secs(1), MAX_KEEPALIVE);
+            let probes = TcpKeepalive::new().with_time(idle_time).with_interval(idle_time);
+            log_option_error("keepalive", socket.set_tcp_keepalive(&probes));
         }
         #[cfg(target_os = "linux")]
         if let Some(unsent) = self.unsent {
-            note("unsent", socket.set_tcp_notsent_lowat(unsent.get()));
+            log_option_error("unsent", socket.set_tcp_notsent_lowat(unsent.get()));
         }
         #[cfg(target_os = "linux")]
         if let Some(timeout) = self.user_timeout {
-            let timeout = timeout.min(LONGEST_USER_TIMEOUT);
-            note("user_timeout", socket.set_tcp_user_timeout(Some(timeout)));
+            let timeout = timeout.min(MAX_USER_TIMEOUT);
+            log_option_error("user_timeout", socket.set_tcp_user_timeout(Some(timeout)));
         }
     }
 }
 
 /// Logs a failure to set a socket option. A failure does not prevent setting the other options.
-fn note(option: &str, set: io::Result<()>) {
-    if let Err(error) = set {
+fn log_option_error(option: &str, result: io::Result<()>) {
+    if let Err(error) = result {
         tracing::debug!(option, %error, "a socket option is not set");
     }
 }
 
 /// Removes non-loopback addresses from the results for `localhost`, regardless of the DNS response
 /// (RFC 6761, section 6.3), because nodes allow plaintext traffic to `localhost`.
-fn only_here(host: &str, mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
+fn restrict_localhost(host: &str, mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     if host == "localhost" {
         found.retain(|address| address.ip().to_canonical().is_loopback());
     }
@@ -344,18 +355,18 @@ fn only_here(host: &str, mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAdd
 }
 
 fn link(stream: TcpStream, remote: SocketAddr) -> Link {
-    let own = own_ip(&stream);
+    let ip = local_ip(&stream);
     let (reader, writer) = stream.into_split();
-    Link::new(reader, writer, remote.to_string()).between(own, remote.ip())
+    Link::new(reader, writer, remote.to_string()).with_ips(ip, remote.ip())
 }
 
 /// Returns the local IP address of the connection.
-pub(super) fn own_ip(stream: &TcpStream) -> Option<IpAddr> {
-    stream.local_addr().ok().map(|own| own.ip())
+pub(super) fn local_ip(stream: &TcpStream) -> Option<IpAddr> {
+    stream.local_addr().ok().map(|address| address.ip())
 }
 
-fn bind_error(at: &Endpoint, source: io::Error) -> TransportError {
-    let endpoint = at.clone();
+fn bind_error(endpoint: &Endpoint, source: io::Error) -> TransportError {
+    let endpoint = endpoint.clone();
     match source.kind() {
         io::ErrorKind::AddrInUse => TransportError::AddressInUse { endpoint },
         _ => TransportError::Bind { endpoint, source },
@@ -371,7 +382,7 @@ fn is_self_connected(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.local_addr()? == stream.peer_addr()?)
 }
 
-fn is_lost_dialler(error: &io::Error) -> bool {
+fn is_aborted_connection(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
@@ -381,10 +392,10 @@ const RECEIVE_BUFFER: NonZeroU32 = NonZeroU32::new(512 * 1024).unwrap();
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// The maximum keepalive time that Linux accepts.
-const LONGEST_KEEPALIVE: Duration = Duration::from_secs(32_767);
+const MAX_KEEPALIVE: Duration = Duration::from_secs(32_767);
 /// The maximum user timeout that Linux accepts: a 31-bit number of milliseconds.
 #[cfg(target_os = "linux")]
-const LONGEST_USER_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
+const MAX_USER_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 const ACCEPT_BACKLOG: NonZeroU32 = NonZeroU32::new(1024).unwrap();
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -401,8 +412,8 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::{
-        Names, TcpAcceptor, TcpSettings, TcpTransport, Transport, TransportError,
-        is_self_connected, resolver::tests::Scripted, with_causes,
+        Resolver, TcpAcceptor, TcpSettings, TcpTransport, Transport, TransportError,
+        is_self_connected, resolver::tests::MockLookup, with_causes,
     };
 
     const LOOPBACK: SocketAddr =
@@ -416,7 +427,7 @@ mod tests {
     }
 
     /// Reserves a port without listening on the port, for as long as the returned socket lives.
-    fn deaf_port() -> (TcpSocket, SocketAddr) {
+    fn reserve_port() -> (TcpSocket, SocketAddr) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(LOOPBACK).unwrap();
         let address = socket.local_addr().unwrap();
@@ -470,48 +481,49 @@ mod tests {
     #[tokio::test]
     async fn a_dead_address_does_not_hide_the_next_one() {
         let transport = TcpTransport::new();
-        let (_held, dead) = deaf_port();
+        let (_held, dead) = reserve_port();
         let (_acceptor, live) = acceptor(&transport);
         let stream = transport.connect_first(&[dead, live]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), live);
-        let error = transport.connect_first(&[dead]).await.unwrap_err().of("127.0.0.1");
+        let error = transport.connect_first(&[dead]).await.unwrap_err().into_error("127.0.0.1");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]
     async fn a_failed_dial_says_for_each_address_of_a_name_what_the_system_says() {
         let transport = with_hosts(&[[127, 0, 0, 1], [127, 0, 0, 2]], Duration::ZERO);
-        let (_held, dead) = deaf_port();
+        let (_held, dead) = reserve_port();
         let to = format!("tcp://Shop@web:{}", dead.port()).parse().unwrap();
         let error = with_causes(&transport.dial(&to).await.unwrap_err());
         for host in ["127.0.0.1", "127.0.0.2"] {
-            let said = format!("{host}:{}: Connection refused", dead.port());
-            assert!(error.contains(&said), "{error}");
+            let expected = format!("{host}:{}: Connection refused", dead.port());
+            assert!(error.contains(&expected), "{error}");
         }
     }
 
     #[tokio::test]
     async fn localhost_never_leads_to_another_machine() {
         let to: crate::Address = "tcp://Shop@localhost:2551".parse().unwrap();
-        let lying = with_hosts(&[[203, 0, 113, 1]], Duration::ZERO);
+        let spoofed = with_hosts(&[[203, 0, 113, 1]], Duration::ZERO);
         // Every dial starts with this lookup.
-        let refused = lying.look_up(to.host(), to.port()).await.unwrap_err();
+        let refused = spoofed.resolve(to.host(), to.port()).await.unwrap_err();
         assert!(matches!(refused, TransportError::Unresolvable { .. }), "{refused}");
         assert!(matches!(
-            lying.listen(&to.endpoint()).await.unwrap_err(),
+            spoofed.listen(&to.endpoint()).await.unwrap_err(),
             TransportError::Unresolvable { .. }
         ));
-        assert_eq!(lying.places(&to).await, []);
-        let half = with_hosts(&[[203, 0, 113, 1], [127, 0, 0, 1]], Duration::ZERO);
-        assert_eq!(half.look_up("localhost", 7).await.unwrap(), [([127, 0, 0, 1], 7).into()]);
+        assert_eq!(spoofed.places(&to).await, []);
+        let mixed = with_hosts(&[[203, 0, 113, 1], [127, 0, 0, 1]], Duration::ZERO);
+        assert_eq!(mixed.resolve("localhost", 7).await.unwrap(), [([127, 0, 0, 1], 7).into()]);
     }
 
     #[tokio::test]
     async fn a_link_local_address_keeps_its_zone() {
         let zoned = SocketAddr::V6(SocketAddrV6::new("fe80::1".parse().unwrap(), 0, 0, 7));
-        let names = Names::new(Scripted { addresses: vec![zoned], ..Scripted::default() });
-        let transport = TcpTransport { names, ..TcpTransport::new() };
-        let found = transport.look_up("printer", 2551).await.unwrap();
+        let resolver =
+            Resolver::new(MockLookup { addresses: vec![zoned], ..MockLookup::default() });
+        let transport = TcpTransport { resolver, ..TcpTransport::new() };
+        let found = transport.resolve("printer", 2551).await.unwrap();
         assert_eq!(found[0].to_string(), "[fe80::1%7]:2551");
         // An `Address` cannot express the zone, so the host name is returned unchanged.
         let to = "tcp://Shop@printer:2551".parse().unwrap();
@@ -521,8 +533,8 @@ mod tests {
     /// Returns a transport whose resolver returns `hosts` for every name, after `delay`.
     fn with_hosts(hosts: &[[u8; 4]], delay: Duration) -> TcpTransport {
         let addresses = hosts.iter().map(|host| (*host, 0).into()).collect();
-        let names = Names::new(Scripted { addresses, delay, ..Scripted::default() });
-        TcpTransport { names, ..TcpTransport::new() }
+        let resolver = Resolver::new(MockLookup { addresses, delay, ..MockLookup::default() });
+        TcpTransport { resolver, ..TcpTransport::new() }
     }
 
     #[tokio::test]
@@ -531,11 +543,11 @@ mod tests {
         let (_acceptor, live) = acceptor(&transport);
         let to = format!("tcp://Shop@web:{}", live.port()).parse().unwrap();
         assert_eq!(transport.dial(&to).await.unwrap().remote(), live.to_string());
-        let places = transport.places(&to).await;
-        let hosts: Vec<_> = places.iter().map(|place| place.host()).collect();
+        let addresses = transport.places(&to).await;
+        let hosts: Vec<_> = addresses.iter().map(|address| address.host()).collect();
         assert_eq!(hosts, ["127.0.0.2", "127.0.0.1"]);
         let dead = ([127, 0, 0, 2], live.port()).into();
-        assert_eq!(transport.unanswered.order(&[dead, live]), [live, dead]);
+        assert_eq!(transport.unresponsive.order(&[dead, live]), [live, dead]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -565,16 +577,16 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_socket_connected_to_itself_is_recognised() {
-        let (socket, own) = deaf_port();
-        let stream = socket.connect(own).await.unwrap();
+        let (socket, address) = reserve_port();
+        let stream = socket.connect(address).await.unwrap();
         assert!(is_self_connected(&stream).unwrap());
     }
 
     #[tokio::test]
     async fn who_calls_over_ipv4_has_such_an_address_whatever_the_node_listens_on() {
-        let both = TcpTransport::default().listen(&"tcp://[::]:0".parse().unwrap()).await;
+        let dual_stack = TcpTransport::default().listen(&"tcp://[::]:0".parse().unwrap()).await;
         // Some machines do not support IPv6.
-        let Ok(mut listener) = both else { return };
+        let Ok(mut listener) = dual_stack else { return };
         let caller =
             super::TcpStream::connect(("127.0.0.1", listener.endpoint().port())).await.unwrap();
         let link = listener.accept().await.unwrap();

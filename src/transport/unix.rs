@@ -38,18 +38,18 @@ use crate::address::{Address, Endpoint};
 /// A transport over Unix domain sockets.
 #[derive(Debug, Clone)]
 pub struct UnixSockets {
-    folder: PathBuf,
+    directory: PathBuf,
     mode: u32,
 }
 
 impl UnixSockets {
-    /// Creates a transport for nodes whose sockets are in the directory `folder`. By default, only
+    /// Creates a transport for nodes whose sockets are in the directory `directory`. By default, only
     /// processes of the same user can connect.
     ///
     /// If the directory or any of its ancestors is world-writable, the transport rejects outgoing
     /// links unless the listening process belongs to the same user or to root.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into(), mode: 0o600 }
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into(), mode: 0o600 }
     }
 
     /// Sets the permissions of this node's socket file. The default is `0o600`; `0o660` also lets
@@ -63,30 +63,33 @@ impl UnixSockets {
     }
 
     fn path(&self, host: &str, port: u16) -> PathBuf {
-        self.folder.join(format!("{host}-{port}.sock"))
+        self.directory.join(format!("{host}-{port}.sock"))
     }
 
     /// Binds the socket for the endpoint's port, or for the first free port if the port is 0.
-    fn bind(&self, at: &Endpoint) -> io::Result<Acceptor> {
-        let ports = if at.port() == 0 { 1..=u16::MAX } else { at.port()..=at.port() };
-        let mut taken = ErrorKind::AddrInUse.into();
+    fn bind(&self, endpoint: &Endpoint) -> io::Result<Acceptor> {
+        let ports =
+            if endpoint.port() == 0 { 1..=u16::MAX } else { endpoint.port()..=endpoint.port() };
+        let mut last_error = ErrorKind::AddrInUse.into();
         for port in ports {
-            let path = self.path(at.host(), port);
+            let path = self.path(endpoint.host(), port);
             match bind(&path, self.mode) {
                 Ok(listener) => {
                     // Create the acceptor first, so that its `Drop` removes the file if setting the
                     // permissions fails.
-                    let acceptor = Acceptor { endpoint: at.with_port(port), listener, path };
+                    let acceptor = Acceptor { endpoint: endpoint.with_port(port), listener, path };
                     fs::set_permissions(&acceptor.path, Permissions::from_mode(self.mode))?;
                     return Ok(acceptor);
                 }
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
                     // Log the details, because callers match on the error kind and `AddressInUse`
                     // has no field for a reason.
-                    if let Some(why) = (at.port() != 0).then(|| in_the_way(&path)).flatten() {
-                        tracing::warn!("{why}");
+                    if let Some(reason) =
+                        (endpoint.port() != 0).then(|| describe_occupant(&path)).flatten()
+                    {
+                        tracing::warn!("{reason}");
                     }
-                    taken = error;
+                    last_error = error;
                 }
                 Err(error) => {
                     return Err(io::Error::new(
@@ -96,7 +99,7 @@ impl UnixSockets {
                 }
             }
         }
-        Err(taken)
+        Err(last_error)
     }
 }
 
@@ -110,30 +113,31 @@ impl Transport for UnixSockets {
         Privacy::Local
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
-        let acceptor = self.bind(at).map_err(|source| match source.kind() {
-            ErrorKind::AddrInUse => TransportError::AddressInUse { endpoint: at.clone() },
-            _ => TransportError::Bind { endpoint: at.clone(), source },
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+        let acceptor = self.bind(endpoint).map_err(|source| match source.kind() {
+            ErrorKind::AddrInUse => TransportError::AddressInUse { endpoint: endpoint.clone() },
+            _ => TransportError::Bind { endpoint: endpoint.clone(), source },
         })?;
         Ok(Box::new(acceptor))
     }
 
-    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        TransportError::check_scheme(SCHEME, to.scheme())?;
-        let path = self.path(to.host(), to.port());
-        let dialled = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
+    async fn dial(&self, address: &Address) -> Result<Link, TransportError> {
+        TransportError::check_scheme(SCHEME, address.scheme())?;
+        let path = self.path(address.host(), address.port());
+        let connected = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
-                let why = format!("there is no {}", path.display());
-                io::Error::new(ErrorKind::ConnectionRefused, why)
+                let reason = format!("there is no {}", path.display());
+                io::Error::new(ErrorKind::ConnectionRefused, reason)
             }
             kind => io::Error::new(kind, format!("{}: {error}", path.display())),
         });
-        let checked = dialled.and_then(|dialled| {
-            self.check(&path, dialled.peer_cred()?.into(), own()?)?;
-            Ok(dialled)
+        let checked = connected.and_then(|stream| {
+            self.check_owner(&path, stream.peer_cred()?.into(), current_owner()?)?;
+            Ok(stream)
         });
-        let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
+        let unreachable =
+            |source| TransportError::Unreachable { endpoint: address.endpoint(), source };
         Ok(link(checked.map_err(unreachable)?))
     }
 }
@@ -141,17 +145,21 @@ impl Transport for UnixSockets {
 impl UnixSockets {
     /// Rejects a listener that may be impersonating a node: a process of an untrusted user, with a
     /// socket in or below a world-writable directory.
-    fn check(&self, path: &Path, listener: Owner, own: Owner) -> io::Result<()> {
-        let is_own = [ROOT, own.user].contains(&listener.user);
-        let is_of_group = self.mode & GROUP != 0 && listener.group == own.group;
-        if is_own || is_of_group || self.mode & OTHERS != 0 || !is_open(&self.folder)? {
+    fn check_owner(&self, path: &Path, listener: Owner, current: Owner) -> io::Result<()> {
+        let is_trusted_user = [ROOT_UID, current.user].contains(&listener.user);
+        let is_trusted_group = self.mode & GROUP_BITS != 0 && listener.group == current.group;
+        if is_trusted_user
+            || is_trusted_group
+            || self.mode & OTHERS_BITS != 0
+            || !is_world_writable(&self.directory)?
+        {
             return Ok(());
         }
         let (path, user) = (path.display(), listener.user);
-        let why = format!(
+        let reason = format!(
             "{path} is of user {user}, and everybody may make files in its folder, or in one above it"
         );
-        Err(io::Error::new(ErrorKind::PermissionDenied, why))
+        Err(io::Error::new(ErrorKind::PermissionDenied, reason))
     }
 }
 
@@ -163,21 +171,21 @@ struct Owner {
 }
 
 impl From<UCred> for Owner {
-    fn from(process: UCred) -> Self {
-        Self { user: process.uid(), group: process.gid() }
+    fn from(credentials: UCred) -> Self {
+        Self { user: credentials.uid(), group: credentials.gid() }
     }
 }
 
 /// Returns the user and group of this process, read from the peer credentials of a socket pair.
-fn own() -> io::Result<Owner> {
+fn current_owner() -> io::Result<Owner> {
     Ok(UnixStream::pair()?.0.peer_cred()?.into())
 }
 
-/// Returns whether `folder` or any of its ancestors is world-writable. A writable ancestor would
+/// Returns whether `directory` or any of its ancestors is world-writable. A writable ancestor would
 /// let any user replace the directory.
-fn is_open(folder: &Path) -> io::Result<bool> {
-    for folder in folder.canonicalize()?.ancestors() {
-        if folder.metadata()?.permissions().mode() & OTHERS_WRITE != 0 {
+fn is_world_writable(directory: &Path) -> io::Result<bool> {
+    for directory in directory.canonicalize()?.ancestors() {
+        if directory.metadata()?.permissions().mode() & OTHERS_WRITE_BIT != 0 {
             return Ok(true);
         }
     }
@@ -218,8 +226,8 @@ impl Drop for Acceptor {
 /// Binds a listener to `path`, replacing a stale socket file left by a killed process.
 fn bind(path: &Path, mode: u32) -> io::Result<UnixListener> {
     match listen(path, mode) {
-        Err(error) if error.kind() == ErrorKind::AddrInUse && is_abandoned(path) => {
-            clear(path)?;
+        Err(error) if error.kind() == ErrorKind::AddrInUse && is_stale(path) => {
+            remove_stale(path)?;
             listen(path, mode)
         }
         bound => bound,
@@ -244,18 +252,18 @@ fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
 ///
 /// If two nodes start simultaneously, the other node may already have replaced the file. The file
 /// is therefore renamed, checked again, and restored if a process is listening.
-fn clear(path: &Path) -> io::Result<()> {
-    let aside = path.with_extension(format!("{:x}", std::process::id()));
-    fs::rename(path, &aside)?;
-    let is_abandoned = is_abandoned(&aside);
-    if !is_abandoned {
-        fs::hard_link(&aside, path)?;
+fn remove_stale(path: &Path) -> io::Result<()> {
+    let renamed = path.with_extension(format!("{:x}", std::process::id()));
+    fs::rename(path, &renamed)?;
+    let is_stale = is_stale(&renamed);
+    if !is_stale {
+        fs::hard_link(&renamed, path)?;
     }
-    fs::remove_file(&aside)?;
-    if is_abandoned { Ok(()) } else { Err(ErrorKind::AddrInUse.into()) }
+    fs::remove_file(&renamed)?;
+    if is_stale { Ok(()) } else { Err(ErrorKind::AddrInUse.into()) }
 }
 
-fn is_abandoned(path: &Path) -> bool {
+fn is_stale(path: &Path) -> bool {
     let is_socket = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
     let is_refused = |error: io::Error| error.kind() == ErrorKind::ConnectionRefused;
     is_socket && Blocking::connect(path).is_err_and(is_refused)
@@ -263,16 +271,18 @@ fn is_abandoned(path: &Path) -> bool {
 
 /// Describes the file that occupies a socket path. Returns `None` if a process of the current user
 /// is listening there.
-fn in_the_way(path: &Path) -> Option<String> {
+fn describe_occupant(path: &Path) -> Option<String> {
     let file = path.symlink_metadata().ok()?;
-    let what = match file.file_type().is_socket().then(|| Blocking::connect(path)) {
+    let description = match file.file_type().is_socket().then(|| Blocking::connect(path)) {
         Some(Err(error)) => format!("a socket that cannot be dialled: {error}"),
-        Some(Ok(_)) if file.uid() == own().ok()?.user => return None,
+        Some(Ok(_)) if file.uid() == current_owner().ok()?.user => return None,
         Some(Ok(_)) => "a socket at which a process listens".to_owned(),
         None => "no socket".to_owned(),
     };
     let (path, user) = (path.display(), file.uid());
-    Some(format!("{path} is there, of user {user}, and is {what}; remove it if nobody uses it"))
+    Some(format!(
+        "{path} is there, of user {user}, and is {description}; remove it if nobody uses it"
+    ))
 }
 
 fn link(stream: UnixStream) -> Link {
@@ -286,12 +296,12 @@ const SCHEME: &str = "unix";
 /// The listen backlog: the maximum number of connections waiting to be accepted. The operating
 /// system may impose a lower limit.
 const BACKLOG: u32 = 1024;
-/// The permission bits for the group (`GROUP`) and for all other users (`OTHERS`).
-const GROUP: u32 = 0o070;
-const OTHERS: u32 = 0o007;
+/// The permission bits for the group (`GROUP_BITS`) and for all other users (`OTHERS_BITS`).
+const GROUP_BITS: u32 = 0o070;
+const OTHERS_BITS: u32 = 0o007;
 /// The permission bit that makes a directory world-writable.
-const OTHERS_WRITE: u32 = 0o002;
-const ROOT: u32 = 0;
+const OTHERS_WRITE_BIT: u32 = 0o002;
+const ROOT_UID: u32 = 0;
 
 #[cfg(test)]
 mod tests {
@@ -299,65 +309,68 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_that_can_be_dialled_is_named_if_it_is_of_another_user() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("web-1.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
-        assert_eq!(in_the_way(&path), None);
+        assert_eq!(describe_occupant(&path), None);
         // Only root can change the owner of the file.
         if std::os::unix::fs::chown(&path, Some(65534), None).is_ok() {
-            assert!(in_the_way(&path).unwrap().contains("of user 65534"));
+            assert!(describe_occupant(&path).unwrap().contains("of user 65534"));
         }
     }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn nobody_else_can_dial_a_socket_in_its_first_moment() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("web-1.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 
     #[tokio::test]
     async fn what_is_in_the_way_of_a_socket_is_named_unless_somebody_listens() {
-        let folder = tempfile::tempdir().unwrap();
-        let sockets = UnixSockets::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let sockets = UnixSockets::new(directory.path());
         let bind = |port| sockets.bind(&format!("unix://web:{port}").parse().unwrap());
         let _running = bind(1).unwrap();
         assert_eq!(bind(1).unwrap_err().kind(), ErrorKind::AddrInUse);
-        assert_eq!(in_the_way(&sockets.path("web", 1)), None);
+        assert_eq!(describe_occupant(&sockets.path("web", 1)), None);
         fs::write(sockets.path("web", 2), "").unwrap();
         // Connecting to a datagram socket fails, which simulates another user's socket.
         let _other = std::os::unix::net::UnixDatagram::bind(sockets.path("web", 3)).unwrap();
-        for (port, words) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
+        for (port, expected) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
             assert_eq!(bind(port).unwrap_err().kind(), ErrorKind::AddrInUse);
-            let why = in_the_way(&sockets.path("web", port)).unwrap();
-            assert!(why.contains(&format!("web-{port}.sock")) && why.contains(words), "{why}");
+            let reason = describe_occupant(&sockets.path("web", port)).unwrap();
+            assert!(
+                reason.contains(&format!("web-{port}.sock")) && reason.contains(expected),
+                "{reason}"
+            );
         }
         assert_eq!(bind(0).unwrap().endpoint.port(), 4);
     }
 
     #[test]
     fn where_everybody_may_make_files_only_own_nodes_are_dialled() {
-        let open = tempfile::tempdir().unwrap();
-        fs::set_permissions(&open, Permissions::from_mode(0o1777)).unwrap();
-        let within = open.path().join("shop");
-        fs::create_dir(&within).unwrap();
-        let own = Owner { user: 1000, group: 100 };
-        let is_dialled = |folder: &Path, mode: u32, user: u32, group: u32| {
-            let sockets = UnixSockets::new(folder).mode(mode);
-            sockets.check(&sockets.path("web", 1), Owner { user, group }, own).is_ok()
+        let world_writable = tempfile::tempdir().unwrap();
+        fs::set_permissions(&world_writable, Permissions::from_mode(0o1777)).unwrap();
+        let nested = world_writable.path().join("shop");
+        fs::create_dir(&nested).unwrap();
+        let current = Owner { user: 1000, group: 100 };
+        let is_allowed = |directory: &Path, mode: u32, user: u32, group: u32| {
+            let sockets = UnixSockets::new(directory).mode(mode);
+            sockets.check_owner(&sockets.path("web", 1), Owner { user, group }, current).is_ok()
         };
-        for folder in [open.path(), &within] {
-            assert!(is_dialled(folder, 0o600, 1000, 7));
-            assert!(is_dialled(folder, 0o600, ROOT, 0));
-            assert!(!is_dialled(folder, 0o600, 1001, 100));
-            assert!(is_dialled(folder, 0o660, 1001, 100));
-            assert!(!is_dialled(folder, 0o660, 1001, 101));
-            assert!(is_dialled(folder, 0o666, 1001, 101));
+        for directory in [world_writable.path(), &nested] {
+            assert!(is_allowed(directory, 0o600, 1000, 7));
+            assert!(is_allowed(directory, 0o600, ROOT_UID, 0));
+            assert!(!is_allowed(directory, 0o600, 1001, 100));
+            assert!(is_allowed(directory, 0o660, 1001, 100));
+            assert!(!is_allowed(directory, 0o660, 1001, 101));
+            assert!(is_allowed(directory, 0o666, 1001, 101));
         }
         // The directory is not world-writable, so its owner must have authorized every socket
         // there.
-        assert!(is_dialled(Path::new("/usr"), 0o600, 1001, 101));
+        assert!(is_allowed(Path::new("/usr"), 0o600, 1001, 101));
     }
 }

@@ -12,8 +12,8 @@ use tellwire::{Terminated, adapter};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::{
-    Add, Close, Count, LONG, Rest, Till, leave_work_behind, shut_down_at_work, start, until,
-    use_till, within,
+    Add, Close, Count, Sleep, TIMEOUT, Till, check_shutdown_counts_unhandled,
+    check_shutdown_drains, exercise_actor, start, wait_until, with_timeout,
 };
 
 pub(crate) struct ActixTill(pub(crate) Till, pub(crate) mpsc::UnboundedSender<Terminated>);
@@ -40,12 +40,12 @@ impl Handler<Count> for ActixTill {
     }
 }
 
-impl Handler<Rest> for ActixTill {
+impl Handler<Sleep> for ActixTill {
     type Result = AtomicResponse<Self, ()>;
 
-    fn handle(&mut self, Rest(millis): Rest, _: &mut Context<Self>) -> Self::Result {
-        let rest = tokio::time::sleep(Duration::from_millis(millis)).into_actor(self);
-        AtomicResponse::new(Box::pin(rest.map(|(), till, _| till.0.has_rested())))
+    fn handle(&mut self, Sleep(millis): Sleep, _: &mut Context<Self>) -> Self::Result {
+        let sleep = tokio::time::sleep(Duration::from_millis(millis)).into_actor(self);
+        AtomicResponse::new(Box::pin(sleep.map(|(), till, _| till.0.finish_sleep())))
     }
 }
 
@@ -60,20 +60,20 @@ impl Handler<Close> for ActixTill {
 impl Handler<Terminated> for ActixTill {
     type Result = ();
 
-    fn handle(&mut self, end: Terminated, _: &mut Context<Self>) {
-        self.1.send(end).unwrap();
+    fn handle(&mut self, terminated: Terminated, _: &mut Context<Self>) {
+        self.1.send(terminated).unwrap();
     }
 }
 
-/// Runs `begin` in a new actix system on its own thread. The system runs until the test process
+/// Runs `init` in a new actix system on its own thread. The system runs until the test process
 /// exits.
-pub(crate) async fn in_a_system<T: Send + 'static>(
-    begin: impl FnOnce() -> T + Send + 'static,
+pub(crate) async fn run_in_system<T: Send + 'static>(
+    init: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let (started, actor) = oneshot::channel();
     std::thread::spawn(move || {
         System::new().block_on(async {
-            drop(started.send(begin()));
+            drop(started.send(init()));
             std::future::pending::<()>().await;
         });
     });
@@ -81,63 +81,65 @@ pub(crate) async fn in_a_system<T: Send + 'static>(
 }
 
 async fn spawn() -> (Addr<ActixTill>, mpsc::UnboundedReceiver<Terminated>) {
-    let (ends, heard) = mpsc::unbounded_channel();
-    (in_a_system(|| ActixTill(Till::default(), ends).start()).await, heard)
+    let (sender, terminations) = mpsc::unbounded_channel();
+    (run_in_system(|| ActixTill(Till::default(), sender).start()).await, terminations)
 }
 
 #[tokio::test]
 async fn an_actix_actor_is_an_actor_of_its_node() {
-    let (ada, (till, _heard)) = (start().await, spawn().await);
+    let (ada, (till, _terminations)) = (start().await, spawn().await);
     let till = adapter::actix(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
-    use_till(&ada, path).await;
+    exercise_actor(&ada, path).await;
 }
 
 #[tokio::test]
 async fn the_end_of_a_watched_actor_elsewhere_is_a_message() {
-    let (ada, bob, (till, mut heard)) = (start().await, start().await, spawn().await);
+    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
-    let (actor, there) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
-    adapter::actix::watch(till.recipient(), &there);
+    let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
+    adapter::actix::watch(till.recipient(), &remote);
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     actor.stop();
-    assert_eq!(within(heard.recv()).await.unwrap().path, *there.path());
+    assert_eq!(with_timeout(terminations.recv()).await.unwrap().path, *remote.path());
 }
 
 #[tokio::test]
 async fn a_node_that_shuts_down_waits_for_its_actix_actors() {
-    let (ada, till, (ends, _heard)) = (start().await, Till::default(), mpsc::unbounded_channel());
-    let rests = Arc::clone(&till.rests);
-    let till = in_a_system(|| ActixTill(till, ends).start()).await;
-    let path = adapter::actix(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-    shut_down_at_work(&ada, path, &rests).await;
+    let (ada, till, (sender, _terminations)) =
+        (start().await, Till::default(), mpsc::unbounded_channel());
+    let sleeps = Arc::clone(&till.sleeps);
+    let till = run_in_system(|| ActixTill(till, sender).start()).await;
+    let path = adapter::actix(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+    check_shutdown_drains(&ada, path, &sleeps).await;
 }
 
 #[tokio::test]
 async fn what_an_actix_actor_leaves_undone_is_counted() {
-    let (ada, (till, _heard)) = (start().await, spawn().await);
-    let path = adapter::actix(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-    leave_work_behind(&ada, path).await;
+    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let path = adapter::actix(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+    check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
 async fn an_actix_actor_that_is_restarted_keeps_its_path() {
-    let (ada, bob, (ends, _heard)) = (start().await, start().await, mpsc::unbounded_channel());
-    let till = in_a_system(|| Supervisor::start(|_| ActixTill(Till::default(), ends))).await;
+    let (ada, bob, (sender, _terminations)) =
+        (start().await, start().await, mpsc::unbounded_channel());
+    let till = run_in_system(|| Supervisor::start(|_| ActixTill(Till::default(), sender))).await;
     let till = adapter::actix(&till).accept::<Count>().accept::<Close>();
-    let there = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
+    let remote = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
     for _ in 0..3 {
-        within(there.ask::<_, ()>(&Close { in_panic: false }, LONG)).await.unwrap();
-        let count = there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG);
-        assert_eq!(within(count).await, Ok(Ok(0)));
+        with_timeout(remote.ask::<_, ()>(&Close { in_panic: false }, TIMEOUT)).await.unwrap();
+        let count = remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
+        assert_eq!(with_timeout(count).await, Ok(Ok(0)));
     }
 }
 
 /// An actor that delays each reply until the test grants a permit, even if the actor has stopped by
 /// then.
 struct Slow {
-    begun: Arc<AtomicU32>,
-    may_answer: Arc<Semaphore>,
+    started: Arc<AtomicU32>,
+    reply_permits: Arc<Semaphore>,
 }
 
 impl Actor for Slow {
@@ -148,14 +150,14 @@ impl Handler<Count> for Slow {
     type Result = ResponseFuture<Result<u32, String>>;
 
     fn handle(&mut self, count: Count, cx: &mut Context<Self>) -> Self::Result {
-        let (begun, may_answer) =
-            (self.begun.fetch_add(1, Ordering::SeqCst), self.may_answer.clone());
+        let (started, reply_permits) =
+            (self.started.fetch_add(1, Ordering::SeqCst), self.reply_permits.clone());
         if count.at_most == 0 {
             cx.stop();
         }
         Box::pin(async move {
-            may_answer.acquire().await.unwrap().forget();
-            Ok(begun)
+            reply_permits.acquire().await.unwrap().forget();
+            Ok(started)
         })
     }
 }
@@ -163,26 +165,26 @@ impl Handler<Count> for Slow {
 #[tokio::test]
 async fn asks_wait_in_front_of_an_actix_actor_that_does_not_answer() {
     let (ada, bob) = (start().await, start().await);
-    let (begun, may_answer) = (Arc::new(AtomicU32::new(0)), Arc::new(Semaphore::new(0)));
-    let slow = Slow { begun: Arc::clone(&begun), may_answer: Arc::clone(&may_answer) };
-    let slow = adapter::actix(&in_a_system(|| slow.start()).await).accept::<Count>();
-    let there = bob.resolve(slow.register(&ada, "/user/slow").unwrap()).unwrap();
+    let (started, reply_permits) = (Arc::new(AtomicU32::new(0)), Arc::new(Semaphore::new(0)));
+    let slow = Slow { started: Arc::clone(&started), reply_permits: Arc::clone(&reply_permits) };
+    let slow = adapter::actix(&run_in_system(|| slow.start()).await).accept::<Count>();
+    let remote = bob.resolve(slow.register(&ada, "/user/slow").unwrap()).unwrap();
     let ask = |at_most| {
-        let there = there.clone();
+        let remote = remote.clone();
         tokio::spawn(async move {
-            there.ask::<_, Result<u32, String>>(&Count { at_most }, LONG).await.unwrap()
+            remote.ask::<_, Result<u32, String>>(&Count { at_most }, TIMEOUT).await.unwrap()
         })
     };
     let asks: Vec<_> = (0..1_100).map(|_| ask(1)).collect();
-    until(|| begun.load(Ordering::SeqCst) >= 1_024).await;
+    wait_until(|| started.load(Ordering::SeqCst) >= 1_024).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(begun.load(Ordering::SeqCst), 1_024, "so many at a time");
-    may_answer.add_permits(1_100);
+    assert_eq!(started.load(Ordering::SeqCst), 1_024, "so many at a time");
+    reply_permits.add_permits(1_100);
     for answer in asks {
-        within(answer).await.unwrap().unwrap();
+        with_timeout(answer).await.unwrap().unwrap();
     }
     let last = ask(0);
-    until(|| !ada.directory().contains("/user/slow")).await;
-    may_answer.add_permits(1);
-    assert_eq!(within(last).await.unwrap(), Ok(1_100), "after its end");
+    wait_until(|| !ada.directory().contains("/user/slow")).await;
+    reply_permits.add_permits(1);
+    assert_eq!(with_timeout(last).await.unwrap(), Ok(1_100), "after its end");
 }

@@ -22,8 +22,8 @@ use tokio::sync::mpsc;
 
 use crate::log::Log;
 use crate::{
-    Add, Close, Count, LONG, Rest, Till, leave_work_behind, shut_down_at_work, start, until,
-    use_till, when_watched, within,
+    Add, Close, Count, Sleep, TIMEOUT, Till, check_shutdown_counts_unhandled,
+    check_shutdown_drains, exercise_actor, start, wait_until, wait_until_watched, with_timeout,
 };
 
 pub(crate) struct KameoTill {
@@ -72,11 +72,11 @@ impl Message<Count> for KameoTill {
     }
 }
 
-impl Message<Rest> for KameoTill {
+impl Message<Sleep> for KameoTill {
     type Reply = ();
 
-    async fn handle(&mut self, rest: Rest, _: &mut Context<Self, ()>) {
-        rest.take(&mut self.till).await;
+    async fn handle(&mut self, sleep: Sleep, _: &mut Context<Self, ()>) {
+        sleep.run(&mut self.till).await;
     }
 }
 
@@ -99,7 +99,7 @@ async fn a_kameo_actor_is_an_actor_of_its_node() {
     let (ada, (till, _died)) = (start().await, spawn());
     let till = adapter::kameo(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
-    use_till(&ada, path).await;
+    exercise_actor(&ada, path).await;
 }
 
 #[tokio::test]
@@ -107,26 +107,26 @@ async fn a_node_that_shuts_down_waits_for_its_kameo_actors() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
         let (ada, till, (links, _died)) =
             (start().await, Till::default(), mpsc::unbounded_channel());
-        let rests = Arc::clone(&till.rests);
+        let sleeps = Arc::clone(&till.sleeps);
         let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox());
-        let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-        shut_down_at_work(&ada, path, &rests).await;
+        let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+        check_shutdown_drains(&ada, path, &sleeps).await;
     }
 }
 
 /// An actor that shuts down its own node, and forwards the shutdown report.
-struct Porter(Node, mpsc::UnboundedSender<ShutdownReport>);
+struct ShutdownActor(Node, mpsc::UnboundedSender<ShutdownReport>);
 
-impl Actor for Porter {
+impl Actor for ShutdownActor {
     type Args = Self;
     type Error = Infallible;
 
-    async fn on_start(own: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
-        Ok(own)
+    async fn on_start(actor: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
+        Ok(actor)
     }
 }
 
-impl Message<Add> for Porter {
+impl Message<Add> for ShutdownActor {
     type Reply = ();
 
     async fn handle(&mut self, _: Add, _: &mut Context<Self, ()>) {
@@ -139,10 +139,11 @@ async fn a_kameo_actor_that_shuts_its_node_down_is_not_waited_for() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
         let (ada, bob, (report, mut reports)) =
             (start().await, start().await, mpsc::unbounded_channel());
-        let porter = Porter::spawn_with_mailbox(Porter(ada.clone(), report), mailbox());
-        let path = adapter::kameo(&porter).accept::<Add>().register(&ada, "/user/porter").unwrap();
+        let actor =
+            ShutdownActor::spawn_with_mailbox(ShutdownActor(ada.clone(), report), mailbox());
+        let path = adapter::kameo(&actor).accept::<Add>().register(&ada, "/user/porter").unwrap();
         bob.resolve(path).unwrap().tell(&Add(1)).unwrap();
-        let report = within(reports.recv()).await.unwrap();
+        let report = with_timeout(reports.recv()).await.unwrap();
         assert!(report.in_time && report.unhandled == 0, "{report}");
     }
 }
@@ -153,22 +154,22 @@ async fn what_a_kameo_actor_leaves_undone_is_counted() {
         let (ada, till, (links, _died)) =
             (start().await, Till::default(), mpsc::unbounded_channel());
         let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox());
-        let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-        leave_work_behind(&ada, path).await;
+        let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+        check_shutdown_counts_unhandled(&ada, path).await;
     }
 }
 
 #[tokio::test]
 async fn what_it_has_done_is_not_counted_with_that_though_its_mailbox_has_no_bound() {
     let (ada, till, (links, _died)) = (start().await, Till::default(), mpsc::unbounded_channel());
-    let rests = Arc::clone(&till.rests);
+    let sleeps = Arc::clone(&till.sleeps);
     let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox::unbounded());
-    let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-    let there = ada.resolve(path).unwrap();
+    let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+    let remote = ada.resolve(path).unwrap();
     for millis in [[20; 32], [3_600_000; 32]].concat() {
-        there.tell(&Rest(millis)).unwrap();
+        remote.tell(&Sleep(millis)).unwrap();
     }
-    until(|| rests.load(std::sync::atomic::Ordering::SeqCst) == 32).await;
+    wait_until(|| sleeps.load(std::sync::atomic::Ordering::SeqCst) == 32).await;
     assert_eq!(ada.shutdown(Duration::from_millis(400)).await.unhandled, 32);
 }
 
@@ -176,37 +177,37 @@ async fn what_it_has_done_is_not_counted_with_that_though_its_mailbox_has_no_bou
 async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
-    let start_again = move || KameoTill { till: Till::default(), links: links.clone() };
-    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
+    let factory = move || KameoTill { till: Till::default(), links: links.clone() };
+    let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
     let till = adapter::kameo(&till).accept::<Count>().accept::<Close>();
-    let there = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
+    let remote = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
     for _ in 0..3 {
-        let end = within(there.ask::<_, ()>(&Close { in_panic: true }, LONG)).await;
-        assert_eq!(end, Err(AskError::Failed(Reason::NoReply)));
-        let count = there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG);
-        assert_eq!(within(count).await, Ok(Ok(0)));
+        let result = with_timeout(remote.ask::<_, ()>(&Close { in_panic: true }, TIMEOUT)).await;
+        assert_eq!(result, Err(AskError::Failed(Reason::NoReply)));
+        let count = remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
+        assert_eq!(with_timeout(count).await, Ok(Ok(0)));
     }
     supervisor.stop_gracefully().await.unwrap();
-    until(|| !ada.directory().contains("/user/till")).await;
+    wait_until(|| !ada.directory().contains("/user/till")).await;
 }
 
 /// kameo restarts such an actor, but no longer delivers messages to it.
 #[tokio::test]
 async fn a_supervised_kameo_actor_that_was_stopped_gracefully_leaves_its_group() {
     let (ada, (supervisor, _died), till) = (start().await, spawn(), Till::default());
-    let ((links, _died), rests) = (mpsc::unbounded_channel(), Arc::clone(&till.rests));
-    let start_again = move || KameoTill {
-        till: Till { rests: Arc::clone(&till.rests), ..Till::default() },
+    let ((links, _died), sleeps) = (mpsc::unbounded_channel(), Arc::clone(&till.sleeps));
+    let factory = move || KameoTill {
+        till: Till { sleeps: Arc::clone(&till.sleeps), ..Till::default() },
         links: links.clone(),
     };
-    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
-    let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
+    let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
+    let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
     ada.group("tills").join(&path).unwrap();
-    till.tell(Rest(600)).await.unwrap();
+    till.tell(Sleep(600)).await.unwrap();
     till.stop_gracefully().await.unwrap();
-    until(|| ada.group("tills").members().is_empty()).await;
+    wait_until(|| ada.group("tills").members().is_empty()).await;
     assert!(!ada.directory().contains("/user/till"));
-    assert_eq!(rests.load(Ordering::SeqCst), 1, "its run is over by then");
+    assert_eq!(sleeps.load(Ordering::SeqCst), 1, "its run is over by then");
 }
 
 #[tokio::test(start_paused = true)]
@@ -215,15 +216,15 @@ async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_
     let (ada, (supervisor, _died)) =
         (builder.listen("mem://ada:1").start().await.unwrap(), spawn());
     let (links, _died) = mpsc::unbounded_channel();
-    let start_again = move || KameoTill { till: Till::default(), links: links.clone() };
-    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
+    let factory = move || KameoTill { till: Till::default(), links: links.clone() };
+    let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
-    let there = ada.resolve(path).unwrap();
-    let end = tokio::spawn(there.watch().into_future());
-    there.tell(&Close { in_panic: true }).unwrap();
+    let remote = ada.resolve(path).unwrap();
+    let watch = tokio::spawn(remote.watch().into_future());
+    remote.tell(&Close { in_panic: true }).unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     supervisor.stop_gracefully().await.unwrap();
-    assert_eq!(within(end).await.unwrap().unwrap().cause, Cause::Stopped);
+    assert_eq!(with_timeout(watch).await.unwrap().unwrap().cause, Cause::Stopped);
 }
 
 /// The cause must be correct even if the last run handled only a single message.
@@ -231,21 +232,21 @@ async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_
 async fn who_watches_a_kameo_actor_hears_how_its_last_run_has_ended() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
-    for ends in [[true, false], [false, true]] {
+    for panics in [[true, false], [false, true]] {
         for _ in 0..150 {
             let links = links.clone();
-            let start_again = move || KameoTill { till: Till::default(), links: links.clone() };
-            let till = KameoTill::supervise_with(&supervisor, start_again).restart_limit(1, LONG);
+            let factory = move || KameoTill { till: Till::default(), links: links.clone() };
+            let till = KameoTill::supervise_with(&supervisor, factory).restart_limit(1, TIMEOUT);
             let till = adapter::kameo(&till.spawn().await).accept::<Close>();
-            let there = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
-            let end = tokio::spawn(there.watch().into_future());
-            when_watched(&there).await;
-            for in_panic in ends {
-                drop(within(there.ask::<_, ()>(&Close { in_panic }, LONG)).await);
+            let remote = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
+            let watch = tokio::spawn(remote.watch().into_future());
+            wait_until_watched(&remote).await;
+            for in_panic in panics {
+                drop(with_timeout(remote.ask::<_, ()>(&Close { in_panic }, TIMEOUT)).await);
             }
-            let cause = if ends[1] { Cause::Panicked } else { Cause::Stopped };
-            assert_eq!(within(end).await.unwrap().unwrap().cause, cause);
-            until(|| !ada.directory().contains("/user/till")).await;
+            let cause = if panics[1] { Cause::Panicked } else { Cause::Stopped };
+            assert_eq!(with_timeout(watch).await.unwrap().unwrap().cause, cause);
+            wait_until(|| !ada.directory().contains("/user/till")).await;
         }
     }
 }
@@ -254,13 +255,13 @@ async fn who_watches_a_kameo_actor_hears_how_its_last_run_has_ended() {
 async fn a_record_that_makes_a_kameo_actor_panic_is_set_aside_with_these_words() {
     let (ada, (supervisor, _died)) = (start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
-    let start_again = move || KameoTill { till: Till::default(), links: links.clone() };
-    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
+    let factory = move || KameoTill { till: Till::default(), links: links.clone() };
+    let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
     let closes = ada.journal::<Close>("closes", &Store::in_memory()).unwrap();
     closes.append(&Close { in_panic: true }).await.unwrap();
     let follower = closes.follow(&ada.resolve(path).unwrap()).tries(2).start().unwrap();
-    assert!(within(follower.when_confirmed(1)).await);
+    assert!(with_timeout(follower.when_confirmed(1)).await);
     assert_eq!(closes.set_aside().await.unwrap()[0].why, "the actor panicked");
 }
 
@@ -268,8 +269,8 @@ async fn a_record_that_makes_a_kameo_actor_panic_is_set_aside_with_these_words()
 async fn a_kameo_handler_that_panics_answers_at_once() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
-    let there = bob.resolve(path).unwrap();
-    let answer = within(there.ask::<_, ()>(&Close { in_panic: true }, LONG)).await;
+    let remote = bob.resolve(path).unwrap();
+    let answer = with_timeout(remote.ask::<_, ()>(&Close { in_panic: true }, TIMEOUT)).await;
     assert_eq!(answer, Err(AskError::Failed(Reason::NoReply)));
 }
 
@@ -277,18 +278,19 @@ async fn a_kameo_handler_that_panics_answers_at_once() {
 async fn an_error_for_nobody_does_not_stop_a_kameo_actor() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
     let actor = adapter::kameo(&till).accept::<Add>().accept::<Count>();
-    let there = bob.resolve(actor.register(&ada, "/user/till").unwrap()).unwrap();
-    there.tell(&Add(1)).unwrap();
-    there.tell(&Count { at_most: 0 }).unwrap();
-    let count = there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG);
-    assert_eq!(within(count).await, Ok(Ok(1)));
-    let other = within(there.ask::<_, Result<u32, u32>>(&Count { at_most: 1 }, LONG)).await;
+    let remote = bob.resolve(actor.register(&ada, "/user/till").unwrap()).unwrap();
+    remote.tell(&Add(1)).unwrap();
+    remote.tell(&Count { at_most: 0 }).unwrap();
+    let count = remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
+    assert_eq!(with_timeout(count).await, Ok(Ok(1)));
+    let other =
+        with_timeout(remote.ask::<_, Result<u32, u32>>(&Count { at_most: 1 }, TIMEOUT)).await;
     assert!(matches!(other, Err(AskError::Reply(_))), "{other:?}");
 }
 
 /// A withdrawal request, which always fails with `Overdrawn`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Draw(u32);
+struct Withdraw(u32);
 
 /// An error that implements `Display`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -306,15 +308,19 @@ struct Pin(u32);
 
 tellwire::remote_messages! {
     table PURSE, codec = tellwire::codec::Bincode;
-    "purse.v1.Draw" => Draw,
+    "purse.v1.Draw" => Withdraw,
     "purse.v1.Overdrawn" => Overdrawn,
     "purse.v1.Pin" => Pin,
 }
 
-impl Message<Draw> for KameoTill {
+impl Message<Withdraw> for KameoTill {
     type Reply = Result<(), Overdrawn>;
 
-    async fn handle(&mut self, Draw(sum): Draw, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
+    async fn handle(
+        &mut self,
+        Withdraw(sum): Withdraw,
+        _: &mut Context<Self, Self::Reply>,
+    ) -> Self::Reply {
         Err(Overdrawn(sum))
     }
 }
@@ -331,12 +337,12 @@ impl Message<Pin> for KameoTill {
 #[tokio::test]
 async fn the_log_has_the_words_of_an_error_and_never_its_content() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
-    let actor = adapter::kameo(&till).accept::<Draw>().accept::<Pin>();
-    let there = bob.resolve(actor.register(&ada, "/user/purse").unwrap()).unwrap();
+    let actor = adapter::kameo(&till).accept::<Withdraw>().accept::<Pin>();
+    let remote = bob.resolve(actor.register(&ada, "/user/purse").unwrap()).unwrap();
     let log = Log::start();
-    there.tell(&Pin(471_108_150)).unwrap();
-    there.tell(&Draw(250)).unwrap();
-    until(|| log.text().contains("250 are missing")).await;
+    remote.tell(&Pin(471_108_150)).unwrap();
+    remote.tell(&Withdraw(250)).unwrap();
+    wait_until(|| log.text().contains("250 are missing")).await;
     let text = log.text();
     assert!(text.contains("manifest=\"purse.v1.Pin\"") && !text.contains("471108150"), "{text}");
 }
@@ -346,23 +352,23 @@ async fn a_kameo_actor_killed_at_work_fails_every_ask_and_frees_its_path() {
     let (ada, bob) = (start().await, start().await);
     for _ in 0..20 {
         let (till, _died) = spawn();
-        let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
-        let there = bob.resolve(path).unwrap();
+        let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
+        let remote = bob.resolve(path).unwrap();
         let asks = (0..200).map(|_| {
-            let there = there.clone();
-            tokio::spawn(async move { there.ask::<_, ()>(&Rest(1000), LONG).await })
+            let remote = remote.clone();
+            tokio::spawn(async move { remote.ask::<_, ()>(&Sleep(1000), TIMEOUT).await })
         });
         let asks: Vec<_> = asks.collect();
-        until(|| till.mailbox_sender().capacity() == Some(0)).await;
+        wait_until(|| till.mailbox_sender().capacity() == Some(0)).await;
         till.kill();
         for ask in asks {
-            let answer = within(ask).await.unwrap();
+            let answer = with_timeout(ask).await.unwrap();
             let reasons = [Reason::NoReply, Reason::ActorStopped, Reason::UnknownPath];
-            assert!(matches!(answer, Err(AskError::Failed(why)) if reasons.contains(&why)));
+            assert!(matches!(answer, Err(AskError::Failed(reason)) if reasons.contains(&reason)));
         }
-        let again = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/again");
+        let again = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/again");
         assert!(matches!(again, Err(RegisterError::Ended)), "{again:?}");
-        until(|| !ada.directory().contains("/user/till")).await;
+        wait_until(|| !ada.directory().contains("/user/till")).await;
     }
 }
 
@@ -370,20 +376,20 @@ async fn a_kameo_actor_killed_at_work_fails_every_ask_and_frees_its_path() {
 async fn the_end_of_a_linked_actor_elsewhere_is_a_dead_link() {
     let (ada, bob) = (start().await, start().await);
     let (till, mut died) = spawn();
-    for (end, is_normal) in [("stop", true), ("panic", false), ("loss", false)] {
-        let path = format!("/user/{end}");
+    for (scenario, is_normal) in [("stop", true), ("panic", false), ("loss", false)] {
+        let path = format!("/user/{scenario}");
         let actor = ada.spawn(&path, async |Add(number): Add, _: &mut tellwire::node::Context| {
             assert_eq!(number, 0, "as told");
         });
-        let (actor, there) = (actor.unwrap(), bob.resolve(ada.path(&path)).unwrap());
-        let id = adapter::kameo::link(&till, &there).await;
-        when_watched(&there).await;
-        match end {
+        let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path(&path)).unwrap());
+        let id = adapter::kameo::link(&till, &remote).await;
+        wait_until_watched(&remote).await;
+        match scenario {
             "stop" => actor.stop(),
-            "panic" => there.tell(&Add(1)).unwrap(),
+            "panic" => remote.tell(&Add(1)).unwrap(),
             _ => bob.quarantine(&ada.unique_address()).await.unwrap(),
         }
-        assert_eq!(within(died.recv()).await, Some((id, is_normal)), "{end}");
+        assert_eq!(with_timeout(died.recv()).await, Some((id, is_normal)), "{scenario}");
     }
 }
 
@@ -392,8 +398,8 @@ async fn the_end_of_its_own_node_kills_no_link() {
     let (ada, bob) = (start().await, start().await);
     let (till, mut died) = spawn();
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();
-    let there = bob.resolve(ada.path("/user/one")).unwrap();
-    adapter::kameo::link(&till, &there).await;
+    let remote = bob.resolve(ada.path("/user/one")).unwrap();
+    adapter::kameo::link(&till, &remote).await;
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     bob.shutdown(std::time::Duration::from_secs(10)).await;
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;

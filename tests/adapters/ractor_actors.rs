@@ -10,13 +10,13 @@ use tellwire::node::{AskError, RegisterError};
 use tokio::sync::mpsc;
 
 use crate::{
-    Add, Close, Count, LONG, Rest, Till, leave_work_behind, shut_down_at_work, start, use_till,
-    when_watched, within,
+    Add, Close, Count, Sleep, TIMEOUT, Till, check_shutdown_counts_unhandled,
+    check_shutdown_drains, exercise_actor, start, wait_until_watched, with_timeout,
 };
 
 pub(crate) enum TillMsg {
     Add(Received<Add>),
-    Rest(Received<Rest>),
+    Sleep(Received<Sleep>),
     Count(Count, RpcReplyPort<Result<u32, String>>),
     Close(Close, RpcReplyPort<()>),
 }
@@ -38,18 +38,18 @@ impl Actor for RactorTill {
 
     async fn handle(
         &self,
-        own: ActorRef<TillMsg>,
+        myself: ActorRef<TillMsg>,
         message: TillMsg,
         till: &mut Till,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             TillMsg::Add(add) => till.add(add.0),
-            TillMsg::Rest(rest) => rest.take(till).await,
+            TillMsg::Sleep(sleep) => sleep.run(till).await,
             TillMsg::Count(Count { at_most }, reply) => reply.send(till.count(at_most))?,
             TillMsg::Close(Close { in_panic: true }, _) => panic!("as told"),
             TillMsg::Close(_, reply) => {
                 reply.send(())?;
-                own.stop(None);
+                myself.stop(None);
             }
         }
         Ok(())
@@ -61,54 +61,55 @@ impl Actor for RactorTill {
         event: SupervisionEvent,
         _: &mut Till,
     ) -> Result<(), ActorProcessingErr> {
-        if let SupervisionEvent::ActorTerminated(_, _, Some(why)) = event {
-            self.0.send(why)?;
+        if let SupervisionEvent::ActorTerminated(_, _, Some(reason)) = event {
+            self.0.send(reason)?;
         }
         Ok(())
     }
 }
 
 async fn spawn() -> (ActorRef<TillMsg>, mpsc::UnboundedReceiver<String>) {
-    let (ends, heard) = mpsc::unbounded_channel();
-    (Actor::spawn(None, RactorTill(ends), Till::default()).await.unwrap().0, heard)
+    let (sender, terminations) = mpsc::unbounded_channel();
+    (Actor::spawn(None, RactorTill(sender), Till::default()).await.unwrap().0, terminations)
 }
 
 #[tokio::test]
 async fn a_ractor_actor_is_an_actor_of_its_node() {
-    let (ada, (till, _heard)) = (start().await, spawn().await);
+    let (ada, (till, _terminations)) = (start().await, spawn().await);
     let till = adapter::ractor(&till).accept(TillMsg::Add).answer(TillMsg::Count).capacity(10);
     let path = till.answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
-    use_till(&ada, path).await;
+    exercise_actor(&ada, path).await;
 }
 
 #[tokio::test]
 async fn a_ractor_handler_that_panics_answers_at_once() {
-    let (ada, bob, (till, _heard)) = (start().await, start().await, spawn().await);
+    let (ada, bob, (till, _terminations)) = (start().await, start().await, spawn().await);
     let path = adapter::ractor(&till).answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
-    let there = bob.resolve(path).unwrap();
-    let answer = within(there.ask::<_, ()>(&Close { in_panic: true }, LONG)).await;
+    let remote = bob.resolve(path).unwrap();
+    let answer = with_timeout(remote.ask::<_, ()>(&Close { in_panic: true }, TIMEOUT)).await;
     assert_eq!(answer, Err(AskError::Failed(Reason::NoReply)));
 }
 
 #[tokio::test]
 async fn a_node_that_shuts_down_waits_for_its_ractor_actors() {
-    let (ada, till, (ends, _heard)) = (start().await, Till::default(), mpsc::unbounded_channel());
-    let rests = Arc::clone(&till.rests);
-    let (till, _) = Actor::spawn(None, RactorTill(ends), till).await.unwrap();
-    let path = adapter::ractor(&till).accept(TillMsg::Rest).register(&ada, "/user/till").unwrap();
-    shut_down_at_work(&ada, path, &rests).await;
+    let (ada, till, (sender, _terminations)) =
+        (start().await, Till::default(), mpsc::unbounded_channel());
+    let sleeps = Arc::clone(&till.sleeps);
+    let (till, _) = Actor::spawn(None, RactorTill(sender), till).await.unwrap();
+    let path = adapter::ractor(&till).accept(TillMsg::Sleep).register(&ada, "/user/till").unwrap();
+    check_shutdown_drains(&ada, path, &sleeps).await;
 }
 
 #[tokio::test]
 async fn what_a_ractor_actor_leaves_undone_is_counted() {
-    let (ada, (till, _heard)) = (start().await, spawn().await);
-    let path = adapter::ractor(&till).accept(TillMsg::Rest).register(&ada, "/user/till").unwrap();
-    leave_work_behind(&ada, path).await;
+    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let path = adapter::ractor(&till).accept(TillMsg::Sleep).register(&ada, "/user/till").unwrap();
+    check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
 async fn an_actor_that_could_be_told_nothing_is_not_registered() {
-    let (ada, (till, _heard)) = (start().await, spawn().await);
+    let (ada, (till, _terminations)) = (start().await, spawn().await);
     let nothing = adapter::ractor(&till).register(&ada, "/user/till");
     assert!(matches!(nothing, Err(RegisterError::AcceptsNothing)), "{nothing:?}");
     let twice = adapter::ractor(&till).accept(TillMsg::Add).accept(TillMsg::Add);
@@ -120,9 +121,9 @@ async fn an_actor_that_could_be_told_nothing_is_not_registered() {
 #[tokio::test]
 async fn a_flood_waits_in_front_of_a_ractor_actor_that_does_nothing() {
     let (ada, bob) = (start().await, start().await);
-    let (hold, mut held) = mpsc::unbounded_channel();
-    struct Hoarder(mpsc::UnboundedSender<Received<Add>>);
-    impl Actor for Hoarder {
+    let (sender, mut held) = mpsc::unbounded_channel();
+    struct HoldingActor(mpsc::UnboundedSender<Received<Add>>);
+    impl Actor for HoldingActor {
         type Msg = TillMsg;
         type State = ();
         type Arguments = ();
@@ -139,43 +140,43 @@ async fn a_flood_waits_in_front_of_a_ractor_actor_that_does_nothing() {
             Ok(self.0.send(add)?)
         }
     }
-    let (actor, _) = Actor::spawn(None, Hoarder(hold), ()).await.unwrap();
-    let there = adapter::ractor(&actor).accept(TillMsg::Add).capacity(7);
-    let there = bob.resolve(there.register(&ada, "/user/hoarder").unwrap()).unwrap();
+    let (actor, _) = Actor::spawn(None, HoldingActor(sender), ()).await.unwrap();
+    let remote = adapter::ractor(&actor).accept(TillMsg::Add).capacity(7);
+    let remote = bob.resolve(remote.register(&ada, "/user/hoarder").unwrap()).unwrap();
     for number in 0..100 {
-        there.tell(&Add(number)).unwrap();
+        remote.tell(&Add(number)).unwrap();
     }
     let mut first = Vec::new();
     for _ in 0..7 {
-        first.push(within(held.recv()).await.unwrap());
+        first.push(with_timeout(held.recv()).await.unwrap());
     }
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     assert!(held.try_recv().is_err(), "seven at a time");
     drop(first);
-    assert_eq!(within(held.recv()).await.unwrap().0, 7);
+    assert_eq!(with_timeout(held.recv()).await.unwrap().0, 7);
 }
 
 #[tokio::test]
 async fn the_end_of_a_supervised_actor_elsewhere_is_an_event() {
-    let (ada, bob, (till, mut heard)) = (start().await, start().await, spawn().await);
+    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
-    let (actor, there) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
-    adapter::ractor::supervise(&till.get_cell(), &there).await.unwrap();
-    when_watched(&there).await;
+    let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
+    adapter::ractor::supervise(&till.get_cell(), &remote).await.unwrap();
+    wait_until_watched(&remote).await;
     actor.stop();
-    let why = within(heard.recv()).await.unwrap();
-    assert_eq!(why, format!("{}: it has stopped", there.path()));
+    let reason = with_timeout(terminations.recv()).await.unwrap();
+    assert_eq!(reason, format!("{}: it has stopped", remote.path()));
 }
 
 #[tokio::test]
 async fn the_end_of_its_own_node_is_no_end_of_a_supervised_actor() {
-    let (ada, bob, (till, mut heard)) = (start().await, start().await, spawn().await);
+    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();
-    let there = bob.resolve(ada.path("/user/one")).unwrap();
-    let stand_in = adapter::ractor::supervise(&till.get_cell(), &there).await.unwrap();
+    let remote = bob.resolve(ada.path("/user/one")).unwrap();
+    let proxy = adapter::ractor::supervise(&till.get_cell(), &remote).await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     bob.shutdown(std::time::Duration::from_secs(10)).await;
-    within(stand_in.wait(None)).await.unwrap();
+    with_timeout(proxy.wait(None)).await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    assert!(heard.try_recv().is_err(), "{actor:?} lives");
+    assert!(terminations.try_recv().is_err(), "{actor:?} lives");
 }

@@ -15,7 +15,7 @@ use tellwire::node::Context;
 use tellwire::{Node, RemoteRef, Terminated, adapter};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{start, within};
+use crate::{start, with_timeout};
 
 /// The token passed around the ring, with the number of remaining hops.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
@@ -29,34 +29,34 @@ tellwire::remote_messages! {
 
 /// The state of a ring member, shared by all frameworks.
 #[derive(Clone)]
-struct Place {
+struct RingMember {
     name: &'static str,
     next: RemoteRef,
     /// The event log: each visit of the token, and each loss of a neighbor.
-    seen: mpsc::UnboundedSender<String>,
+    events: mpsc::UnboundedSender<String>,
 }
 
-impl Place {
-    fn pass(&self, Token(left): Token) {
-        self.seen.send(self.name.to_owned()).unwrap();
-        if left > 0 {
-            self.next.tell(&Token(left - 1)).unwrap();
+impl RingMember {
+    fn pass(&self, Token(hops): Token) {
+        self.events.send(self.name.to_owned()).unwrap();
+        if hops > 0 {
+            self.next.tell(&Token(hops - 1)).unwrap();
         }
     }
 
-    fn lost(&self) {
-        drop(self.seen.send(format!("{} has lost its neighbour", self.name)));
+    fn report_loss(&self) {
+        drop(self.events.send(format!("{} has lost its neighbour", self.name)));
     }
 }
 
-struct Kameo(Place);
+struct Kameo(RingMember);
 
 impl kameo::Actor for Kameo {
     type Args = Self;
     type Error = Infallible;
 
-    async fn on_start(own: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
-        Ok(own)
+    async fn on_start(actor: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
+        Ok(actor)
     }
 
     async fn on_link_died(
@@ -65,7 +65,7 @@ impl kameo::Actor for Kameo {
         _: ActorId,
         _: ActorStopReason,
     ) -> Result<ControlFlow<ActorStopReason>, Infallible> {
-        self.0.lost();
+        self.0.report_loss();
         Ok(ControlFlow::Continue(()))
     }
 }
@@ -78,7 +78,7 @@ impl Message<Token> for Kameo {
     }
 }
 
-struct Ractor(Place);
+struct Ractor(RingMember);
 
 impl ractor::Actor for Ractor {
     type Msg = Received<Token>;
@@ -110,13 +110,13 @@ impl ractor::Actor for Ractor {
         (): &mut (),
     ) -> Result<(), ActorProcessingErr> {
         if let SupervisionEvent::ActorTerminated(..) = event {
-            self.0.lost();
+            self.0.report_loss();
         }
         Ok(())
     }
 }
 
-struct Actix(Place);
+struct Actix(RingMember);
 
 impl actix::Actor for Actix {
     type Context = actix::Context<Self>;
@@ -138,59 +138,59 @@ impl Handler<Terminated> for Actix {
     type Result = ();
 
     fn handle(&mut self, _: Terminated, _: &mut Self::Context) {
-        self.0.lost();
+        self.0.report_loss();
     }
 }
 
 /// The message type of the built-in actor.
-enum Own {
+enum NativeMessage {
     Token(Token),
-    End,
+    Terminated,
 }
 
-impl From<Token> for Own {
+impl From<Token> for NativeMessage {
     fn from(token: Token) -> Self {
         Self::Token(token)
     }
 }
 
-impl From<Terminated> for Own {
+impl From<Terminated> for NativeMessage {
     fn from(_: Terminated) -> Self {
-        Self::End
+        Self::Terminated
     }
 }
 
-struct Native(Place);
+struct Native(RingMember);
 
-impl tellwire::node::Actor<Own> for Native {
-    async fn receive(&mut self, message: Own, cx: &mut Context) {
+impl tellwire::node::Actor<NativeMessage> for Native {
+    async fn receive(&mut self, message: NativeMessage, cx: &mut Context) {
         cx.watch(&self.0.next).unwrap();
         match message {
-            Own::Token(token) => self.0.pass(token),
-            Own::End => self.0.lost(),
+            NativeMessage::Token(token) => self.0.pass(token),
+            NativeMessage::Terminated => self.0.report_loss(),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn actors_of_all_kinds_pass_a_token_round_and_learn_who_has_gone() {
-    let (seen, mut log) = mpsc::unbounded_channel();
+    let (events, mut log) = mpsc::unbounded_channel();
     let nodes = [start().await, start().await, start().await, start().await];
-    let place = |at: usize, name| {
-        let next = &nodes[(at + 1) % nodes.len()];
-        let next = nodes[at].resolve(next.path("/user/place").unwrap()).unwrap();
-        Place { name, next, seen: seen.clone() }
+    let member = |index: usize, name| {
+        let next = &nodes[(index + 1) % nodes.len()];
+        let next = nodes[index].resolve(next.path("/user/place").unwrap()).unwrap();
+        RingMember { name, next, events: events.clone() }
     };
 
-    let kameo = Kameo::spawn(Kameo(place(0, "kameo")));
+    let kameo = Kameo::spawn(Kameo(member(0, "kameo")));
     adapter::kameo(&kameo).accept::<Token>().register(&nodes[0], "/user/place").unwrap();
-    let (ractor, _) = ractor::Actor::spawn(None, Ractor(place(1, "ractor")), ()).await.unwrap();
-    let as_it_is = |token: Received<Token>| token;
-    adapter::ractor(&ractor).accept(as_it_is).register(&nodes[1], "/user/place").unwrap();
-    let native = nodes[3].actor::<Own, _>("/user/place", Native(place(3, "native")));
+    let (ractor, _) = ractor::Actor::spawn(None, Ractor(member(1, "ractor")), ()).await.unwrap();
+    let identity = |token: Received<Token>| token;
+    adapter::ractor(&ractor).accept(identity).register(&nodes[1], "/user/place").unwrap();
+    let native = nodes[3].actor::<NativeMessage, _>("/user/place", Native(member(3, "native")));
     native.accept::<Token>().accept::<Terminated>().spawn().unwrap();
     let (started, actix) = oneshot::channel();
-    let third = place(2, "actix");
+    let third = member(2, "actix");
     std::thread::spawn(move || {
         actix::System::new().block_on(async {
             drop(started.send(actix::Actor::start(Actix(third))));
@@ -200,13 +200,13 @@ async fn actors_of_all_kinds_pass_a_token_round_and_learn_who_has_gone() {
     let actix: actix::Addr<Actix> = actix.await.unwrap();
     adapter::actix(&actix).accept::<Token>().register(&nodes[2], "/user/place").unwrap();
 
-    let (after_kameo, after_ractor) = (place(0, "").next, place(1, "").next);
+    let (after_kameo, after_ractor) = (member(0, "").next, member(1, "").next);
     adapter::kameo::link(&kameo, &after_kameo).await;
     adapter::ractor::supervise(&ractor.get_cell(), &after_ractor).await.unwrap();
-    place(3, "").next.tell(&Token(4_003)).unwrap();
+    member(3, "").next.tell(&Token(4_003)).unwrap();
     for round in 0..1_001 {
         for name in ["kameo", "ractor", "actix", "native"] {
-            assert_eq!(within(log.recv()).await.as_deref(), Some(name), "round {round}");
+            assert_eq!(with_timeout(log.recv()).await.as_deref(), Some(name), "round {round}");
         }
     }
 
@@ -214,13 +214,13 @@ async fn actors_of_all_kinds_pass_a_token_round_and_learn_who_has_gone() {
     // notified.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let [first, second, third, fourth] = nodes;
-    let mut lost = async |node: Node, name: &str| {
+    let mut shut_down_and_expect = async |node: Node, name: &str| {
         node.shutdown(Duration::from_secs(10)).await;
         let expected = format!("{name} has lost its neighbour");
-        while within(log.recv()).await.as_deref() != Some(&expected) {}
+        while with_timeout(log.recv()).await.as_deref() != Some(&expected) {}
     };
-    lost(fourth, "actix").await;
-    lost(third, "ractor").await;
-    lost(second, "kameo").await;
+    shut_down_and_expect(fourth, "actix").await;
+    shut_down_and_expect(third, "ractor").await;
+    shut_down_and_expect(second, "kameo").await;
     drop(first);
 }

@@ -10,16 +10,16 @@ use tellwire::adapter;
 use tellwire::node::AskError;
 use tower_service::Service;
 
-use crate::{Count, LONG, start, within};
+use crate::{Count, TIMEOUT, start, with_timeout};
 
 /// A service that is ready for only a single request at a time, and records its peak concurrency.
 #[derive(Clone, Default)]
-struct Narrow {
+struct SerialService {
     running: Arc<AtomicU32>,
-    most: Arc<AtomicU32>,
+    peak: Arc<AtomicU32>,
 }
 
-impl Service<Count> for Narrow {
+impl Service<Count> for SerialService {
     type Response = u32;
     type Error = String;
     type Future = Pin<Box<dyn Future<Output = Result<u32, String>> + Send>>;
@@ -33,8 +33,8 @@ impl Service<Count> for Narrow {
     }
 
     fn call(&mut self, count: Count) -> Self::Future {
-        let Self { running, most } = self.clone();
-        most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        let Self { running, peak } = self.clone();
+        peak.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         Box::pin(async move {
             tokio::task::yield_now().await;
             running.fetch_sub(1, Ordering::SeqCst);
@@ -45,19 +45,19 @@ impl Service<Count> for Narrow {
 
 #[tokio::test]
 async fn a_service_answers_as_fast_as_it_is_ready() {
-    let (ada, bob, service) = (start().await, start().await, Narrow::default());
+    let (ada, bob, service) = (start().await, start().await, SerialService::default());
     ada.spawn("/user/narrow", adapter::tower(service.clone())).unwrap();
-    let there = bob.resolve(ada.path("/user/narrow")).unwrap();
+    let remote = bob.resolve(ada.path("/user/narrow")).unwrap();
     let asks = (0..100).map(|at_most| {
-        let there = there.clone();
-        tokio::spawn(async move { there.ask::<_, u32>(&Count { at_most }, LONG).await })
+        let remote = remote.clone();
+        tokio::spawn(async move { remote.ask::<_, u32>(&Count { at_most }, TIMEOUT).await })
     });
     for (at_most, answer) in asks.collect::<Vec<_>>().into_iter().enumerate() {
         let expected = match u32::try_from(at_most).unwrap() {
             0 => Err(AskError::ActorFailed("nothing to count".to_owned())),
             counted => Ok(counted),
         };
-        assert_eq!(within(answer).await.unwrap(), expected);
+        assert_eq!(with_timeout(answer).await.unwrap(), expected);
     }
-    assert_eq!(service.most.load(Ordering::SeqCst), 1);
+    assert_eq!(service.peak.load(Ordering::SeqCst), 1);
 }

@@ -7,25 +7,25 @@ use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 
 /// The member's entity host, if enabled by the environment, and the last shard list printed.
-pub(super) struct Hosted(Option<Entities>, String);
+pub(super) struct EntityHost(Option<Entities>, String);
 
-impl Hosted {
+impl EntityHost {
     pub(super) fn start(node: &Node) -> Self {
         let add = async |total: &mut u64, number: u64, _: &mut Context| *total += number;
-        let is_told = env::var(super::ENTITIES).is_ok();
-        let hosted =
-            is_told.then(|| node.entities_with("k", 0_u64, add).shards(16).start().unwrap());
-        Self(hosted, String::new())
+        let is_enabled = env::var(super::ENTITIES).is_ok();
+        let entities =
+            is_enabled.then(|| node.entities_with("k", 0_u64, add).shards(16).start().unwrap());
+        Self(entities, String::new())
     }
 
     /// Prints the number and IDs of the member's shards, if the shards have changed.
     #[expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
-    pub(super) fn show(&mut self) {
+    pub(super) fn print_shards(&mut self) {
         let Some(shards) = self.0.as_ref().map(Entities::shards) else { return };
-        let has = format!("{} shards {shards:?}", shards.len());
-        if has != self.1 {
-            println!("has {has}");
-            self.1 = has;
+        let summary = format!("{} shards {shards:?}", shards.len());
+        if summary != self.1 {
+            println!("has {summary}");
+            self.1 = summary;
         }
     }
 }

@@ -22,17 +22,17 @@ tellwire::remote_messages! {
 async fn nodes_in_three_processes_talk_through_proxies_and_end_on_command() {
     let controller = Controller::start(NAMES).await.unwrap();
     let mut nodes: Vec<Process> = NAMES.iter().map(|name| node(name, &controller)).collect();
-    controller.joined(LONG).await.unwrap();
-    controller.wait("heard", LONG).await.unwrap_or_else(|error| {
+    controller.joined(LONG_TIMEOUT).await.unwrap();
+    controller.wait("heard", LONG_TIMEOUT).await.unwrap_or_else(|error| {
         let outputs: Vec<String> = nodes.iter().map(Process::output).collect();
         panic!("{error}\n{outputs:#?}")
     });
     for node in &mut nodes {
         // The test runner's own output may precede the child's first line.
-        let line = node.line(|line| line.contains("heard "), LONG).await.unwrap();
+        let line = node.line(|line| line.contains("heard "), LONG_TIMEOUT).await.unwrap();
         assert!(line.ends_with("heard ada bob eve"), "{line}");
         controller.command(node.name(), Command::Exit).unwrap();
-        assert!(node.ended(LONG).await.unwrap().success());
+        assert!(node.ended(LONG_TIMEOUT).await.unwrap().success());
     }
     assert!(controller.present().is_empty());
 }
@@ -41,7 +41,7 @@ async fn nodes_in_three_processes_talk_through_proxies_and_end_on_command() {
 async fn a_killed_process_is_missing_at_the_barrier() {
     let controller = Controller::start(NAMES).await.unwrap();
     let mut nodes: Vec<Process> = NAMES.iter().map(|name| node(name, &controller)).collect();
-    controller.wait("heard", LONG).await.unwrap();
+    controller.wait("heard", LONG_TIMEOUT).await.unwrap();
     nodes[1].kill().await.unwrap();
     for name in ["ada", "eve"] {
         controller.command(name, Command::Pass).unwrap();
@@ -62,7 +62,7 @@ async fn a_killed_process_is_missing_at_the_barrier() {
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
 async fn node_main() {
     processes::end_with_parent();
-    let Some(mut me) = processes::participant().await.unwrap() else { return };
+    let Some(mut participant) = processes::participant().await.unwrap() else { return };
     let name = std::env::var(processes::NODE).unwrap();
     let proxy = FaultProxy::bind().await.unwrap();
     let node = Node::builder("Test")
@@ -75,28 +75,28 @@ async fn node_main() {
     proxy.handle().set_target(([127, 0, 0, 1], node.listens_on().port()).into());
     let (hellos, mut inbox) = tokio::sync::mpsc::channel::<Hello>(16);
     let path = node.register("/user/hello", hellos).unwrap();
-    me.put(&name, &path.to_string()).await.unwrap();
+    participant.put(&name, &path.to_string()).await.unwrap();
     for peer in NAMES {
-        let path = me.get(peer, LONG).await.unwrap().unwrap();
+        let path = participant.get(peer, LONG_TIMEOUT).await.unwrap().unwrap();
         node.resolve(path).unwrap().tell(&Hello(name.clone())).unwrap();
     }
-    let mut heard = Vec::new();
-    while heard.len() < NAMES.len() {
-        heard.push(inbox.recv().await.unwrap().0);
+    let mut senders = Vec::new();
+    while senders.len() < NAMES.len() {
+        senders.push(inbox.recv().await.unwrap().0);
     }
-    heard.sort();
-    println!("heard {}", heard.join(" "));
-    let mut commands = me.commands().unwrap();
-    me.barrier("heard", LONG).await.unwrap();
+    senders.sort();
+    println!("heard {}", senders.join(" "));
+    let mut commands = participant.commands().unwrap();
+    participant.barrier("heard", LONG_TIMEOUT).await.unwrap();
     if commands.next().await == Some(Command::Pass) {
-        drop(me.barrier("passed", LONG).await);
+        drop(participant.barrier("passed", LONG_TIMEOUT).await);
     }
 }
 
 #[tokio::test]
 async fn a_process_that_ends_too_early_is_reported_at_once_with_what_it_said() {
     let mut failing = sh("echo getting up; echo trouble >&2; exit 7");
-    match failing.line(|line| line == "ready", LONG).await.unwrap_err() {
+    match failing.line(|line| line == "ready", LONG_TIMEOUT).await.unwrap_err() {
         ProcessError::EndedEarly { name, status, output } => {
             assert_eq!((name.as_str(), status.and_then(|status| status.code())), ("sh", Some(7)));
             assert!(output.contains("getting up") && output.contains("trouble"), "{output}");
@@ -108,21 +108,21 @@ async fn a_process_that_ends_too_early_is_reported_at_once_with_what_it_said() {
 #[tokio::test]
 async fn a_process_that_says_nothing_is_late_at_its_own_deadline() {
     let mut silent = sh("echo early; exec sleep 600");
-    assert_eq!(silent.line(|line| line == "early", LONG).await.unwrap(), "early");
-    let late = silent.line(|line| line == "ready", SHORT).await.unwrap_err();
-    assert!(matches!(late, ProcessError::Late { .. }));
-    assert!(late.to_string().contains("early"), "{late}");
-    assert!(matches!(silent.ended(SHORT).await, Err(ProcessError::Late { .. })));
+    assert_eq!(silent.line(|line| line == "early", LONG_TIMEOUT).await.unwrap(), "early");
+    let error = silent.line(|line| line == "ready", SHORT_TIMEOUT).await.unwrap_err();
+    assert!(matches!(error, ProcessError::Late { .. }));
+    assert!(error.to_string().contains("early"), "{error}");
+    assert!(matches!(silent.ended(SHORT_TIMEOUT).await, Err(ProcessError::Late { .. })));
 }
 
 #[tokio::test]
 async fn orders_are_heard_in_order_and_end_with_the_one_who_gives_them() {
     let echo = Process::this_test("harness::says_its_orders", "echo").env("ORDERS", "1");
     let mut echo = echo.start().unwrap();
-    for order in ["first", "second ü"] {
-        echo.say(order).await.unwrap();
-        let heard = echo.line(|line| line.ends_with(order), LONG).await.unwrap();
-        assert!(heard.ends_with(&format!("heard {order}")), "{heard}");
+    for command in ["first", "second ü"] {
+        echo.say(command).await.unwrap();
+        let reply = echo.line(|line| line.ends_with(command), LONG_TIMEOUT).await.unwrap();
+        assert!(reply.ends_with(&format!("heard {command}")), "{reply}");
     }
     echo.kill().await.unwrap();
     assert!(matches!(echo.say("third").await, Err(ProcessError::System { .. })));
@@ -136,9 +136,9 @@ async fn says_its_orders() {
     if std::env::var_os("ORDERS").is_none() {
         return;
     }
-    let mut orders = processes::orders();
-    while let Some(order) = orders.recv().await {
-        println!("heard {order}");
+    let mut commands = processes::orders();
+    while let Some(command) = commands.recv().await {
+        println!("heard {command}");
     }
 }
 
@@ -146,21 +146,21 @@ async fn says_its_orders() {
 async fn lines_are_given_in_order_and_once() {
     let mut counting = sh("echo 1; echo 2; echo 3");
     for expected in ["1", "2", "3"] {
-        assert_eq!(counting.line(|_| true, LONG).await.unwrap(), expected);
+        assert_eq!(counting.line(|_| true, LONG_TIMEOUT).await.unwrap(), expected);
     }
-    assert!(counting.line(|_| true, LONG).await.is_err());
-    assert!(counting.ended(LONG).await.unwrap().success());
+    assert!(counting.line(|_| true, LONG_TIMEOUT).await.is_err());
+    assert!(counting.ended(LONG_TIMEOUT).await.unwrap().success());
 }
 
 #[tokio::test]
 async fn output_is_bounded() {
-    let mut talking = Process::program("sh", "sh")
+    let mut verbose = Process::program("sh", "sh")
         .args(["-c", "i=0; while [ $i -lt 5000 ]; do echo line $i; i=$((i+1)); done"])
         .max_output(1_000)
         .start()
         .unwrap();
-    talking.ended(LONG).await.unwrap();
-    let output = talking.output();
+    verbose.ended(LONG_TIMEOUT).await.unwrap();
+    let output = verbose.output();
     assert!(output.len() < 2_000 && output.contains("line 4999"), "{output}");
     assert!(output.contains("lines left off"));
 }
@@ -176,7 +176,7 @@ async fn a_dropped_process_is_killed() {
         .unwrap();
     let (mut link, _) = listener.accept().await.unwrap();
     drop(orphan);
-    let read = tokio::time::timeout(LONG, link.read(&mut [0])).await.unwrap();
+    let read = tokio::time::timeout(LONG_TIMEOUT, link.read(&mut [0])).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)), "the link ended with its process");
 }
 
@@ -202,10 +202,10 @@ async fn a_process_ends_when_its_parent_is_gone() {
         .env(processes::NODE, "ada")
         .start()
         .unwrap();
-    controller.joined(LONG).await.unwrap();
+    controller.joined(LONG_TIMEOUT).await.unwrap();
     parent.kill().await.unwrap();
     drop(parent);
-    eventually("its child is gone", LONG, || controller.present().is_empty()).await;
+    eventually("its child is gone", LONG_TIMEOUT, || controller.present().is_empty()).await;
 }
 
 /// The entry point of the child process for the test above.
@@ -213,7 +213,7 @@ async fn a_process_ends_when_its_parent_is_gone() {
 #[ignore = "is no test but a process of one"]
 async fn waits_for_its_parent() {
     processes::end_with_parent();
-    let Some(_me) = processes::participant().await.unwrap() else { return };
+    let Some(_participant) = processes::participant().await.unwrap() else { return };
     std::future::pending::<()>().await;
 }
 
@@ -221,13 +221,13 @@ async fn waits_for_its_parent() {
 #[tokio::test]
 async fn a_paused_process_says_nothing_until_it_is_resumed() {
     let mut counting = sh("while :; do echo tick; done");
-    counting.line(|_| true, LONG).await.unwrap();
+    counting.line(|_| true, LONG_TIMEOUT).await.unwrap();
     counting.pause().await.unwrap();
     // Output written before the pause may still be arriving.
-    let quiet = async { while counting.line(|_| true, SHORT).await.is_ok() {} };
-    tokio::time::timeout(LONG, quiet).await.unwrap();
+    let drain = async { while counting.line(|_| true, SHORT_TIMEOUT).await.is_ok() {} };
+    tokio::time::timeout(LONG_TIMEOUT, drain).await.unwrap();
     counting.resume().await.unwrap();
-    counting.line(|_| true, LONG).await.unwrap();
+    counting.line(|_| true, LONG_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -248,6 +248,6 @@ fn sh(script: &str) -> Process {
 
 const NAMES: [&str; 3] = ["ada", "bob", "eve"];
 /// A timeout that tests expect to expire.
-const SHORT: Duration = Duration::from_millis(200);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 /// A timeout that never expires in a passing test.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);

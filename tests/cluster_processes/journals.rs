@@ -9,48 +9,48 @@ use tellwire::service::journal::{Journal, Store, StoreError};
 use tellwire::testkit::processes::{self, Process, ProcessBuilder};
 use tellwire::{Node, Settings};
 
-use crate::turn;
+use crate::acquire_permit;
 
 /// Kills the writer and the ledger at random moments, then compares their journals. The environment
 /// variable `KILLS` sets the number of rounds.
 #[tokio::test]
 async fn books_of_both_sides_agree_whoever_is_killed() {
-    let _turn = turn().await;
+    let _permit = acquire_permit().await;
     let kills: u32 = env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let start = |role: &str| {
         let process: ProcessBuilder = Process::this_test("journal_main", role);
-        let process = process.env(ROLE, role).env(FOLDER, folder.path());
+        let process = process.env(ROLE, role).env(DIRECTORY, directory.path());
         process.env(PORT, port.to_string()).max_output(64 << 10).start().unwrap()
     };
     let (mut writer, mut ledger, mut acknowledged) = (start("writer"), start("ledger"), 0);
     for _ in 0..kills {
-        let who = fastrand::u8(1..4);
+        let victims = fastrand::u8(1..4);
         tokio::time::sleep(Duration::from_millis(fastrand::u64(30..500))).await;
-        if who & 1 != 0 {
+        if victims & 1 != 0 {
             writer.kill().await.unwrap();
             acknowledged = acknowledged.max(last_acknowledged(&writer));
             writer = start("writer");
         }
-        if who & 2 != 0 {
+        if victims & 2 != 0 {
             ledger.kill().await.unwrap();
             ledger = start("ledger");
         }
     }
     // A writer that has just started could receive the command before appending anything, so wait
     // for its first acknowledgement.
-    writer.line(|line| line.starts_with("acknowledged "), LONG).await.unwrap();
+    writer.line(|line| line.starts_with("acknowledged "), WAIT_TIMEOUT).await.unwrap();
     writer.say("end").await.unwrap();
-    let end = writer.line(|line| line.starts_with("handled "), LONG).await.unwrap();
+    let end = writer.line(|line| line.starts_with("handled "), WAIT_TIMEOUT).await.unwrap();
     acknowledged = acknowledged.max(last_acknowledged(&writer));
     writer.kill().await.unwrap();
     ledger.kill().await.unwrap();
 
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
     let (written, entered) = (
-        read(&node, &folder.path().join("writer"), "numbers").await,
-        read(&node, &folder.path().join("ledger"), "entries").await,
+        read(&node, &directory.path().join("writer"), "numbers").await,
+        read(&node, &directory.path().join("ledger"), "entries").await,
     );
     let last = written.len() as u64;
     assert!(written.iter().copied().eq(1..=last), "what was written has gaps");
@@ -89,35 +89,35 @@ async fn open(path: &Path) -> Store {
 
 /// Runs the writer or the ledger, as selected by the environment.
 pub(crate) async fn run() {
-    let (Ok(role), Ok(folder), Ok(port)) = (env::var(ROLE), env::var(FOLDER), env::var(PORT))
+    let (Ok(role), Ok(directory), Ok(port)) = (env::var(ROLE), env::var(DIRECTORY), env::var(PORT))
     else {
         return;
     };
     processes::end_with_parent();
-    let store = open(&Path::new(&folder).join(&role)).await;
+    let store = open(&Path::new(&directory).join(&role)).await;
     match role.as_str() {
-        "writer" => write(&store, &port).await,
-        _ => enter(&store, &port).await,
+        "writer" => run_writer(&store, &port).await,
+        _ => run_ledger(&store, &port).await,
     }
 }
 
 /// Appends consecutive numbers until a command arrives, then waits until the ledger has handled all
 /// of them.
 #[expect(clippy::print_stdout, reason = "the test reads it")]
-async fn write(store: &Store, port: &str) {
+async fn run_writer(store: &Store, port: &str) {
     let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
     let node = builder.start().await.unwrap();
     let numbers = node.journal::<u64>("numbers", store).unwrap();
     let ledger = node.resolve(format!("tcp://Test@127.0.0.1:{port}/user/ledger")).unwrap();
     let follower = numbers.follow(&ledger).tries(u32::MAX).start().unwrap();
-    let mut orders = processes::orders();
+    let mut commands = processes::orders();
     let mut last = numbers.last().unwrap();
-    while orders.try_recv().is_err() {
+    while commands.try_recv().is_err() {
         let batch: Vec<u64> = (last + 1..=last + fastrand::u64(1..20)).collect();
         last = numbers.append_all(&batch).await.unwrap();
         println!("\nacknowledged {last}");
         // The ledger is slower than the writer, because each entry waits for an fsync.
-        follower.when_confirmed(last.saturating_sub(AHEAD)).await;
+        follower.when_confirmed(last.saturating_sub(MAX_UNCONFIRMED_RECORDS)).await;
     }
     follower.when_confirmed(last).await;
     println!("\nhandled {last}");
@@ -126,24 +126,24 @@ async fn write(store: &Store, port: &str) {
 
 /// Appends each received number to the ledger's journal, in the same transaction as the consumer
 /// offset.
-async fn enter(store: &Store, port: &str) {
+async fn run_ledger(store: &Store, port: &str) {
     let node = Node::builder("Test").listen(format!("tcp://127.0.0.1:{port}")).positions(store);
     let node = node.settings(Settings::local()).closed().start().await.unwrap();
     let entries = node.journal::<u64>("entries", store).unwrap();
-    let enter = async |books: &mut (Store, Journal<u64>), number: u64, cx: &mut Context| {
-        let entry = books.0.transaction().append(&books.1, &number).unwrap().handled(cx);
+    let handler = async |state: &mut (Store, Journal<u64>), number: u64, cx: &mut Context| {
+        let entry = state.0.transaction().append(&state.1, &number).unwrap().handled(cx);
         entry.commit().await?;
         Ok::<_, StoreError>(())
     };
-    node.spawn_with("/user/ledger", (store.clone(), entries), enter).unwrap();
+    node.spawn_with("/user/ledger", (store.clone(), entries), handler).unwrap();
     node.open();
     std::future::pending().await
 }
 
 const ROLE: &str = "JOURNAL_ROLE";
-const FOLDER: &str = "JOURNAL_FOLDER";
+const DIRECTORY: &str = "JOURNAL_FOLDER";
 const PORT: &str = "JOURNAL_PORT";
 const KILLS: u32 = 16;
 /// The maximum number of records by which the writer may be ahead of the ledger.
-const AHEAD: u64 = 500;
-const LONG: Duration = Duration::from_secs(60);
+const MAX_UNCONFIRMED_RECORDS: u64 = 500;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

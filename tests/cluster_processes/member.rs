@@ -35,65 +35,66 @@ use tellwire::{Node, Settings};
 /// started as a member.
 pub(crate) async fn run() {
     let Ok(detours) = env::var(DETOURS) else { return };
-    let mut orders = processes::orders();
+    let mut commands = processes::orders();
     let node = start(detours.parse().unwrap()).await;
     println!("\nat {}", node.listens_on().port());
     let (cluster, mut events) = (node.cluster(), node.events());
-    let (mut updates, mut shown) = (cluster.subscribe(), String::new());
+    let (mut updates, mut last_view) = (cluster.subscribe(), String::new());
     #[cfg(feature = "entities")]
-    let mut entities = entity_host::Hosted::start(&node);
-    let mut looks = tokio::time::interval(LOOK);
+    let mut entities = entity_host::EntityHost::start(&node);
+    let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
     loop {
         // Biased, so that pending events are printed before the next command runs.
         tokio::select! { biased;
             update = updates.next() => match update {
-                Some(ClusterUpdate::Event(event)) => tell(&event),
+                Some(ClusterUpdate::Event(event)) => print_event(&event),
                 Some(_) => {}
                 None => break,
             },
             Some(event) = events.next() => {
-                if let Observed::Item(NodeEvent::HandshakeRefused { why, .. }) = event {
-                    println!("refused {why}");
+                if let Observed::Item(NodeEvent::HandshakeRefused { why: reason, .. }) = event {
+                    println!("refused {reason}");
                 }
             }
-            _ = looks.tick() => {
-                let sees = view(&cluster.state());
-                if sees != shown {
-                    println!("sees {sees}");
-                    shown = sees;
+            _ = poll_timer.tick() => {
+                let current_view = view(&cluster.state());
+                if current_view != last_view {
+                    println!("sees {current_view}");
+                    last_view = current_view;
                 }
                 #[cfg(feature = "entities")]
-                entities.show();
+                entities.print_shards();
             }
-            Some(order) = orders.recv() => obey(&order, &cluster).await,
+            Some(command) = commands.recv() => run_command(&command, &cluster).await,
         }
     }
     println!("stopped {:?}", cluster.phase());
 }
 
 async fn start(detours: Detours) -> Node {
-    let given = |key| env::var(key).unwrap_or_default();
-    let name = given(NAME);
-    let roles = given(ROLES);
-    let roles = roles.split_whitespace().map(str::to_owned).chain([format!("{IS}{name}")]);
-    let (mut settings, mut cluster) = match given(PACE).as_str() {
+    let env_var = |key| env::var(key).unwrap_or_default();
+    let name = env_var(NAME);
+    let roles = env_var(ROLES);
+    let roles =
+        roles.split_whitespace().map(str::to_owned).chain([format!("{NAME_ROLE_PREFIX}{name}")]);
+    let (mut settings, mut cluster) = match env_var(TIMING).as_str() {
         "default" => (Settings::default(), ClusterSettings::default()),
-        _ => (Settings::local(), brisk()),
+        _ => (Settings::local(), fast_settings()),
     };
     settings.cluster.leave_timeout = Duration::from_secs(5);
     // The tests detect a downed member by the exit of its process. `tests/long/hosts.rs` covers
     // rejoining.
     settings.cluster.when_downed = WhenDowned::ShutDown;
-    if let Ok(wait) = given(BACK_OFF).parse() {
+    if let Ok(wait) = env_var(BACKOFF).parse() {
         let wait = Duration::from_millis(wait);
         (settings.association.backoff_min, settings.association.backoff_max) = (wait, wait);
         settings.association.give_up_after = 2 * wait;
     }
-    if let Ok(wait) = given(STABLE_AFTER).parse() {
+    if let Ok(wait) = env_var(STABLE_AFTER).parse() {
         cluster.downing.stable_after = StableAfter::Fixed(Duration::from_millis(wait));
     }
     let node = Node::builder(env::var(SYSTEM).unwrap_or_else(|_| "Test".to_owned()));
-    let node = node.listen("tcp://127.0.0.1:0").advertise(given(ENDPOINT)).transport(detours);
+    let node = node.listen("tcp://127.0.0.1:0").advertise(env_var(ENDPOINT)).transport(detours);
     // Without `standalone`, the node would form a cluster as soon as another node uses it as a
     // seed. With an empty seed list, the node waits for the `join` command.
     let node = node.standalone().roles(roles);
@@ -102,7 +103,7 @@ async fn start(detours: Detours) -> Node {
 
 /// Returns settings with short intervals, but with enough tolerance that a busy machine does not
 /// trigger the failure detector.
-fn brisk() -> ClusterSettings {
+fn fast_settings() -> ClusterSettings {
     let ms = Duration::from_millis;
     let mut settings = ClusterSettings::local();
     (settings.gossip_interval, settings.leader_interval) = (ms(100), ms(100));
@@ -115,8 +116,8 @@ fn brisk() -> ClusterSettings {
     settings
 }
 
-async fn obey(order: &str, cluster: &Cluster) {
-    let mut words = order.split_whitespace();
+async fn run_command(command: &str, cluster: &Cluster) {
+    let mut words = command.split_whitespace();
     match words.next() {
         Some("join") => {
             if let Err(error) = cluster.join(words).await {
@@ -139,15 +140,15 @@ async fn obey(order: &str, cluster: &Cluster) {
             }
             Err(error) => println!("refused {error}"),
         },
-        _ => println!("refused {order}, which means nothing"),
+        _ => println!("refused {command}, which means nothing"),
     }
 }
 
 /// Formats the members, sorted by name, followed by the convergence, the leader and the cluster id.
 fn view(state: &ClusterState) -> String {
     let row = |member: &Member| {
-        let lost = if state.unreachable().contains(member.node()) { "?" } else { "" };
-        format!("{}={}{lost}", spell(member), member.status())
+        let marker = if state.unreachable().contains(member.node()) { "?" } else { "" };
+        format!("{}={}{marker}", format_member(member), member.status())
     };
     let mut rows: Vec<String> = state.members().iter().map(row).collect();
     rows.sort();
@@ -161,8 +162,8 @@ fn view(state: &ClusterState) -> String {
     format!("{}; {converged}; leader {leader}; of {id}", rows.join(" "))
 }
 
-fn tell(event: &ClusterEvent) {
-    let (member, what) = match event {
+fn print_event(event: &ClusterEvent) {
+    let (member, event_name) = match event {
         ClusterEvent::Joined(member) => (member, "Joined"),
         ClusterEvent::WeaklyUp(member) => (member, "WeaklyUp"),
         ClusterEvent::Up(member) => (member, "Up"),
@@ -172,31 +173,31 @@ fn tell(event: &ClusterEvent) {
         ClusterEvent::Removed { member, .. } => (member, "Removed"),
         ClusterEvent::Unreachable(member) => (member, "Unreachable"),
         ClusterEvent::Reachable(member) => (member, "Reachable"),
-        ClusterEvent::JoinRefused { why, .. } => return println!("refused {why:?}"),
+        ClusterEvent::JoinRefused { why: reason, .. } => return println!("refused {reason:?}"),
         ClusterEvent::Island { cluster, .. } => return println!("refused island {cluster}"),
         other => return println!("told {other:?}"),
     };
-    println!("told {} {what}", name(member));
+    println!("told {} {event_name}", name(member));
 }
 
 /// Formats a member's name, followed by its other roles in brackets.
-fn spell(member: &Member) -> String {
+fn format_member(member: &Member) -> String {
     let roles = member.profile().roles().map(|role| role.as_str());
-    let roles: Vec<&str> = roles.filter(|role| !role.starts_with(IS)).collect();
+    let roles: Vec<&str> = roles.filter(|role| !role.starts_with(NAME_ROLE_PREFIX)).collect();
     let roles = if roles.is_empty() { String::new() } else { format!("[{}]", roles.join(",")) };
     format!("{}{roles}", name(member))
 }
 
 fn name(member: &Member) -> String {
     let mut roles = member.profile().roles();
-    let name = roles.find_map(|role| role.as_str().strip_prefix(IS));
+    let name = roles.find_map(|role| role.as_str().strip_prefix(NAME_ROLE_PREFIX));
     name.unwrap_or("nobody").to_owned()
 }
 
 /// The prefix of the role that carries a member's name.
-const IS: &str = "is-";
+const NAME_ROLE_PREFIX: &str = "is-";
 /// The interval at which the cluster state is polled.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The environment variable with the proxy routes through which a member dials the other members.
 pub(crate) const DETOURS: &str = "MEMBER_DETOURS";
@@ -210,10 +211,10 @@ pub(crate) const ROLES: &str = "MEMBER_ROLES";
 pub(crate) const SYSTEM: &str = "MEMBER_SYSTEM";
 /// The environment variable that selects the timing: `default` for the default settings, and any
 /// other value for short intervals.
-pub(crate) const PACE: &str = "MEMBER_PACE";
+pub(crate) const TIMING: &str = "MEMBER_PACE";
 /// The environment variable with the backoff between dials of an unresponsive peer, in
 /// milliseconds.
-pub(crate) const BACK_OFF: &str = "MEMBER_BACK_OFF";
+pub(crate) const BACKOFF: &str = "MEMBER_BACK_OFF";
 /// The environment variable with `downing.stable_after`, in milliseconds.
 pub(crate) const STABLE_AFTER: &str = "MEMBER_STABLE_AFTER";
 /// The environment variable that makes the member host entities.

@@ -2,70 +2,71 @@
 
 use tellwire::testkit::proxy::Cut;
 
-use crate::{NEVER, member, process_cluster};
+use crate::{NEVER_MS, member, process_cluster};
 
 #[tokio::test]
 async fn a_partition_that_heals_in_time_costs_nobody() {
     for cut in [Cut::Silent, Cut::Reset] {
-        let _turn = crate::turn().await;
-        let mut stage = stage(5).await.with(member::STABLE_AFTER, NEVER);
-        stage.form(0..5).await;
-        let before = stage.all_up(&[0, 1, 2, 3, 4]).await;
-        stage.mesh.split(&[0, 1], cut);
-        for (member, lost) in [(0, 2), (0, 4), (1, 3), (2, 0), (3, 1), (4, 0)] {
-            stage.lost(member, lost).await;
+        let _permit = crate::acquire_permit().await;
+        let mut cluster = process_cluster(5).await.with(member::STABLE_AFTER, NEVER_MS);
+        cluster.form(0..5).await;
+        let before = cluster.wait_all_up(&[0, 1, 2, 3, 4]).await;
+        cluster.mesh.split(&[0, 1], cut);
+        for (member, unreachable) in [(0, 2), (0, 4), (1, 3), (2, 0), (3, 1), (4, 0)] {
+            cluster.wait_unreachable(member, unreachable).await;
         }
-        stage.mesh.heal();
-        assert_eq!(stage.all_up(&[0, 1, 2, 3, 4]).await, before);
-        stage.nobody_downed();
+        cluster.mesh.heal();
+        assert_eq!(cluster.wait_all_up(&[0, 1, 2, 3, 4]).await, before);
+        cluster.assert_none_downed();
     }
 }
 
 #[tokio::test]
 async fn lost_members_are_looked_for_before_their_back_off_is_over() {
-    let _turn = crate::turn().await;
-    let stage = stage(5).await.with(member::STABLE_AFTER, NEVER);
-    let mut stage = stage.with(member::BACK_OFF, NEVER);
-    stage.form(0..5).await;
-    stage.mesh.split(&[0, 1], Cut::Reset);
-    for (member, lost) in [(0, 4), (1, 3), (2, 0), (3, 1), (4, 0)] {
-        stage.lost(member, lost).await;
+    let _permit = crate::acquire_permit().await;
+    let cluster = process_cluster(5).await.with(member::STABLE_AFTER, NEVER_MS);
+    let mut cluster = cluster.with(member::BACKOFF, NEVER_MS);
+    cluster.form(0..5).await;
+    cluster.mesh.split(&[0, 1], Cut::Reset);
+    for (member, unreachable) in [(0, 4), (1, 3), (2, 0), (3, 1), (4, 0)] {
+        cluster.wait_unreachable(member, unreachable).await;
     }
-    stage.mesh.heal();
-    stage.all_up(&[0, 1, 2, 3, 4]).await;
-    stage.nobody_downed();
+    cluster.mesh.heal();
+    cluster.wait_all_up(&[0, 1, 2, 3, 4]).await;
+    cluster.assert_none_downed();
 }
 
 #[tokio::test]
 async fn of_a_lasting_partition_exactly_one_side_survives() {
-    let _turn = crate::turn().await;
-    let mut stage = stage(5).await;
-    stage.form(0..5).await;
-    stage.mesh.split(&[0, 1], Cut::Reset);
-    stage.all_up(&[2, 3, 4]).await;
+    let _permit = crate::acquire_permit().await;
+    let mut cluster = process_cluster(5).await;
+    cluster.form(0..5).await;
+    cluster.mesh.split(&[0, 1], Cut::Reset);
+    cluster.wait_all_up(&[2, 3, 4]).await;
     for member in 0..2 {
-        assert_eq!(stage.ended(member).await, "Stopped(Downed)");
+        assert_eq!(cluster.wait_exit(member).await, "Stopped(Downed)");
     }
     // New incarnations of the downed members can join after the partition heals.
-    stage.mesh.heal();
-    stage.start(0..2).await;
+    cluster.mesh.heal();
+    cluster.start(0..2).await;
     for member in 0..2 {
-        stage.join(member, &[0, 1, 2]).await;
+        cluster.join(member, &[0, 1, 2]).await;
     }
-    stage.all_up(&[0, 1, 2, 3, 4]).await;
+    cluster.wait_all_up(&[0, 1, 2, 3, 4]).await;
 }
 
 #[tokio::test]
 async fn of_indirectly_connected_nodes_no_bystander_goes() {
-    let _turn = crate::turn().await;
-    let mut stage = stage(4).await;
-    stage.form(0..4).await;
-    stage.mesh.cut(1, 2, Cut::Silent);
+    let _permit = crate::acquire_permit().await;
+    let mut cluster = process_cluster(4).await;
+    cluster.form(0..4).await;
+    cluster.mesh.cut(1, 2, Cut::Silent);
     // The cluster can converge while the downed member is still listed, so also wait for the
     // removal.
-    let are_three = |sees: &str| sees.contains("; converged; ") && sees.matches('=').count() == 3;
-    let sees = stage.until(0, "three members", are_three).await;
-    let (stays, goes) = if sees.contains("bob=") { (1, 2) } else { (2, 1) };
-    assert_eq!(stage.ended(goes).await, "Stopped(Downed)");
-    stage.all_up(&[0, stays, 3]).await;
+    let has_three_members =
+        |view: &str| view.contains("; converged; ") && view.matches('=').count() == 3;
+    let view = cluster.wait_for_view(0, "three members", has_three_members).await;
+    let (survivor, downed) = if view.contains("bob=") { (1, 2) } else { (2, 1) };
+    assert_eq!(cluster.wait_exit(downed).await, "Stopped(Downed)");
+    cluster.wait_all_up(&[0, survivor, 3]).await;
 }

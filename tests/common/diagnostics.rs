@@ -6,7 +6,7 @@ use tellwire::Node;
 use tellwire::diagnostic::{Code, Diagnostic, Subject};
 use tokio::time::{Instant, sleep};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// Returns the diagnostics of the node's explanation.
 pub(crate) async fn explained(node: &Node) -> Vec<Diagnostic> {
@@ -17,7 +17,8 @@ pub(crate) async fn explained(node: &Node) -> Vec<Diagnostic> {
 #[track_caller]
 pub(crate) fn single(all: &[Diagnostic], code: Code, subject: impl Into<Subject>) -> Diagnostic {
     let subject = subject.into();
-    let found = all.iter().filter(|next| next.code == code && next.subject == subject);
+    let found =
+        all.iter().filter(|diagnostic| diagnostic.code == code && diagnostic.subject == subject);
     match Vec::from_iter(found)[..] {
         [diagnostic] => diagnostic.clone(),
         _ => panic!("expected one {code} for {subject:?}: {all:#?}"),
@@ -35,10 +36,12 @@ pub(crate) async fn wait_for(
     code: Code,
     is_expected: impl Fn(&Diagnostic) -> bool,
 ) -> Diagnostic {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let all = explained(node).await;
-        if let Some(found) = all.iter().find(|next| next.code == code && is_expected(next)) {
+        if let Some(found) =
+            all.iter().find(|diagnostic| diagnostic.code == code && is_expected(diagnostic))
+        {
             return found.clone();
         }
         assert!(Instant::now() < deadline, "timed out waiting for {code}: {all:#?}");

@@ -9,11 +9,12 @@ use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber, span};
 
 /// Installs `subscriber` for the current thread until the guard is dropped.
-pub(crate) fn hear(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
+pub(crate) fn set_thread_subscriber(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
     // While only a single subscriber exists, the first thread to reach a call site decides for all
     // threads whether the call site is enabled. A second subscriber prevents this.
-    static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
-    LazyLock::force(&ANOTHER);
+    static SECOND_SUBSCRIBER: LazyLock<Dispatch> =
+        LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
+    LazyLock::force(&SECOND_SUBSCRIBER);
     tracing::subscriber::set_default(subscriber)
 }
 
@@ -29,13 +30,13 @@ struct Lines(Arc<Mutex<String>>, Level);
 impl Log {
     /// Starts capturing warnings and errors.
     pub(crate) fn start() -> Self {
-        Self::down_to(Level::WARN)
+        Self::with_level(Level::WARN)
     }
 
     /// Starts capturing events at `level` and all more severe levels.
-    pub(crate) fn down_to(level: Level) -> Self {
+    pub(crate) fn with_level(level: Level) -> Self {
         let lines = Lines(Arc::default(), level);
-        let _guard = hear(lines.clone());
+        let _guard = set_thread_subscriber(lines.clone());
         Self { lines, _guard }
     }
 

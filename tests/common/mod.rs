@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 #[allow(unused_imports, reason = "each test binary uses its part of this file")]
 pub(crate) use either::Recorder;
 #[allow(unused_imports, reason = "each test binary uses its part of this file")]
-pub(crate) use wrapped::{Wires, Wrapped};
+pub(crate) use wrapped::{BreakableLinks, WrappedTransport};
 
 /// A message with a sender id and a sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ pub(crate) enum Net {
 }
 
 /// Runs a test once over each transport.
-pub(crate) async fn on_each<F: AsyncFn(Net)>(test: F) {
+pub(crate) async fn on_each_transport<F: AsyncFn(Net)>(test: F) {
     let nets = [
         Net::Tcp,
         Net::Mem(InProcessNetwork::new()),
@@ -108,16 +108,16 @@ impl Net {
 
     /// Returns a builder for a node at an endpoint.
     pub(crate) fn builder_at(&self, endpoint: impl ToString) -> NodeBuilder {
-        self.builder_of(SYSTEM, endpoint)
+        self.builder_for_system(SYSTEM, endpoint)
     }
 
     /// Returns a builder for a node of a system at an endpoint.
-    pub(crate) fn builder_of(&self, system: &str, endpoint: impl ToString) -> NodeBuilder {
-        self.over(Node::builder(system).listen(endpoint).settings(Settings::local()))
+    pub(crate) fn builder_for_system(&self, system: &str, endpoint: impl ToString) -> NodeBuilder {
+        self.add_transport(Node::builder(system).listen(endpoint).settings(Settings::local()))
     }
 
     /// Adds this network's transport to `builder`.
-    pub(crate) fn over(&self, builder: NodeBuilder) -> NodeBuilder {
+    pub(crate) fn add_transport(&self, builder: NodeBuilder) -> NodeBuilder {
         match self {
             Self::Tcp => builder,
             #[cfg(feature = "tls")]
@@ -151,15 +151,15 @@ impl Net {
         self.restart_with(address, |builder| builder).await
     }
 
-    /// Restarts a node like `restart`, and applies `with` to the builder.
+    /// Restarts a node like `restart`, and applies `configure` to the builder.
     pub(crate) async fn restart_with(
         &self,
         address: &Address,
-        with: impl Fn(NodeBuilder) -> NodeBuilder,
+        configure: impl Fn(NodeBuilder) -> NodeBuilder,
     ) -> Node {
         let starting = async {
             loop {
-                match with(self.builder_at(address.endpoint())).start().await {
+                match configure(self.builder_at(address.endpoint())).start().await {
                     Err(StartError::Transport(TransportError::AddressInUse { .. })) => {
                         pause().await
                     }
@@ -172,25 +172,27 @@ impl Net {
 
     /// Returns an address without a listener. The port stays reserved until the returned value is
     /// dropped.
-    pub(crate) fn nobody(&self) -> Nobody {
+    pub(crate) fn unused_address(&self) -> UnusedAddress {
         match self {
-            Self::Mem(_) => Nobody { address: "mem://Test@nobody:1".parse().unwrap(), _held: None },
+            Self::Mem(_) => {
+                UnusedAddress { address: "mem://Test@nobody:1".parse().unwrap(), _socket: None }
+            }
             #[cfg(feature = "quic")]
             Self::Quic(_) => {
                 let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-                self.nobody_at(socket.local_addr().unwrap().port(), socket)
+                self.unused_address_at(socket.local_addr().unwrap().port(), socket)
             }
             _ => {
                 let socket = TcpSocket::new_v4().unwrap();
                 socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-                self.nobody_at(socket.local_addr().unwrap().port(), socket)
+                self.unused_address_at(socket.local_addr().unwrap().port(), socket)
             }
         }
     }
 
-    fn nobody_at(&self, port: u16, held: impl Any + Send) -> Nobody {
+    fn unused_address_at(&self, port: u16, socket: impl Any + Send) -> UnusedAddress {
         let address = Address::new(self.scheme(), SYSTEM, "127.0.0.1", port).unwrap();
-        Nobody { address, _held: Some(Box::new(held)) }
+        UnusedAddress { address, _socket: Some(Box::new(socket)) }
     }
 
     /// Returns a builder for a node at a free port that uses the given transport.
@@ -217,7 +219,7 @@ impl Net {
 
 /// Returns `Settings::local()` with long connect, handshake and drain timeouts, so that a busy
 /// machine does not cause a link to close.
-pub(crate) fn patient() -> Settings {
+pub(crate) fn long_link_timeouts() -> Settings {
     let mut settings = Settings::local();
     let links = &mut settings.association;
     (links.connect_timeout, links.handshake_timeout, links.drain_timeout) = (LONG, LONG, LONG);
@@ -232,12 +234,12 @@ fn identity() -> tellwire::transport::Identity {
 
 /// An address at which no node accepts connections.
 #[derive(Debug)]
-pub(crate) struct Nobody {
+pub(crate) struct UnusedAddress {
     pub(crate) address: Address,
-    _held: Option<Box<dyn Any + Send>>,
+    _socket: Option<Box<dyn Any + Send>>,
 }
 
-impl Nobody {
+impl UnusedAddress {
     /// Returns the full path of an actor at this address.
     pub(crate) fn path(&self, local: &str) -> String {
         format!("{}{local}", self.address)
@@ -281,12 +283,12 @@ impl<M: fmt::Debug> Collected<M> {
     }
 
     /// Waits until all clones of the mailbox are dropped, and returns the remaining messages.
-    pub(crate) async fn rest(&mut self) -> Vec<M> {
-        let mut rest = Vec::new();
+    pub(crate) async fn remaining(&mut self) -> Vec<M> {
+        let mut messages = Vec::new();
         while let Some(message) = within("the mailboxes to end", self.0.recv()).await {
-            rest.push(message);
+            messages.push(message);
         }
-        rest
+        messages
     }
 }
 
@@ -296,17 +298,17 @@ pub(crate) async fn ask_service(
     (from, to): (&Node, &Node),
     (service, message): (&str, &str),
     content: &impl Serialize,
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<Encoded, AskError> {
     let path = format!("/system/{service}");
-    let there = from.resolve(to.path(path.as_str()).unwrap()).unwrap();
-    let there = there.sent_by(&path.parse().unwrap());
+    let target = from.resolve(to.path(path.as_str()).unwrap()).unwrap();
+    let target = target.sent_by(&path.parse().unwrap());
     let bytes = bincode::serde::encode_to_vec(content, bincode::config::standard()).unwrap();
-    there.ask_encoded(&format!("bincode:tellwire.v1.{message}"), &bytes, wait).await
+    target.ask_encoded(&format!("bincode:tellwire.v1.{message}"), &bytes, timeout).await
 }
 
 /// Waits for the next dead letter.
-pub(crate) async fn letter(letters: &mut DeadLetterStream) -> DeadLetter {
+pub(crate) async fn next_dead_letter(letters: &mut DeadLetterStream) -> DeadLetter {
     match within("a dead letter", letters.next()).await {
         Some(Observed::Item(letter)) => letter,
         other => panic!("no dead letter but {other:?}"),
@@ -342,28 +344,28 @@ pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
         (from.tells_sent, to.delivered + letters)
     };
     until(&format!("{sender:?} to be even with {receiver:?}"), || {
-        let (sent, ended) = balance();
-        assert!(ended <= sent, "more ends than tells: {ended} > {sent}");
-        ended == sent
+        let (sent, accounted) = balance();
+        assert!(accounted <= sent, "more ends than tells: {accounted} > {sent}");
+        accounted == sent
     })
     .await;
 }
 
-/// Polls until `is_so` returns true. Use this function for conditions that have no notification.
-pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+/// Polls until `predicate` returns true. Use this function for conditions that have no notification.
+pub(crate) async fn until(description: &str, mut predicate: impl FnMut() -> bool) {
     let polling = async {
-        while !is_so() {
+        while !predicate() {
             pause().await;
         }
     };
-    within(what, polling).await;
+    within(description, polling).await;
 }
 
-/// Awaits `future`, and panics if it takes longer than `PATIENCE`.
-pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+/// Awaits `future`, and panics if it takes longer than `WAIT_TIMEOUT`.
+pub(crate) async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(WAIT_TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {PATIENCE:?} for {what}"),
+        Err(_) => panic!("waited {WAIT_TIMEOUT:?} for {description}"),
     }
 }
 
@@ -375,6 +377,6 @@ async fn pause() {
 /// The system name of the nodes in these tests.
 pub(crate) const SYSTEM: &str = "Test";
 /// The timeout for each wait. Far longer than any test needs, so that a hang fails with a message.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A timeout that must never expire during a test.
 pub(crate) const LONG: Duration = Duration::from_secs(90);

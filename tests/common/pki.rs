@@ -23,12 +23,12 @@ impl Authority {
     }
 
     /// Returns an intermediate authority signed by this authority.
-    pub(crate) fn below(&self, name: &str) -> Self {
-        self.below_with(name, |_| {})
+    pub(crate) fn intermediate(&self, name: &str) -> Self {
+        self.intermediate_with(name, |_| {})
     }
 
     /// Returns an intermediate authority with certificate parameters modified by `change`.
-    pub(crate) fn below_with(
+    pub(crate) fn intermediate_with(
         &self,
         name: &str,
         change: impl FnOnce(&mut CertificateParams),

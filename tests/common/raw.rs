@@ -2,7 +2,7 @@
 //! or the transport named by the environment variable [`TRANSPORT`].
 //!
 //! The PDUs are duplicated here as separate types, so that the tests detect changes to the
-//! handshake format. Every wait times out after [`PATIENCE`].
+//! handshake format. Every wait times out after [`WAIT_TIMEOUT`].
 
 use std::future::Future;
 use std::num::NonZeroU32;
@@ -143,7 +143,7 @@ pub(crate) enum Refusal {
 
 /// A tell received from a node, with its dictionary ids resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct ReceivedTell {
     /// The path of the target actor.
     pub(crate) target: String,
     /// The wire name of the message type.
@@ -155,71 +155,75 @@ pub(crate) struct Told {
 }
 
 /// A raw link to a node, on which the test controls every byte.
-pub(crate) struct Raw {
+pub(crate) struct RawLink {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     writer: Box<dyn AsyncWrite + Send + Unpin>,
     decoder: FrameDecoder,
     dictionary: Dictionary,
     /// The identity that this client claims.
-    pub(crate) claims: Unique,
+    pub(crate) identity: Unique,
     /// The address of the node at the other end.
     pub(crate) node: Address,
 }
 
-impl Raw {
+impl RawLink {
     /// Connects to the node without sending anything.
-    pub(crate) async fn connect(node: &Node, claims: Unique) -> Self {
-        Self::connect_over(&*transport(), node, claims).await
+    pub(crate) async fn connect(node: &Node, identity: Unique) -> Self {
+        Self::connect_over(&*transport(), node, identity).await
     }
 
-    /// Connects over TCP with a socket receive buffer of `room` bytes.
-    pub(crate) async fn connect_with(node: &Node, claims: Unique, room: NonZeroU32) -> Self {
+    /// Connects over TCP with a socket receive buffer of `buffer_bytes` bytes.
+    pub(crate) async fn connect_with_receive_buffer(
+        node: &Node,
+        identity: Unique,
+        buffer_bytes: NonZeroU32,
+    ) -> Self {
         let mut settings = TcpSettings::default();
-        settings.receive_buffer = Some(room);
-        Self::connect_over(&TcpTransport::with_settings(settings), node, claims).await
+        settings.receive_buffer = Some(buffer_bytes);
+        Self::connect_over(&TcpTransport::with_settings(settings), node, identity).await
     }
 
-    async fn connect_over(transport: &dyn Transport, node: &Node, claims: Unique) -> Self {
+    async fn connect_over(transport: &dyn Transport, node: &Node, identity: Unique) -> Self {
         let address = node.address();
-        let link = soon(transport.dial(&address)).await.expect("the node listens");
-        Self::over(link, address, claims)
+        let link = with_timeout(transport.dial(&address)).await.expect("the node listens");
+        Self::from_link(link, address, identity)
     }
 
     /// Connects and completes the handshake, regardless of which side chooses the link.
-    pub(crate) async fn join(node: &Node, claims: Unique) -> Self {
-        let mut raw = Self::connect(node, claims).await;
+    pub(crate) async fn join(node: &Node, identity: Unique) -> Self {
+        let mut raw = Self::connect(node, identity).await;
         raw.send(&raw.hello().frame()).await;
-        raw.welcomed().await;
+        raw.read_welcome().await;
         raw.activate(1).await;
         raw
     }
 
     /// Accepts a link dialled by the node.
     pub(crate) async fn accept(listener: &mut dyn Listener, node: &Node, uid: u64) -> Self {
-        let link = soon(listener.accept()).await.expect("the node dials");
-        Self::over(link, node.address(), Unique { address: address_of(listener), uid })
+        let link = with_timeout(listener.accept()).await.expect("the node dials");
+        Self::from_link(link, node.address(), Unique { address: address_of(listener), uid })
     }
 
-    fn over(link: Link, node: Address, claims: Unique) -> Self {
+    fn from_link(link: Link, node: Address, identity: Unique) -> Self {
         let (reader, writer) = link.split();
         let (decoder, dictionary) = (FrameDecoder::default(), Dictionary::new());
-        Self { reader, writer, decoder, dictionary, claims, node }
+        Self { reader, writer, decoder, dictionary, identity, node }
     }
 
     /// Returns a valid `Hello`.
     pub(crate) fn hello(&self) -> Hello {
-        let (from, to) = (self.claims.clone(), self.node.to_string());
+        let (from, to) = (self.identity.clone(), self.node.to_string());
         Hello { from, to, max_message: 1 << 20, registry: 0, seen: None }
     }
 
     /// Returns a valid `Welcome`.
     pub(crate) fn welcome(&self) -> Welcome {
-        Welcome { version: 1, from: self.claims.clone(), max_message: 1 << 20, registry: 0 }
+        Welcome { version: 1, from: self.identity.clone(), max_message: 1 << 20, registry: 0 }
     }
 
     /// Returns whether this client chooses the link, which is the case if it has the lower address.
     pub(crate) fn is_chooser(&self) -> bool {
-        self.claims.address.parse::<Address>().expect("an address") < self.node
+        self.identity.address.parse::<Address>().expect("an address") < self.node
     }
 
     /// Performs this client's side of the `Activate` exchange.
@@ -245,18 +249,18 @@ impl Raw {
             self.writer.write_all(bytes).await?;
             self.writer.flush().await
         };
-        soon(sending).await.is_ok()
+        with_timeout(sending).await.is_ok()
     }
 
     /// Shuts down the write half of the link, so that the node reads EOF after the bytes sent so
     /// far.
     pub(crate) async fn finish(&mut self) {
-        soon(self.writer.shutdown()).await.expect("a live socket");
+        with_timeout(self.writer.shutdown()).await.expect("a live socket");
     }
 
     /// Reads the next frame. Returns `None` if the link closes or breaks.
     pub(crate) async fn next(&mut self) -> Option<(FrameKind, Vec<u8>)> {
-        soon(self.next_whenever()).await
+        with_timeout(self.next_without_timeout()).await
     }
 
     /// Reads the next control PDU, skipping `Ping`, `Credit`, `Received` and all other frame kinds.
@@ -275,7 +279,7 @@ impl Raw {
     }
 
     /// Reads the node's `Hello`.
-    pub(crate) async fn greeted(&mut self) -> Hello {
+    pub(crate) async fn read_hello(&mut self) -> Hello {
         let (kind, body) = self.next().await.expect("a Hello");
         assert_eq!(kind, FrameKind::HELLO);
         let (prefix, body) = HelloPrefix::parse(&body).expect("a prefix");
@@ -284,7 +288,7 @@ impl Raw {
     }
 
     /// Reads the node's `Welcome`.
-    pub(crate) async fn welcomed(&mut self) -> Welcome {
+    pub(crate) async fn read_welcome(&mut self) -> Welcome {
         match self.control().await {
             Some(Control::Welcome(welcome)) => welcome,
             other => panic!("a Welcome was due, not {other:?}"),
@@ -292,10 +296,10 @@ impl Raw {
     }
 
     /// Reads the node's refusal, and asserts that the link then closes without a reset.
-    pub(crate) async fn refused(&mut self) -> Refusal {
+    pub(crate) async fn read_refusal(&mut self) -> Refusal {
         match self.control().await {
             Some(Control::Refuse(refusal)) => {
-                self.ended_cleanly().await;
+                self.assert_closed_cleanly().await;
                 refusal
             }
             other => panic!("a Refuse was due, not {other:?}"),
@@ -303,7 +307,7 @@ impl Raw {
     }
 
     /// Reads frames until the node sends a tell, and returns the tell.
-    pub(crate) async fn told(&mut self) -> Told {
+    pub(crate) async fn read_tell(&mut self) -> ReceivedTell {
         loop {
             let (kind, body) = self.next().await.expect("a tell");
             if kind == FrameKind::DEFINE {
@@ -312,7 +316,7 @@ impl Raw {
             } else if kind == FrameKind::TELL {
                 let (header, payload) = TellHeader::parse(&body).expect("a tell");
                 let resolve = |text| self.dictionary.resolve(text).expect("a text").to_owned();
-                return Told {
+                return ReceivedTell {
                     target: resolve(header.target),
                     wire_name: resolve(header.manifest),
                     correlation: header.correlation,
@@ -323,18 +327,18 @@ impl Raw {
     }
 
     /// Reads until the link closes or breaks.
-    pub(crate) async fn ended(&mut self) {
-        soon(async { while self.next_whenever().await.is_some() {} }).await;
+    pub(crate) async fn wait_closed(&mut self) {
+        with_timeout(async { while self.next_without_timeout().await.is_some() {} }).await;
     }
 
-    /// Returns whether the link closes or breaks within `limit`.
-    pub(crate) async fn ends_within(&mut self, limit: Duration) -> bool {
-        let ended = async { while self.next_whenever().await.is_some() {} };
-        tokio::time::timeout(limit, ended).await.is_ok()
+    /// Returns whether the link closes or breaks within `timeout`.
+    pub(crate) async fn closes_within(&mut self, timeout: Duration) -> bool {
+        let closed = async { while self.next_without_timeout().await.is_some() {} };
+        tokio::time::timeout(timeout, closed).await.is_ok()
     }
 
-    async fn ended_cleanly(&mut self) {
-        let read = soon(self.reader.read(&mut [0])).await;
+    async fn assert_closed_cleanly(&mut self) {
+        let read = with_timeout(self.reader.read(&mut [0])).await;
         assert_eq!(read.expect("no reset"), 0, "the link ends behind a Refuse");
     }
 
@@ -356,7 +360,7 @@ impl Raw {
         }
     }
 
-    async fn next_whenever(&mut self) -> Option<(FrameKind, Vec<u8>)> {
+    async fn next_without_timeout(&mut self) -> Option<(FrameKind, Vec<u8>)> {
         loop {
             if let Some(frame) = self.decoder.next_frame().expect("the node's frames are whole") {
                 return Some((frame.kind, frame.body.to_vec()));
@@ -372,11 +376,11 @@ impl Raw {
 impl Hello {
     /// Encodes a complete `HELLO` frame for protocol version 1.
     pub(crate) fn frame(&self) -> Vec<u8> {
-        self.frame_of_versions(1, 1)
+        self.frame_with_versions(1, 1)
     }
 
     /// Encodes a complete `HELLO` frame that offers the given version range.
-    pub(crate) fn frame_of_versions(&self, min_version: u8, max_version: u8) -> Vec<u8> {
+    pub(crate) fn frame_with_versions(&self, min_version: u8, max_version: u8) -> Vec<u8> {
         let mut body = Vec::new();
         HelloPrefix { min_version, max_version }.encode(&mut body);
         body.extend(encode(self));
@@ -393,43 +397,43 @@ impl Control {
 
 /// Returns an identity with a low port, so that this client chooses the link.
 pub(crate) fn chooser(uid: u64) -> Unique {
-    Unique { address: at(1), uid }
+    Unique { address: address_at(1), uid }
 }
 
 /// Returns an identity with a port above the ephemeral range, so that the node chooses the link.
-pub(crate) fn follower(uid: u64) -> Unique {
-    Unique { address: at(65_535), uid }
+pub(crate) fn non_chooser(uid: u64) -> Unique {
+    Unique { address: address_at(65_535), uid }
 }
 
 /// Returns an identity with the given port, and the same number as its UID.
-pub(crate) fn stranger(port: u16) -> Unique {
-    Unique { address: at(port), uid: port.into() }
+pub(crate) fn identity_at(port: u16) -> Unique {
+    Unique { address: address_at(port), uid: port.into() }
 }
 
 /// Returns a listener on a free port, for a node to dial.
 pub(crate) async fn listener() -> Box<dyn Listener> {
-    let at = anywhere().parse().expect("an endpoint");
-    transport().listen(&at).await.expect("a free port")
+    let endpoint = any_port().parse().expect("an endpoint");
+    transport().listen(&endpoint).await.expect("a free port")
 }
 
 /// Returns the address at which a node can dial the listener.
 pub(crate) fn address_of(listener: &dyn Listener) -> String {
-    at(listener.endpoint().port())
+    address_at(listener.endpoint().port())
 }
 
 /// Returns the address of a node at this port.
-pub(crate) fn at(port: u16) -> String {
+pub(crate) fn address_at(port: u16) -> String {
     format!("{}://{SYSTEM}@127.0.0.1:{port}", transport().scheme())
 }
 
 /// Returns an endpoint that binds to any free port.
-pub(crate) fn anywhere() -> String {
+pub(crate) fn any_port() -> String {
     format!("{}://127.0.0.1:0", transport().scheme())
 }
 
 /// Returns a builder for a node on any free port.
 pub(crate) fn builder() -> NodeBuilder {
-    let builder = Node::builder(SYSTEM).listen(anywhere());
+    let builder = Node::builder(SYSTEM).listen(any_port());
     match transport().scheme() {
         #[cfg(feature = "tls")]
         "tls" => builder.transport(tellwire::transport::Tls::new(identity())),
@@ -458,8 +462,8 @@ fn identity() -> tellwire::transport::Identity {
     static SHARED: std::sync::OnceLock<tellwire::transport::Identity> = std::sync::OnceLock::new();
     let shared = SHARED.get_or_init(|| {
         let hosts = ["127.0.0.1", "127.0.0.9"].map(str::to_owned);
-        let made = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
-        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
+        let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
         let identity = tellwire::transport::Identity::from_pem(&certificate, key, &certificate);
         identity.expect("an identity")
     });
@@ -525,9 +529,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
     value
 }
 
-/// Awaits a future, and panics if it takes longer than `PATIENCE`.
-pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("it happens in time")
+/// Awaits a future, and panics if it takes longer than `WAIT_TIMEOUT`.
+pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("it happens in time")
 }
 
 /// The environment variable with the scheme of the transport. TCP is used if the variable is unset.
@@ -535,4 +539,4 @@ pub(crate) const TRANSPORT: &str = "TELLWIRE_RAW_TRANSPORT";
 /// The system name of the nodes in these tests.
 pub(crate) const SYSTEM: &str = "Hostile";
 /// The timeout for each wait. The value is generous because the machine may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

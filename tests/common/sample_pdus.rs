@@ -9,7 +9,7 @@ use tellwire::membership::pdu::{Admission, Beat, MembershipPdu, SharedSettings};
 use tellwire::membership::profile::Profile;
 
 /// The values from which the PDUs are built.
-pub(crate) struct Words {
+pub(crate) struct SamplePdus {
     pub(crate) from: UniqueAddress,
     pub(crate) to: UniqueAddress,
     pub(crate) cluster: ClusterId,
@@ -18,23 +18,23 @@ pub(crate) struct Words {
     pub(crate) number: u64,
 }
 
-impl Words {
+impl SamplePdus {
     /// Returns PDUs of every variant. The settings in the `InitJoin` PDUs match no cluster.
-    pub(crate) fn say(self) -> Vec<MembershipPdu> {
-        let Self { from: own, to, cluster, card, state, number } = self;
-        let from = || own.clone();
+    pub(crate) fn into_pdus(self) -> Vec<MembershipPdu> {
+        let Self { from: sender, to, cluster, card, state, number } = self;
+        let from = || sender.clone();
         let gossip = Box::new(GossipForm::from(&state));
         let beat = Beat { from: from(), cluster, sequence: number };
-        let at = RemovalTime::since_1970(std::time::Duration::from_secs(1_700_000_001));
-        let removed = state.members().map(|member| (member.node().clone(), at)).collect();
+        let removed_at = RemovalTime::since_1970(std::time::Duration::from_secs(1_700_000_001));
+        let removed = state.members().map(|member| (member.node().clone(), removed_at)).collect();
         let status = Status { from: from(), cluster, version: Version::of(&state) };
         let envelope = Envelope { from: from(), to, cluster, gossip: gossip.clone() };
-        let asks = [None, Some(cluster), Some(card.cluster)].map(|cluster| {
+        let requests = [None, Some(cluster), Some(card.cluster)].map(|cluster| {
             let settings = SharedSettings::default();
             MembershipPdu::InitJoin { from: from(), cluster, settings }
         });
-        let answers = [Admission::Granted, Admission::WasRemoved, Admission::Full];
-        let answers = answers.map(|admission| MembershipPdu::InitJoinAck {
+        let replies = [Admission::Granted, Admission::WasRemoved, Admission::Full];
+        let replies = replies.map(|admission| MembershipPdu::InitJoinAck {
             from: from(),
             cluster,
             admission,
@@ -55,6 +55,6 @@ impl Words {
             MembershipPdu::Promise { from: from(), to: cluster, card: card.clone() },
             MembershipPdu::Move { from: from(), cluster, into: card },
         ];
-        asks.into_iter().chain(answers).chain(others).collect()
+        requests.into_iter().chain(replies).chain(others).collect()
     }
 }

@@ -16,13 +16,13 @@ use crate::common::Net;
 
 /// A transport that dials through an inner transport and applies a function to each dialled link.
 #[derive(Clone)]
-pub(crate) struct Wrapped {
+pub(crate) struct WrappedTransport {
     inner: Arc<dyn Transport>,
-    alter: Arc<dyn Fn(Link) -> Link + Send + Sync>,
+    map_link: Arc<dyn Fn(Link) -> Link + Send + Sync>,
 }
 
-impl Wrapped {
-    pub(crate) fn over(net: &Net, alter: impl Fn(Link) -> Link + Send + Sync + 'static) -> Self {
+impl WrappedTransport {
+    pub(crate) fn over(net: &Net, map_link: impl Fn(Link) -> Link + Send + Sync + 'static) -> Self {
         let inner: Arc<dyn Transport> = match net {
             Net::Tcp => Arc::new(TcpTransport::new()),
             #[cfg(feature = "tls")]
@@ -31,7 +31,7 @@ impl Wrapped {
             Net::Quic(quic) => Arc::new(quic.clone()),
             Net::Mem(network) => Arc::new(InProcessNetwork::clone(network)),
         };
-        Self { inner, alter: Arc::new(alter) }
+        Self { inner, map_link: Arc::new(map_link) }
     }
 
     /// Returns a transport and a counter of the links that the transport has dialled.
@@ -45,16 +45,16 @@ impl Wrapped {
         (Self::over(net, count), dials)
     }
 
-    /// Returns a transport whose dialled links can be broken with [`Wires::break_links`].
-    pub(crate) fn breaking(net: &Net) -> (Self, Wires) {
-        let wires = Wires::default();
-        let laid = wires.clone();
-        (Self::over(net, move |link| laid.lay(link)), wires)
+    /// Returns a transport whose dialled links can be broken with [`BreakableLinks::break_links`].
+    pub(crate) fn breaking(net: &Net) -> (Self, BreakableLinks) {
+        let links = BreakableLinks::default();
+        let shared_links = links.clone();
+        (Self::over(net, move |link| shared_links.wrap(link)), links)
     }
 }
 
 #[async_trait]
-impl Transport for Wrapped {
+impl Transport for WrappedTransport {
     fn scheme(&self) -> &'static str {
         self.inner.scheme()
     }
@@ -63,16 +63,16 @@ impl Transport for Wrapped {
         self.inner.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        self.inner.listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.inner.listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        self.inner.dial(to).await.map(|link| (self.alter)(link))
+        self.inner.dial(to).await.map(|link| (self.map_link)(link))
     }
 }
 
-impl fmt::Debug for Wrapped {
+impl fmt::Debug for WrappedTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Wrapped").field(&self.inner).finish()
     }
@@ -80,26 +80,26 @@ impl fmt::Debug for Wrapped {
 
 /// A set of links that a test can break at any point in the byte stream.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wires(Arc<Mutex<Vec<AbortHandle>>>);
+pub(crate) struct BreakableLinks(Arc<Mutex<Vec<AbortHandle>>>);
 
-impl Wires {
+impl BreakableLinks {
     /// Breaks every link dialled so far. Data in flight is lost.
     pub(crate) fn break_links(&self) {
-        for wire in self.0.lock().unwrap().drain(..) {
-            wire.abort();
+        for task in self.0.lock().unwrap().drain(..) {
+            task.abort();
         }
     }
 
-    fn lay(&self, link: Link) -> Link {
+    fn wrap(&self, link: Link) -> Link {
         let (near, far) = tokio::io::duplex(64 * 1024);
-        let wire = tokio::spawn(carry(far, link)).abort_handle();
-        self.0.lock().unwrap().push(wire);
+        let task = tokio::spawn(relay(far, link)).abort_handle();
+        self.0.lock().unwrap().push(task);
         let (reader, writer) = tokio::io::split(near);
         Link::new(reader, writer, "a wire that can be cut")
     }
 }
 
-async fn carry(mut far: DuplexStream, link: Link) {
+async fn relay(mut far: DuplexStream, link: Link) {
     let (reader, writer) = link.split();
     let mut link = join(reader, writer);
     // When either direction ends, both directions are closed.

@@ -118,21 +118,21 @@ impl Sources {
 fn row(path: &str, docs: &str, [lan, local, wan]: Presets<'_>) -> String {
     let (description, rest) = docs.split_once(" Default: ").unwrap_or((docs, ""));
     let range = rest.find(" Range: ").map_or("", |start| &rest[start..]);
-    let mut default = format!("`{}`", spell(lan));
+    let mut default = format!("`{}`", format_value(lan));
     for (preset, value) in [("local", local), ("wan", wan)] {
-        if spell(value) != spell(lan) {
-            default += &format!("<br>{preset}: `{}`", spell(value));
+        if format_value(value) != format_value(lan) {
+            default += &format!("<br>{preset}: `{}`", format_value(value));
         }
     }
     format!("| `{path}` | {default} | {description}{range} |\n")
 }
 
 /// Writes a value as it appears in an environment variable.
-fn spell(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match (value, value.as_object().and_then(|map| map.iter().next())) {
         (Value::String(text), _) => text.clone(),
         (_, Some((variant, Value::Object(_)))) => variant.clone(),
-        (_, Some((variant, content))) => format!("{variant}={}", spell(content)),
+        (_, Some((variant, content))) => format!("{variant}={}", format_value(content)),
         _ => value.to_string(),
     }
 }

@@ -13,7 +13,7 @@ use tellwire_postcard::Postcard;
 use tellwire_protobuf::Protobuf;
 use tokio::sync::mpsc;
 
-use crate::raw::{self, Raw, chooser, soon};
+use crate::raw::{self, RawLink, chooser, with_timeout};
 
 /// A message that is registered in every format.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
@@ -35,23 +35,23 @@ async fn each_hostile_input_of_each_format_costs_one_dead_letter_that_says_why()
     let node = builder.start().await.expect("a node on loopback");
     let (sender, mut trees) = mpsc::channel::<Delivery<Tree>>(8);
     node.register::<Tree, _>(TREE, sender).expect("a free path");
-    let mut dead = node.dead_letters();
-    let mut raw = Raw::join(&node, chooser(1)).await;
+    let mut dead_letters = node.dead_letters();
+    let mut raw = RawLink::join(&node, chooser(1)).await;
     for Format { name, good, bad } in formats() {
         let name = format!("{name}:hostile.v1.Tree");
-        for (what, bytes, why) in bad {
+        for (case, bytes, expected) in bad {
             raw.send(&raw::tell(TREE, &name, &bytes)).await;
-            let Some(Observed::Item(letter)) = soon(dead.next()).await else {
-                panic!("{name}, {what}: no dead letter");
+            let Some(Observed::Item(letter)) = with_timeout(dead_letters.next()).await else {
+                panic!("{name}, {case}: no dead letter");
             };
-            assert_eq!((letter.reason, letter.count), (Reason::Undecodable, 1), "{name}, {what}");
+            assert_eq!((letter.reason, letter.count), (Reason::Undecodable, 1), "{name}, {case}");
             let detail = letter.detail.unwrap_or_default();
-            let is_told = detail.starts_with(&name) && detail.contains(why);
-            assert!(is_told, "{name}, {what}: {detail}");
+            let is_explained = detail.starts_with(&name) && detail.contains(expected);
+            assert!(is_explained, "{name}, {case}: {detail}");
 
             raw.send(&raw::tell(TREE, &name, &good)).await;
-            let delivery = soon(trees.recv()).await.expect("the node runs");
-            assert_eq!(delivery.message, tree(), "{name}, after {what}");
+            let delivery = with_timeout(trees.recv()).await.expect("the node runs");
+            assert_eq!(delivery.message, tree(), "{name}, after {case}");
         }
     }
     assert_eq!(node.stats().dead_letters_total(), node.stats().delivered);
@@ -59,14 +59,14 @@ async fn each_hostile_input_of_each_format_costs_one_dead_letter_that_says_why()
 
 /// A payment as defined by the sender.
 #[derive(Serialize, Deserialize)]
-struct Said {
+struct Payment {
     card: String,
     cents: u32,
 }
 
 /// A payment whose card field is an integer.
 #[derive(Serialize, Deserialize)]
-struct Numbered {
+struct NumericPayment {
     card: u64,
     cents: u32,
 }
@@ -94,7 +94,7 @@ impl<'de> Deserialize<'de> for Card {
 /// A payment with a field that the sender does not have.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Shipped {
+struct ShippedPayment {
     cents: u32,
     to: String,
 }
@@ -107,50 +107,50 @@ enum Kind {
 
 #[test]
 fn what_a_message_says_is_in_no_refusal() {
-    says_nothing::<Bincode>();
-    says_nothing::<Postcard>();
-    says_nothing::<MessagePack>();
-    says_nothing::<Cbor>();
-    says_nothing::<Json>();
+    assert_errors_hide_payload::<Bincode>();
+    assert_errors_hide_payload::<Postcard>();
+    assert_errors_hide_payload::<MessagePack>();
+    assert_errors_hide_payload::<Cbor>();
+    assert_errors_hide_payload::<Json>();
     // The card number appears in the position of a field key.
     let mut bytes = Vec::new();
     prost::encode_length_delimiter(4_111_111_111_111_111, &mut bytes).expect("a buffer grows");
-    refusal::<Protobuf, Tree>(&bytes).expect("no field has such a key");
+    decode_error::<Protobuf, Tree>(&bytes).expect("no field has such a key");
 }
 
 /// Decodes a payment as several mismatched types, and asserts that no error reveals the card
 /// number.
-fn says_nothing<C>()
+fn assert_errors_hide_payload<C>()
 where
-    C: Codec<Said>
-        + Codec<Numbered>
+    C: Codec<Payment>
+        + Codec<NumericPayment>
         + Codec<Checked>
-        + Codec<Shipped>
+        + Codec<ShippedPayment>
         + Codec<Kind>
         + Codec<String>,
 {
-    let (mut said, mut text) = (Vec::new(), Vec::new());
-    let payment = Said { card: CARD.to_owned(), cents: 250 };
-    <C as Codec<Said>>::encode(&payment, &mut said).expect("a payment");
+    let (mut encoded, mut text) = (Vec::new(), Vec::new());
+    let payment = Payment { card: CARD.to_owned(), cents: 250 };
+    <C as Codec<Payment>>::encode(&payment, &mut encoded).expect("a payment");
     <C as Codec<String>>::encode(&CARD.to_owned(), &mut text).expect("a text");
 
-    let declined = refusal::<C, Checked>(&said).expect("it is declined");
+    let declined = decode_error::<C, Checked>(&encoded).expect("it is declined");
     assert!(
         declined.contains("at byte ") && declined.ends_with("expected Card in Checked"),
         "{declined}"
     );
-    let kind = refusal::<C, Kind>(&text).expect("no kind of payment");
+    let kind = decode_error::<C, Kind>(&text).expect("no kind of payment");
     assert!(kind.ends_with("expected one of `Cash`, `Cheque` in Kind"), "{kind}");
     // Formats without field names may decode these types successfully.
-    refusal::<C, Numbered>(&said);
-    refusal::<C, Shipped>(&said);
+    decode_error::<C, NumericPayment>(&encoded);
+    decode_error::<C, ShippedPayment>(&encoded);
 }
 
 /// Returns the decoding error, if any, and asserts that the error does not contain the card number.
-fn refusal<C: Codec<M>, M>(bytes: &[u8]) -> Option<String> {
+fn decode_error<C: Codec<M>, M>(bytes: &[u8]) -> Option<String> {
     let fault = C::decode(bytes).err()?;
-    let all = format!("{fault} {fault:?}");
-    assert!(!all.contains("4111"), "{}: {all}", C::NAME);
+    let rendered = format!("{fault} {fault:?}");
+    assert!(!rendered.contains("4111"), "{}: {rendered}", C::NAME);
     Some(fault.to_string())
 }
 
@@ -182,15 +182,15 @@ fn formats() -> [Format; 6] {
 /// Derives invalid payloads from a valid encoding. The caller supplies `long_text` and `long_list`,
 /// which claim more data than they contain.
 fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
-    let good = spelt::<C>(&tree());
-    let cut = good[..good.len() - 1].to_vec();
+    let good = encode_tree::<C>(&tree());
+    let truncated = good[..good.len() - 1].to_vec();
     let mut garbled = good.clone();
     let text = good.windows(3).position(|text| text == b"oak").expect("text as it is");
     garbled[text] = 0xff;
-    let around = |inner| Tree { name: String::new(), inner: vec![inner] };
-    let deep = spelt::<C>(&(0..200).fold(tree(), |inner, _| around(inner)));
+    let wrap = |inner| Tree { name: String::new(), inner: vec![inner] };
+    let deep = encode_tree::<C>(&(0..200).fold(tree(), |inner, _| wrap(inner)));
     let mut bad = vec![
-        ("a message cut short", cut, "at byte "),
+        ("a message cut short", truncated, "at byte "),
         ("invalid text", garbled, "at byte "),
         ("a text of any length", long_text.to_vec(), "at byte "),
         ("a list of any length", long_list.to_vec(), "at byte "),
@@ -204,15 +204,15 @@ fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
     Format { name: C::NAME, good, bad }
 }
 
-fn spelt<C: Codec<Tree>>(tree: &Tree) -> Vec<u8> {
+fn encode_tree<C: Codec<Tree>>(tree: &Tree) -> Vec<u8> {
     let mut bytes = Vec::new();
     C::encode(tree, &mut bytes).expect("a tree");
     bytes
 }
 
 fn tree() -> Tree {
-    let twig = |name: &str| Tree { name: name.to_owned(), inner: Vec::new() };
-    Tree { name: "an oak".to_owned(), inner: vec![twig("left"), twig("right")] }
+    let leaf = |name: &str| Tree { name: name.to_owned(), inner: Vec::new() };
+    Tree { name: "an oak".to_owned(), inner: vec![leaf("left"), leaf("right")] }
 }
 
 const TREE: &str = "/user/tree";

@@ -4,7 +4,7 @@
 use tellwire::event::Reason;
 use tellwire::node::bounded;
 
-use crate::raw::{self, Control, Raw, chooser};
+use crate::raw::{self, Control, RawLink, chooser};
 use crate::{NOTE, Note, Target, payload};
 
 #[tokio::test]
@@ -12,13 +12,13 @@ async fn a_peer_that_ignores_its_credit_is_refused_the_rest() {
     let target = Target::start_with(|settings| settings.inbound.mailbox_capacity = 100).await;
     let (mailbox, mut inbox) = bounded::<Note>(1);
     target.node.register("/user/slow", mailbox).expect("a free path");
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let tell = raw::tell("/user/slow", NOTE, &payload("x"));
     for _ in 0..100 {
         raw.send(&tell.repeat(100)).await;
     }
-    let refused = || target.dead(Reason::MailboxFull);
-    raw::soon(async {
+    let refused = || target.dead_letter_count(Reason::MailboxFull);
+    raw::with_timeout(async {
         while target.node.stats().tells_received < 10_000 || refused() < 9_000 {
             tokio::task::yield_now().await;
         }
@@ -26,12 +26,12 @@ async fn a_peer_that_ignores_its_credit_is_refused_the_rest() {
     .await;
     // One message is in the mailbox. The node may also hold the initial window (256) and the
     // target's budget (100).
-    let kept = 10_000 - refused();
-    assert!((1 + 256..=1 + 256 + 100).contains(&kept), "{kept} are kept");
-    for _ in 0..kept {
-        raw::soon(inbox.recv()).await.expect("what was kept is delivered");
+    let held = 10_000 - refused();
+    assert!((1 + 256..=1 + 256 + 100).contains(&held), "{held} are kept");
+    for _ in 0..held {
+        raw::with_timeout(inbox.recv()).await.expect("what was kept is delivered");
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
@@ -39,18 +39,20 @@ async fn large_messages_beyond_the_granted_bytes_are_refused() {
     let target = Target::start_with(|settings| settings.inbound.mailbox_bytes = 1 << 20).await;
     let (mailbox, _inbox) = bounded::<Note>(1);
     target.node.register("/user/slow", mailbox).expect("a free path");
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let tell = raw::tell("/user/slow", NOTE, &payload(&"x".repeat(1 << 18)));
     for _ in 0..40 {
         raw.send(&tell).await;
     }
-    raw::soon(async {
-        while target.node.stats().tells_received < 40 || target.dead(Reason::MailboxFull) < 30 {
+    raw::with_timeout(async {
+        while target.node.stats().tells_received < 40
+            || target.dead_letter_count(Reason::MailboxFull) < 30
+        {
             tokio::task::yield_now().await;
         }
     })
     .await;
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
@@ -60,9 +62,9 @@ async fn a_peer_that_restarts_again_and_again_piles_nothing_up() {
     target.node.register("/user/slow", mailbox).expect("a free path");
     let tell = raw::tell("/user/slow", NOTE, &payload("x"));
     for uid in 1..=20 {
-        let mut raw = Raw::join(&target.node, chooser(uid)).await;
+        let mut raw = RawLink::join(&target.node, chooser(uid)).await;
         raw.send(&tell.repeat(100)).await;
-        raw::soon(async {
+        raw::with_timeout(async {
             while target.node.stats().tells_received < uid * 100 {
                 tokio::task::yield_now().await;
             }
@@ -70,20 +72,20 @@ async fn a_peer_that_restarts_again_and_again_piles_nothing_up() {
         .await;
     }
     // At 131 bytes per message, the node can hold 500 of the 2,000 messages.
-    let refused = target.dead(Reason::MailboxFull);
+    let refused = target.dead_letter_count(Reason::MailboxFull);
     assert!((1490..=1500).contains(&refused), "{refused} were refused");
 }
 
 #[tokio::test]
 async fn nonsense_about_credit_does_no_harm() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let top = (u16::MAX, (u64::MAX, u64::MAX));
-    for grant in [top, (0, (u64::MAX, u64::MAX)), (2047, (0, 0)), (2048, (1, 1))] {
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let max_grant = (u16::MAX, (u64::MAX, u64::MAX));
+    for grant in [max_grant, (0, (u64::MAX, u64::MAX)), (2047, (0, 0)), (2048, (1, 1))] {
         raw.send(&Control::Credit { grants: vec![grant] }.frame()).await;
         let accounts = vec![((u64::MAX, u64::MAX), grant)];
         raw.send(&Control::Standing { accounts, is_last: true }.frame()).await;
     }
     raw.send(&crate::note("still here")).await;
-    target.hears("still here").await;
+    target.expect_note("still here").await;
 }

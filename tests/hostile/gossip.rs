@@ -10,31 +10,31 @@ use tellwire::wire::FrameKind;
 use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
 use crate::log::Log;
-use crate::raw::{self, Control, Raw, follower, frame, soon};
-use crate::sample_pdus::Words;
+use crate::raw::{self, Control, RawLink, frame, non_chooser, with_timeout};
+use crate::sample_pdus::SamplePdus;
 
 #[tokio::test]
 async fn gossip_that_is_none_stops_no_cluster() {
-    let log = Log::down_to(tracing::Level::DEBUG);
+    let log = Log::with_level(tracing::Level::DEBUG);
     let (ada, bob) = pair().await;
-    let mut stranger = Raw::join(&ada, follower(7)).await;
+    let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().gossip_received;
-    let rests = [&[][..], &[0], &[0xff; 9], &[0xfd; 300], &[0xfc, 0xff, 0xff, 0xff, 0xff]];
+    let tails = [&[][..], &[0], &[0xff; 9], &[0xfd; 300], &[0xfc, 0xff, 0xff, 0xff, 0xff]];
     for kind in 0..12 {
-        for rest in rests {
-            stranger.send(&frame(FrameKind::GOSSIP, &[&[kind], rest].concat())).await;
+        for tail in tails {
+            non_member.send(&frame(FrameKind::GOSSIP, &[&[kind], tail].concat())).await;
         }
     }
     // Larger than the limit for a PDU, but within the limit for a frame.
-    stranger.send(&frame(FrameKind::GOSSIP, &vec![4; 10 << 20])).await;
+    non_member.send(&frame(FrameKind::GOSSIP, &vec![4; 10 << 20])).await;
     // `gossip_received` also counts Bob's gossip, so use a ping to confirm that the node has read
     // everything. Over QUIC, data still in flight would cause the third node's handshake datagrams
     // to be dropped.
-    stranger.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
-    while !matches!(stranger.control().await.expect("its link stands"), Control::Pong { .. }) {}
-    received(&ada, before + 61).await;
-    a_third_joins(&[&ada, &bob]).await;
-    stranger.send(&frame(FrameKind::GOSSIP, &[])).await;
+    non_member.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
+    while !matches!(non_member.control().await.expect("its link stands"), Control::Pong { .. }) {}
+    wait_gossip_received(&ada, before + 61).await;
+    assert_third_node_joins(&[&ada, &bob]).await;
+    non_member.send(&frame(FrameKind::GOSSIP, &[])).await;
     assert_eq!(ada.stats().handshakes_refused, 0, "bad gossip costs nobody a link: {}", log.text());
     assert_eq!(log.text().matches("gossip that cannot be read").count(), 1, "a line a minute");
 }
@@ -42,23 +42,23 @@ async fn gossip_that_is_none_stops_no_cluster() {
 #[tokio::test]
 async fn a_flood_of_gossip_is_dropped_and_counted_and_keeps_no_one_out() {
     let (ada, bob) = pair().await;
-    let mut stranger = Raw::join(&ada, follower(7)).await;
+    let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().gossip_received;
     let pdus = [frame(FrameKind::GOSSIP, &[9; 20]).as_slice(); 100].concat();
     for _ in 0..500 {
-        stranger.send(&pdus).await;
+        non_member.send(&pdus).await;
     }
-    received(&ada, before + 50_000).await;
-    a_third_joins(&[&ada, &bob]).await;
+    wait_gossip_received(&ada, before + 50_000).await;
+    assert_third_node_joins(&[&ada, &bob]).await;
     assert!(ada.stats().gossip_dropped > 0, "one peer has a share of the room, not all of it");
 }
 
 #[tokio::test]
 async fn a_peer_that_speaks_for_another_is_not_believed() {
     let (ada, bob) = pair().await;
-    let mut liar = Raw::join(&ada, follower(7)).await;
+    let mut spoofer = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().gossip_received;
-    let other = UniqueAddress::new(raw::at(9).parse().expect("an address"), Uid::new(9));
+    let other = UniqueAddress::new(raw::address_at(9).parse().expect("an address"), Uid::new(9));
     let node = bob.unique_address();
     let cluster = ada.cluster().state().cluster().expect("a member");
     for pdu in [
@@ -68,10 +68,10 @@ async fn a_peer_that_speaks_for_another_is_not_believed() {
     ] {
         let mut bytes = Vec::new();
         encode(&pdu, &mut bytes).expect("a short PDU");
-        liar.send(&frame(FrameKind::GOSSIP, &bytes)).await;
+        spoofer.send(&frame(FrameKind::GOSSIP, &bytes)).await;
     }
-    received(&ada, before + 3).await;
-    a_third_joins(&[&ada, &bob]).await;
+    wait_gossip_received(&ada, before + 3).await;
+    assert_third_node_joins(&[&ada, &bob]).await;
     let members = ada.cluster().members();
     assert!(members.iter().all(|member| *member.node() != other), "{members:?}");
 }
@@ -79,8 +79,9 @@ async fn a_peer_that_speaks_for_another_is_not_believed() {
 #[tokio::test]
 async fn whatever_a_node_says_that_has_not_joined_no_membership_ends() {
     let (ada, bob) = pair().await;
-    let mut stranger = Raw::join(&ada, follower(7)).await;
-    let from = UniqueAddress::new(raw::at(65_535).parse().expect("an address"), Uid::new(7));
+    let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
+    let from =
+        UniqueAddress::new(raw::address_at(65_535).parse().expect("an address"), Uid::new(7));
     let cluster = ada.cluster().state().cluster().expect("a member");
     let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
     let card =
@@ -89,31 +90,32 @@ async fn whatever_a_node_says_that_has_not_joined_no_membership_ends() {
     let mut count = 0;
     for number in [1, u64::MAX] {
         let (from, to, card, state) = (from.clone(), to.clone(), card.clone(), Gossip::default());
-        for pdu in (Words { from, to, cluster, card, state, number }).say() {
+        for pdu in (SamplePdus { from, to, cluster, card, state, number }).into_pdus() {
             let mut bytes = Vec::new();
             encode(&pdu, &mut bytes).expect("a short PDU");
-            stranger.send(&frame(FrameKind::GOSSIP, &bytes)).await;
+            non_member.send(&frame(FrameKind::GOSSIP, &bytes)).await;
             count += 1;
         }
     }
-    received(&ada, before + count).await;
-    a_third_joins(&[&ada, &bob]).await;
+    wait_gossip_received(&ada, before + count).await;
+    assert_third_node_joins(&[&ada, &bob]).await;
     assert_eq!(ada.unique_address(), to);
 }
 
 #[tokio::test]
 async fn a_node_that_was_told_of_a_cluster_that_does_not_answer_forms_one() {
     let ada = start(&[]).await;
-    let mut liar = Raw::join(&ada, follower(7)).await;
-    let from = UniqueAddress::new(raw::at(65_535).parse().expect("an address"), Uid::new(7));
+    let mut spoofer = RawLink::join(&ada, non_chooser(7)).await;
+    let from =
+        UniqueAddress::new(raw::address_at(65_535).parse().expect("an address"), Uid::new(7));
     let (cluster, settings) = (Some(ClusterId::new(1)), SharedSettings::default());
     let mut bytes = Vec::new();
     let pdu = MembershipPdu::InitJoin { from, cluster, settings };
     encode(&pdu, &mut bytes).expect("a short PDU");
-    liar.send(&frame(FrameKind::GOSSIP, &bytes)).await;
-    received(&ada, 1).await;
+    spoofer.send(&frame(FrameKind::GOSSIP, &bytes)).await;
+    wait_gossip_received(&ada, 1).await;
     let bob = start(&[ada.address()]).await;
-    soon(bob.cluster().when_up()).await.expect("bob comes up");
+    with_timeout(bob.cluster().when_up()).await.expect("bob comes up");
     assert_eq!(ada.cluster().members().len(), 2);
 }
 
@@ -121,15 +123,15 @@ async fn a_node_that_was_told_of_a_cluster_that_does_not_answer_forms_one() {
 async fn pair() -> (Node, Node) {
     let ada = start(&[]).await;
     let bob = start(&[ada.address()]).await;
-    soon(bob.cluster().when_up()).await.expect("bob comes up");
-    soon(ada.cluster().when_up()).await.expect("ada comes up");
+    with_timeout(bob.cluster().when_up()).await.expect("bob comes up");
+    with_timeout(ada.cluster().when_up()).await.expect("ada comes up");
     (ada, bob)
 }
 
 /// Joins a third node, and asserts that each of `members` then sees exactly three members.
-async fn a_third_joins(members: &[&Node]) {
+async fn assert_third_node_joins(members: &[&Node]) {
     let cleo = start(&[members[0].address()]).await;
-    soon(cleo.cluster().when_up()).await.expect("cleo comes up");
+    with_timeout(cleo.cluster().when_up()).await.expect("cleo comes up");
     for node in members {
         assert_eq!(node.cluster().members().len(), 3, "as {node:?} sees it");
     }
@@ -143,8 +145,8 @@ async fn start(seeds: &[Address]) -> Node {
 }
 
 /// Waits until the node has received at least `count` gossip PDUs.
-async fn received(node: &Node, count: u64) {
-    soon(async {
+async fn wait_gossip_received(node: &Node, count: u64) {
+    with_timeout(async {
         while node.stats().gossip_received < count {
             tokio::task::yield_now().await;
         }

@@ -9,14 +9,15 @@ use tellwire::event::NodeEvent;
 use tellwire::wire::FrameKind;
 
 use crate::log::Log;
-use crate::raw::{self, Control, Raw, Refusal, Unique, chooser, follower};
-use crate::{DECODED, Note, Target, elsewhere, note};
+use crate::raw::{self, Control, RawLink, Refusal, Unique, chooser, non_chooser};
+use crate::{DECODED, Note, Target, note, unrelated_address};
 
 #[tokio::test]
 async fn a_silent_peer_is_closed_after_the_handshake_time() {
-    let target = Target::start_with(|s| s.association.handshake_timeout = SHORT).await;
+    let target =
+        Target::start_with(|settings| settings.association.handshake_timeout = SHORT).await;
     let mut events = target.node.events();
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     assert_eq!(raw.next().await, None);
     assert_eq!(target.node.stats().handshakes_refused, 1);
     let event = format!("{:?}", tokio::time::timeout(Duration::from_secs(30), events.next()).await);
@@ -25,12 +26,13 @@ async fn a_silent_peer_is_closed_after_the_handshake_time() {
 
 #[tokio::test]
 async fn a_hello_that_drips_in_does_not_outlast_the_handshake_time() {
-    let target = Target::start_with(|s| s.association.handshake_timeout = SHORT).await;
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
+    let target =
+        Target::start_with(|settings| settings.association.handshake_timeout = SHORT).await;
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     let hello = raw.hello().frame();
-    let mut pace = tokio::time::interval(SHORT / 4);
+    let mut ticker = tokio::time::interval(SHORT / 4);
     for byte in &hello {
-        pace.tick().await;
+        ticker.tick().await;
         if !raw.try_send(&[*byte]).await {
             break;
         }
@@ -41,36 +43,36 @@ async fn a_hello_that_drips_in_does_not_outlast_the_handshake_time() {
 #[tokio::test]
 async fn a_hello_cut_anywhere_gets_no_answer() {
     let target = Target::start().await;
-    let whole = Raw::connect(&target.node, chooser(1)).await.hello().frame();
-    for cut in 0..whole.len() {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
-        raw.send(&whole[..cut]).await;
+    let valid_hello = RawLink::connect(&target.node, chooser(1)).await.hello().frame();
+    for length in 0..valid_hello.len() {
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
+        raw.send(&valid_hello[..length]).await;
         raw.finish().await;
-        assert_eq!(raw.next().await, None, "cut at {cut}");
+        assert_eq!(raw.next().await, None, "cut at {length}");
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_hello_changed_anywhere_never_upsets_the_node() {
     let target = Target::start().await;
-    let whole = Raw::connect(&target.node, chooser(1)).await.hello().frame();
-    for at in 0..whole.len() {
+    let valid_hello = RawLink::connect(&target.node, chooser(1)).await.hello().frame();
+    for offset in 0..valid_hello.len() {
         for flip in [0x01, 0x80, 0xff] {
-            let mut raw = Raw::connect(&target.node, chooser(1)).await;
-            let mut hello = whole.clone();
-            hello[at] ^= flip;
+            let mut raw = RawLink::connect(&target.node, chooser(1)).await;
+            let mut hello = valid_hello.clone();
+            hello[offset] ^= flip;
             raw.try_send(&hello).await;
             raw.finish().await;
-            raw.ended().await;
+            raw.wait_closed().await;
         }
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn invalid_hello_closes_the_link() {
-    let target = patient().await;
+    let target = start_with_long_timeouts().await;
     let mut random = fastrand::Rng::with_seed(7);
     let mut garbage: Vec<Vec<u8>> = vec![
         b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
@@ -89,7 +91,7 @@ async fn invalid_hello_closes_the_link() {
     }));
     let log = Log::start();
     for bytes in garbage {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.try_send(&bytes).await;
         if bytes.starts_with(b"\x16\x03") {
             assert!(raw.next().await.is_some(), "who speaks TLS hears that plain text is due");
@@ -102,16 +104,16 @@ async fn invalid_hello_closes_the_link() {
     assert_eq!(refusals.len(), 3, "HTTP, TLS and the rest: {log}");
     let tls = format!("cause={} ", Code::TlsMismatch);
     assert_eq!(refusals.iter().filter(|line| line.contains(&tls)).count(), 1, "{log}");
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn no_frame_before_the_hello_reaches_a_codec() {
-    let target = patient().await;
+    let target = start_with_long_timeouts().await;
     target.node.register::<crate::Counted, _>("/user/counted", |_| {}).expect("a free path");
     let tell = raw::tell("/user/counted", "bincode:hostile.v1.Counted", b"");
     for kind in (0..=u8::MAX).filter(|kind| FrameKind(*kind) != FrameKind::HELLO) {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&raw::frame(FrameKind(kind), &tell[5..])).await;
         assert_eq!(raw.next().await, None, "kind {kind}");
     }
@@ -123,7 +125,7 @@ async fn no_frame_before_the_hello_reaches_a_codec() {
     assert_eq!(stats.replies_received + stats.dead_letters_total(), 0);
     assert_eq!(DECODED.load(Ordering::Relaxed), 0);
     // Control case: the same tell on an activated link does increment the counter.
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&tell).await;
     raw.send(&Control::Ping { nonce: 1, received: 0 }.frame()).await;
     raw.control().await;
@@ -132,44 +134,46 @@ async fn no_frame_before_the_hello_reaches_a_codec() {
 
 #[tokio::test]
 async fn a_frame_out_of_bounds_before_the_hello_closes_the_link() {
-    let target = patient().await;
-    for length in [0, HANDSHAKE_LIMIT + 1, 1 << 24, u32::MAX] {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+    let target = start_with_long_timeouts().await;
+    for length in [0, MAX_HANDSHAKE_FRAME_BYTES + 1, 1 << 24, u32::MAX] {
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&length.to_be_bytes()).await;
         assert_eq!(raw.next().await, None, "length {length}");
     }
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
-    raw.send(&HANDSHAKE_LIMIT.to_be_bytes()).await;
-    assert!(!raw.ends_within(SHORT).await, "the longest frame of all is waited for");
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
+    raw.send(&MAX_HANDSHAKE_FRAME_BYTES.to_be_bytes()).await;
+    assert!(!raw.closes_within(SHORT).await, "the longest frame of all is waited for");
 }
 
 #[tokio::test]
 async fn a_stranger_is_told_why_it_is_refused() {
     // Use long timeouts, so that the idle link is not counted as an additional refusal.
-    let mut target = patient().await;
-    let own = target.node.address().to_string();
+    let mut target = start_with_long_timeouts().await;
+    let node_address = target.node.address().to_string();
     let port = target.node.address().port();
-    let idle = Raw::connect(&target.node, chooser(1)).await;
+    let idle = RawLink::connect(&target.node, chooser(1)).await;
     let honest = idle.hello();
     let mut other_system = honest.clone();
-    other_system.from.address = raw::at(1).replace(raw::SYSTEM, "Other");
+    other_system.from.address = raw::address_at(1).replace(raw::SYSTEM, "Other");
     let mut other_target = honest.clone();
-    other_target.to = raw::at(port).replace("127.0.0.1", "localhost");
+    other_target.to = raw::address_at(port).replace("127.0.0.1", "localhost");
     let mut own_address = honest.clone();
-    own_address.from.address.clone_from(&own);
+    own_address.from.address.clone_from(&node_address);
     let cases = [
         (other_system.frame(), Refusal::System { system: raw::SYSTEM.to_owned() }),
-        (other_target.frame(), Refusal::WrongTarget { address: own }),
+        (other_target.frame(), Refusal::WrongTarget { address: node_address }),
         (own_address.frame(), Refusal::OwnAddress),
-        (honest.frame_of_versions(2, 9), Refusal::Version { min: 1, max: 1 }),
+        (honest.frame_with_versions(2, 9), Refusal::Version { min: 1, max: 1 }),
         (raw::frame(FrameKind::HELLO, b"TWR1\x02\x02unknown"), Refusal::Version { min: 1, max: 1 }),
     ];
     for (hello, refusal) in cases {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&hello).await;
-        assert_eq!(raw.refused().await, refusal);
+        assert_eq!(raw.read_refusal().await, refusal);
         let event = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
-        assert!(matches!(event, NodeEvent::HandshakeRefused { why, .. } if !why.is_empty()));
+        assert!(
+            matches!(event, NodeEvent::HandshakeRefused { why: reason, .. } if !reason.is_empty())
+        );
     }
     assert_eq!(target.node.stats().handshakes_refused, 5);
     assert_eq!(target.node.associations(), []);
@@ -178,77 +182,77 @@ async fn a_stranger_is_told_why_it_is_refused() {
 #[tokio::test]
 async fn a_refusal_arrives_whole_although_the_peer_has_said_more() {
     let target = Target::start().await;
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     let mut hello = raw.hello();
-    hello.to = elsewhere();
+    hello.to = unrelated_address();
     let mut bytes = hello.frame();
     bytes.extend(note("unwanted").repeat(500));
     raw.send(&bytes).await;
-    assert!(matches!(raw.refused().await, Refusal::WrongTarget { .. }));
+    assert!(matches!(raw.read_refusal().await, Refusal::WrongTarget { .. }));
 }
 
 #[tokio::test]
 async fn no_tell_before_the_activation_is_delivered() {
-    let mut target = patient().await;
+    let mut target = start_with_long_timeouts().await;
     for frame in [
         note("early"),
         raw::reply(1, crate::NOTE, b""),
         raw::frame(FrameKind::GOSSIP, b"rumour"),
         raw::define(1, "/user/notes"),
     ] {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&raw.hello().frame()).await;
-        raw.welcomed().await;
+        raw.read_welcome().await;
         raw.send(&frame).await;
         assert_eq!(raw.control().await, None, "kind {}", frame[4]);
     }
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&note("in turn")).await;
-    target.hears("in turn").await;
+    target.expect_note("in turn").await;
 }
 
 #[tokio::test]
 async fn a_long_frame_before_the_activation_closes_the_link() {
-    let target = patient().await;
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
+    let target = start_with_long_timeouts().await;
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     raw.send(&raw.hello().frame()).await;
-    raw.welcomed().await;
-    raw.send(&(HANDSHAKE_LIMIT + 1).to_be_bytes()).await;
+    raw.read_welcome().await;
+    raw.send(&(MAX_HANDSHAKE_FRAME_BYTES + 1).to_be_bytes()).await;
     assert_eq!(raw.control().await, None);
 }
 
 #[tokio::test]
 async fn a_long_answer_to_a_dial_closes_the_link() {
-    let target = patient().await;
+    let target = start_with_long_timeouts().await;
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
-    let there = target.node.resolve(path).expect("a path");
-    there.tell(&Note { text: "dial".to_owned() }).expect("room");
-    let mut raw = Raw::accept(&mut *listener, &target.node, 1).await;
-    raw.greeted().await;
-    raw.send(&(HANDSHAKE_LIMIT + 1).to_be_bytes()).await;
+    let remote = target.node.resolve(path).expect("a path");
+    remote.tell(&Note { text: "dial".to_owned() }).expect("room");
+    let mut raw = RawLink::accept(&mut *listener, &target.node, 1).await;
+    raw.read_hello().await;
+    raw.send(&(MAX_HANDSHAKE_FRAME_BYTES + 1).to_be_bytes()).await;
     assert_eq!(raw.control().await, None);
 }
 
 #[tokio::test]
 async fn a_false_answer_to_a_dial_closes_the_link_and_the_next_dial_succeeds() {
-    let target = Target::start_with(|s| {
-        s.association.backoff_min = Duration::from_millis(1);
-        s.association.backoff_max = Duration::from_millis(1);
+    let target = Target::start_with(|settings| {
+        settings.association.backoff_min = Duration::from_millis(1);
+        settings.association.backoff_max = Duration::from_millis(1);
     })
     .await;
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
-    let there = target.node.resolve(path).expect("a path");
-    there.tell(&Note { text: "patience".to_owned() }).expect("room");
-    let liar = raw::Welcome {
+    let remote = target.node.resolve(path).expect("a path");
+    remote.tell(&Note { text: "patience".to_owned() }).expect("room");
+    let spoofed = raw::Welcome {
         version: 1,
-        from: Unique { address: elsewhere(), uid: 3 },
+        from: Unique { address: unrelated_address(), uid: 3 },
         max_message: 1 << 20,
         registry: 0,
     };
     let answers = [
-        Control::Welcome(liar).frame(),
+        Control::Welcome(spoofed).frame(),
         Control::Goodbye.frame(),
         Control::Activate { generation: 1, received: 0 }.frame(),
         raw::frame(FrameKind::CONTROL, b"\xff"),
@@ -256,47 +260,48 @@ async fn a_false_answer_to_a_dial_closes_the_link_and_the_next_dial_succeeds() {
         raw::frame(FrameKind::HELLO, b"TWR1\x01\x01"),
         note("early"),
     ];
-    for (turn, answer) in answers.into_iter().enumerate() {
-        let mut raw = Raw::accept(&mut *listener, &target.node, 1).await;
-        raw.greeted().await;
+    for (index, answer) in answers.into_iter().enumerate() {
+        let mut raw = RawLink::accept(&mut *listener, &target.node, 1).await;
+        raw.read_hello().await;
         raw.send(&answer).await;
-        assert_eq!(raw.control().await, None, "answer {turn}");
+        assert_eq!(raw.control().await, None, "answer {index}");
     }
-    let mut raw = Raw::accept(&mut *listener, &target.node, 1).await;
-    raw.greeted().await;
+    let mut raw = RawLink::accept(&mut *listener, &target.node, 1).await;
+    raw.read_hello().await;
     raw.send(&Control::Welcome(raw.welcome()).frame()).await;
     raw.activate(1).await;
-    assert_eq!(raw.told().await.target, "/user/x");
+    assert_eq!(raw.read_tell().await.target, "/user/x");
 }
 
 #[tokio::test]
 async fn a_control_frame_out_of_turn_closes_the_link() {
-    let target = patient().await;
-    for claims in [chooser(1), follower(1)] {
-        let welcome = Raw::connect(&target.node, claims.clone()).await.welcome();
+    let target = start_with_long_timeouts().await;
+    for identity in [chooser(1), non_chooser(1)] {
+        let welcome = RawLink::connect(&target.node, identity.clone()).await.welcome();
         for pdu in [
             Control::Welcome(welcome),
             Control::Refuse(Refusal::Quarantined),
             Control::Activate { generation: 0, received: 0 },
         ] {
-            let mut raw = Raw::connect(&target.node, claims.clone()).await;
+            let mut raw = RawLink::connect(&target.node, identity.clone()).await;
             raw.send(&raw.hello().frame()).await;
-            raw.welcomed().await;
+            raw.read_welcome().await;
             raw.send(&pdu.frame()).await;
-            raw.ended().await;
+            raw.wait_closed().await;
         }
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn silent_links_do_not_keep_a_healthy_peer_out() {
-    let target = Target::start_with(|s| s.association.handshake_timeout = SHORT * 5).await;
+    let target =
+        Target::start_with(|settings| settings.association.handshake_timeout = SHORT * 5).await;
     let mut silent = Vec::new();
     for _ in 0..2000 {
-        silent.push(Raw::connect(&target.node, chooser(1)).await);
+        silent.push(RawLink::connect(&target.node, chooser(1)).await);
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
     for raw in &mut silent {
         assert_eq!(raw.next().await, None);
     }
@@ -305,12 +310,12 @@ async fn silent_links_do_not_keep_a_healthy_peer_out() {
 
 #[tokio::test]
 async fn the_latest_of_many_links_of_one_peer_is_kept() {
-    let mut target = patient().await;
+    let mut target = start_with_long_timeouts().await;
     let mut links = Vec::new();
     for _ in 0..300 {
-        let mut raw = Raw::connect(&target.node, chooser(1)).await;
+        let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&raw.hello().frame()).await;
-        raw.welcomed().await;
+        raw.read_welcome().await;
         links.push(raw);
     }
     let mut latest = links.pop().expect("a link");
@@ -319,59 +324,59 @@ async fn the_latest_of_many_links_of_one_peer_is_kept() {
     }
     latest.activate(1).await;
     latest.send(&note("the one that counts")).await;
-    target.hears("the one that counts").await;
+    target.expect_note("the one that counts").await;
     assert_eq!(target.node.associations().len(), 1);
 }
 
 #[tokio::test]
 async fn the_link_that_was_silent_for_longest_gives_way_to_a_peer() {
     let log = Log::start();
-    let target = Target::start_with(|s| {
-        s.association.handshake_timeout = LONG;
-        s.inbound.max_handshakes = 3;
+    let target = Target::start_with(|settings| {
+        settings.association.handshake_timeout = LONG;
+        settings.inbound.max_handshakes = 3;
     })
     .await;
     let mut silent = Vec::new();
     for _ in 0..3 {
-        silent.push(Raw::connect(&target.node, chooser(1)).await);
+        silent.push(RawLink::connect(&target.node, chooser(1)).await);
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
     assert_eq!(silent[0].next().await, None);
-    assert!(!silent[2].ends_within(SHORT).await, "there is room for it");
+    assert!(!silent[2].closes_within(SHORT).await, "there is room for it");
     assert!(log.text().contains("inbound.max_handshakes"), "{}", log.text());
 }
 
 #[tokio::test]
 async fn links_that_are_never_activated_are_bounded() {
-    let target = Target::start_with(|s| {
-        s.association.handshake_timeout = LONG;
-        s.inbound.max_handshakes = 3;
+    let target = Target::start_with(|settings| {
+        settings.association.handshake_timeout = LONG;
+        settings.inbound.max_handshakes = 3;
     })
     .await;
     let mut waiting = Vec::new();
     for port in 1..=3 {
-        let mut raw = Raw::connect(&target.node, raw::stranger(port)).await;
+        let mut raw = RawLink::connect(&target.node, raw::identity_at(port)).await;
         raw.send(&raw.hello().frame()).await;
-        raw.welcomed().await;
+        raw.read_welcome().await;
         waiting.push(raw);
     }
-    let mut fourth = Raw::connect(&target.node, chooser(1)).await;
+    let mut fourth = RawLink::connect(&target.node, chooser(1)).await;
     assert_eq!(fourth.next().await, None, "no room before the others are done");
     waiting[0].activate(1).await;
     waiting[0].send(&note("done")).await;
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 /// Starts a node with long timeouts, so that a timeout cannot be the reason for a closed link.
-async fn patient() -> Target {
-    Target::start_with(|s| {
-        s.association.handshake_timeout = LONG;
-        s.association.give_up_after = LONG;
+async fn start_with_long_timeouts() -> Target {
+    Target::start_with(|settings| {
+        settings.association.handshake_timeout = LONG;
+        settings.association.give_up_after = LONG;
     })
     .await
 }
 
 /// The maximum frame length that a node accepts before the handshake completes.
-const HANDSHAKE_LIMIT: u32 = 16 * 1024 - 4;
+const MAX_HANDSHAKE_FRAME_BYTES: u32 = 16 * 1024 - 4;
 const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(120);

@@ -6,36 +6,38 @@ use tellwire::event::{NodeEvent, Reason};
 use tellwire::{AssociationState, Settings, Uid, UniqueAddress};
 use tokio::task::JoinSet;
 
-use crate::raw::{self, Control, Raw, Refusal, Unique, chooser, follower, soon};
-use crate::{Healthy, Note, Target, note};
+use crate::raw::{self, Control, RawLink, Refusal, Unique, chooser, non_chooser, with_timeout};
+use crate::{HealthyPeer, Note, Target, note};
 
-fn unique(claims: &Unique) -> UniqueAddress {
-    UniqueAddress::new(claims.address.parse().expect("an address"), Uid::new(claims.uid))
+fn unique_address(identity: &Unique) -> UniqueAddress {
+    UniqueAddress::new(identity.address.parse().expect("an address"), Uid::new(identity.uid))
 }
 
 #[tokio::test]
 async fn the_uid_of_a_live_peer_is_refused_to_a_second_address() {
     let mut target = Target::start().await;
-    let mut honest = Raw::join(&target.node, chooser(7)).await;
-    let mut thief = Raw::connect(&target.node, follower(7)).await;
-    thief.send(&thief.hello().frame()).await;
-    assert_eq!(thief.refused().await, Refusal::UidTaken);
+    let mut honest = RawLink::join(&target.node, chooser(7)).await;
+    let mut impostor = RawLink::connect(&target.node, non_chooser(7)).await;
+    impostor.send(&impostor.hello().frame()).await;
+    assert_eq!(impostor.read_refusal().await, Refusal::UidTaken);
     let event = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
-    assert!(matches!(event, NodeEvent::HandshakeRefused { why, .. } if why.contains("same uid")));
+    assert!(
+        matches!(event, NodeEvent::HandshakeRefused { why: reason, .. } if reason.contains("same uid"))
+    );
     honest.send(&note("still here")).await;
-    target.hears("still here").await;
+    target.expect_note("still here").await;
 }
 
 #[tokio::test]
 async fn only_the_link_that_delivers_is_told_what_was_received() {
     let mut target = Target::start().await;
-    let mut honest = Raw::join(&target.node, chooser(7)).await;
+    let mut honest = RawLink::join(&target.node, chooser(7)).await;
     honest.send(&note("one")).await;
-    target.hears("one").await;
-    let mut stranger = Raw::connect(&target.node, chooser(7)).await;
-    stranger.send(&stranger.hello().frame()).await;
-    stranger.welcomed().await;
-    for (link, received) in [(&mut stranger, 0), (&mut honest, 1)] {
+    target.expect_note("one").await;
+    let mut inactive = RawLink::connect(&target.node, chooser(7)).await;
+    inactive.send(&inactive.hello().frame()).await;
+    inactive.read_welcome().await;
+    for (link, received) in [(&mut inactive, 0), (&mut honest, 1)] {
         link.send(&Control::Ping { nonce: 3, received: 0 }.frame()).await;
         assert_eq!(link.control().await, Some(Control::Pong { nonce: 3, received }));
     }
@@ -44,63 +46,69 @@ async fn only_the_link_that_delivers_is_told_what_was_received() {
 #[tokio::test]
 async fn the_uid_of_a_peer_that_is_gone_is_free_again() {
     let target = Target::start().await;
-    let honest = Raw::join(&target.node, chooser(7)).await;
+    let honest = RawLink::join(&target.node, chooser(7)).await;
     drop(honest);
-    let is_up = || target.node.associations().iter().any(|a| a.state == AssociationState::Up);
-    raw::soon(async {
+    let is_up = || {
+        target
+            .node
+            .associations()
+            .iter()
+            .any(|association| association.state == AssociationState::Up)
+    };
+    raw::with_timeout(async {
         while is_up() {
             tokio::task::yield_now().await;
         }
     })
     .await;
-    Raw::join(&target.node, follower(7)).await;
+    RawLink::join(&target.node, non_chooser(7)).await;
 }
 
 #[tokio::test]
 async fn a_node_does_not_talk_to_its_own_uid() {
     let target = Target::start().await;
     let uid = target.node.unique_address().uid().get();
-    let mut twin = Raw::connect(&target.node, chooser(uid)).await;
+    let mut twin = RawLink::connect(&target.node, chooser(uid)).await;
     twin.send(&twin.hello().frame()).await;
-    assert_eq!(twin.refused().await, Refusal::UidTaken);
+    assert_eq!(twin.read_refusal().await, Refusal::UidTaken);
 }
 
 #[tokio::test]
 async fn a_dialled_node_with_the_uid_of_a_live_peer_is_not_talked_to() {
     let mut target = Target::start().await;
-    let _honest = Raw::join(&target.node, chooser(7)).await;
+    let _honest = RawLink::join(&target.node, chooser(7)).await;
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
-    let there = target.node.resolve(path).expect("a path");
-    there.tell(&Note { text: "lost".to_owned() }).expect("room");
-    let mut thief = Raw::accept(&mut *listener, &target.node, 7).await;
-    thief.greeted().await;
-    thief.send(&Control::Welcome(thief.welcome()).frame()).await;
-    thief.ended().await;
+    let remote = target.node.resolve(path).expect("a path");
+    remote.tell(&Note { text: "lost".to_owned() }).expect("room");
+    let mut impostor = RawLink::accept(&mut *listener, &target.node, 7).await;
+    impostor.read_hello().await;
+    impostor.send(&Control::Welcome(impostor.welcome()).frame()).await;
+    impostor.wait_closed().await;
     assert_eq!(target.dead_letter().await.reason, Reason::HandshakeRefused);
 }
 
 #[tokio::test]
 async fn a_quarantined_incarnation_delivers_no_more_and_a_later_one_does() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let unwanted = unique(&raw.claims);
-    target.node.quarantine(&unwanted).await.expect("a peer");
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let quarantined = unique_address(&raw.identity);
+    target.node.quarantine(&quarantined).await.expect("a peer");
     assert!(!raw.try_send(&note("too late")).await || raw.control().await.is_none());
-    target.event(|event| *event == NodeEvent::Quarantined { peer: unwanted.clone() }).await;
+    target.event(|event| *event == NodeEvent::Quarantined { peer: quarantined.clone() }).await;
     let state = target.node.associations().first().map(|association| association.state);
     assert_eq!(state, Some(AssociationState::Quarantined));
 
-    let mut again = Raw::connect(&target.node, chooser(1)).await;
+    let mut again = RawLink::connect(&target.node, chooser(1)).await;
     again.send(&again.hello().frame()).await;
-    assert_eq!(again.refused().await, Refusal::Quarantined);
+    assert_eq!(again.read_refusal().await, Refusal::Quarantined);
 
-    let mut later = Raw::connect(&target.node, chooser(2)).await;
+    let mut later = RawLink::connect(&target.node, chooser(2)).await;
     later.send(&later.hello().frame()).await;
-    later.welcomed().await;
+    later.read_welcome().await;
     later.activate(1).await;
     later.send(&note("of another kind")).await;
-    target.hears("of another kind").await;
+    target.expect_note("of another kind").await;
 }
 
 #[tokio::test]
@@ -108,14 +116,14 @@ async fn what_waits_for_a_quarantined_node_is_a_dead_letter_with_that_reason() {
     let mut target = Target::start().await;
     let mut listener = raw::listener().await;
     let peer = raw::address_of(&*listener);
-    let there = target.node.resolve(format!("{peer}/user/x")).expect("a path");
-    let claims = Unique { address: peer, uid: 5 };
-    target.node.quarantine(&unique(&claims)).await.expect("a peer");
-    there.tell(&Note { text: "unwanted".to_owned() }).expect("room");
-    let mut raw = Raw::accept(&mut *listener, &target.node, 5).await;
-    raw.greeted().await;
+    let remote = target.node.resolve(format!("{peer}/user/x")).expect("a path");
+    let identity = Unique { address: peer, uid: 5 };
+    target.node.quarantine(&unique_address(&identity)).await.expect("a peer");
+    remote.tell(&Note { text: "unwanted".to_owned() }).expect("room");
+    let mut raw = RawLink::accept(&mut *listener, &target.node, 5).await;
+    raw.read_hello().await;
     raw.send(&Control::Welcome(raw.welcome()).frame()).await;
-    raw.ended().await;
+    raw.wait_closed().await;
     assert_eq!(target.dead_letter().await.reason, Reason::Quarantined);
 }
 
@@ -123,19 +131,19 @@ async fn what_waits_for_a_quarantined_node_is_a_dead_letter_with_that_reason() {
 async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
     let mut target = Target::start().await;
     let mut listener = raw::listener().await;
-    let there = target.node.resolve(format!("{}/user/x", raw::address_of(&*listener)));
-    let there = there.expect("a path");
+    let remote = target.node.resolve(format!("{}/user/x", raw::address_of(&*listener)));
+    let remote = remote.expect("a path");
     for _ in 0..3 {
-        there.tell(&Note { text: "lost".to_owned() }).expect("room");
+        remote.tell(&Note { text: "lost".to_owned() }).expect("room");
     }
     for generation in [1, 2] {
-        let mut raw = Raw::accept(&mut *listener, &target.node, 5).await;
-        raw.greeted().await;
+        let mut raw = RawLink::accept(&mut *listener, &target.node, 5).await;
+        raw.read_hello().await;
         raw.send(&Control::Welcome(raw.welcome()).frame()).await;
         raw.activate(generation).await;
         if generation == 1 {
             for _ in 0..3 {
-                raw.told().await;
+                raw.read_tell().await;
             }
             // Imitate the ping with which a node checks that a new incarnation is alive. The count
             // of three refers to tells from the previous incarnation.
@@ -144,11 +152,11 @@ async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
             // Close the link and queue another tell, so that the node dials again.
             drop(raw);
             target.event(|event| matches!(event, NodeEvent::AssociationDown { .. })).await;
-            there.tell(&Note { text: "the next".to_owned() }).expect("room");
+            remote.tell(&Note { text: "the next".to_owned() }).expect("room");
         } else {
             raw.send(&Control::Standing { accounts: Vec::new(), is_last: true }.frame()).await;
-            assert_eq!(raw.told().await.target, "/user/x");
-            soon(async {
+            assert_eq!(raw.read_tell().await.target, "/user/x");
+            with_timeout(async {
                 while target.node.stats().possibly_lost < 3 {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
@@ -160,105 +168,117 @@ async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
 }
 
 /// Returns an identity that claims the UID of `node` at another address.
-fn with_uid_of(node: &Healthy, address: &str) -> Unique {
+fn with_uid_of(node: &HealthyPeer, address: &str) -> Unique {
     Unique { address: address.to_owned(), uid: node.0.unique_address().uid().get() }
 }
 
 #[tokio::test]
 async fn a_client_keeps_its_uid_from_nobody() {
     let target = Target::start().await;
-    let honest = Healthy::start().await;
-    let client = raw::at(1).replace("127.0.0.1", "client-7.invalid");
-    let _thief = Raw::join(&target.node, with_uid_of(&honest, &client)).await;
-    honest.asks(&target.node, 1).await;
+    let honest = HealthyPeer::start().await;
+    let client = raw::address_at(1).replace("127.0.0.1", "client-7.invalid");
+    let _impostor = RawLink::join(&target.node, with_uid_of(&honest, &client)).await;
+    honest.ask_echo(&target.node, 1).await;
     assert_eq!(target.node.stats().handshakes_refused, 0);
 }
 
 #[tokio::test]
 async fn of_two_nodes_with_one_uid_the_one_that_answers_at_its_address_is_let_in() {
     let target = Target::start().await;
-    let honest = Healthy::start().await;
-    let _thief = Raw::join(&target.node, with_uid_of(&honest, &raw::at(1))).await;
-    honest.asks(&target.node, 1).await;
-    let mut again = Raw::connect(&target.node, with_uid_of(&honest, &raw::at(65_535))).await;
+    let honest = HealthyPeer::start().await;
+    let _impostor = RawLink::join(&target.node, with_uid_of(&honest, &raw::address_at(1))).await;
+    honest.ask_echo(&target.node, 1).await;
+    let mut again =
+        RawLink::connect(&target.node, with_uid_of(&honest, &raw::address_at(65_535))).await;
     again.send(&again.hello().frame()).await;
-    assert_eq!(again.refused().await, Refusal::UidTaken);
+    assert_eq!(again.read_refusal().await, Refusal::UidTaken);
 }
 
 #[tokio::test]
 async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
     // The node dials the claimed address once for each impostor, sequentially, and allows a quarter
     // of the handshake timeout for the check.
-    let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
-    let mut target = Target::start_with(set).await;
-    let honest = Healthy::start().await;
-    honest.asks(&target.node, 1).await;
-    let claims = Unique { address: honest.0.address().to_string(), uid: 7 };
-    let mut impostor = Raw::connect(&target.node, claims).await;
+    let configure =
+        |settings: &mut Settings| settings.association.handshake_timeout = 4 * raw::WAIT_TIMEOUT;
+    let mut target = Target::start_with(configure).await;
+    let honest = HealthyPeer::start().await;
+    honest.ask_echo(&target.node, 1).await;
+    let identity = Unique { address: honest.0.address().to_string(), uid: 7 };
+    let mut impostor = RawLink::connect(&target.node, identity).await;
     impostor.send(&impostor.hello().frame()).await;
-    assert_eq!(impostor.refused().await, Refusal::StaleIncarnation);
-    let said = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
-    assert!(said.to_string().contains("127.0.0.1: it advertises"), "the first time too: {said}");
+    assert_eq!(impostor.read_refusal().await, Refusal::StaleIncarnation);
+    let refusal_event =
+        target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
+    assert!(
+        refusal_event.to_string().contains("127.0.0.1: it advertises"),
+        "the first time too: {refusal_event}"
+    );
     // Many concurrent impostors are refused as well.
     let mut impostors = JoinSet::new();
     for uid in 8..40 {
         let node = target.node.clone();
-        let claims = Unique { address: honest.0.address().to_string(), uid };
+        let identity = Unique { address: honest.0.address().to_string(), uid };
         impostors.spawn(async move {
-            let mut impostor = Raw::connect(&node, claims).await;
+            let mut impostor = RawLink::connect(&node, identity).await;
             impostor.send(&impostor.hello().frame()).await;
-            impostor.refused().await
+            impostor.read_refusal().await
         });
     }
     while let Some(refused) = impostors.join_next().await {
         assert_eq!(refused.unwrap(), Refusal::StaleIncarnation);
     }
-    honest.asks(&target.node, 1).await;
-    assert_eq!(target.node.associations().first().map(|it| it.activations), Some(1));
+    honest.ask_echo(&target.node, 1).await;
+    assert_eq!(
+        target.node.associations().first().map(|association| association.activations),
+        Some(1)
+    );
 }
 
 #[tokio::test]
 async fn nobody_takes_the_place_of_a_node_in_the_middle_of_its_handshake() {
-    for are_at_once in [false, true] {
-        let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
+    for is_concurrent in [false, true] {
+        let configure = |settings: &mut Settings| {
+            settings.association.handshake_timeout = 4 * raw::WAIT_TIMEOUT
+        };
         // The lower address chooses the link. Give the honest node the lower address, so that the
         // handshake stays pending while `first` sends no `Activate`.
         let (target, honest) = loop {
-            let (target, honest) = (Target::start_with(set).await, Healthy::start().await);
+            let (target, honest) =
+                (Target::start_with(configure).await, HealthyPeer::start().await);
             if honest.0.address() < target.node.address() {
                 break (target, honest);
             }
         };
-        let claims = |uid| Unique { address: honest.0.address().to_string(), uid };
+        let identity = |uid| Unique { address: honest.0.address().to_string(), uid };
         let uid = honest.0.unique_address().uid().get();
-        let mut first = Raw::connect(&target.node, claims(uid)).await;
-        let mut copy = Raw::connect(&target.node, claims(7)).await;
+        let mut first = RawLink::connect(&target.node, identity(uid)).await;
+        let mut impostor = RawLink::connect(&target.node, identity(7)).await;
         first.send(&first.hello().frame()).await;
-        if !are_at_once {
-            first.welcomed().await;
+        if !is_concurrent {
+            first.read_welcome().await;
         }
-        copy.send(&copy.hello().frame()).await;
-        if matches!(copy.control().await, Some(Control::Welcome(_))) {
-            copy.try_send(&Control::Activate { generation: 1, received: 0 }.frame()).await;
-            while !matches!(copy.control().await, Some(Control::Activate { .. }) | None) {}
+        impostor.send(&impostor.hello().frame()).await;
+        if matches!(impostor.control().await, Some(Control::Welcome(_))) {
+            impostor.try_send(&Control::Activate { generation: 1, received: 0 }.frame()).await;
+            while !matches!(impostor.control().await, Some(Control::Activate { .. }) | None) {}
         }
-        honest.asks(&target.node, 1).await;
+        honest.ask_echo(&target.node, 1).await;
     }
 }
 
 #[tokio::test]
 async fn the_last_dials_of_a_process_that_was_started_again_are_no_refusals() {
     let target = Target::start().await;
-    let honest = Healthy::start().await;
-    honest.asks(&target.node, 1).await;
+    let honest = HealthyPeer::start().await;
+    honest.ask_echo(&target.node, 1).await;
     // A paused node finds dials in this state when it resumes: the previous incarnation sent a
     // `Hello` and then closed the link.
     for _ in 0..3 {
-        let claims = Unique { address: honest.0.address().to_string(), uid: 7 };
-        let mut former = Raw::connect(&target.node, claims).await;
+        let identity = Unique { address: honest.0.address().to_string(), uid: 7 };
+        let mut former = RawLink::connect(&target.node, identity).await;
         former.send(&former.hello().frame()).await;
         former.finish().await;
-        former.ended().await;
+        former.wait_closed().await;
     }
     assert_eq!(target.node.stats().handshakes_refused, 0);
 }

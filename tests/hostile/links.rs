@@ -12,45 +12,45 @@ use tellwire::transport::{TcpSettings, TcpTransport};
 use tellwire::wire::FrameKind;
 use tellwire::{Uid, UniqueAddress};
 
-use crate::raw::{self, Control, Raw, Refusal, Unique, chooser, follower, soon};
-use crate::{Healthy, NOTE, Note, Target, note};
+use crate::raw::{self, Control, RawLink, Refusal, Unique, chooser, non_chooser, with_timeout};
+use crate::{HealthyPeer, NOTE, Note, Target, note};
 
 #[tokio::test]
 async fn a_frame_above_the_limit_closes_the_link_before_its_bytes_arrive() {
-    let target = Target::start_with(|s| s.inbound.max_message = MAX_MESSAGE).await;
-    let limit = u32::try_from(MAX_MESSAGE + HEADER_ROOM).unwrap();
+    let target = Target::start_with(|settings| settings.inbound.max_message = MAX_MESSAGE).await;
+    let limit = u32::try_from(MAX_MESSAGE + FRAME_OVERHEAD_BYTES).unwrap();
     for (uid, length) in (1..).zip([0, limit + 1, 1 << 30, u32::MAX]) {
-        let mut raw = Raw::join(&target.node, chooser(uid)).await;
+        let mut raw = RawLink::join(&target.node, chooser(uid)).await;
         raw.send(&length.to_be_bytes()).await;
         assert_eq!(raw.control().await, None, "length {length}");
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_place_for_bytes_that_never_come_costs_the_link() {
     let target = Target::start().await;
     for (uid, bytes) in (1..).zip([1, 70_000, 1 << 30, u32::MAX]) {
-        let mut raw = Raw::join(&target.node, chooser(uid)).await;
+        let mut raw = RawLink::join(&target.node, chooser(uid)).await;
         raw.send(&raw::frame(FrameKind::BULK, &u32::to_be_bytes(bytes))).await;
         assert_eq!(raw.control().await, None, "{bytes} bytes");
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn pings_without_end_are_answered_and_starve_nobody() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     for nonce in 0..20_000 {
         raw.send(&Control::Ping { nonce, received: 0 }.frame()).await;
         if nonce % 1000 == 999 {
             while raw.control().await != Some(Control::Pong { nonce, received: 0 }) {}
-            target.serves_a_healthy_peer().await;
+            target.assert_serves_healthy_peer().await;
         }
     }
     raw.send(&note("after the pings")).await;
-    target.hears("after the pings").await;
+    target.expect_note("after the pings").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +66,7 @@ async fn a_flood_of_tiny_frames_does_not_stop_a_healthy_peer() {
         (5, Control::Received { received: u64::MAX }.frame().repeat(1000)),
         (6, Control::Ping { nonce: 1, received: 0 }.frame()),
     ] {
-        let mut raw = Raw::join(&target.node, raw::stranger(port)).await;
+        let mut raw = RawLink::join(&target.node, raw::identity_at(port)).await;
         let stop = Arc::clone(&stop);
         floods.push(tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
@@ -75,50 +75,51 @@ async fn a_flood_of_tiny_frames_does_not_stop_a_healthy_peer() {
             }
         }));
     }
-    let healthy = Healthy::start().await;
-    healthy.asks(&target.node, 200).await;
+    let healthy = HealthyPeer::start().await;
+    healthy.ask_echo(&target.node, 200).await;
     stop.store(true, Ordering::Relaxed);
     for flood in floods {
-        soon(flood).await.expect("the node reads on");
+        with_timeout(flood).await.expect("the node reads on");
     }
     assert!(target.node.stats().unknown_frames > 0);
 }
 
 #[tokio::test]
 async fn a_peer_that_stops_reading_fills_its_own_outbox_only() {
-    let mut target = Target::start_with(|s| s.outbox.max_bytes = 256 * KIB).await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    fill(&mut target, &mut raw).await;
+    let mut target = Target::start_with(|settings| settings.outbox.max_bytes = 256 * KIB).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    fill_outbox(&mut target, &mut raw).await;
     raw.send(&note("still talking")).await;
-    target.hears("still talking").await;
-    target.serves_a_healthy_peer().await;
+    target.expect_note("still talking").await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn what_is_half_written_to_a_peer_that_stops_is_not_thought_received() {
-    let mut target = Target::start_with(|s| s.outbox.max_bytes = 256 * KIB).await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let accepted = fill(&mut target, &mut raw).await;
+    let mut target = Target::start_with(|settings| settings.outbox.max_bytes = 256 * KIB).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let accepted = fill_outbox(&mut target, &mut raw).await;
     raw.send(&Control::Goodbye.frame()).await;
     target.event(|event| matches!(event, NodeEvent::PossiblyLost { .. })).await;
-    let (lost, waiting) = (target.dead(Reason::LinkLost), target.dead(Reason::PeerStopped));
+    let (lost, waiting) =
+        (target.dead_letter_count(Reason::LinkLost), target.dead_letter_count(Reason::PeerStopped));
     assert!(lost > 0 && waiting > 0 && lost + waiting == accepted, "{lost} and {waiting}");
 }
 
 /// Sends tells to the peer until the link is blocked, and returns the number of accepted tells.
-async fn fill(target: &mut Target, raw: &mut Raw) -> u64 {
+async fn fill_outbox(target: &mut Target, raw: &mut RawLink) -> u64 {
     // The peer grants practically unlimited credit, and then stops reading.
     let grants = (0..8).map(|account| (account, (1 << 40, 1 << 40))).collect();
     raw.send(&Control::Credit { grants }.frame()).await;
     raw.send(&note("granted")).await;
-    target.hears("granted").await;
-    let there = target.node.resolve(format!("{}/user/x", raw.claims.address)).expect("a path");
+    target.expect_note("granted").await;
+    let remote = target.node.resolve(format!("{}/user/x", raw.identity.address)).expect("a path");
     let big = Note { text: "x".repeat(60_000) };
     let mut accepted = 0;
-    soon(async {
+    with_timeout(async {
         // The kernel buffers a few megabytes; the remainder has to wait in the outbox.
         while accepted < 2000 {
-            match there.tell(&big) {
+            match remote.tell(&big) {
                 Ok(()) => accepted += 1,
                 Err(TellError::Full) if is_stuck(target) => break,
                 Err(TellError::Full) => {}
@@ -128,7 +129,7 @@ async fn fill(target: &mut Target, raw: &mut Raw) -> u64 {
         }
     })
     .await;
-    assert!(matches!(there.tell(&big), Err(TellError::Full)), "after {accepted}");
+    assert!(matches!(remote.tell(&big), Err(TellError::Full)), "after {accepted}");
     let snapshot = target.node.associations().remove(0);
     assert!(snapshot.queued_bytes <= 256 * KIB + big.text.len() + 1024, "{snapshot:?}");
     accepted
@@ -146,59 +147,59 @@ fn is_stuck(target: &Target) -> bool {
 
 #[tokio::test]
 async fn a_peer_that_stops_inside_a_frame_is_found_dead() {
-    let mut target = Target::start_with(lively).await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let whole = note("half");
-    raw.send(&whole[..whole.len() / 2]).await;
-    raw.ended().await;
+    let mut target = Target::start_with(fast_liveness).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let frame = note("half");
+    raw.send(&frame[..frame.len() / 2]).await;
+    raw.wait_closed().await;
     target.event(|event| matches!(event, NodeEvent::AssociationDown { .. })).await;
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_tell_that_comes_byte_by_byte_is_delivered() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, follower(1)).await;
+    let mut raw = RawLink::join(&target.node, non_chooser(1)).await;
     for byte in note("drop by drop") {
         raw.send(&[byte]).await;
         tokio::task::yield_now().await;
     }
-    target.hears("drop by drop").await;
+    target.expect_note("drop by drop").await;
 }
 
 #[tokio::test]
 async fn a_frame_that_drips_without_end_closes_the_link() {
-    let target = Target::start_with(lively).await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let target = Target::start_with(fast_liveness).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&u32::try_from(MIB).unwrap().to_be_bytes()).await;
-    let mut pace = tokio::time::interval(Duration::from_millis(20));
+    let mut ticker = tokio::time::interval(Duration::from_millis(20));
     // At this pace the frame would take six hours.
-    soon(async {
+    with_timeout(async {
         while raw.try_send(&[99]).await {
-            pace.tick().await;
+            ticker.tick().await;
         }
     })
     .await;
-    raw.ended().await;
+    raw.wait_closed().await;
 }
 
 #[tokio::test]
 async fn a_second_link_does_not_keep_a_dead_one_alive() {
     let target = Target::start_with(|settings| {
-        lively(settings);
+        fast_liveness(settings);
         settings.association.handshake_timeout = Duration::from_secs(120);
     })
     .await;
-    let mut dead = Raw::join(&target.node, follower(1)).await;
-    let mut parked = Raw::connect(&target.node, follower(1)).await;
-    parked.send(&parked.hello().frame()).await;
-    parked.welcomed().await;
+    let mut dead = RawLink::join(&target.node, non_chooser(1)).await;
+    let mut inactive = RawLink::connect(&target.node, non_chooser(1)).await;
+    inactive.send(&inactive.hello().frame()).await;
+    inactive.read_welcome().await;
     let ping = Control::Ping { nonce: 1, received: 0 }.frame();
-    let mut pace = tokio::time::interval(Duration::from_millis(20));
-    soon(async {
-        while !dead.ends_within(Duration::from_millis(1)).await {
-            parked.send(&ping).await;
-            pace.tick().await;
+    let mut ticker = tokio::time::interval(Duration::from_millis(20));
+    with_timeout(async {
+        while !dead.closes_within(Duration::from_millis(1)).await {
+            inactive.send(&ping).await;
+            ticker.tick().await;
         }
     })
     .await;
@@ -211,16 +212,16 @@ async fn pongs_for_a_peer_that_does_not_read_are_bounded() {
     let mut tcp = TcpSettings::default();
     tcp.send_buffer = Some(small);
     let builder = raw::builder().transport(TcpTransport::with_settings(tcp));
-    let mut target = Target::start_as(builder, |_| {}).await;
-    let mut raw = Raw::connect_with(&target.node, chooser(1), small).await;
+    let mut target = Target::start_from(builder, |_| {}).await;
+    let mut raw = RawLink::connect_with_receive_buffer(&target.node, chooser(1), small).await;
     raw.send(&raw.hello().frame()).await;
-    raw.welcomed().await;
+    raw.read_welcome().await;
     raw.activate(1).await;
     for nonce in 0..PINGS {
         raw.send(&Control::Ping { nonce: u64::MAX - nonce, received: 0 }.frame()).await;
     }
     raw.send(&note("behind the pings")).await;
-    target.hears("behind the pings").await;
+    target.expect_note("behind the pings").await;
     raw.finish().await;
     let mut pongs = 0;
     while let Some(Control::Pong { .. }) = raw.control().await {
@@ -228,49 +229,49 @@ async fn pongs_for_a_peer_that_does_not_read_are_bounded() {
     }
     // The node buffers 64 KiB, and the kernel buffers some more. A `Pong` takes 16 bytes.
     assert!(pongs < PINGS / 4, "{pongs} pongs");
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_later_incarnation_fences_the_earlier_one() {
     let mut target = Target::start().await;
-    let mut old = Raw::join(&target.node, chooser(1)).await;
+    let mut old = RawLink::join(&target.node, chooser(1)).await;
     old.send(&note("old")).await;
-    target.hears("old").await;
-    let mut new = Raw::join(&target.node, chooser(2)).await;
+    target.expect_note("old").await;
+    let mut new = RawLink::join(&target.node, chooser(2)).await;
     target.event(|event| matches!(event, NodeEvent::NewIncarnation { .. })).await;
     new.send(&note("new")).await;
-    target.hears("new").await;
+    target.expect_note("new").await;
     old.try_send(&note("too late")).await;
-    old.ended().await;
-    let mut again = Raw::connect(&target.node, chooser(1)).await;
+    old.wait_closed().await;
+    let mut again = RawLink::connect(&target.node, chooser(1)).await;
     again.send(&again.hello().frame()).await;
-    assert_eq!(again.refused().await, Refusal::StaleIncarnation);
+    assert_eq!(again.read_refusal().await, Refusal::StaleIncarnation);
     new.send(&note("newer")).await;
-    target.hears("newer").await;
+    target.expect_note("newer").await;
 }
 
 #[tokio::test]
 async fn a_control_frame_out_of_turn_closes_an_active_link_and_the_peer_may_return() {
     let mut target = Target::start().await;
-    for (uid, claims) in [(1, chooser(0)), (2, follower(0))] {
-        let claims = Unique { uid, ..claims };
+    for (uid, identity) in [(1, chooser(0)), (2, non_chooser(0))] {
+        let identity = Unique { uid, ..identity };
         let welcome =
-            raw::Welcome { version: 1, from: claims.clone(), max_message: 1, registry: 0 };
-        for (turn, pdu) in (1..).zip([
+            raw::Welcome { version: 1, from: identity.clone(), max_message: 1, registry: 0 };
+        for (generation, pdu) in (1..).zip([
             Control::Welcome(welcome),
             Control::Refuse(Refusal::Quarantined),
             Control::Activate { generation: 0, received: 0 },
             Control::Activate { generation: u64::MAX, received: u64::MAX },
         ]) {
-            let mut raw = Raw::connect(&target.node, claims.clone()).await;
+            let mut raw = RawLink::connect(&target.node, identity.clone()).await;
             raw.send(&raw.hello().frame()).await;
-            raw.welcomed().await;
-            raw.activate(turn).await;
+            raw.read_welcome().await;
+            raw.activate(generation).await;
             raw.send(&note("up")).await;
-            target.hears("up").await;
+            target.expect_note("up").await;
             raw.send(&pdu.frame()).await;
-            raw.ended().await;
+            raw.wait_closed().await;
         }
     }
 }
@@ -278,37 +279,37 @@ async fn a_control_frame_out_of_turn_closes_an_active_link_and_the_peer_may_retu
 #[tokio::test]
 async fn a_goodbye_is_answered_and_the_peer_may_return() {
     let mut target = Target::start().await;
-    for claims in [chooser(1), follower(1)] {
-        let mut raw = Raw::join(&target.node, claims.clone()).await;
+    for identity in [chooser(1), non_chooser(1)] {
+        let mut raw = RawLink::join(&target.node, identity.clone()).await;
         raw.send(&[note("last"), Control::Goodbye.frame(), note("after")].concat()).await;
         assert_eq!(raw.control().await, Some(Control::Goodbye));
         assert_eq!(raw.control().await, None);
-        target.hears("last").await;
-        let mut raw = Raw::join(&target.node, Unique { uid: 2, ..claims }).await;
+        target.expect_note("last").await;
+        let mut raw = RawLink::join(&target.node, Unique { uid: 2, ..identity }).await;
         raw.send(&note("back")).await;
-        target.hears("back").await;
+        target.expect_note("back").await;
     }
 }
 
 #[tokio::test]
 async fn strangers_that_come_and_go_leave_room_for_others() {
-    let target = Target::start_with(|s| {
-        s.inbound.max_peers = 8;
-        s.association.give_up_after = Duration::from_millis(10);
-        s.association.backoff_max = s.association.backoff_min;
+    let target = Target::start_with(|settings| {
+        settings.inbound.max_peers = 8;
+        settings.association.give_up_after = Duration::from_millis(10);
+        settings.association.backoff_max = settings.association.backoff_min;
     })
     .await;
     for port in 1..=64 {
-        let claims = raw::stranger(port);
-        soon(async {
+        let identity = raw::identity_at(port);
+        with_timeout(async {
             // Retry until the node gives up on an earlier peer, which frees a slot.
             loop {
-                let mut raw = Raw::connect(&target.node, claims.clone()).await;
+                let mut raw = RawLink::connect(&target.node, identity.clone()).await;
                 raw.send(&raw.hello().frame()).await;
                 match raw.control().await {
                     Some(Control::Welcome(_)) if port % 2 == 0 => break,
                     Some(Control::Welcome(_)) => {
-                        let address = claims.address.parse().expect("an address");
+                        let address = identity.address.parse().expect("an address");
                         let fenced = UniqueAddress::new(address, Uid::new(port.into()));
                         target.node.quarantine(&fenced).await.expect("a peer");
                         break;
@@ -320,13 +321,13 @@ async fn strangers_that_come_and_go_leave_room_for_others() {
         })
         .await;
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
     assert!(target.node.associations().len() <= 8);
 }
 
 /// Configures fast detection of dead links, with enough tolerance for a short delay on a busy
 /// machine.
-fn lively(settings: &mut tellwire::Settings) {
+fn fast_liveness(settings: &mut tellwire::Settings) {
     settings.association.ping_interval = Duration::from_millis(300);
     settings.association.liveness_timeout = Duration::from_secs(1);
 }
@@ -335,4 +336,4 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const MAX_MESSAGE: usize = MIB;
 /// The number of bytes by which a frame may exceed the maximum message size.
-const HEADER_ROOM: usize = 64 * KIB;
+const FRAME_OVERHEAD_BYTES: usize = 64 * KIB;

@@ -7,37 +7,37 @@ use std::process::Command;
 
 use tellwire::event::Reason;
 
-use crate::raw::{self, Raw, chooser};
+use crate::raw::{self, RawLink, chooser};
 use crate::{NOTE, NOTES, Nest, Target, Texts, Units, note, payload};
 
 #[test]
 fn a_length_alone_reserves_nothing() {
-    alone("memory::lengths");
+    run_in_child_process("memory::lengths");
 }
 
 #[tokio::test]
 #[ignore = "runs in a process of its own, started by the test above"]
 async fn lengths() {
     let mut target = Target::start().await;
-    let before = peak();
-    let length = u32::try_from(16 * MIB + HEADER_ROOM).unwrap().to_be_bytes();
+    let before = peak_memory();
+    let length = u32::try_from(16 * MIB + FRAME_OVERHEAD_BYTES).unwrap().to_be_bytes();
     let mut waiting = Vec::new();
     for port in 1..=64 {
-        let mut raw = Raw::join(&target.node, raw::stranger(port)).await;
+        let mut raw = RawLink::join(&target.node, raw::identity_at(port)).await;
         raw.send(&note("before")).await;
         raw.send(&length).await;
-        target.hears("before").await;
+        target.expect_note("before").await;
         waiting.push(raw);
     }
     // Allocating all 64 frames would take a gigabyte. The margin allows for code that is paged in
     // on first use.
-    assert!(peak() < before + 64 * MIB, "{} MiB more", (peak() - before) / MIB);
-    target.serves_a_healthy_peer().await;
+    assert!(peak_memory() < before + 64 * MIB, "{} MiB more", (peak_memory() - before) / MIB);
+    target.assert_serves_healthy_peer().await;
 }
 
 #[test]
 fn bombs_of_depth_and_length_are_undecodable() {
-    alone("memory::bombs");
+    run_in_child_process("memory::bombs");
 }
 
 #[tokio::test]
@@ -47,8 +47,8 @@ async fn bombs() {
     target.node.register::<Nest, _>("/user/nest", |_| {}).expect("a free path");
     target.node.register::<Units, _>("/user/units", |_| {}).expect("a free path");
     target.node.register::<Texts, _>("/user/texts", |_| {}).expect("a free path");
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let before = peak();
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let before = peak_memory();
     let huge = |length: u64| [&[253][..], &length.to_le_bytes()].concat();
     let nest = |bytes: usize| raw::tell("/user/nest", "bincode:hostile.v1.Nest", &vec![1; bytes]);
     for bytes in [129, 16_000, 60_000, 900_000] {
@@ -66,25 +66,25 @@ async fn bombs() {
         assert_eq!(target.dead_letter().await.reason, Reason::Undecodable, "Note {length}");
     }
     raw.send(&note("defused")).await;
-    target.hears("defused").await;
-    assert!(peak() < before + 16 * MIB, "{} MiB more", (peak() - before) / MIB);
+    target.expect_note("defused").await;
+    assert!(peak_memory() < before + 16 * MIB, "{} MiB more", (peak_memory() - before) / MIB);
 }
 
 #[test]
 fn many_names_for_few_actors_hold_little_memory() {
-    alone("memory::names");
+    run_in_child_process("memory::names");
 }
 
 #[tokio::test]
 #[ignore = "runs in a process of its own, started by the test above"]
 async fn names() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     for number in 1..=512 {
         raw.send(&[raw::define(number, NOTES), raw::define(number + 512, NOTE)].concat()).await;
     }
-    let before = peak();
-    let mut told = 0;
+    let before = peak_memory();
+    let mut delivered = 0;
     for target_id in 1..=512_u16 {
         let mut bytes = Vec::new();
         for manifest_id in 513..=1024 {
@@ -92,27 +92,27 @@ async fn names() {
         }
         raw.send(&bytes).await;
         for _ in 0..512 {
-            target.hears("").await;
-            told += 1;
+            target.expect_note("").await;
+            delivered += 1;
         }
     }
-    assert_eq!(told, 512 * 512);
-    assert!(peak() < before + 16 * MIB, "{} MiB more", (peak() - before) / MIB);
+    assert_eq!(delivered, 512 * 512);
+    assert!(peak_memory() < before + 16 * MIB, "{} MiB more", (peak_memory() - before) / MIB);
     raw.send(&raw::tell(NOTES, NOTE, &payload("literal"))).await;
-    target.hears("literal").await;
+    target.expect_note("literal").await;
 }
 
 /// Runs an ignored test in a separate process.
-fn alone(test: &str) {
+fn run_in_child_process(test: &str) {
     let mut command = Command::new(std::env::current_exe().expect("this test"));
     let output = command.args(["--ignored", "--exact", test]).output().expect("a process");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
 }
 
 /// Returns the peak resident memory of this process in bytes, or 0 if the operating system does not
 /// report it.
-fn peak() -> usize {
+fn peak_memory() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok());
@@ -122,4 +122,4 @@ fn peak() -> usize {
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 /// The number of bytes by which a frame may exceed the maximum message size.
-const HEADER_ROOM: usize = 64 * KIB;
+const FRAME_OVERHEAD_BYTES: usize = 64 * KIB;

@@ -10,43 +10,45 @@ use tellwire::wire::{FrameKind, TellHeader, TextRef};
 use tokio::sync::mpsc;
 use tracing::span;
 
-use crate::log::hear;
-use crate::raw::{self, Control, PATIENCE, Raw, chooser, follower, soon};
-use crate::{Bomb, Fuse, NOTE, NOTES, Note, Target, elsewhere, note, payload};
+use crate::log::set_thread_subscriber;
+use crate::raw::{self, Control, RawLink, WAIT_TIMEOUT, chooser, non_chooser, with_timeout};
+use crate::{
+    NOTE, NOTES, Note, PanicsOnConversion, PanicsOnDecode, Target, note, payload, unrelated_address,
+};
 
 #[tokio::test]
 async fn both_roles_of_a_handshake_lead_to_delivery() {
     let mut target = Target::start().await;
-    for claims in [chooser(1), follower(1)] {
-        let mut raw = Raw::join(&target.node, claims.clone()).await;
-        raw.send(&note(&claims.address)).await;
-        target.hears(&claims.address).await;
+    for identity in [chooser(1), non_chooser(1)] {
+        let mut raw = RawLink::join(&target.node, identity.clone()).await;
+        raw.send(&note(&identity.address)).await;
+        target.expect_note(&identity.address).await;
     }
 }
 
 #[tokio::test]
 async fn a_frame_of_an_unknown_kind_is_counted_and_skipped() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     for kind in 14..=u8::MAX {
         raw.send(&raw::frame(FrameKind(kind), b"from the future")).await;
     }
     raw.send(&note("still here")).await;
-    target.hears("still here").await;
+    target.expect_note("still here").await;
     assert_eq!(target.node.stats().unknown_frames, 242);
 }
 
 #[tokio::test]
 async fn an_unknown_manifest_costs_one_dead_letter_each_time() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let mut random = fastrand::Rng::with_seed(1);
     let mut texts = vec!["x".to_owned(), ":".to_owned(), "bincode:".to_owned(), "é".repeat(256)];
     texts.extend((0..65_536).map(|_| format!("bincode:v1.{:x}", random.u64(..))));
     let mut bytes = Vec::new();
-    for (turn, text) in texts.iter().enumerate() {
-        if turn < 1000 {
-            let number = u16::try_from(turn + 1).unwrap();
+    for (index, text) in texts.iter().enumerate() {
+        if index < 1000 {
+            let number = u16::try_from(index + 1).unwrap();
             bytes.extend(raw::define(number, &text[..text.len().min(40)]));
             bytes.extend(raw::tell_with(&TellHeader::new(NOTES_LITERAL, raw::id(number)), b""));
         } else {
@@ -55,29 +57,29 @@ async fn an_unknown_manifest_costs_one_dead_letter_each_time() {
     }
     raw.send(&bytes).await;
     raw.send(&note("known")).await;
-    target.hears("known").await;
-    assert_eq!(target.dead(Reason::UnknownManifest), texts.len() as u64);
+    target.expect_note("known").await;
+    assert_eq!(target.dead_letter_count(Reason::UnknownManifest), texts.len() as u64);
     assert_eq!(target.node.stats().dead_letters_total(), texts.len() as u64);
 }
 
 #[tokio::test]
 async fn a_payload_cut_at_any_length_is_undecodable() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&[raw::define(1, NOTES), raw::define(2, NOTE)].concat()).await;
-    let whole = payload("a text of some length");
-    for cut in 0..whole.len() {
-        raw.send(&raw::tell(NOTES, NOTE, &whole[..cut])).await;
-        raw.send(&raw::tell_by_id(1, 2, &whole[..cut])).await;
+    let valid_payload = payload("a text of some length");
+    for length in 0..valid_payload.len() {
+        raw.send(&raw::tell(NOTES, NOTE, &valid_payload[..length])).await;
+        raw.send(&raw::tell_by_id(1, 2, &valid_payload[..length])).await;
     }
     for extra in [&b"\0"[..], b"more", &[0; 5000]] {
-        raw.send(&raw::tell(NOTES, NOTE, &[&whole, extra].concat())).await;
-        raw.send(&raw::tell_by_id(1, 2, &[&whole, extra].concat())).await;
+        raw.send(&raw::tell(NOTES, NOTE, &[&valid_payload, extra].concat())).await;
+        raw.send(&raw::tell_by_id(1, 2, &[&valid_payload, extra].concat())).await;
     }
     raw.send(&raw::tell_by_id(1, 2, &payload("whole"))).await;
-    target.hears("whole").await;
-    let bad = 2 * (whole.len() as u64 + 3);
-    assert_eq!(target.dead(Reason::Undecodable), bad);
+    target.expect_note("whole").await;
+    let bad = 2 * (valid_payload.len() as u64 + 3);
+    assert_eq!(target.dead_letter_count(Reason::Undecodable), bad);
     assert_eq!(target.node.stats().delivered, 1);
     let letter = target.dead_letter().await;
     assert_eq!((letter.count, letter.manifest.as_deref()), (1, Some(NOTE)));
@@ -87,29 +89,35 @@ async fn a_payload_cut_at_any_length_is_undecodable() {
 #[tokio::test]
 async fn dead_letters_before_a_broken_rule_are_not_lost() {
     let target = Target::start().await;
-    let (full, _held) = mpsc::channel::<Delivery<Note>>(1);
-    let (gone, _) = mpsc::channel::<Delivery<Note>>(1);
+    let (full, _receiver) = mpsc::channel::<Delivery<Note>>(1);
+    let (closed, _) = mpsc::channel::<Delivery<Note>>(1);
     let registration = target.node.registration("/user/full").accept::<Note, _>(full);
     registration.when_full(WhenFull::Refuse).register().expect("a free path");
-    target.node.register::<Note, _>("/user/gone", gone).expect("a free path");
+    target.node.register::<Note, _>("/user/gone", closed).expect("a free path");
     let names = [raw::define(1, "/user/full"), raw::define(2, "/user/gone"), raw::define(3, NOTE)];
     let tells = |to| raw::tell_by_id(to, 3, &payload("x")).repeat(5);
     let undefined = TellHeader::new(TextRef::Literal("/user/full"), raw::id(999));
     let rest = [tells(1), tells(2), raw::tell_with(&undefined, &payload("x"))];
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&[names.concat(), rest.concat()].concat()).await;
-    raw.ended().await;
+    raw.wait_closed().await;
     let stats = target.node.stats();
     assert_eq!((stats.tells_received, stats.delivered), (10, 1));
-    assert_eq!((target.dead(Reason::MailboxFull), target.dead(Reason::MailboxGone)), (4, 5));
+    assert_eq!(
+        (
+            target.dead_letter_count(Reason::MailboxFull),
+            target.dead_letter_count(Reason::MailboxGone)
+        ),
+        (4, 5)
+    );
     assert_eq!(stats.dead_letters_total(), 9);
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_broken_rule_of_the_wire_closes_this_link_and_no_other() {
     let mut target = Target::start().await;
-    let mut bystander = Raw::join(&target.node, follower(1_000)).await;
+    let mut bystander = RawLink::join(&target.node, non_chooser(1_000)).await;
     let too_many = (1..=200).flat_map(|n| raw::define(n, &format!("{n:0>400}"))).collect();
     let literal = TextRef::Literal(NOTES);
     let not_utf8 = [&[0, 0, 0, 0, 2, 0xff, 0xfe][..], &[0; 40]].concat();
@@ -137,15 +145,15 @@ async fn a_broken_rule_of_the_wire_closes_this_link_and_no_other() {
         ("a second hello", raw::frame(FrameKind::HELLO, b"TWR1\x01\x01")),
         ("an empty frame", vec![0, 0, 0, 0]),
     ];
-    for (uid, (what, bytes)) in (10..).zip(cases) {
-        let mut raw = Raw::join(&target.node, chooser(uid)).await;
-        raw.send(&note(what)).await;
-        target.hears(what).await;
+    for (uid, (case, bytes)) in (10..).zip(cases) {
+        let mut raw = RawLink::join(&target.node, chooser(uid)).await;
+        raw.send(&note(case)).await;
+        target.expect_note(case).await;
         raw.send(&bytes).await;
         raw.try_send(&note("too late")).await;
-        assert!(raw.ends_within(PATIENCE).await, "{what}");
+        assert!(raw.closes_within(WAIT_TIMEOUT).await, "{case}");
         bystander.send(&note("undisturbed")).await;
-        target.hears("undisturbed").await;
+        target.expect_note("undisturbed").await;
     }
     assert_eq!(target.node.stats().dead_letters_total(), 0);
 }
@@ -153,13 +161,13 @@ async fn a_broken_rule_of_the_wire_closes_this_link_and_no_other() {
 #[tokio::test]
 async fn no_trick_in_a_path_reaches_an_actor() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let whole = target.node.path(NOTES).expect("a path").to_string();
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let full_path = target.node.path(NOTES).expect("a path").to_string();
     let long = format!("/{}", "user/".repeat(100));
     let deep = "/a".repeat(33);
-    let tricks = [
-        whole.as_str(),
-        &format!("{}/user/notes", elsewhere()),
+    let bad_paths = [
+        full_path.as_str(),
+        &format!("{}/user/notes", unrelated_address()),
         "user/notes",
         "/user//notes",
         "/user/notes/",
@@ -187,50 +195,51 @@ async fn no_trick_in_a_path_reaches_an_actor() {
         long.as_str(),
         deep.as_str(),
     ];
-    for (number, trick) in (1..).zip(tricks) {
-        raw.send(&raw::tell(trick, NOTE, &payload("tricked"))).await;
+    for (number, bad_path) in (1..).zip(bad_paths) {
+        raw.send(&raw::tell(bad_path, NOTE, &payload("tricked"))).await;
         let letter = target.dead_letter().await;
         assert!(
             matches!(letter.reason, Reason::Malformed | Reason::UnknownPath),
-            "{trick:?}: {letter:?}"
+            "{bad_path:?}: {letter:?}"
         );
-        raw.send(&raw::define(number, trick)).await;
+        raw.send(&raw::define(number, bad_path)).await;
         raw.send(&raw::tell_with(&TellHeader::new(raw::id(number), NOTE_LITERAL), b"")).await;
         target.dead_letter().await;
     }
     raw.send(&note("straight")).await;
-    target.hears("straight").await;
+    target.expect_note("straight").await;
     assert_eq!(target.node.stats().delivered, 1);
 }
 
 #[tokio::test]
 async fn a_sender_on_another_node_is_not_believed() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let own = target.node.path("/user/echo").expect("a path").to_string();
-    let honest = format!("{}/user/me", raw.claims.address);
-    let claims = [
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let path_on_target = target.node.path("/user/echo").expect("a path").to_string();
+    let honest = format!("{}/user/me", raw.identity.address);
+    let cases = [
         ("/user/me", Some(honest)),
-        (&format!("{}/user/evil", elsewhere()), None),
-        (own.as_str(), None),
+        (&format!("{}/user/evil", unrelated_address()), None),
+        (path_on_target.as_str(), None),
         ("/user/../evil", None),
         ("", None),
     ];
-    for (number, (claim, believed)) in (1..).zip(claims) {
+    for (number, (claim, expected)) in (1..).zip(cases) {
         let mut header = TellHeader::new(NOTES_LITERAL, NOTE_LITERAL);
         if !claim.is_empty() {
             header.sender = Some(TextRef::Literal(claim));
         }
         raw.send(&raw::tell_with(&header, &payload(claim))).await;
-        let sender = target.hears(claim).await.envelope.sender.map(Arc::unwrap_or_clone);
-        assert_eq!(sender.map(|sender| sender.to_string()), believed);
+        let sender = target.expect_note(claim).await.envelope.sender.map(Arc::unwrap_or_clone);
+        assert_eq!(sender.map(|sender| sender.to_string()), expected);
         if !claim.is_empty() {
             raw.send(&raw::define(number, claim)).await;
             header.sender = Some(raw::id(number));
             for _ in 0..2 {
                 raw.send(&raw::tell_with(&header, &payload(claim))).await;
-                let sender = target.hears(claim).await.envelope.sender.map(Arc::unwrap_or_clone);
-                assert_eq!(sender.map(|sender| sender.to_string()), believed, "{claim} by id");
+                let sender =
+                    target.expect_note(claim).await.envelope.sender.map(Arc::unwrap_or_clone);
+                assert_eq!(sender.map(|sender| sender.to_string()), expected, "{claim} by id");
             }
         }
     }
@@ -239,11 +248,12 @@ async fn a_sender_on_another_node_is_not_believed() {
 #[tokio::test]
 async fn a_reply_to_no_ask_is_ignored() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let there = target.node.resolve(format!("{}/user/x", raw.claims.address)).expect("a path");
-    let question = Note { text: "who?".to_owned() };
-    let asking = tokio::spawn(async move { there.ask::<Note, Note>(&question, PATIENCE).await });
-    let correlation = raw.told().await.correlation.expect("an ask");
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let remote = target.node.resolve(format!("{}/user/x", raw.identity.address)).expect("a path");
+    let request = Note { text: "who?".to_owned() };
+    let asking =
+        tokio::spawn(async move { remote.ask::<Note, Note>(&request, WAIT_TIMEOUT).await });
+    let correlation = raw.read_tell().await.correlation.expect("an ask");
     for other in [0, correlation + 1, correlation << 32, u64::MAX] {
         raw.send(&raw::reply(other, NOTE, &payload("false"))).await;
         raw.send(&Control::AskFailed { correlation: other, reason: Reason::NoReply }.frame()).await;
@@ -252,7 +262,7 @@ async fn a_reply_to_no_ask_is_ignored() {
         raw.send(&raw::reply(correlation, NOTE, &payload(answer))).await;
     }
     raw.send(&note("after all")).await;
-    target.hears("after all").await;
+    target.expect_note("after all").await;
     assert_eq!(asking.await.unwrap().expect("a reply").text, "true");
     assert_eq!(target.node.stats().dead_letters_total(), 0);
 }
@@ -260,8 +270,8 @@ async fn a_reply_to_no_ask_is_ignored() {
 #[tokio::test]
 async fn a_bad_reply_fails_its_ask_alone() {
     let mut target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let there = target.node.resolve(format!("{}/user/x", raw.claims.address)).expect("a path");
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let remote = target.node.resolve(format!("{}/user/x", raw.identity.address)).expect("a path");
     for (name, bytes) in [
         (NOTE, &b""[..]),
         (NOTE, &[253, 255, 255, 255, 255, 255, 255, 255, 255]),
@@ -269,20 +279,21 @@ async fn a_bad_reply_fails_its_ask_alone() {
         ("bincode:hostile.v1.Units", b"\0"),
         ("none", b""),
     ] {
-        let (asked, question) = (there.clone(), Note { text: "who?".to_owned() });
-        let asking = tokio::spawn(async move { asked.ask::<_, Note>(&question, PATIENCE).await });
-        let correlation = raw.told().await.correlation.expect("an ask");
+        let (recipient, request) = (remote.clone(), Note { text: "who?".to_owned() });
+        let asking =
+            tokio::spawn(async move { recipient.ask::<_, Note>(&request, WAIT_TIMEOUT).await });
+        let correlation = raw.read_tell().await.correlation.expect("an ask");
         raw.send(&raw::reply(correlation, name, bytes)).await;
         asking.await.unwrap().expect_err("no reply");
     }
     raw.send(&note("after all")).await;
-    target.hears("after all").await;
+    target.expect_note("after all").await;
 }
 
 #[tokio::test]
 async fn an_ask_that_ends_nowhere_is_answered_with_the_reason() {
     let target = Target::start().await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let cases = [
         ("/user/nobody", NOTE, Reason::UnknownPath),
         (NOTES, "bincode:hostile.v1.Nothing", Reason::UnknownManifest),
@@ -290,11 +301,11 @@ async fn an_ask_that_ends_nowhere_is_answered_with_the_reason() {
         (NOTES, NOTE, Reason::Undecodable),
         ("/user/../x", NOTE, Reason::Malformed),
     ];
-    for (turn, (path, name, reason)) in (1..).zip(cases) {
+    for (correlation, (path, name, reason)) in (1..).zip(cases) {
         let mut header = TellHeader::new(TextRef::Literal(path), TextRef::Literal(name));
-        header.correlation = Some(turn);
+        header.correlation = Some(correlation);
         raw.send(&raw::tell_with(&header, b"")).await;
-        let failed = Control::AskFailed { correlation: turn, reason };
+        let failed = Control::AskFailed { correlation, reason };
         assert_eq!(raw.control().await, Some(failed), "{path}");
     }
 }
@@ -304,11 +315,11 @@ async fn a_panic_in_a_mailbox_or_codec_costs_its_message_alone() {
     let mut target = Target::start().await;
     let node = &target.node;
     node.register::<Note, _>("/user/panics", |_| panic!("a mailbox that panics")).expect("free");
-    node.register::<Bomb, _>("/user/bomb", |_| {}).expect("a free path");
-    let fuse = node.actor::<Note, _>("/user/fuse", async |_: Note, _: &mut _| {});
-    let _fuse = fuse.accept::<Fuse>().spawn().expect("a free path");
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
-    let mut bystander = Raw::join(&target.node, follower(1_000)).await;
+    node.register::<PanicsOnDecode, _>("/user/bomb", |_| {}).expect("a free path");
+    let builder = node.actor::<Note, _>("/user/fuse", async |_: Note, _: &mut _| {});
+    let _actor = builder.accept::<PanicsOnConversion>().spawn().expect("a free path");
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
+    let mut bystander = RawLink::join(&target.node, non_chooser(1_000)).await;
     let cases = [
         ("/user/panics", NOTE, payload("ouch"), Reason::Panicked),
         ("/user/bomb", "bincode:hostile.v1.Bomb", Vec::new(), Reason::Panicked),
@@ -320,13 +331,13 @@ async fn a_panic_in_a_mailbox_or_codec_costs_its_message_alone() {
         let by_id = raw::tell_by_id(path_id, name_id, &bytes);
         for frame in [raw::tell(path, name, &bytes), by_id] {
             raw.send(&[note("before"), frame.clone(), frame, note("behind")].concat()).await;
-            target.hears("before").await;
-            target.hears("behind").await;
+            target.expect_note("before").await;
+            target.expect_note("behind").await;
             for _ in 0..2 {
                 assert_eq!(target.dead_letter().await.reason, reason, "{path}");
             }
             bystander.send(&note("undisturbed")).await;
-            target.hears("undisturbed").await;
+            target.expect_note("undisturbed").await;
         }
     }
 }
@@ -337,33 +348,39 @@ async fn an_actor_that_panics_stops_alone() {
     let fragile = target.node.spawn("/user/fragile", async |note: Note, _: &mut _| {
         assert_ne!(note.text, "push", "an actor that panics");
     });
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&raw::tell("/user/fragile", NOTE, &payload("push"))).await;
-    soon(fragile.expect("a free path").stopped()).await;
+    with_timeout(fragile.expect("a free path").stopped()).await;
     raw.send(&note("unharmed")).await;
-    target.hears("unharmed").await;
-    target.serves_a_healthy_peer().await;
+    target.expect_note("unharmed").await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn a_hundred_thousand_bad_tells_flood_neither_log_nor_stream() {
-    let lines = Lines::default();
-    let _guard = hear(lines.clone());
+    let lines = LineCounter::default();
+    let _guard = set_thread_subscriber(lines.clone());
     let started = std::time::Instant::now();
     let mut target = Target::start_with(|s| s.observe.stream_capacity = 64).await;
-    let mut raw = Raw::join(&target.node, chooser(1)).await;
+    let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let bad = [raw::tell("/user/nobody", NOTE, b""), raw::tell(NOTES, NOTE, b"")].concat();
     for _ in 0..500 {
         raw.send(&bad.repeat(100)).await;
     }
     raw.send(&raw::frame(FrameKind::GOSSIP, b"scandal").repeat(200)).await;
     raw.send(&note("at last")).await;
-    target.hears("at last").await;
+    target.expect_note("at last").await;
     assert_eq!(
-        (target.dead(Reason::UnknownPath), target.dead(Reason::Undecodable)),
+        (
+            target.dead_letter_count(Reason::UnknownPath),
+            target.dead_letter_count(Reason::Undecodable)
+        ),
         (50_000, 50_000)
     );
-    assert_eq!(soon(target.dead.next()).await, Some(Observed::Missed(100_000 - 64)));
+    assert_eq!(
+        with_timeout(target.dead_letters.next()).await,
+        Some(Observed::Missed(100_000 - 64))
+    );
     let windows = started.elapsed().as_secs() + 2;
     let written = lines.0.load(Ordering::Relaxed);
     // Allow ten lines per second for dead letters, ten per second for protocol errors, and ten
@@ -373,9 +390,9 @@ async fn a_hundred_thousand_bad_tells_flood_neither_log_nor_stream() {
 
 /// Counts the current thread's log lines at level INFO and above.
 #[derive(Clone, Default)]
-struct Lines(Arc<AtomicU64>);
+struct LineCounter(Arc<AtomicU64>);
 
-impl tracing::Subscriber for Lines {
+impl tracing::Subscriber for LineCounter {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         *metadata.level() <= tracing::Level::INFO
     }

@@ -6,14 +6,14 @@ use std::fmt::Write as _;
 use tellwire::codec::CodecRegistry;
 use tellwire::event::{NodeEvent, Reason, RegistryDifference};
 
-use crate::raw::{Control, Hello, PATIENCE, Raw, Rest, Unique, chooser, follower};
+use crate::raw::{Control, Hello, RawLink, Rest, Unique, WAIT_TIMEOUT, chooser, non_chooser};
 use crate::{HOSTILE, NOTE, Target, note};
 
 #[tokio::test]
 async fn a_node_lists_its_registry_behind_its_activate_to_whoever_has_another() {
     let target = Target::start().await;
-    for claims in [chooser(1), follower(1)] {
-        let mut raw = join(&target, claims, OTHER).await;
+    for identity in [chooser(1), non_chooser(1)] {
+        let mut raw = join(&target, identity, OTHER_FINGERPRINT).await;
         let Some(Control::Codecs { lines, rest: Rest::Nothing }) = raw.control().await else {
             panic!("a list was due")
         };
@@ -36,7 +36,7 @@ async fn a_peer_with_the_same_registry_or_a_silent_one_is_sent_no_list() {
         raw.send(&Control::Ping { nonce: 9, received: 0 }.frame()).await;
         assert_eq!(raw.control().await, Some(Control::Pong { nonce: 9, received: 0 }));
         raw.send(&note("same")).await;
-        target.hears("same").await;
+        target.expect_note("same").await;
     }
 }
 
@@ -57,49 +57,49 @@ async fn a_list_that_breaks_the_rules_costs_the_link() {
         &[(&wide, Rest::Nothing)],
     ];
     for (uid, parts) in (1..).zip(cases) {
-        let mut raw = join(&target, chooser(uid), OTHER).await;
+        let mut raw = join(&target, chooser(uid), OTHER_FINGERPRINT).await;
         for (lines, rest) in parts {
-            raw.try_send(&codecs(lines, *rest)).await;
+            raw.try_send(&codecs_frame(lines, *rest)).await;
         }
         let down = target.event(|event| matches!(event, NodeEvent::AssociationDown { .. })).await;
-        let NodeEvent::AssociationDown { why, .. } = down else { panic!("{down:?}") };
-        assert!(why.starts_with("protocol violation"), "{parts:?}: {why}");
+        let NodeEvent::AssociationDown { why: reason, .. } = down else { panic!("{down:?}") };
+        assert!(reason.starts_with("protocol violation"), "{parts:?}: {reason}");
     }
-    target.serves_a_healthy_peer().await;
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn an_endless_list_ends_at_its_bound() {
     let target = Target::start().await;
-    let mut raw = join(&target, chooser(1), OTHER).await;
+    let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let (mut names, mut is_open) = (0, true);
-    while is_open && names < 4 * BOUND {
+    while is_open && names < 4 * MAX_NAMES {
         let mut lines = String::new();
         for number in names..names + 400 {
             writeln!(lines, "a:v1.{number:08}").expect("room");
         }
         names += 400;
-        is_open = raw.try_send(&codecs(&lines, Rest::More)).await;
-        if names > BOUND {
-            is_open &= !raw.ends_within(PATIENCE).await;
+        is_open = raw.try_send(&codecs_frame(&lines, Rest::More)).await;
+        if names > MAX_NAMES {
+            is_open &= !raw.closes_within(WAIT_TIMEOUT).await;
         }
     }
     assert!(!is_open, "{names} names and no end");
-    assert!(names <= BOUND + 400, "{names}");
-    target.serves_a_healthy_peer().await;
+    assert!(names <= MAX_NAMES + 400, "{names}");
+    target.assert_serves_healthy_peer().await;
 }
 
 #[tokio::test]
 async fn messages_whose_schema_differs_are_never_decoded() {
     let mut target = Target::start().await;
-    let mut raw = join(&target, chooser(1), OTHER).await;
-    let listed = codecs(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing);
+    let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
+    let listed = codecs_frame(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing);
     raw.send(&[listed, note("decoded")].concat()).await;
     let letter = target.dead_letter().await;
     assert_eq!((letter.reason, letter.manifest.as_deref()), (Reason::SchemaMismatch, Some(NOTE)));
     let detail = letter.detail.unwrap_or_default();
-    let differ = "has the schema 0000000000000007 here and 0000000000000008 at the peer";
-    assert!(detail.contains(differ), "{detail}");
+    let expected = "has the schema 0000000000000007 here and 0000000000000008 at the peer";
+    assert!(detail.contains(expected), "{detail}");
 
     // Tells that use dictionary ids are refused too, including on repeated use.
     raw.send(&[crate::raw::define(1, crate::NOTES), crate::raw::define(2, NOTE)].concat()).await;
@@ -107,30 +107,30 @@ async fn messages_whose_schema_differs_are_never_decoded() {
         raw.send(&crate::raw::tell_by_id(1, 2, &crate::payload("decoded"))).await;
         assert_eq!(target.dead_letter().await.reason, Reason::SchemaMismatch);
     }
-    assert_eq!(target.dead(Reason::SchemaMismatch), 3);
+    assert_eq!(target.dead_letter_count(Reason::SchemaMismatch), 3);
     assert_eq!(target.node.stats().delivered, 0);
 }
 
 #[tokio::test]
 async fn a_list_from_a_link_that_does_not_deliver_is_not_believed() {
     let mut target = Target::start().await;
-    let mut raw = Raw::connect(&target.node, chooser(1)).await;
-    let hello = Hello { registry: OTHER, ..raw.hello() };
+    let mut raw = RawLink::connect(&target.node, chooser(1)).await;
+    let hello = Hello { registry: OTHER_FINGERPRINT, ..raw.hello() };
     raw.send(&hello.frame()).await;
-    raw.welcomed().await;
+    raw.read_welcome().await;
     // The client chooses the link, so the node is still waiting for the `Activate`.
-    raw.send(&codecs(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing)).await;
+    raw.send(&codecs_frame(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing)).await;
     raw.activate(1).await;
     raw.send(&note("believed")).await;
-    target.hears("believed").await;
+    target.expect_note("believed").await;
 }
 
 #[tokio::test]
 async fn the_event_lists_no_more_than_it_may() {
     let mut target = Target::start().await;
-    let mut raw = join(&target, chooser(1), OTHER).await;
+    let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let lines: String = (0..100).map(|number| format!("a:v1.{number:03}\n")).collect();
-    raw.send(&codecs(&lines, Rest::Nothing)).await;
+    raw.send(&codecs_frame(&lines, Rest::Nothing)).await;
     let event = target.event(|event| matches!(event, NodeEvent::RegistryDiffers { .. })).await;
     let NodeEvent::RegistryDiffers { peer, difference } = event else { panic!("{event:?}") };
     assert_eq!(peer.uid().get(), 1);
@@ -140,20 +140,20 @@ async fn the_event_lists_no_more_than_it_may() {
 }
 
 /// Completes the handshake as a peer whose registry has the given fingerprint.
-async fn join(target: &Target, claims: Unique, registry: u64) -> Raw {
-    let mut raw = Raw::connect(&target.node, claims).await;
+async fn join(target: &Target, identity: Unique, registry: u64) -> RawLink {
+    let mut raw = RawLink::connect(&target.node, identity).await;
     let hello = Hello { registry, ..raw.hello() };
     raw.send(&hello.frame()).await;
-    raw.welcomed().await;
+    raw.read_welcome().await;
     raw.activate(1).await;
     raw
 }
 
-fn codecs(lines: &str, rest: Rest) -> Vec<u8> {
+fn codecs_frame(lines: &str, rest: Rest) -> Vec<u8> {
     Control::Codecs { lines: lines.to_owned(), rest }.frame()
 }
 
 /// A fingerprint that differs from the node's.
-const OTHER: u64 = 7;
+const OTHER_FINGERPRINT: u64 = 7;
 /// The maximum number of names in a list.
-const BOUND: usize = 65_536;
+const MAX_NAMES: usize = 65_536;

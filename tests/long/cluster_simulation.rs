@@ -90,10 +90,10 @@ use tellwire::testkit::cluster::{
     Failure, Farewell, NetworkSettings, Seeds, SimCluster, SimSettings,
 };
 
-type Run = Result<(), Failure>;
+type TestResult = Result<(), Failure>;
 
 /// Runs a scenario once for each random seed.
-fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Run) {
+fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> TestResult) {
     Seeds::from_environment(SEEDS).run(name, |seed| scenario(&mut SimCluster::new(settings(seed))));
 }
 
@@ -111,23 +111,23 @@ fn settings(seed: u64) -> SimSettings {
 }
 
 /// Forms a cluster of `nodes` nodes, and waits until all are `Up`.
-fn formed(cluster: &mut SimCluster, nodes: u16) -> Run {
+fn form_cluster(cluster: &mut SimCluster, nodes: u16) -> TestResult {
     cluster.boot(1..=nodes, &[1, 2]);
-    agreed(cluster, secs(60))
+    wait_agreed(cluster, secs(60))
 }
 
 /// Waits until the running nodes agree, without healing any faults.
-fn agreed(cluster: &mut SimCluster, within: Duration) -> Run {
-    cluster.run_until("all running nodes agree", within, SimCluster::agrees)
+fn wait_agreed(cluster: &mut SimCluster, timeout: Duration) -> TestResult {
+    cluster.run_until("all running nodes agree", timeout, SimCluster::agrees)
 }
 
 /// Returns a random number from `range`.
-fn draw(cluster: &mut SimCluster, range: std::ops::RangeInclusive<u16>) -> u16 {
+fn random(cluster: &mut SimCluster, range: std::ops::RangeInclusive<u16>) -> u16 {
     cluster.rng().u16(range)
 }
 
 /// Runs the simulation for a random duration from `range`, in milliseconds.
-fn wait(cluster: &mut SimCluster, range: std::ops::RangeInclusive<u64>) -> Run {
+fn run_for_random(cluster: &mut SimCluster, range: std::ops::RangeInclusive<u64>) -> TestResult {
     let time = millis(cluster.rng().u64(range));
     cluster.run_for(time)
 }
@@ -142,21 +142,21 @@ fn cluster_count(cluster: &SimCluster) -> usize {
     ids.collect::<BTreeSet<_>>().len()
 }
 
-/// Returns the status of `node` as seen by the node `by`.
-fn status(cluster: &SimCluster, by: u16, node: u16) -> Option<MemberStatus> {
-    let member = cluster.gossip(by)?.member(cluster.own(node)?)?;
+/// Returns the status of `node` as seen by the node `observer`.
+fn status(cluster: &SimCluster, observer: u16, node: u16) -> Option<MemberStatus> {
+    let member = cluster.gossip(observer)?.member(cluster.own(node)?)?;
     Some(member.status())
 }
 
-/// Returns whether a node has emitted an event that satisfies `is_it`.
-fn has_told(cluster: &SimCluster, node: u16, is_it: impl Fn(&ClusterEvent) -> bool) -> bool {
-    cluster.events(node).any(is_it)
+/// Returns whether a node has emitted an event that satisfies `predicate`.
+fn has_emitted(cluster: &SimCluster, node: u16, predicate: impl Fn(&ClusterEvent) -> bool) -> bool {
+    cluster.events(node).any(predicate)
 }
 
 /// Returns whether no running node has emitted a `Downed` event.
-fn nobody_was_downed(cluster: &SimCluster) -> bool {
+fn none_downed(cluster: &SimCluster) -> bool {
     let is_down = |event: &ClusterEvent| matches!(event, ClusterEvent::Downed(_));
-    cluster.running().all(|node| !has_told(cluster, node, is_down))
+    cluster.running().all(|node| !has_emitted(cluster, node, is_down))
 }
 
 const fn secs(seconds: u64) -> Duration {

@@ -33,5 +33,5 @@ async fn node_main() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "is no test but a process of one"]
 async fn operator_main() {
-    node::ask().await;
+    node::run_operator().await;
 }

@@ -35,20 +35,22 @@ impl Model for Cluster {
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        if world.fault.is_none() {
+        if world.violation.is_none() {
             world.steps(steps);
         }
     }
 
     fn next_state(&self, world: &World, step: Step) -> Option<World> {
         let mut world = world.clone();
-        world.take(step);
+        world.apply(step);
         Some(world)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing forbidden happens", |_, world: &World| world.fault.is_none()),
+            Property::always("nothing forbidden happens", |_, world: &World| {
+                world.violation.is_none()
+            }),
             Property::always("equal versions are equal states", |_, world: &World| {
                 world.equal_versions_agree()
             }),
@@ -56,7 +58,7 @@ impl Model for Cluster {
                 world.leaders_agree()
             }),
             Property::always("no two members have the same age", |_, world: &World| {
-                world.ages_differ()
+                world.up_numbers_are_unique()
             }),
             Property::sometimes("all are Up", |model: &Self, world: &World| {
                 world.up_everywhere() == usize::from(model.0.joins) + 1
@@ -71,14 +73,14 @@ impl Model for Cluster {
 /// Checks every order of the steps that `bounds` allows, and returns the number of generated
 /// states.
 ///
-/// Panics if there are fewer than `states` unique states, which would mean that the model misses
+/// Panics if there are fewer than `min_states` unique states, which would mean that the model misses
 /// some orders.
-fn explore(states: usize, bounds: Bounds) -> usize {
+fn explore(min_states: usize, bounds: Bounds) -> usize {
     let checker = Cluster(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
     let (unique, generated) = (checker.unique_state_count(), checker.state_count());
     println!("{unique} states, {generated} generated: {bounds:?}");
-    assert!(unique >= states, "{unique} states of {bounds:?}");
+    assert!(unique >= min_states, "{unique} states of {bounds:?}");
     generated
 }
 
@@ -99,17 +101,17 @@ fn one_joins_and_one_crashes_in_every_order() {
 
 #[test]
 fn one_joins_twice_and_leaves_in_every_order() {
-    explore(100, Bounds { joins: 1, leaves: 1, returns: 1, ..BOUNDS });
+    explore(100, Bounds { joins: 1, leaves: 1, rejoins: 1, ..BOUNDS });
 }
 
 #[test]
 #[ignore = "takes minutes: run it in release"]
 fn five_million_states_in_every_order() {
     let generated: usize = [
-        Bounds { joins: 2, under_way: 3, ..BOUNDS },
-        Bounds { joins: 2, crashes: 1, under_way: 1, ..BOUNDS },
-        Bounds { joins: 2, leaves: 1, under_way: 1, ..BOUNDS },
-        Bounds { joins: 2, leaves: 2, under_way: 1, ..BOUNDS },
+        Bounds { joins: 2, max_in_flight: 3, ..BOUNDS },
+        Bounds { joins: 2, crashes: 1, max_in_flight: 1, ..BOUNDS },
+        Bounds { joins: 2, leaves: 1, max_in_flight: 1, ..BOUNDS },
+        Bounds { joins: 2, leaves: 2, max_in_flight: 1, ..BOUNDS },
     ]
     .map(|bounds| explore(1_000, bounds))
     .iter()
@@ -118,4 +120,4 @@ fn five_million_states_in_every_order() {
     assert!(generated >= 5_000_000);
 }
 
-const BOUNDS: Bounds = Bounds { joins: 0, leaves: 0, crashes: 0, returns: 0, under_way: 2 };
+const BOUNDS: Bounds = Bounds { joins: 0, leaves: 0, crashes: 0, rejoins: 0, max_in_flight: 2 };

@@ -61,7 +61,8 @@ async fn nodes_work_with_any_size_or_refuse_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_work_with_any_time_or_refuse_it() {
     let default = Settings::local().association;
-    let (after_ping, before_silence) = (default.ping_interval + NS, default.liveness_timeout - NS);
+    let (min_liveness_timeout, max_ping_interval) =
+        (default.ping_interval + NS, default.liveness_timeout - NS);
     let rows: [Row<Settings, Duration>; 9] = [
         ("association.connect_timeout", 10 * MS, HOUR / 6, "10ms..=600s", |s, v| {
             s.association.connect_timeout = v;
@@ -75,28 +76,34 @@ async fn nodes_work_with_any_time_or_refuse_it() {
         (
             "association.backoff_max",
             default.backoff_min,
-            EVER,
+            FOREVER,
             "association.backoff_min",
             |s, v| {
                 s.association.backoff_max = v;
             },
         ),
-        ("association.give_up_after", 10 * MS, EVER, "10ms..", |s, v| {
+        ("association.give_up_after", 10 * MS, FOREVER, "10ms..", |s, v| {
             s.association.give_up_after = v;
         }),
-        ("association.ping_interval", MS, before_silence, "", |s, v| {
+        ("association.ping_interval", MS, max_ping_interval, "", |s, v| {
             s.association.ping_interval = v;
         }),
-        ("association.liveness_timeout", after_ping, EVER, "association.ping_interval", |s, v| {
-            s.association.liveness_timeout = v;
-        }),
-        ("association.drain_timeout", ZERO, EVER, "", |s, v| s.association.drain_timeout = v),
-        ("association.max_link_age", HOUR / 60, EVER, "60s..", |s, v| {
+        (
+            "association.liveness_timeout",
+            min_liveness_timeout,
+            FOREVER,
+            "association.ping_interval",
+            |s, v| {
+                s.association.liveness_timeout = v;
+            },
+        ),
+        ("association.drain_timeout", ZERO, FOREVER, "", |s, v| s.association.drain_timeout = v),
+        ("association.max_link_age", HOUR / 60, FOREVER, "60s..", |s, v| {
             s.association.max_link_age = Some(v);
         }),
     ];
     for row in rows {
-        check(&Net::Tcp, row, [ZERO, EVER], (Settings::local(), NodeBuilder::settings)).await;
+        check(&Net::Tcp, row, [ZERO, FOREVER], (Settings::local(), NodeBuilder::settings)).await;
     }
 }
 
@@ -127,43 +134,45 @@ async fn members_work_with_any_size_or_refuse_it() {
 async fn members_work_with_any_time_or_refuse_it() {
     let net = Net::Mem(InProcessNetwork::new());
     let rows: [Row<Settings, Duration>; 4] = [
-        ("state.gossip_interval", 10 * MS, EVER, "10ms..", |s, v| s.state.gossip_interval = v),
-        ("state.remember_removals", HOUR / 60, EVER, "60s..", |s, v| s.state.remember_removals = v),
-        ("cluster.leave_timeout", ZERO, EVER, "", |s, v| s.cluster.leave_timeout = v),
+        ("state.gossip_interval", 10 * MS, FOREVER, "10ms..", |s, v| s.state.gossip_interval = v),
+        ("state.remember_removals", HOUR / 60, FOREVER, "60s..", |s, v| {
+            s.state.remember_removals = v
+        }),
+        ("cluster.leave_timeout", ZERO, FOREVER, "", |s, v| s.cluster.leave_timeout = v),
         ("cluster.quarantine_left_after", ZERO, HOUR / 6, "..=600s", |s, v| {
             s.cluster.quarantine_left_after = v;
         }),
     ];
     for row in rows {
-        check(&net, row, [ZERO, EVER], (Settings::local(), NodeBuilder::settings)).await;
+        check(&net, row, [ZERO, FOREVER], (Settings::local(), NodeBuilder::settings)).await;
     }
-    let round = "10ms and 3600s";
+    let interval_range = "10ms and 3600s";
     let rows: [Row<ClusterSettings, Duration>; 15] = [
-        ("gossip_interval", 10 * MS, HOUR, round, |s, v| s.gossip_interval = v),
-        ("leader_interval", 10 * MS, HOUR, round, |s, v| s.leader_interval = v),
-        ("heartbeat.interval", 10 * MS, HOUR, round, |s, v| s.heartbeat.interval = v),
-        ("heartbeat.first_answer_within", ZERO, EVER, "", |s, v| {
+        ("gossip_interval", 10 * MS, HOUR, interval_range, |s, v| s.gossip_interval = v),
+        ("leader_interval", 10 * MS, HOUR, interval_range, |s, v| s.leader_interval = v),
+        ("heartbeat.interval", 10 * MS, HOUR, interval_range, |s, v| s.heartbeat.interval = v),
+        ("heartbeat.first_answer_within", ZERO, FOREVER, "", |s, v| {
             s.heartbeat.first_answer_within = v;
         }),
-        ("join.seed_timeout", 10 * MS, HOUR, round, |s, v| s.join.seed_timeout = v),
-        ("join.ask_interval", 10 * MS, HOUR, round, |s, v| s.join.ask_interval = v),
-        ("join.retry_after", 10 * MS, HOUR, round, |s, v| s.join.retry_after = v),
-        ("join.probe_interval", 10 * MS, HOUR, round, |s, v| s.join.probe_interval = v),
+        ("join.seed_timeout", 10 * MS, HOUR, interval_range, |s, v| s.join.seed_timeout = v),
+        ("join.ask_interval", 10 * MS, HOUR, interval_range, |s, v| s.join.ask_interval = v),
+        ("join.retry_after", 10 * MS, HOUR, interval_range, |s, v| s.join.retry_after = v),
+        ("join.probe_interval", 10 * MS, HOUR, interval_range, |s, v| s.join.probe_interval = v),
         ("tombstone_age", HOUR / 60, 720 * HOUR, "60s and 2592000s", |s, v| s.tombstone_age = v),
-        ("weakly_up_after", ZERO, EVER, "", |s, v| s.weakly_up_after = Some(v)),
-        ("detector.acceptable_pause", MS, EVER, "1ms", |s, v| {
+        ("weakly_up_after", ZERO, FOREVER, "", |s, v| s.weakly_up_after = Some(v)),
+        ("detector.acceptable_pause", MS, FOREVER, "1ms", |s, v| {
             s.detector = DetectorSettings::Deadline { acceptable_pause: v };
         }),
-        ("detector.acceptable_pause", ZERO, EVER, "", |s, v| phi(s).acceptable_pause = v),
-        ("detector.min_deviation", ZERO, EVER, "", |s, v| phi(s).min_deviation = v),
-        ("detector.first_estimate", ZERO, EVER, "", |s, v| phi(s).first_estimate = v),
-        ("downing.stable_after", ZERO, EVER, "", |s, v| {
+        ("detector.acceptable_pause", ZERO, FOREVER, "", |s, v| phi(s).acceptable_pause = v),
+        ("detector.min_deviation", ZERO, FOREVER, "", |s, v| phi(s).min_deviation = v),
+        ("detector.first_estimate", ZERO, FOREVER, "", |s, v| phi(s).first_estimate = v),
+        ("downing.stable_after", ZERO, FOREVER, "", |s, v| {
             s.downing.stable_after = StableAfter::Fixed(v);
         }),
     ];
     for row in rows {
         let settings = (ClusterSettings::local(), NodeBuilder::cluster_settings as Apply<_>);
-        check(&net, row, [ZERO, EVER], settings).await;
+        check(&net, row, [ZERO, FOREVER], settings).await;
     }
 }
 
@@ -173,22 +182,22 @@ type Apply<S> = fn(NodeBuilder, S) -> NodeBuilder;
 /// Tests a setting at its allowed minimum and maximum, and at the limits of its type.
 async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
     net: &Net,
-    (knob, least, most, allowed, set): Row<S, T>,
-    ends: [T; 2],
+    (name, min, max, allowed, set): Row<S, T>,
+    type_limits: [T; 2],
     (settings, apply): (S, Apply<S>),
 ) {
-    for value in [ends[0], least, most, ends[1]] {
+    for value in [type_limits[0], min, max, type_limits[1]] {
         // Shown only when the test fails.
-        eprintln!("{knob}: {value:?}");
+        eprintln!("{name}: {value:?}");
         let mut settings = settings.clone();
         set(&mut settings, value);
         let builder = || apply(net.builder(), settings.clone());
-        if (least..=most).contains(&value) {
-            try_out(net, builder).await;
+        if (min..=max).contains(&value) {
+            exercise_nodes(net, builder).await;
         } else {
-            let refusal = builder().start().await.unwrap_err().to_string();
-            for part in [knob, &format!("{value:?}"), allowed] {
-                assert!(refusal.contains(part), "no {part} in: {refusal}");
+            let error = builder().start().await.unwrap_err().to_string();
+            for part in [name, &format!("{value:?}"), allowed] {
+                assert!(error.contains(part), "no {part} in: {error}");
             }
         }
     }
@@ -197,7 +206,7 @@ async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
 /// Starts two nodes, exchanges messages in both directions, and shuts the nodes down. On the
 /// in-process network, the nodes also form a cluster and must remain members for a minute of
 /// virtual time.
-async fn try_out(net: &Net, builder: impl Fn() -> NodeBuilder) {
+async fn exercise_nodes(net: &Net, builder: impl Fn() -> NodeBuilder) {
     let panics = panics();
     let (sink, mut texts) = collector();
     let with_actor = |builder: NodeBuilder| {
@@ -211,8 +220,8 @@ async fn try_out(net: &Net, builder: impl Fn() -> NodeBuilder) {
     let is_member = matches!(net, Net::Mem(_));
     let seeds = is_member.then(|| ada.address().clone());
     let bob = with_actor(builder()).seeds(seeds).start().await.unwrap();
-    reach(&ada, &bob, &mut texts).await;
-    reach(&bob, &ada, &mut texts).await;
+    deliver_texts(&ada, &bob, &mut texts).await;
+    deliver_texts(&bob, &ada, &mut texts).await;
     if is_member {
         tokio::time::sleep(HOUR / 60).await;
         assert_eq!(bob.cluster().members().len(), 2);
@@ -226,7 +235,7 @@ async fn try_out(net: &Net, builder: impl Fn() -> NodeBuilder) {
 
 /// Delivers a small and a large text, resending each until it arrives. Retries are needed because,
 /// with the shortest timeouts, a node can give up on a peer on a busy machine.
-async fn reach(from: &Node, to: &Node, texts: &mut Collected<Text>) {
+async fn deliver_texts(from: &Node, to: &Node, texts: &mut Collected<Text>) {
     let actor = from.resolve(to.path("/user/texts").unwrap()).unwrap();
     for size in [500, 200_000] {
         let text = format!("{}{}", from.address(), " ".repeat(size));
@@ -251,10 +260,10 @@ fn panics() -> usize {
     static HOOK: Once = Once::new();
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     HOOK.call_once(|| {
-        let show = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             PANICS.fetch_add(1, Ordering::Relaxed);
-            show(panic);
+            previous_hook(panic);
         }));
     });
     PANICS.load(Ordering::Relaxed)
@@ -278,4 +287,4 @@ const ZERO: Duration = Duration::ZERO;
 const NS: Duration = Duration::from_nanos(1);
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
-const EVER: Duration = Duration::MAX;
+const FOREVER: Duration = Duration::MAX;

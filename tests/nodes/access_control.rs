@@ -2,7 +2,8 @@
 
 use crate::common::diagnostics::{explained, single};
 use crate::common::{
-    Double, Doubled, LONG, Net, association, event, letter, on_each, until, within,
+    Double, Doubled, LONG, Net, association, event, next_dead_letter, on_each_transport, until,
+    within,
 };
 use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
@@ -11,7 +12,7 @@ use tellwire::service::watch::Cause;
 use tellwire::{ActorPath, AssociationState, Node, SharedSecret};
 
 const SECRET: &str = "6f1ed002ab5595859014ebf0951522d9";
-const OTHER: &str = "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5";
+const OTHER_SECRET: &str = "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5";
 
 async fn double(
     Double(number): Double,
@@ -32,7 +33,7 @@ async fn ask(from: &Node, to: &Node) -> Result<Doubled, AskError> {
 
 #[tokio::test]
 async fn nodes_with_the_same_secret_let_each_other_in() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = start(net.builder().shared_secret(SECRET)).await;
         // A secret read from a file may have a byte order mark and a trailing newline.
         let bob = net.builder().shared_secret(format!("\u{feff}{SECRET}\r\n"));
@@ -47,26 +48,26 @@ async fn nodes_with_the_same_secret_let_each_other_in() {
 #[tokio::test]
 async fn who_does_not_know_the_secret_is_kept_out_and_both_sides_say_why() {
     let net = Net::Tcp;
-    let knows = |secret: Option<&str>| match secret {
+    let with_secret = |secret: Option<&str>| match secret {
         Some(secret) => net.builder().shared_secret(secret),
         None => net.builder(),
     };
-    for (host, guest, why) in [
+    for (host, guest, expected) in [
         (Some(SECRET), None, "one of the two nodes has a shared secret, and the other has none"),
         (None, Some(SECRET), "one of the two nodes has a shared secret, and the other has none"),
-        (Some(SECRET), Some(OTHER), "the two nodes have different shared secrets"),
+        (Some(SECRET), Some(OTHER_SECRET), "the two nodes have different shared secrets"),
     ] {
-        let (host, guest) = (start(knows(host)).await, start(knows(guest)).await);
-        let (mut by_host, mut by_guest) = (host.events(), guest.events());
+        let (host, guest) = (start(with_secret(host)).await, start(with_secret(guest)).await);
+        let (mut host_events, mut guest_events) = (host.events(), guest.events());
         ask(&guest, &host).await.unwrap_err();
-        let seen = association(&guest, &host.address()).last_failure.unwrap();
-        assert!(seen.contains(why), "{seen}");
+        let failure = association(&guest, &host.address()).last_failure.unwrap();
+        assert!(failure.contains(expected), "{failure}");
         let refused = |event| match event {
-            NodeEvent::HandshakeRefused { why, .. } => Some(why),
+            NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
             _ => None,
         };
-        assert!(event(&mut by_guest, refused).await.contains(why));
-        assert!(event(&mut by_host, refused).await.contains(why));
+        assert!(event(&mut guest_events, refused).await.contains(expected));
+        assert!(event(&mut host_events, refused).await.contains(expected));
         assert_eq!(host.stats().tells_received, 0);
     }
 }
@@ -74,32 +75,32 @@ async fn who_does_not_know_the_secret_is_kept_out_and_both_sides_say_why() {
 #[tokio::test]
 async fn two_secrets_differ_also_where_one_of_them_is_still_optional() {
     let ada = start(Net::Tcp.builder().shared_secret(SharedSecret::new(SECRET).optional())).await;
-    let bob = start(Net::Tcp.builder().shared_secret(OTHER)).await;
-    let (mut by_ada, mut by_bob) = (ada.events(), bob.events());
+    let bob = start(Net::Tcp.builder().shared_secret(OTHER_SECRET)).await;
+    let (mut ada_events, mut bob_events) = (ada.events(), bob.events());
     ask(&bob, &ada).await.unwrap_err();
-    let seen = association(&bob, &ada.address()).last_failure.unwrap();
-    assert!(seen.contains("different shared secrets"), "{seen}");
-    for events in [&mut by_ada, &mut by_bob] {
+    let failure = association(&bob, &ada.address()).last_failure.unwrap();
+    assert!(failure.contains("different shared secrets"), "{failure}");
+    for events in [&mut ada_events, &mut bob_events] {
         let refused = |event| match event {
-            NodeEvent::HandshakeRefused { why, .. } => Some(why),
+            NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
             _ => None,
         };
-        let why = event(events, refused).await;
-        assert!(why.contains("different shared secrets"), "{why}");
+        let reason = event(events, refused).await;
+        assert!(reason.contains("different shared secrets"), "{reason}");
     }
 }
 
 #[tokio::test]
 async fn node_with_an_outdated_secret_reports_the_refused_peer() {
-    let left_out = start(Net::Tcp.builder().shared_secret(SECRET)).await;
-    let calm = left_out.cluster().explain().await.unwrap();
-    assert_eq!(calm.unproven, []);
-    let changed = Net::Tcp.builder().shared_secret(OTHER).seeds([left_out.address()]);
+    let outdated = start(Net::Tcp.builder().shared_secret(SECRET)).await;
+    let initial = outdated.cluster().explain().await.unwrap();
+    assert_eq!(initial.unproven, []);
+    let changed = Net::Tcp.builder().shared_secret(OTHER_SECRET).seeds([outdated.address()]);
     let changed = changed.start().await.unwrap();
-    let mut events = left_out.events();
+    let mut events = outdated.events();
     event(&mut events, |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(()))
         .await;
-    let refusal = single(&explained(&left_out).await, Code::HandshakeRefused, &changed.address());
+    let refusal = single(&explained(&outdated).await, Code::HandshakeRefused, &changed.address());
     assert_eq!(refusal.cause, Some(Code::AuthFailed), "{refusal}");
     assert!(refusal.message.contains("different shared secrets"), "{refusal}");
 }
@@ -107,7 +108,7 @@ async fn node_with_an_outdated_secret_reports_the_refused_peer() {
 #[tokio::test]
 async fn a_running_cluster_gets_a_secret_and_then_another_one() {
     let net = Net::Tcp;
-    let (first, next) = (SharedSecret::new(SECRET), SharedSecret::new(OTHER));
+    let (first, next) = (SharedSecret::new(SECRET), SharedSecret::new(OTHER_SECRET));
     let mut nodes = Vec::new();
     for _ in 0..3 {
         let seeds = nodes.iter().take(1).map(Node::address).collect::<Vec<_>>();
@@ -116,7 +117,7 @@ async fn a_running_cluster_gets_a_secret_and_then_another_one() {
     }
     for secret in [first.clone().optional(), first, next.clone().or(SECRET), next] {
         for _ in 0..nodes.len() {
-            until("all to be up", || nodes.iter().all(|it| it.cluster().members().len() == 3))
+            until("all to be up", || nodes.iter().all(|node| node.cluster().members().len() == 3))
                 .await;
             nodes.remove(0).shutdown(LONG).await;
             let seeds = nodes.iter().map(Node::address).collect::<Vec<_>>();
@@ -135,14 +136,14 @@ async fn a_running_cluster_gets_a_secret_and_then_another_one() {
 
 #[tokio::test]
 async fn a_secret_that_can_be_guessed_is_refused_at_the_start() {
-    let short = Net::Tcp.builder().shared_secret("hunter2").start().await.unwrap_err();
-    assert!(matches!(short, StartError::Secret { .. }));
-    assert!(short.to_string().contains("it has 7 bytes, and needs 16 or more"), "{short}");
+    let error = Net::Tcp.builder().shared_secret("hunter2").start().await.unwrap_err();
+    assert!(matches!(error, StartError::Secret { .. }));
+    assert!(error.to_string().contains("it has 7 bytes, and needs 16 or more"), "{error}");
 }
 
 #[tokio::test]
 async fn an_actor_for_members_refuses_others_until_they_are_members() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         ada.actor::<Double, _>("/user/double", double)
             .accept::<Double>()
@@ -154,7 +155,7 @@ async fn an_actor_for_members_refuses_others_until_they_are_members() {
         let mut letters = ada.dead_letters();
         let refused = ask(&bob, &ada).await;
         assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
-        let detail = letter(&mut letters).await.detail.unwrap();
+        let detail = next_dead_letter(&mut letters).await.detail.unwrap();
         assert_eq!(detail, "it takes messages of members only");
         bob.cluster().join([ada.address()]).await.unwrap();
         within("bob to be up", bob.cluster().when_up()).await.unwrap();
@@ -173,10 +174,10 @@ async fn an_actor_may_ask_its_senders_for_a_proof() {
         ada.actor::<Double, _>(path, double).accept::<Double>().only_from(peers).spawn().unwrap();
     };
     open_to("/user/double", Peers::Authenticated);
-    let knowing = net.builder().shared_secret(SECRET).start().await.unwrap();
-    assert_eq!(ask(&knowing, &ada).await, Ok(Doubled(8)));
-    let stranger = net.node().await;
-    assert_eq!(ask(&stranger, &ada).await, Err(AskError::Failed(Reason::NotAccepted)));
+    let authenticated = net.builder().shared_secret(SECRET).start().await.unwrap();
+    assert_eq!(ask(&authenticated, &ada).await, Ok(Doubled(8)));
+    let anonymous = net.node().await;
+    assert_eq!(ask(&anonymous, &ada).await, Err(AskError::Failed(Reason::NotAccepted)));
 }
 
 #[tokio::test]
@@ -208,15 +209,15 @@ async fn who_has_left_the_cluster_watches_no_actor_for_members_any_more() {
     bob.cluster().join([ada.address()]).await.unwrap();
     within("bob to be up", bob.cluster().when_up()).await.unwrap();
     let watch = bob.resolve(ada.path("/user/double").unwrap()).unwrap().watch();
-    let end = tokio::spawn(watch.into_future());
+    let watching = tokio::spawn(watch.into_future());
     // The second ask is ordered after both the watch request and its response.
     for _ in 0..2 {
         assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));
     }
-    assert!(!end.is_finished(), "a member may watch it");
+    assert!(!watching.is_finished(), "a member may watch it");
     within("bob to be out", bob.cluster().leave()).await.unwrap();
-    let ended = within("the end of the watch", end).await.unwrap().unwrap();
-    assert_eq!(ended.cause, Cause::Unknown);
+    let terminated = within("the end of the watch", watching).await.unwrap().unwrap();
+    assert_eq!(terminated.cause, Cause::Unknown);
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ async fn members_know_how_long_a_round_trip_takes_although_they_are_never_silent
     let bob = net.builder().seeds([ada.address()]).start().await.unwrap();
     within("the cluster", bob.cluster().when_up()).await.unwrap();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    for (one, other) in [(&ada, &bob), (&bob, &ada)] {
-        assert!(association(one, &other.address()).round_trip.is_some(), "{one:?}");
+    for (node, other) in [(&ada, &bob), (&bob, &ada)] {
+        assert!(association(node, &other.address()).round_trip.is_some(), "{node:?}");
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::common::{
-    Double, Doubled, LONG, Net, Note, Text, collector, letter, on_each, until, until_accounted,
-    within,
+    Double, Doubled, LONG, Net, Note, Text, collector, next_dead_letter, on_each_transport, until,
+    until_accounted, within,
 };
 use serde::{Deserialize, Serialize};
 use tellwire::ActorPath;
@@ -19,35 +19,35 @@ struct Tally {
     sum: u64,
 }
 
-enum Order {
+enum Command {
     Add(u64),
     Report,
 }
 
-impl From<Double> for Order {
+impl From<Double> for Command {
     fn from(Double(number): Double) -> Self {
         Self::Add(number)
     }
 }
 
-impl From<Text> for Order {
+impl From<Text> for Command {
     fn from(_: Text) -> Self {
         Self::Report
     }
 }
 
-impl Actor<Order> for Tally {
-    async fn receive(&mut self, order: Order, cx: &mut Context) {
-        match order {
-            Order::Add(number) => self.sum += number,
-            Order::Report => cx.reply(&Doubled(self.sum)).unwrap(),
+impl Actor<Command> for Tally {
+    async fn receive(&mut self, command: Command, cx: &mut Context) {
+        match command {
+            Command::Add(number) => self.sum += number,
+            Command::Report => cx.reply(&Doubled(self.sum)).unwrap(),
         }
     }
 }
 
 #[tokio::test]
 async fn an_actor_with_state_takes_two_message_types() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let tally = ada.actor("/user/tally", Tally::default()).accept::<Double>().accept::<Text>();
         let target = bob.resolve(tally.spawn().unwrap().path()).unwrap();
@@ -61,17 +61,17 @@ async fn an_actor_with_state_takes_two_message_types() {
 #[tokio::test]
 async fn an_actor_that_takes_no_messages_is_refused_with_what_to_call() {
     let node = crate::common::Net::Tcp.builder().start().await.unwrap();
-    let tally = node.actor::<Order, _>("/user/tally", Tally::default()).only_from(Peers::Members);
-    let nothing = tally.spawn().unwrap_err();
-    assert_eq!(nothing, RegisterError::AcceptsNothing);
-    assert!(nothing.to_string().contains("`accept`"), "{nothing}");
-    let nothing = node.registration("/user/tally").register().unwrap_err();
-    assert_eq!(nothing, RegisterError::AcceptsNothing);
+    let tally = node.actor::<Command, _>("/user/tally", Tally::default()).only_from(Peers::Members);
+    let error = tally.spawn().unwrap_err();
+    assert_eq!(error, RegisterError::AcceptsNothing);
+    assert!(error.to_string().contains("`accept`"), "{error}");
+    let error = node.registration("/user/tally").register().unwrap_err();
+    assert_eq!(error, RegisterError::AcceptsNothing);
 }
 
 #[tokio::test]
 async fn a_path_is_registered_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let path = ada.register("/user/one", |_: Note| {}).unwrap();
         let taken = Err(RegisterError::Taken { path: path.clone() });
@@ -80,8 +80,8 @@ async fn a_path_is_registered_once() {
         assert_eq!(spawned.unwrap_err(), RegisterError::Taken { path: path.clone() });
         assert_eq!(ada.unregister(&path), Ok(true));
         assert_eq!(ada.register("/user/one", |_: Note| {}), Ok(path));
-        let elsewhere = ada.register("tcp://Test@127.0.0.1:1/user/one", |_: Note| {});
-        assert!(matches!(elsewhere, Err(RegisterError::NotLocal { .. })), "{elsewhere:?}");
+        let remote = ada.register("tcp://Test@127.0.0.1:1/user/one", |_: Note| {});
+        assert!(matches!(remote, Err(RegisterError::NotLocal { .. })), "{remote:?}");
         ada.shutdown(LONG).await;
         assert_eq!(ada.register("/user/two", |_: Note| {}), Err(RegisterError::Stopped));
     })
@@ -90,15 +90,15 @@ async fn a_path_is_registered_once() {
 
 #[tokio::test]
 async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letters() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate_in, mut gate) = bounded::<Double>(8);
         ada.register("/user/gate", gate_in).unwrap();
-        let waits = async |note: Note, cx: &mut Context| {
+        let handler = async |note: Note, cx: &mut Context| {
             let gate = cx.resolve("/user/gate").unwrap();
             gate.ask::<_, Doubled>(&Double(note.seq), LONG).await.unwrap();
         };
-        let actor = ada.spawn("/user/slow", waits).unwrap();
+        let actor = ada.spawn("/user/slow", handler).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
         let held = within("the first message", gate.recv()).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letter
         held.envelope.reply.unwrap().reply(&Doubled(0)).unwrap();
         within("the actor to stop", actor.stopped()).await;
         for _ in 1..3 {
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!(letter.reason, Reason::ActorStopped);
             assert_eq!(letter.target.as_ref(), Some(actor.path()));
             // The message was never decoded, but the dead letter still has its manifest and its
@@ -127,7 +127,7 @@ async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letter
 
 #[tokio::test]
 async fn an_actor_stops_itself() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/brief", async |_: Note, cx: &mut Context| cx.stop()).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
@@ -142,20 +142,20 @@ async fn an_actor_stops_itself() {
 
 #[tokio::test]
 async fn a_panic_stops_that_actor_and_no_other() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let clumsy = async |note: Note, _: &mut Context| assert_ne!(note.seq, 0, "as wanted");
-        let clumsy = ada.spawn("/user/clumsy", clumsy).unwrap();
+        let panicking = async |note: Note, _: &mut Context| assert_ne!(note.seq, 0, "as wanted");
+        let panicking = ada.spawn("/user/clumsy", panicking).unwrap();
         let echo = async |note: Note, cx: &mut Context| cx.reply(&note);
         let echo = ada.spawn("/user/echo", echo).unwrap();
         let mut letters = ada.dead_letters();
-        let target = bob.resolve(clumsy.path()).unwrap();
+        let target = bob.resolve(panicking.path()).unwrap();
         // The runtime is single-threaded, so all three messages are in the mailbox before the actor
         // runs.
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
-        within("the actor to stop", clumsy.stopped()).await;
+        within("the actor to stop", panicking.stopped()).await;
         for reason in [Reason::Panicked, Reason::ActorStopped, Reason::ActorStopped] {
-            assert_eq!(letter(&mut letters).await.reason, reason);
+            assert_eq!(next_dead_letter(&mut letters).await.reason, reason);
         }
         let echo = bob.resolve(echo.path()).unwrap();
         assert_eq!(echo.ask(&note(5), LONG).await, Ok(note(5)));
@@ -165,7 +165,7 @@ async fn a_panic_stops_that_actor_and_no_other() {
 
 #[tokio::test]
 async fn a_tell_names_its_sender_and_a_reply_goes_there() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let double = async |Double(n): Double, cx: &mut Context| cx.reply(&Doubled(2 * n));
         let doubler = ada.spawn("/user/doubler", double).unwrap();
@@ -198,7 +198,7 @@ tellwire::remote_messages! {
 
 #[tokio::test]
 async fn a_path_inside_a_message_resolves_on_a_third_node() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
         let (mailbox, mut texts) = collector::<Text>();
@@ -216,7 +216,7 @@ async fn a_path_inside_a_message_resolves_on_a_third_node() {
 
 #[tokio::test]
 async fn a_tokio_channel_is_a_mailbox_for_messages_or_deliveries() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (sender, mut bare) = tokio::sync::mpsc::channel::<Note>(8);
         let path = ada.register::<Note, _>("/user/bare", sender).unwrap();
@@ -224,39 +224,39 @@ async fn a_tokio_channel_is_a_mailbox_for_messages_or_deliveries() {
         bare_target.tell(&note(1)).unwrap();
         assert_eq!(within("the message", bare.recv()).await, Some(note(1)));
         // A channel of bare messages has no envelope, so the receiver cannot reply.
-        let asked: Result<Note, _> = bare_target.ask(&note(2), LONG).await;
-        assert_eq!(asked, Err(AskError::Failed(Reason::NoReply)));
+        let result: Result<Note, _> = bare_target.ask(&note(2), LONG).await;
+        assert_eq!(result, Err(AskError::Failed(Reason::NoReply)));
         let (sender, mut full) = tokio::sync::mpsc::channel::<Delivery<Note>>(8);
         let path = ada.register::<Note, _>("/user/full", sender).unwrap();
         let full_target = bob.resolve(path).unwrap();
         let message = note(3);
-        let (asked, ()) = tokio::join!(full_target.ask::<_, Note>(&message, LONG), async {
+        let (result, ()) = tokio::join!(full_target.ask::<_, Note>(&message, LONG), async {
             let delivery = full.recv().await.unwrap();
             assert!(delivery.envelope.reply.as_ref().unwrap().wait().unwrap() <= LONG);
             delivery.envelope.reply.unwrap().reply(&delivery.message).unwrap();
         });
-        assert_eq!(asked, Ok(note(3)));
+        assert_eq!(result, Ok(note(3)));
     })
     .await;
 }
 
 #[tokio::test]
 async fn unregistering_lets_go_of_the_mailbox() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let path = ada.register("/user/notes", mailbox).unwrap();
         bob.resolve(&path).unwrap().tell(&note(0)).unwrap();
         assert_eq!(notes.next().await, note(0));
         ada.unregister(&path).unwrap();
-        assert!(notes.rest().await.is_empty());
+        assert!(notes.remaining().await.is_empty());
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_unregistered_actor_handles_what_waits_and_stops() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut seen) = collector::<Note>();
         ada.register("/user/seen", mailbox).unwrap();
@@ -267,7 +267,8 @@ async fn an_unregistered_actor_handles_what_waits_and_stops() {
         let target = bob.resolve(actor.path()).unwrap();
         (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
         // Do not use `delivered`, which also counts the messages that the actor relays.
-        let arrived = || ada.associations().iter().map(|it| it.received).sum::<u64>();
+        let arrived =
+            || ada.associations().iter().map(|association| association.received).sum::<u64>();
         until("the tells to arrive", || arrived() == 5).await;
         ada.unregister(actor.path()).unwrap();
         within("the actor to stop", actor.stopped()).await;
@@ -279,7 +280,7 @@ async fn an_unregistered_actor_handles_what_waits_and_stops() {
 
 #[tokio::test]
 async fn a_bounded_mailbox_keeps_its_order_and_its_bound() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut inbox) = bounded::<Note>(10);
         let registration = ada.registration("/user/slow").accept::<Note, _>(mailbox);
@@ -299,7 +300,7 @@ async fn a_bounded_mailbox_keeps_its_order_and_its_bound() {
 
 #[tokio::test]
 async fn the_mailbox_of_an_actor_is_bounded_by_its_setting() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.mailbox_capacity = 3).await;
         let bob = net.node().await;
         let stuck = async |_: Note, _: &mut Context| std::future::pending::<()>().await;

@@ -6,7 +6,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    Double, Doubled, LONG, Note, Text, association, event, on_each, until, until_accounted, within,
+    Double, Doubled, LONG, Note, Text, association, event, on_each_transport, until,
+    until_accounted, within,
 };
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{
@@ -18,18 +19,18 @@ use tokio::task::JoinSet;
 
 #[tokio::test]
 async fn an_ask_gets_its_reply() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
         assert_eq!(doubler.ask(&Double(21), LONG).await, Ok(Doubled(42)));
-        nothing_waits(&bob, &ada).await;
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_concurrent_asks_each_get_their_own_reply() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
         let mut asks = JoinSet::new();
@@ -37,18 +38,18 @@ async fn thousands_of_concurrent_asks_each_get_their_own_reply() {
             let doubler = doubler.clone();
             asks.spawn(async move { (number, doubler.ask(&Double(number), LONG).await) });
         }
-        while let Some(asked) = asks.join_next().await {
-            let (number, reply) = asked.unwrap();
+        while let Some(result) = asks.join_next().await {
+            let (number, reply) = result.unwrap();
             assert_eq!(reply, Ok(Doubled(2 * number)));
         }
-        nothing_waits(&bob, &ada).await;
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_task_whose_asks_are_all_answered_lets_others_run() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (doubler, double) = (spawn_doubler(&ada, &bob), Double(1));
         let ask = |_| Box::pin(doubler.ask::<_, Doubled>(&double, LONG));
@@ -71,109 +72,109 @@ async fn a_task_whose_asks_are_all_answered_lets_others_run() {
 
 #[tokio::test]
 async fn an_ask_to_this_node_itself_gets_its_reply() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let doubler = spawn_doubler(&ada, &ada);
         assert_eq!(doubler.ask(&Double(4), LONG).await, Ok(Doubled(8)));
-        let nobody = ada.resolve("/user/nobody").unwrap();
-        assert_eq!(fails(&nobody).await, AskError::Failed(Reason::UnknownPath));
+        let missing = ada.resolve("/user/nobody").unwrap();
+        assert_eq!(ask_error(&missing).await, AskError::Failed(Reason::UnknownPath));
     })
     .await;
 }
 
 #[tokio::test]
 async fn the_deadline_covers_a_peer_that_cannot_be_reached() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net.node().await;
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/doubler")).unwrap();
-        let wait = Duration::from_millis(200);
-        let began = Instant::now();
-        let asked: Result<Doubled, _> = target.ask(&Double(1), wait).await;
-        assert!(matches!(asked, Err(AskError::Unreached { .. })), "{asked:?}");
-        assert!(began.elapsed() >= wait);
-        assert_eq!(association(&bob, &nobody.address).waiting_asks, 0);
+        let unused = net.unused_address();
+        let target = bob.resolve(unused.path("/user/doubler")).unwrap();
+        let timeout = Duration::from_millis(200);
+        let started = Instant::now();
+        let result: Result<Doubled, _> = target.ask(&Double(1), timeout).await;
+        assert!(matches!(result, Err(AskError::Unreached { .. })), "{result:?}");
+        assert!(started.elapsed() >= timeout);
+        assert_eq!(association(&bob, &unused.address).waiting_asks, 0);
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_to_a_peer_that_stays_away_fails_when_it_is_given_up() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
             .await;
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/doubler")).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::Unreachable));
-        assert_eq!(association(&bob, &nobody.address).waiting_asks, 0);
+        let unused = net.unused_address();
+        let target = bob.resolve(unused.path("/user/doubler")).unwrap();
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::Unreachable));
+        assert_eq!(association(&bob, &unused.address).waiting_asks, 0);
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_to_an_unknown_path_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let target = bob.resolve(ada.path("/user/nobody")).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::UnknownPath));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::UnknownPath));
         assert_eq!(ada.stats().dead_letters_for(Reason::UnknownPath), 1);
-        nothing_waits(&bob, &ada).await;
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_of_asks_that_fail_is_answered_to_the_last() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.outbox.max_control_bytes = 4 * 1024).await;
         let bob = net.node().await;
         let target = bob.resolve(ada.path("/user/nobody")).unwrap();
         let mut asks = JoinSet::new();
         for _ in 0..30_000 {
             let target = target.clone();
-            asks.spawn(async move { fails(&target).await });
+            asks.spawn(async move { ask_error(&target).await });
         }
         while let Some(failed) = asks.join_next().await {
             assert_eq!(failed.unwrap(), AskError::Failed(Reason::UnknownPath));
         }
-        nothing_waits(&bob, &ada).await;
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_in_a_manifest_the_peer_does_not_know_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.builder().codecs(&[]).start().await.unwrap();
         let bob = net.node().await;
         let target = spawn_doubler(&ada, &bob);
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::UnknownManifest));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::UnknownManifest));
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_of_a_type_that_the_actor_does_not_take_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let path = ada.register("/user/notes", |_: Note| {}).unwrap();
         let target = bob.resolve(path).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::NotAccepted));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::NotAccepted));
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_to_a_full_mailbox_that_refuses_the_newest_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut inbox) = bounded::<Double>(1);
         let registration = ada.registration("/user/slow").accept::<Double, _>(mailbox);
         let path = registration.when_full(WhenFull::Refuse).register().unwrap();
         let target = bob.resolve(path).unwrap();
         target.tell(&Double(0)).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::MailboxFull));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::MailboxFull));
         assert_eq!(within("the tell", inbox.recv()).await.unwrap().message, Double(0));
     })
     .await;
@@ -181,52 +182,52 @@ async fn an_ask_to_a_full_mailbox_that_refuses_the_newest_fails_at_once() {
 
 #[tokio::test]
 async fn an_ask_to_a_mailbox_that_is_gone_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, inbox) = bounded::<Double>(1);
         let target = bob.resolve(ada.register("/user/gone", mailbox).unwrap()).unwrap();
         drop(inbox);
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::MailboxGone));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::MailboxGone));
         let (sender, receiver) = tokio::sync::mpsc::channel::<Delivery<Double>>(1);
         let target =
             bob.resolve(ada.register::<Double, _>("/user/gone2", sender).unwrap()).unwrap();
         drop(receiver);
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::MailboxGone));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::MailboxGone));
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_that_the_actor_drops_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/silent", async |_: Double, _: &mut Context| {}).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::NoReply));
-        nothing_waits(&bob, &ada).await;
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::NoReply));
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_that_the_actor_panics_on_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/clumsy", async |_: Double, _: &mut Context| panics());
         let target = bob.resolve(actor.unwrap().path()).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::Panicked));
-        nothing_waits(&bob, &ada).await;
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::Panicked));
+        assert_no_pending_asks(&bob, &ada).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_that_the_mailbox_panics_on_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let path = ada.register("/user/clumsy", |_: Double| panics()).unwrap();
         let target = bob.resolve(path).unwrap();
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::Panicked));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::Panicked));
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().dead_letters_for(Reason::Panicked), 1);
     })
@@ -235,7 +236,7 @@ async fn an_ask_that_the_mailbox_panics_on_fails_at_once() {
 
 #[tokio::test]
 async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = async |_: Double, cx: &mut Context| {
             cx.stop();
@@ -250,7 +251,7 @@ async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once()
         ada.register("/user/gate", mailbox).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
         let second = target.clone();
-        let (first, second, ()) = tokio::join!(fails(&target), fails(&second), async {
+        let (first, second, ()) = tokio::join!(ask_error(&target), ask_error(&second), async {
             until("both asks to arrive", || ada.stats().delivered >= 3).await;
             let held = gate.recv().await.unwrap();
             held.envelope.reply.unwrap().reply(&Doubled(1)).unwrap();
@@ -263,18 +264,18 @@ async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once()
 
 #[tokio::test]
 async fn a_reply_of_another_type_than_asked_for_is_an_error_of_its_own() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
-        let asked: Result<Text, _> = doubler.ask(&Double(1), LONG).await;
-        assert!(matches!(asked, Err(AskError::Reply(_))), "{asked:?}");
+        let result: Result<Text, _> = doubler.ask(&Double(1), LONG).await;
+        assert!(matches!(result, Err(AskError::Reply(_))), "{result:?}");
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_cancelled_ask_leaves_nothing_behind() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
         let asking = {
@@ -298,14 +299,14 @@ async fn a_cancelled_ask_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn more_asks_than_allowed_are_refused_and_nothing_is_sent() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let bob = net.node_with(|settings| settings.outbox.max_asks = 1).await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
         let first = target.clone();
         let first = tokio::spawn(async move { first.ask::<_, Doubled>(&Double(1), LONG).await });
         let held = within("the ask", inbox.recv()).await.unwrap();
-        assert_eq!(fails(&target).await, AskError::TooManyAsks { limit: 1 });
+        assert_eq!(ask_error(&target).await, AskError::TooManyAsks { limit: 1 });
         held.envelope.reply.unwrap().reply(&Doubled(2)).unwrap();
         assert_eq!(first.await.unwrap(), Ok(Doubled(2)));
         assert_eq!(bob.stats().tells_sent, 1);
@@ -325,7 +326,7 @@ impl Actor<Double> for Forwarder {
 
 #[tokio::test]
 async fn a_forwarded_ask_is_answered_by_an_actor_of_the_same_node() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &ada);
         let target = spawn_forwarder(&ada, doubler.path(), &bob);
@@ -336,14 +337,14 @@ async fn a_forwarded_ask_is_answered_by_an_actor_of_the_same_node() {
 
 #[tokio::test]
 async fn a_forwarded_ask_is_answered_from_a_third_node() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
         let doubler = spawn_doubler(&eve, &ada);
         let target = spawn_forwarder(&ada, doubler.path(), &bob);
         assert_eq!(target.ask(&Double(3), LONG).await, Ok(Doubled(6)));
-        nothing_waits(&bob, &ada).await;
-        nothing_waits(&ada, &eve).await;
+        assert_no_pending_asks(&bob, &ada).await;
+        assert_no_pending_asks(&ada, &eve).await;
         assert_eq!(bob.associations().len(), 1);
     })
     .await;
@@ -351,7 +352,7 @@ async fn a_forwarded_ask_is_answered_from_a_third_node() {
 
 #[tokio::test]
 async fn a_forwarded_ask_leaves_no_task_behind() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &ada);
         let target = spawn_forwarder(&ada, doubler.path(), &bob);
@@ -368,21 +369,21 @@ async fn a_forwarded_ask_leaves_no_task_behind() {
 
 #[tokio::test]
 async fn a_forwarded_ask_that_fails_on_the_third_node_fails_at_once_with_its_reason() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
         let target = spawn_forwarder(&ada, &eve.path("/user/nobody").unwrap(), &bob);
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::UnknownPath));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::UnknownPath));
     })
     .await;
 }
 
 #[tokio::test]
 async fn an_ask_whose_peer_dies_fails_at_once() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
-        let asking = tokio::spawn(async move { fails(&target).await });
+        let asking = tokio::spawn(async move { ask_error(&target).await });
         let held = within("the ask", inbox.recv()).await;
         drop(ada);
         let failed = asking.await.unwrap();
@@ -397,7 +398,7 @@ async fn an_ask_whose_peer_dies_fails_at_once() {
 
 #[tokio::test]
 async fn a_reply_to_a_former_incarnation_is_no_answer_to_the_next_ones_ask() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
         let path = target.path().clone();
@@ -419,19 +420,19 @@ async fn a_reply_to_a_former_incarnation_is_no_answer_to_the_next_ones_ask() {
 
 #[tokio::test]
 async fn asks_of_a_node_that_stops_fail_and_later_ones_are_refused() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
         let asking = {
             let target = target.clone();
-            tokio::spawn(async move { fails(&target).await })
+            tokio::spawn(async move { ask_error(&target).await })
         };
         let held = within("the ask", inbox.recv()).await;
         let mut events = ada.events();
         bob.shutdown(LONG).await;
         // The ask has arrived, so the error must not imply that the ask was not processed.
         assert_eq!(asking.await.unwrap(), AskError::Failed(Reason::LinkLost));
-        assert_eq!(fails(&target).await, AskError::Tell(TellError::Stopped));
+        assert_eq!(ask_error(&target).await, AskError::Tell(TellError::Stopped));
         event(&mut events, |event| {
             matches!(event, NodeEvent::AssociationDown { .. }).then_some(())
         })
@@ -443,10 +444,10 @@ async fn asks_of_a_node_that_stops_fail_and_later_ones_are_refused() {
 
 #[tokio::test]
 async fn an_ask_of_a_node_to_itself_may_have_been_processed_when_it_stops() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let node = net.node().await;
         let (target, mut inbox) = silent_actor(&node, &node);
-        let asking = tokio::spawn(async move { fails(&target).await });
+        let asking = tokio::spawn(async move { ask_error(&target).await });
         let held = within("the ask", inbox.recv()).await;
         node.shutdown(Duration::from_millis(300)).await;
         assert_eq!(asking.await.unwrap(), AskError::Failed(Reason::LinkLost));
@@ -457,13 +458,13 @@ async fn an_ask_of_a_node_to_itself_may_have_been_processed_when_it_stops() {
 
 #[tokio::test]
 async fn a_relayed_reply_that_the_asker_cannot_take_fails_as_too_large() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, eve) = net.pair().await;
         let bob = net.node_with(|settings| settings.inbound.max_message = 64 * 1024).await;
         let long = async |Double(_): Double, cx: &mut Context| cx.reply(&Text("x".repeat(100_000)));
         let actor = eve.spawn("/user/long", long).unwrap();
         let target = spawn_forwarder(&ada, actor.path(), &bob);
-        assert_eq!(fails(&target).await, AskError::Failed(Reason::TooLarge));
+        assert_eq!(ask_error(&target).await, AskError::Failed(Reason::TooLarge));
     })
     .await;
 }
@@ -472,39 +473,39 @@ async fn take_reply(inbox: &mut Inbox<Double>) -> ReplyTo {
     within("an ask", inbox.recv()).await.unwrap().envelope.reply.unwrap()
 }
 
-/// Registers a mailbox on `there` that never replies on its own. Returns a reference for sending
-/// from `here`, and the inbox.
-fn silent_actor(there: &Node, here: &Node) -> (RemoteRef, Inbox<Double>) {
+/// Registers a mailbox on `host` that never replies on its own. Returns a reference for sending
+/// from `caller`, and the inbox.
+fn silent_actor(host: &Node, caller: &Node) -> (RemoteRef, Inbox<Double>) {
     let (mailbox, inbox) = bounded::<Double>(8);
-    let path = there.register("/user/slow", mailbox).unwrap();
-    (here.resolve(path).unwrap(), inbox)
+    let path = host.register("/user/slow", mailbox).unwrap();
+    (caller.resolve(path).unwrap(), inbox)
 }
 
-/// Spawns an actor on `there` that forwards to `next`, and returns a reference for sending from
-/// `here`.
-fn spawn_forwarder(there: &Node, next: &ActorPath, here: &Node) -> RemoteRef {
-    let forwarder = there.spawn("/user/forwarder", Forwarder(next.clone())).unwrap();
-    here.resolve(forwarder.path()).unwrap()
+/// Spawns an actor on `host` that forwards to `next`, and returns a reference for sending from
+/// `caller`.
+fn spawn_forwarder(host: &Node, next: &ActorPath, caller: &Node) -> RemoteRef {
+    let forwarder = host.spawn("/user/forwarder", Forwarder(next.clone())).unwrap();
+    caller.resolve(forwarder.path()).unwrap()
 }
 
-/// Spawns an actor on `there` that doubles numbers, and returns a reference for sending from
-/// `here`.
-fn spawn_doubler(there: &Node, here: &Node) -> RemoteRef {
+/// Spawns an actor on `host` that doubles numbers, and returns a reference for sending from
+/// `caller`.
+fn spawn_doubler(host: &Node, caller: &Node) -> RemoteRef {
     let doubler = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
-    let actor = there.spawn("/user/doubler", doubler).unwrap();
-    here.resolve(actor.path()).unwrap()
+    let actor = host.spawn("/user/doubler", doubler).unwrap();
+    caller.resolve(actor.path()).unwrap()
 }
 
 /// Sends an ask that must fail well before its timeout, and returns the error.
-async fn fails(target: &RemoteRef) -> AskError {
-    let asked: Result<Doubled, _> = within("the ask to end", target.ask(&Double(1), LONG)).await;
-    let error = asked.unwrap_err();
+async fn ask_error(target: &RemoteRef) -> AskError {
+    let result: Result<Doubled, _> = within("the ask to end", target.ask(&Double(1), LONG)).await;
+    let error = result.unwrap_err();
     assert!(!matches!(error, AskError::Timeout(_)), "nobody told the asker");
     error
 }
 
 /// Asserts that `from` has no pending asks to `to`, and waits until all messages are accounted for.
-async fn nothing_waits(from: &Node, to: &Node) {
+async fn assert_no_pending_asks(from: &Node, to: &Node) {
     assert_eq!(association(from, &to.address()).waiting_asks, 0);
     until_accounted(from, to).await;
 }

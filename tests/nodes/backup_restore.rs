@@ -19,56 +19,56 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// How the actor writes the bill for a visit.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Writes {
+enum OffsetMode {
     /// The bill and the offset are written in the same transaction.
-    Together,
+    Transactional,
     /// The bill is written first, and the offset some time later.
-    Apart,
+    Deferred,
 }
 
 /// An actor that appends a bill for each visit to its own journal, except for the visits that are
 /// set to fail.
 #[derive(Clone)]
 struct Billing {
-    writes: Writes,
+    mode: OffsetMode,
     /// The lowest visit number for which the handler fails.
     fails_from: u64,
-    tried: mpsc::UnboundedSender<u64>,
+    delivered: mpsc::UnboundedSender<u64>,
     /// The address of the actor's node, or `None` before the first start.
-    at: Option<Address>,
+    address: Option<Address>,
 }
 
 /// A running instance of the actor's node.
-struct Run {
+struct BillingNode {
     node: Node,
     store: Store,
     bills: Journal<u64>,
 }
 
 /// A fixture with a journal of visits, its follower, and the store files of both sides.
-struct Clinic {
+struct Fixture {
     folder: tempfile::TempDir,
     node: Node,
     store: Store,
     visits: Journal<u64>,
     follower: Follower,
     billing: Billing,
-    tried: mpsc::UnboundedReceiver<u64>,
+    delivered: mpsc::UnboundedReceiver<u64>,
 }
 
 impl Billing {
-    async fn start(&self, file: PathBuf) -> Run {
+    async fn start(&self, file: PathBuf) -> BillingNode {
         let store = store::open(file).await;
-        let with = |builder: NodeBuilder| builder.positions(&store).closed();
-        let node = match &self.at {
-            Some(address) => Net::Tcp.restart_with(address, with).await,
-            None => with(Net::Tcp.builder()).start().await.unwrap(),
+        let configure = |builder: NodeBuilder| builder.positions(&store).closed();
+        let node = match &self.address {
+            Some(address) => Net::Tcp.restart_with(address, configure).await,
+            None => configure(Net::Tcp.builder()).start().await.unwrap(),
         };
         let bills = node.journal::<u64>("bills", &store).unwrap();
         let state = (self.clone(), store.clone(), bills.clone());
         node.spawn_with("/user/billing", state, bill).unwrap();
         node.open();
-        Run { node, store, bills }
+        BillingNode { node, store, bills }
     }
 }
 
@@ -77,11 +77,11 @@ async fn bill(
     visit: u64,
     cx: &mut Context,
 ) -> Result<(), Failure> {
-    billing.tried.send(visit)?;
+    billing.delivered.send(visit)?;
     if visit >= billing.fails_from {
         return Err("too much".into());
     }
-    if billing.writes == Writes::Together {
+    if billing.mode == OffsetMode::Transactional {
         store.transaction().append(bills, &visit)?.handled(cx).commit().await?;
     } else {
         bills.append(&visit).await?;
@@ -89,48 +89,49 @@ async fn bill(
     Ok(())
 }
 
-impl Clinic {
+impl Fixture {
     /// Starts both nodes, and waits until the actor has handled visits 1 to 3.
-    async fn begin(writes: Writes) -> (Self, Run) {
+    async fn start(mode: OffsetMode) -> (Self, BillingNode) {
         let folder = tempfile::tempdir().unwrap();
-        let (heard, tried) = mpsc::unbounded_channel();
-        let mut billing = Billing { writes, fails_from: FAILS, tried: heard, at: None };
+        let (sender, delivered) = mpsc::unbounded_channel();
+        let mut billing =
+            Billing { mode, fails_from: FAILING_VISIT, delivered: sender, address: None };
         let run = billing.start(folder.path().join("bills")).await;
-        billing.at = Some(run.node.address());
-        let clinic = Self::follow(folder, billing, tried).await;
-        clinic.visit(&[1, 2, 3]).await;
+        billing.address = Some(run.node.address());
+        let fixture = Self::follow(folder, billing, delivered).await;
+        fixture.visit(&[1, 2, 3]).await;
         // This write also flushes the pending offset.
         run.bills.keep(Keep::All).await.unwrap();
-        (clinic, run)
+        (fixture, run)
     }
 
     async fn follow(
         folder: tempfile::TempDir,
         billing: Billing,
-        tried: mpsc::UnboundedReceiver<u64>,
+        delivered: mpsc::UnboundedReceiver<u64>,
     ) -> Self {
         let (node, store) =
             (Net::Tcp.node().await, store::open(folder.path().join("visits")).await);
         let visits = node.journal::<u64>("visits", &store).unwrap();
-        let actor = format!("{}/user/billing", billing.at.as_ref().unwrap());
+        let actor = format!("{}/user/billing", billing.address.as_ref().unwrap());
         let follower = visits.follow(&node.resolve(actor).unwrap()).tries(1).start().unwrap();
-        Self { folder, node, store, visits, follower, billing, tried }
+        Self { folder, node, store, visits, follower, billing, delivered }
     }
 
     /// Simulates a crash and restart of the journal's node, optionally restoring a backup.
-    async fn go_on(self, backup: Option<&str>) -> Self {
-        let Self { folder, node, store, visits, follower, billing, tried } = self;
+    async fn restart_journal(self, backup: Option<&str>) -> Self {
+        let Self { folder, node, store, visits, follower, billing, delivered } = self;
         drop((node, store, visits, follower));
         let file = folder.path().join("visits");
         drop(store::open(file.clone()).await);
         if let Some(backup) = backup {
             fs::copy(folder.path().join(backup), file).unwrap();
         }
-        Self::follow(folder, billing, tried).await
+        Self::follow(folder, billing, delivered).await
     }
 
     /// Stops the follower gracefully, so that the journal persists the offset.
-    async fn end_in_order(self) -> Self {
+    async fn stop_follower(self) -> Self {
         self.follower.stop();
         assert!(!self.follower.when_confirmed(u64::MAX).await);
         self
@@ -156,7 +157,7 @@ impl Clinic {
     }
 
     /// Simulates a crash and restart of the actor's node, optionally restoring a backup.
-    async fn restart(&self, run: Run, backup: Option<&str>) -> Run {
+    async fn restart_follower(&self, run: BillingNode, backup: Option<&str>) -> BillingNode {
         drop(run);
         drop(store::open(self.file("bills")).await);
         if let Some(backup) = backup {
@@ -166,12 +167,12 @@ impl Clinic {
     }
 
     /// Returns the visits delivered to the actor since the last call.
-    fn tried(&mut self) -> Vec<u64> {
-        std::iter::from_fn(|| self.tried.try_recv().ok()).collect()
+    fn delivered(&mut self) -> Vec<u64> {
+        std::iter::from_fn(|| self.delivered.try_recv().ok()).collect()
     }
 }
 
-impl Run {
+impl BillingNode {
     async fn bills(&self) -> Vec<u64> {
         let (mut records, mut all) = (self.bills.records(1), Vec::new());
         while let Some(record) = records.next().await.unwrap() {
@@ -183,19 +184,19 @@ impl Run {
 
 #[tokio::test]
 async fn a_follower_whose_store_was_restored_gets_again_what_that_has_lost() {
-    for writes in [Writes::Together, Writes::Apart] {
-        let (clinic, run) = Clinic::begin(writes).await;
-        run.store.back_up(clinic.file("backup")).await.unwrap();
-        clinic.visit(&[4, 5]).await;
-        let clinic = clinic.go_on(None).await;
-        clinic.visit(&[6]).await;
-        let run = clinic.restart(run, Some("backup")).await;
-        clinic.visit(&[7]).await;
-        assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7], "{writes:?}");
+    for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
+        let (fixture, run) = Fixture::start(mode).await;
+        run.store.back_up(fixture.file("backup")).await.unwrap();
+        fixture.visit(&[4, 5]).await;
+        let fixture = fixture.restart_journal(None).await;
+        fixture.visit(&[6]).await;
+        let run = fixture.restart_follower(run, Some("backup")).await;
+        fixture.visit(&[7]).await;
+        assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7], "{mode:?}");
         // Restore the same backup again, after the follower has advanced further.
-        let run = clinic.restart(run, Some("backup")).await;
-        clinic.visit(&[8]).await;
-        assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7, 8], "{writes:?}");
+        let run = fixture.restart_follower(run, Some("backup")).await;
+        fixture.visit(&[8]).await;
+        assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7, 8], "{mode:?}");
     }
 }
 
@@ -203,18 +204,18 @@ async fn a_follower_whose_store_was_restored_gets_again_what_that_has_lost() {
 /// records.
 #[tokio::test]
 async fn a_follower_is_restored_after_its_journal_was() {
-    for after in 1..=6 {
-        let (clinic, run) = Clinic::begin(Writes::Together).await;
-        clinic.back_up_visits("old visits").await;
-        clinic.visit(&[4, 5, 6]).await;
-        run.store.back_up(clinic.file("backup")).await.unwrap();
-        let clinic = clinic.go_on(Some("old visits")).await;
-        let new: Vec<_> = (10..10 + after).collect();
-        clinic.visit(&new).await;
-        let run = clinic.restart(run, Some("backup")).await;
-        clinic.visit(&[20]).await;
+    for new_count in 1..=6 {
+        let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+        fixture.back_up_visits("old visits").await;
+        fixture.visit(&[4, 5, 6]).await;
+        run.store.back_up(fixture.file("backup")).await.unwrap();
+        let fixture = fixture.restart_journal(Some("old visits")).await;
+        let new: Vec<_> = (10..10 + new_count).collect();
+        fixture.visit(&new).await;
+        let run = fixture.restart_follower(run, Some("backup")).await;
+        fixture.visit(&[20]).await;
         let expected = [&[1, 2, 3, 4, 5, 6][..], &new, &[20]].concat();
-        assert_eq!(run.bills().await, expected, "{after}");
+        assert_eq!(run.bills().await, expected, "{new_count}");
     }
 }
 
@@ -227,7 +228,7 @@ async fn a_follower_is_restored_after_its_journal_was() {
 /// - `L` saves a newer file of the journal, and `l` returns to the newer file.
 #[tokio::test]
 async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_has_started() {
-    for story in [
+    for scenario in [
         "J 4 5 F j 6 7 r 8 f",
         "J 4 5 j F 6 7 r 8 f",
         "J 4 5 F j 6 7 r f",
@@ -238,24 +239,24 @@ async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_ha
         "J F 4 5 r L j f 6 7 8 r 9 l",
         "J F 4 5 r L j f l",
     ] {
-        let (mut clinic, mut run) = Clinic::begin(Writes::Together).await;
-        for step in story.split(' ') {
+        let (mut fixture, mut run) = Fixture::start(OffsetMode::Transactional).await;
+        for step in scenario.split(' ') {
             match step {
-                "J" => clinic.back_up_visits("old visits").await,
-                "L" => clinic.back_up_visits("later visits").await,
-                "l" => clinic = clinic.go_on(Some("later visits")).await,
-                "F" => run.store.back_up(clinic.file("backup")).await.unwrap(),
-                "j" => clinic = clinic.go_on(Some("old visits")).await,
-                "f" => run = clinic.restart(run, Some("backup")).await,
-                "r" => clinic = clinic.end_in_order().await.go_on(None).await,
-                visit => clinic.visit(&[visit.parse().unwrap()]).await,
+                "J" => fixture.back_up_visits("old visits").await,
+                "L" => fixture.back_up_visits("later visits").await,
+                "l" => fixture = fixture.restart_journal(Some("later visits")).await,
+                "F" => run.store.back_up(fixture.file("backup")).await.unwrap(),
+                "j" => fixture = fixture.restart_journal(Some("old visits")).await,
+                "f" => run = fixture.restart_follower(run, Some("backup")).await,
+                "r" => fixture = fixture.stop_follower().await.restart_journal(None).await,
+                visit => fixture.visit(&[visit.parse().unwrap()]).await,
             }
         }
-        clinic.visit(&[20]).await;
-        let (bills, mut visits) = (run.bills().await, clinic.visits.records(1));
+        fixture.visit(&[20]).await;
+        let (bills, mut visits) = (run.bills().await, fixture.visits.records(1));
         while let Some(visit) = visits.next().await.unwrap() {
             let times = bills.iter().filter(|bill| **bill == visit.message).count();
-            assert_eq!(times, 1, "{story}: {} in {bills:?}", visit.message);
+            assert_eq!(times, 1, "{scenario}: {} in {bills:?}", visit.message);
         }
     }
 }
@@ -263,35 +264,35 @@ async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_ha
 /// The journal's backup contains the records, but predates their parking.
 #[tokio::test]
 async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
-    for writes in [Writes::Together, Writes::Apart] {
-        for begins_term in [false, true] {
-            let (mut clinic, run) = Clinic::begin(writes).await;
-            if begins_term {
-                clinic = clinic.end_in_order().await.go_on(None).await;
+    for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
+        for starts_new_term in [false, true] {
+            let (mut fixture, run) = Fixture::start(mode).await;
+            if starts_new_term {
+                fixture = fixture.stop_follower().await.restart_journal(None).await;
             }
-            let clinic = clinic.end_in_order().await;
-            clinic.visits.append_all(&[FAILS, 5, FAILS + 1, 7]).await.unwrap();
-            clinic.back_up_visits("old visits").await;
-            let mut clinic = clinic.go_on(None).await;
-            assert!(within("the bills", clinic.follower.when_confirmed(7)).await);
-            assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 2);
+            let fixture = fixture.stop_follower().await;
+            fixture.visits.append_all(&[FAILING_VISIT, 5, FAILING_VISIT + 1, 7]).await.unwrap();
+            fixture.back_up_visits("old visits").await;
+            let mut fixture = fixture.restart_journal(None).await;
+            assert!(within("the bills", fixture.follower.when_confirmed(7)).await);
+            assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 2);
             // One of the two parked records fails again.
-            clinic.billing.fails_from = FAILS + 1;
+            fixture.billing.fails_from = FAILING_VISIT + 1;
             run.bills.keep(Keep::All).await.unwrap();
-            let run = clinic.restart(run, None).await;
-            let clinic = clinic.go_on(Some("old visits")).await;
-            clinic.visit(&[8]).await;
+            let run = fixture.restart_follower(run, None).await;
+            let fixture = fixture.restart_journal(Some("old visits")).await;
+            fixture.visit(&[8]).await;
             let mut bills = run.bills().await;
-            if writes == Writes::Apart {
+            if mode == OffsetMode::Deferred {
                 // The last offset may not have been persisted, so duplicates are possible.
                 bills.sort_unstable();
                 bills.dedup();
-                assert_eq!(bills, [1, 2, 3, 5, 7, 8, FAILS], "{begins_term}");
+                assert_eq!(bills, [1, 2, 3, 5, 7, 8, FAILING_VISIT], "{starts_new_term}");
             } else {
-                assert_eq!(bills, [1, 2, 3, 5, 7, FAILS, 8], "{begins_term}");
+                assert_eq!(bills, [1, 2, 3, 5, 7, FAILING_VISIT, 8], "{starts_new_term}");
             }
-            let aside = clinic.visits.set_aside().await.unwrap();
-            assert_eq!(aside.iter().map(|it| it.number).collect::<Vec<_>>(), [6]);
+            let parked = fixture.visits.set_aside().await.unwrap();
+            assert_eq!(parked.iter().map(|record| record.number).collect::<Vec<_>>(), [6]);
         }
     }
 }
@@ -299,13 +300,13 @@ async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
 #[tokio::test]
 async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handled_since() {
     for restarts in [false, true] {
-        let (mut clinic, run) = Clinic::begin(Writes::Together).await;
-        clinic.visit(&[FAILS, FAILS + 1, 6]).await;
-        clinic.billing.fails_from = u64::MAX;
-        let mut run = clinic.restart(run, None).await;
-        assert_eq!(clinic.visits.try_again(clinic.follower.name(), 4..=4).await, Ok(1));
+        let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+        fixture.visit(&[FAILING_VISIT, FAILING_VISIT + 1, 6]).await;
+        fixture.billing.fails_from = u64::MAX;
+        let mut run = fixture.restart_follower(run, None).await;
+        assert_eq!(fixture.visits.try_again(fixture.follower.name(), 4..=4).await, Ok(1));
         let handled = async {
-            while clinic.visits.set_aside().await.unwrap().len() > 1 {
+            while fixture.visits.set_aside().await.unwrap().len() > 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -313,13 +314,17 @@ async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handle
         for last in [7, 8] {
             if restarts {
                 run.bills.keep(Keep::All).await.unwrap();
-                run = clinic.restart(run, None).await;
+                run = fixture.restart_follower(run, None).await;
             }
-            clinic.visits.forget(clinic.follower.name()).await.unwrap();
-            clinic.follower = clinic.visits.follow(&clinic.actor()).start().unwrap();
-            clinic.visit(&[last]).await;
+            fixture.visits.forget(fixture.follower.name()).await.unwrap();
+            fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
+            fixture.visit(&[last]).await;
         }
-        assert_eq!(run.bills().await, [1, 2, 3, 6, FAILS, FAILS + 1, 7, 8], "{restarts}");
+        assert_eq!(
+            run.bills().await,
+            [1, 2, 3, 6, FAILING_VISIT, FAILING_VISIT + 1, 7, 8],
+            "{restarts}"
+        );
     }
 }
 
@@ -327,146 +332,154 @@ async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handle
 #[tokio::test]
 async fn an_actor_without_a_store_gets_what_a_restored_journal_has_not_set_aside() {
     let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let (heard, tried) = mpsc::unbounded_channel();
-    let hear = async |heard: &mut mpsc::UnboundedSender<u64>, visit: u64, _: &mut Context| {
-        heard.send(visit).unwrap();
-        if visit < FAILS { Ok(()) } else { Err("too much") }
+    let (sender, delivered) = mpsc::unbounded_channel();
+    let handler = async |sender: &mut mpsc::UnboundedSender<u64>, visit: u64, _: &mut Context| {
+        sender.send(visit).unwrap();
+        if visit < FAILING_VISIT { Ok(()) } else { Err("too much") }
     };
-    node.spawn_with("/user/billing", heard.clone(), hear).unwrap();
-    let at = Some(node.address());
-    let billing = Billing { writes: Writes::Apart, fails_from: FAILS, tried: heard, at };
-    let clinic = Clinic::follow(folder, billing, tried).await;
-    clinic.visit(&[1]).await;
-    let clinic = clinic.end_in_order().await;
-    clinic.visits.append_all(&[FAILS, 3]).await.unwrap();
-    clinic.back_up_visits("old visits").await;
-    let clinic = clinic.go_on(None).await;
-    assert!(within("the bills", clinic.follower.when_confirmed(3)).await);
-    let mut clinic = clinic.go_on(Some("old visits")).await;
-    clinic.visit(&[4]).await;
-    assert_eq!(clinic.tried(), [1, FAILS, 3, FAILS, 4]);
-    assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 1);
+    node.spawn_with("/user/billing", sender.clone(), handler).unwrap();
+    let address = Some(node.address());
+    let billing = Billing {
+        mode: OffsetMode::Deferred,
+        fails_from: FAILING_VISIT,
+        delivered: sender,
+        address,
+    };
+    let fixture = Fixture::follow(folder, billing, delivered).await;
+    fixture.visit(&[1]).await;
+    let fixture = fixture.stop_follower().await;
+    fixture.visits.append_all(&[FAILING_VISIT, 3]).await.unwrap();
+    fixture.back_up_visits("old visits").await;
+    let fixture = fixture.restart_journal(None).await;
+    assert!(within("the bills", fixture.follower.when_confirmed(3)).await);
+    let mut fixture = fixture.restart_journal(Some("old visits")).await;
+    fixture.visit(&[4]).await;
+    assert_eq!(fixture.delivered(), [1, FAILING_VISIT, 3, FAILING_VISIT, 4]);
+    assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn a_copy_of_the_file_does_as_well_where_positions_are_in_transactions() {
-    let (clinic, run) = Clinic::begin(Writes::Together).await;
+    let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
-    drop(store::open(clinic.file("bills")).await);
-    fs::copy(clinic.file("bills"), clinic.file("copy")).unwrap();
-    let run = clinic.billing.start(clinic.file("bills")).await;
-    clinic.visit(&[4, 5]).await;
-    let run = clinic.restart(run, Some("copy")).await;
-    clinic.visit(&[6]).await;
+    drop(store::open(fixture.file("bills")).await);
+    fs::copy(fixture.file("bills"), fixture.file("copy")).unwrap();
+    let run = fixture.billing.start(fixture.file("bills")).await;
+    fixture.visit(&[4, 5]).await;
+    let run = fixture.restart_follower(run, Some("copy")).await;
+    fixture.visit(&[6]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6]);
 }
 
 #[tokio::test]
 async fn nothing_comes_again_after_a_crash() {
-    for writes in [Writes::Together, Writes::Apart] {
-        let (mut clinic, mut run) = Clinic::begin(writes).await;
+    for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
+        let (mut fixture, mut run) = Fixture::start(mode).await;
         for visit in [4, 6] {
             // Offsets are persisted only once per second, unless they are part of the transaction.
-            clinic.visit(&[visit]).await;
-            clinic.visit(&[visit + 1]).await;
-            run = clinic.restart(run, None).await;
+            fixture.visit(&[visit]).await;
+            fixture.visit(&[visit + 1]).await;
+            run = fixture.restart_follower(run, None).await;
         }
-        clinic.visit(&[8]).await;
-        assert_eq!(clinic.tried(), [1, 2, 3, 4, 5, 6, 7, 8], "{writes:?}");
+        fixture.visit(&[8]).await;
+        assert_eq!(fixture.delivered(), [1, 2, 3, 4, 5, 6, 7, 8], "{mode:?}");
     }
 }
 
 #[tokio::test]
 async fn records_that_were_set_aside_at_the_end_do_not_come_again() {
-    let (mut clinic, run) = Clinic::begin(Writes::Together).await;
-    clinic.visit(&[FAILS]).await;
-    clinic.visit(&[FAILS + 1, FAILS + 2]).await;
-    assert_eq!(clinic.visits.discard(clinic.follower.name(), ..).await, Ok(3));
-    let run = clinic.restart(run, None).await;
-    clinic.visit(&[7]).await;
-    assert_eq!(clinic.tried(), [1, 2, 3, FAILS, FAILS + 1, FAILS + 2, 7]);
+    let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+    fixture.visit(&[FAILING_VISIT]).await;
+    fixture.visit(&[FAILING_VISIT + 1, FAILING_VISIT + 2]).await;
+    assert_eq!(fixture.visits.discard(fixture.follower.name(), ..).await, Ok(3));
+    let run = fixture.restart_follower(run, None).await;
+    fixture.visit(&[7]).await;
+    assert_eq!(
+        fixture.delivered(),
+        [1, 2, 3, FAILING_VISIT, FAILING_VISIT + 1, FAILING_VISIT + 2, 7]
+    );
     assert_eq!(run.bills().await, [1, 2, 3, 7]);
 }
 
 #[tokio::test]
 async fn a_follower_with_a_new_store_gets_all_records_once_it_was_forgotten() {
-    let (mut clinic, run) = Clinic::begin(Writes::Together).await;
+    let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
-    drop(store::open(clinic.file("bills")).await);
-    clinic.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || clinic.follower.trouble().is_some()).await;
-    clinic.visits.forget(clinic.follower.name()).await.unwrap();
-    clinic.follower = clinic.visits.follow(&clinic.actor()).start().unwrap();
-    fs::remove_file(clinic.file("bills")).unwrap();
-    let run = clinic.billing.start(clinic.file("bills")).await;
-    clinic.visit(&[6]).await;
+    drop(store::open(fixture.file("bills")).await);
+    fixture.visits.append_all(&[4, 5]).await.unwrap();
+    until("it to be missed", || fixture.follower.trouble().is_some()).await;
+    fixture.visits.forget(fixture.follower.name()).await.unwrap();
+    fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
+    fs::remove_file(fixture.file("bills")).unwrap();
+    let run = fixture.billing.start(fixture.file("bills")).await;
+    fixture.visit(&[6]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6]);
 }
 
 #[tokio::test]
 async fn a_follower_whose_store_is_gone_goes_on_and_both_nodes_log_what_it_does_not_get() {
     let log = Log::start();
-    let (clinic, run) = Clinic::begin(Writes::Together).await;
+    let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
-    drop(store::open(clinic.file("bills")).await);
-    fs::remove_file(clinic.file("bills")).unwrap();
-    let run = clinic.billing.start(clinic.file("bills")).await;
-    clinic.visit(&[4]).await;
+    drop(store::open(fixture.file("bills")).await);
+    fs::remove_file(fixture.file("bills")).unwrap();
+    let run = fixture.billing.start(fixture.file("bills")).await;
+    fixture.visit(&[4]).await;
     assert_eq!(run.bills().await, [4]);
     let text = log.text();
-    for whose in [
-        format!("follower={:?} last=3", clinic.follower.name()),
+    for fields in [
+        format!("follower={:?} last=3", fixture.follower.name()),
         "actor=\"/user/billing\" last=3".to_owned(),
     ] {
-        assert!(text.contains(&whose), "{whose} is not in {text}");
+        assert!(text.contains(&fields), "{fields} is not in {text}");
     }
 }
 
 /// Keeping the new store matters, because the store may already contain other data.
 #[tokio::test]
 async fn a_follower_whose_store_is_gone_gets_what_it_lacks_and_keeps_the_new_one() {
-    for writes in [Writes::Together, Writes::Apart] {
-        for starts_again in [false, true] {
+    for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
+        for restarts in [false, true] {
             let log = Log::start();
-            let (mut clinic, run) = Clinic::begin(writes).await;
+            let (mut fixture, run) = Fixture::start(mode).await;
             drop(run);
-            drop(store::open(clinic.file("bills")).await);
-            fs::remove_file(clinic.file("bills")).unwrap();
-            let mut run = clinic.billing.start(clinic.file("bills")).await;
-            clinic.visit(&[4]).await;
+            drop(store::open(fixture.file("bills")).await);
+            fs::remove_file(fixture.file("bills")).unwrap();
+            let mut run = fixture.billing.start(fixture.file("bills")).await;
+            fixture.visit(&[4]).await;
             let text = log.text();
             assert!(text.contains("tellwire forget") && !text.contains("remove"), "{text}");
-            if starts_again {
+            if restarts {
                 run.bills.keep(Keep::All).await.unwrap();
-                run = clinic.restart(run, None).await;
+                run = fixture.restart_follower(run, None).await;
             }
-            clinic.visits.forget(clinic.follower.name()).await.unwrap();
-            clinic.follower = clinic.visits.follow(&clinic.actor()).start().unwrap();
-            clinic.visit(&[5]).await;
+            fixture.visits.forget(fixture.follower.name()).await.unwrap();
+            fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
+            fixture.visit(&[5]).await;
             let mut bills = run.bills().await;
-            if writes == Writes::Apart {
+            if mode == OffsetMode::Deferred {
                 bills.retain(|bill| *bill != 4);
                 bills.insert(0, 4);
             }
-            assert_eq!(bills, [4, 1, 2, 3, 5], "{writes:?}, {starts_again}");
+            assert_eq!(bills, [4, 1, 2, 3, 5], "{mode:?}, {restarts}");
         }
     }
 }
 
 #[tokio::test]
 async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
-    let (mut clinic, run) = Clinic::begin(Writes::Together).await;
+    let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
-    drop(store::open(clinic.file("bills")).await);
-    clinic.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || clinic.follower.trouble().is_some()).await;
-    clinic.visits.forget(clinic.follower.name()).await.unwrap();
-    let _run = clinic.billing.start(clinic.file("bills")).await;
+    drop(store::open(fixture.file("bills")).await);
+    fixture.visits.append_all(&[4, 5]).await.unwrap();
+    until("it to be missed", || fixture.follower.trouble().is_some()).await;
+    fixture.visits.forget(fixture.follower.name()).await.unwrap();
+    let _run = fixture.billing.start(fixture.file("bills")).await;
     // This tell is ordered after any messages that are still queued for the actor's node.
-    clinic.actor().tell(&7_u64).unwrap();
-    until("a word", || clinic.tried.len() >= 4).await;
-    assert_eq!(clinic.tried(), [1, 2, 3, 7]);
-    assert_eq!(clinic.follower.trouble(), None);
+    fixture.actor().tell(&7_u64).unwrap();
+    until("a word", || fixture.delivered.len() >= 4).await;
+    assert_eq!(fixture.delivered(), [1, 2, 3, 7]);
+    assert_eq!(fixture.follower.trouble(), None);
 }
 
 /// The file is moved away briefly. The store still writes to the moved file, although the commit
@@ -474,50 +487,50 @@ async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_commit_that_fails_with_its_store_costs_no_try_and_is_not_done_again() {
-    let (clinic, run) = Clinic::begin(Writes::Together).await;
-    fs::rename(clinic.file("bills"), clinic.file("away")).unwrap();
-    clinic.visits.append(&4).await.unwrap();
-    let is_over = || clinic.follower.trouble().is_some() || clinic.follower.confirmed() == 4;
-    until("it to fail", is_over).await;
-    fs::rename(clinic.file("away"), clinic.file("bills")).unwrap();
-    clinic.visit(&[5]).await;
-    assert_eq!(clinic.visits.set_aside().await, Ok(Vec::new()));
+    let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+    fs::rename(fixture.file("bills"), fixture.file("away")).unwrap();
+    fixture.visits.append(&4).await.unwrap();
+    let is_done = || fixture.follower.trouble().is_some() || fixture.follower.confirmed() == 4;
+    until("it to fail", is_done).await;
+    fs::rename(fixture.file("away"), fixture.file("bills")).unwrap();
+    fixture.visit(&[5]).await;
+    assert_eq!(fixture.visits.set_aside().await, Ok(Vec::new()));
     assert_eq!(run.bills().await, [1, 2, 3, 4, 5]);
 }
 
 #[tokio::test]
 async fn what_was_set_aside_behind_a_backup_comes_again_with_the_others() {
-    let (mut clinic, run) = Clinic::begin(Writes::Together).await;
-    run.store.back_up(clinic.file("backup")).await.unwrap();
-    clinic.visit(&[4, FAILS, 6]).await;
-    assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 1);
-    clinic.billing.fails_from = u64::MAX;
-    let run = clinic.restart(run, Some("backup")).await;
-    clinic.visit(&[7]).await;
-    assert_eq!(run.bills().await, [1, 2, 3, 4, FAILS, 6, 7]);
-    assert_eq!(clinic.visits.set_aside().await, Ok(Vec::new()), "it would be done twice");
+    let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+    run.store.back_up(fixture.file("backup")).await.unwrap();
+    fixture.visit(&[4, FAILING_VISIT, 6]).await;
+    assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 1);
+    fixture.billing.fails_from = u64::MAX;
+    let run = fixture.restart_follower(run, Some("backup")).await;
+    fixture.visit(&[7]).await;
+    assert_eq!(run.bills().await, [1, 2, 3, 4, FAILING_VISIT, 6, 7]);
+    assert_eq!(fixture.visits.set_aside().await, Ok(Vec::new()), "it would be done twice");
 }
 
 #[tokio::test]
 async fn what_the_journal_no_longer_keeps_is_lost_to_a_restored_follower_and_the_log_says_so() {
     let log = Log::start();
-    let (clinic, run) = Clinic::begin(Writes::Together).await;
-    run.store.back_up(clinic.file("backup")).await.unwrap();
-    clinic.visit(&[4, 5, 6]).await;
-    clinic.visits.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
-    let gone = async {
-        while clinic.visits.records(1).next().await.unwrap().unwrap().number < 6 {
+    let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
+    run.store.back_up(fixture.file("backup")).await.unwrap();
+    fixture.visit(&[4, 5, 6]).await;
+    fixture.visits.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
+    let trimmed = async {
+        while fixture.visits.records(1).next().await.unwrap().unwrap().number < 6 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within("the old ones to go", gone).await;
-    clinic.visits.keep(Keep::All).await.unwrap();
-    let run = clinic.restart(run, Some("backup")).await;
-    clinic.visit(&[7]).await;
+    within("the old ones to go", trimmed).await;
+    fixture.visits.keep(Keep::All).await.unwrap();
+    let run = fixture.restart_follower(run, Some("backup")).await;
+    fixture.visit(&[7]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 6, 7]);
     let lost = r#"journal="visits" actor="/user/billing" first=4 last=5"#;
     assert!(log.text().contains(lost), "{}", log.text());
 }
 
 /// The lowest visit number for which the actor fails by default.
-const FAILS: u64 = 1_000;
+const FAILING_VISIT: u64 = 1_000;

@@ -13,9 +13,10 @@ use tellwire::transport::{Identity, Quic, Tls};
 use crate::common::diagnostics::{explained, single};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{
-    Double, Doubled, LONG, Note, SYSTEM, association, collector, event, patient, until, within,
+    Double, Doubled, LONG, Note, SYSTEM, association, collector, event, long_link_timeouts, until,
+    within,
 };
-use crate::tls::files::Folder;
+use crate::tls::files::TempDir;
 
 /// A function that adds an encrypted transport to a node builder.
 type Encrypt = fn(NodeBuilder, Identity) -> NodeBuilder;
@@ -25,14 +26,14 @@ const NETWORKS: [(&str, Encrypt); 2] = [
     ("quic://127.0.0.1:0", |node, identity| node.transport(Quic::new(identity))),
 ];
 
-fn for_clients(authority: &Authority, names: &[&str]) -> Issued {
+fn client_certificate(authority: &Authority, names: &[&str]) -> Issued {
     authority.issue_with(names, |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     })
 }
 
 async fn start(builder: NodeBuilder) -> Node {
-    let node = builder.settings(patient()).start().await.unwrap();
+    let node = builder.settings(long_link_timeouts()).start().await.unwrap();
     let double = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
     node.spawn("/user/double", double).unwrap();
     node
@@ -53,22 +54,24 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
             within("ada to be up", ada.cluster().when_up()).await.unwrap();
             let mut events = ada.events();
 
-            let issued = for_clients(&authority, names);
+            let issued = client_certificate(&authority, names);
             let bob = encrypt(builder("tcp://127.0.0.1:0"), authority.identity_of(&issued));
             let bob = start(bob.seeds([ada.address()])).await;
             let refused = event(&mut events, |event| match event {
-                NodeEvent::HandshakeRefused { peer, why, .. } if peer == Some(bob.address()) => {
-                    Some(why)
+                NodeEvent::HandshakeRefused { peer, why: reason, .. }
+                    if peer == Some(bob.address()) =>
+                {
+                    Some(reason)
                 }
                 _ => None,
             });
             let cluster = bob.cluster();
-            let why = tokio::select! {
-                why = refused => why,
+            let reason = tokio::select! {
+                reason = refused => reason,
                 up = cluster.when_up() => panic!("{endpoint}, {names:?}: {up:?}"),
             };
-            let words = if names == ["127.0.0.1"] { "serverAuth" } else { " names " };
-            assert!(why.contains(words), "{endpoint}, {names:?}: {why}");
+            let expected = if names == ["127.0.0.1"] { "serverAuth" } else { " names " };
+            assert!(reason.contains(expected), "{endpoint}, {names:?}: {reason}");
             if names == ["127.0.0.1"] {
                 let refusal =
                     single(&explained(&ada).await, Code::HandshakeRefused, &bob.address());
@@ -76,7 +79,7 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
                     refusal.cause.is_some_and(Code::is_authentication),
                     "{endpoint}: {refusal:?}"
                 );
-                assert!(refusal.to_string().contains(words), "{endpoint}: {refusal}");
+                assert!(refusal.to_string().contains(expected), "{endpoint}: {refusal}");
             }
 
             let path = ada.path("/user/double").unwrap();
@@ -87,10 +90,10 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
             let cyd = start(node().seeds([ada.address()])).await;
             within("cyd to be up", cyd.cluster().when_up()).await.unwrap();
             until("both to know both", || {
-                [&ada, &cyd].iter().all(|it| it.cluster().members().len() == 2)
+                [&ada, &cyd].iter().all(|node| node.cluster().members().len() == 2)
             })
             .await;
-            assert!(bob.cluster().self_member().is_none_or(|it| it.up_number().is_none()));
+            assert!(bob.cluster().self_member().is_none_or(|member| member.up_number().is_none()));
         }
     }
 }
@@ -98,13 +101,13 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
 #[tokio::test]
 async fn who_gets_the_certificate_of_a_node_while_it_runs_becomes_a_member_and_loses_no_tell() {
     for (endpoint, encrypt) in NETWORKS {
-        for own in ["tcp://127.0.0.1:0", endpoint] {
-            let (authority, folder) = (Authority::new("the shop"), Folder::new());
+        for bob_endpoint in ["tcp://127.0.0.1:0", endpoint] {
+            let (authority, folder) = (Authority::new("the shop"), TempDir::new());
             let write = |issued: &Issued| {
                 folder.write("node.pem", &issued.certificate);
                 folder.write("node.key", &issued.key);
             };
-            write(&for_clients(&authority, &["127.0.0.1"]));
+            write(&client_certificate(&authority, &["127.0.0.1"]));
             folder.write("ca.pem", authority.pem());
             let ada = encrypt(builder(endpoint), authority.identity(&["127.0.0.1"]));
             let ada = start(ada).await;
@@ -113,7 +116,7 @@ async fn who_gets_the_certificate_of_a_node_while_it_runs_becomes_a_member_and_l
             let notes = ada.register("/user/notes", notes).unwrap();
 
             let (mut events, identity) = (ada.events(), folder.identity().unwrap());
-            let bob = encrypt(builder(own), identity.clone()).seeds([ada.address()]);
+            let bob = encrypt(builder(bob_endpoint), identity.clone()).seeds([ada.address()]);
             let bob = start(bob).await;
             let is_refused =
                 |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(());
@@ -122,7 +125,7 @@ async fn who_gets_the_certificate_of_a_node_while_it_runs_becomes_a_member_and_l
             identity.reload().unwrap();
 
             let (notes, cluster, mut sent) = (bob.resolve(notes).unwrap(), bob.cluster(), 0);
-            let telling = async {
+            let sending = async {
                 loop {
                     notes.send(&Note { from: 0, seq: sent }).await.unwrap();
                     sent += 1;
@@ -131,7 +134,7 @@ async fn who_gets_the_certificate_of_a_node_while_it_runs_becomes_a_member_and_l
             };
             tokio::select! {
                 up = within("bob to be up", cluster.when_up()) => drop(up.unwrap()),
-                () = telling => {}
+                () = sending => {}
             }
             for seq in 0..sent {
                 assert_eq!(seen.next().await, Note { from: 0, seq });

@@ -3,21 +3,23 @@
 use std::time::Duration;
 
 use crate::common::{
-    Double, Doubled, LONG, Net, Note, SYSTEM, association, collector, on_each, until, within,
+    Double, Doubled, LONG, Net, Note, SYSTEM, association, collector, on_each_transport, until,
+    within,
 };
 use tellwire::event::Reason;
 use tellwire::node::{Context, NodeBuilder, StartError};
 use tellwire::{AssociationState, Node, Settings};
 
 fn client(net: &Net) -> NodeBuilder {
-    net.over(Node::builder(SYSTEM).client().settings(Settings::local()))
+    net.add_transport(Node::builder(SYSTEM).client().settings(Settings::local()))
 }
 
 #[tokio::test]
 async fn a_client_is_answered_and_told_over_the_link_that_it_has_opened() {
-    on_each(async |net| {
-        let soon = Duration::from_millis(100);
-        let server = net.node_with(|settings| settings.association.give_up_after = soon).await;
+    on_each_transport(async |net| {
+        let give_up_after = Duration::from_millis(100);
+        let server =
+            net.node_with(|settings| settings.association.give_up_after = give_up_after).await;
         server
             .spawn("/user/double", async |Double(number): Double, cx: &mut Context| {
                 cx.reply(&Doubled(2 * number))
@@ -53,7 +55,7 @@ async fn a_client_neither_listens_nor_joins() {
     assert!(matches!(listens, Err(StartError::ClientListens)));
     let joins = client(&Net::Tcp).seeds(["tcp://127.0.0.1:1"]).start().await;
     assert!(matches!(joins, Err(StartError::NoMembership)));
-    let alone = client(&Net::Tcp).start().await.unwrap();
-    assert!(alone.cluster().join(["tcp://127.0.0.1:1"]).await.is_err());
-    assert!(within("its end", alone.shutdown(LONG)).await.in_time);
+    let node = client(&Net::Tcp).start().await.unwrap();
+    assert!(node.cluster().join(["tcp://127.0.0.1:1"]).await.is_err());
+    assert!(within("its end", node.shutdown(LONG)).await.in_time);
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use crate::common::diagnostics::{not_joined, single};
 use crate::common::{LONG, Net, Text, collector, event, until, within};
 use quarantine::{
-    a_member_that_another_has_quarantined_gives_itself_up,
-    a_removed_incarnation_delivers_nothing_any_more, who_has_left_is_quarantined_after_a_grace,
+    member_quarantined_by_peer_downs_itself, member_that_left_is_quarantined_after_grace_period,
+    removed_incarnation_can_no_longer_deliver,
 };
 use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
@@ -54,40 +54,40 @@ macro_rules! over_both_networks {
 }
 
 over_both_networks! {
-    a_node_without_seeds_forms_a_cluster_for_whoever_names_it,
-    nodes_join_in_any_order_and_all_at_once,
-    only_the_first_seed_forms_a_cluster,
-    a_node_of_another_system_is_refused_with_the_reason_on_each_sides,
-    incompatible_settings_are_refused_with_the_reason_on_each_sides,
-    a_crashed_node_becomes_unreachable_is_downed_and_removed,
-    a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed,
-    an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_address,
-    the_first_seed_rejoins_its_cluster_after_a_restart,
-    node_without_a_reachable_seed_reports_it_and_can_shut_down,
-    a_node_that_leaves_is_removed_without_any_downing,
-    a_shutdown_leaves_first,
-    a_shutdown_that_may_not_wait_says_that_it_has_not_left,
-    a_subscriber_can_follow_the_state_from_its_snapshot,
-    a_slow_subscriber_is_told_what_it_missed_and_gets_a_new_snapshot,
-    a_downed_node_begins_anew_with_its_actors,
-    a_downed_node_shuts_itself_down_if_its_settings_say_so,
-    a_downed_node_goes_on_if_its_settings_say_so,
+    seedless_node_forms_cluster_when_used_as_seed,
+    nodes_join_concurrently_in_any_order,
+    only_first_seed_forms_cluster,
+    node_of_other_system_is_refused_with_reason_on_both_sides,
+    incompatible_settings_are_refused_with_reason_on_both_sides,
+    crashed_node_is_unreachable_then_downed_then_removed,
+    restarted_node_rejoins_and_previous_incarnation_is_removed,
+    incarnation_is_marked_terminated_when_successor_connects,
+    first_seed_rejoins_its_cluster_after_restart,
+    node_without_reachable_seed_reports_it_and_can_shut_down,
+    leaving_node_is_removed_without_downing,
+    shutdown_leaves_cluster_first,
+    shutdown_with_zero_leave_timeout_reports_not_left,
+    subscriber_tracks_state_from_snapshot_and_events,
+    slow_subscriber_receives_missed_count_and_new_snapshot,
+    downed_node_rejoins_and_keeps_its_actors,
+    downed_node_shuts_down_if_configured,
+    downed_node_keeps_running_if_configured,
     members_see_each_others_profiles,
     explanation_names_the_unreachable_member,
-    what_cannot_be_asked_is_refused_with_a_reason,
-    a_dropped_node_ends_its_membership,
-    a_removed_incarnation_delivers_nothing_any_more,
-    a_member_that_another_has_quarantined_gives_itself_up,
-    who_has_left_is_quarantined_after_a_grace,
+    invalid_cluster_requests_are_refused_with_reason,
+    dropping_node_ends_its_membership,
+    removed_incarnation_can_no_longer_deliver,
+    member_quarantined_by_peer_downs_itself,
+    member_that_left_is_quarantined_after_grace_period,
 }
 
-async fn a_node_without_seeds_forms_a_cluster_for_whoever_names_it(net: Net) {
-    let ada = quick(&net).start().await.unwrap();
+async fn seedless_node_forms_cluster_when_used_as_seed(net: Net) {
+    let ada = fast_builder(&net).start().await.unwrap();
     assert_eq!((ada.cluster().phase(), ada.cluster().members()), (Phase::Idle, vec![]));
-    let bob = quick(&net).seeds([ada.address()]).start().await.unwrap();
-    let me = bob.cluster().when_up().await.unwrap();
-    assert_eq!((me.node(), me.status()), (&bob.unique_address(), MemberStatus::Up));
-    all_up(&[&ada, &bob]).await;
+    let bob = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
+    let member = bob.cluster().when_up().await.unwrap();
+    assert_eq!((member.node(), member.status()), (&bob.unique_address(), MemberStatus::Up));
+    wait_all_up(&[&ada, &bob]).await;
     assert_eq!(ada.cluster().self_member().unwrap().up_number().unwrap().get(), 1);
     assert_eq!(ada.cluster().state().cluster(), bob.cluster().state().cluster());
     let first = ada.unique_address().min(bob.unique_address());
@@ -97,90 +97,92 @@ async fn a_node_without_seeds_forms_a_cluster_for_whoever_names_it(net: Net) {
     );
 }
 
-async fn nodes_join_in_any_order_and_all_at_once(net: Net) {
+async fn nodes_join_concurrently_in_any_order(net: Net) {
     let nodes = idle_nodes(&net, 5).await;
     let seeds = [nodes[0].address(), nodes[1].address()];
     for node in [&nodes[4], &nodes[1], &nodes[3], &nodes[0], &nodes[2]] {
         node.cluster().join(seeds.clone()).await.unwrap();
     }
-    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_all_up(&nodes.iter().collect::<Vec<_>>()).await;
     let id = nodes[0].cluster().state().cluster();
     assert!(id.is_some() && nodes.iter().all(|node| node.cluster().state().cluster() == id));
 }
 
-async fn only_the_first_seed_forms_a_cluster(net: Net) {
+async fn only_first_seed_forms_cluster(net: Net) {
     let nodes = idle_nodes(&net, 3).await;
     let seeds = [nodes[0].address(), nodes[1].address()];
     nodes[1].cluster().join(seeds.clone()).await.unwrap();
     nodes[2].cluster().join(seeds.clone()).await.unwrap();
     // Wait far longer than a first seed would before forming a cluster.
-    let patience = 3 * brisk().join.seed_timeout;
-    let alone = tokio::time::timeout(patience, nodes[1].cluster().when_up()).await;
-    assert!(alone.is_err(), "{alone:?}");
+    let timeout = 3 * fast_settings().join.seed_timeout;
+    let outcome = tokio::time::timeout(timeout, nodes[1].cluster().when_up()).await;
+    assert!(outcome.is_err(), "{outcome:?}");
     nodes[0].cluster().join(seeds).await.unwrap();
-    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_all_up(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
-async fn a_node_of_another_system_is_refused_with_the_reason_on_each_sides(net: Net) {
-    let ada = quick(&net).start().await.unwrap();
-    let mut at_ada = ada.events();
-    let stranger = of_system(&net, "Other").seeds([ada.address().endpoint()]).start();
-    let stranger = stranger.await.unwrap();
-    let mut at_stranger = stranger.events();
+async fn node_of_other_system_is_refused_with_reason_on_both_sides(net: Net) {
+    let ada = fast_builder(&net).start().await.unwrap();
+    let mut ada_events = ada.events();
+    let foreign = builder_for_system(&net, "Other").seeds([ada.address().endpoint()]).start();
+    let foreign = foreign.await.unwrap();
+    let mut foreign_events = foreign.events();
     let refused = |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     };
-    let (here, there) = (event(&mut at_ada, refused).await, event(&mut at_stranger, refused).await);
-    let here = here.split_once("; it has called from ").unwrap().0;
-    assert_eq!(here.replace("this node", "it"), there, "each says who is meant");
-    assert!(here.contains("`Test`") || here.contains("Other"), "{here}");
+    let (ada_reason, foreign_reason) =
+        (event(&mut ada_events, refused).await, event(&mut foreign_events, refused).await);
+    let ada_reason = ada_reason.split_once("; it has called from ").unwrap().0;
+    assert_eq!(ada_reason.replace("this node", "it"), foreign_reason, "each says who is meant");
+    assert!(ada_reason.contains("`Test`") || ada_reason.contains("Other"), "{ada_reason}");
     assert_eq!(ada.cluster().members(), []);
-    let hopeless = stranger.cluster().when_up().await;
-    let Err(UpError::Misfit { seed, why }) = hopeless else { panic!("{hopeless:?}") };
+    let outcome = foreign.cluster().when_up().await;
+    let Err(UpError::Misfit { seed, why: reason }) = outcome else { panic!("{outcome:?}") };
     assert_eq!(
-        (seed.endpoint(), why.contains("`Test`")),
+        (seed.endpoint(), reason.contains("`Test`")),
         (ada.address().endpoint(), true),
-        "{why}"
+        "{reason}"
     );
 
-    let named = of_system(&net, "Other").seeds([ada.address()]).start().await;
-    assert!(matches!(named, Err(StartError::Seed(SeedError::OtherSystem { .. }))), "{named:?}");
+    let started = builder_for_system(&net, "Other").seeds([ada.address()]).start().await;
+    assert!(matches!(started, Err(StartError::Seed(SeedError::OtherSystem { .. }))), "{started:?}");
 }
 
-async fn incompatible_settings_are_refused_with_the_reason_on_each_sides(net: Net) {
-    let ada = quick(&net).start().await.unwrap();
+async fn incompatible_settings_are_refused_with_reason_on_both_sides(net: Net) {
+    let ada = fast_builder(&net).start().await.unwrap();
     let mut updates = ada.cluster().subscribe();
-    let mut settings = brisk();
+    let mut settings = fast_settings();
     settings.detector = DetectorSettings::Deadline { acceptable_pause: Duration::from_secs(7) };
-    let bob = quick(&net).cluster_settings(settings).seeds([ada.address()]).start().await.unwrap();
+    let bob =
+        fast_builder(&net).cluster_settings(settings).seeds([ada.address()]).start().await.unwrap();
     let refused = bob.cluster().when_up().await.unwrap_err();
-    let UpError::Refused { by, why: JoinRefusal::Settings { names } } = refused else {
+    let UpError::Refused { by: refuser, why: JoinRefusal::Settings { names } } = refused else {
         panic!("{refused:?}")
     };
-    assert_eq!(by, ada.unique_address());
+    assert_eq!(refuser, ada.unique_address());
     assert_eq!(names.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["detector"]);
-    let (joiner, why) = next_event(&mut updates, |event| match event {
-        ClusterEvent::JoinRefused { joiner, why, .. } => Some((joiner, why)),
+    let (joiner, reason) = next_event(&mut updates, |event| match event {
+        ClusterEvent::JoinRefused { joiner, why: reason, .. } => Some((joiner, reason)),
         _ => None,
     })
     .await;
-    assert_eq!((joiner, why), (bob.unique_address(), JoinRefusal::Settings { names }));
+    assert_eq!((joiner, reason), (bob.unique_address(), JoinRefusal::Settings { names }));
     assert_eq!(ada.cluster().members().len(), 1);
 }
 
-async fn a_crashed_node_becomes_unreachable_is_downed_and_removed(net: Net) {
+async fn crashed_node_is_unreachable_then_downed_then_removed(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
     let mut updates = ada.cluster().subscribe();
     let gone = cleo.unique_address();
     drop(cleo);
-    let course = events_about(&mut updates, &gone).await;
-    assert_eq!(course, ["Unreachable", "Downed", "Removed after Down"]);
-    all_up(&[&ada, &bob]).await;
+    let events = events_about(&mut updates, &gone).await;
+    assert_eq!(events, ["Unreachable", "Downed", "Removed after Down"]);
+    wait_all_up(&[&ada, &bob]).await;
 }
 
-async fn a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed(net: Net) {
+async fn restarted_node_rejoins_and_previous_incarnation_is_removed(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
     let (address, before) = (cleo.address(), cleo.unique_address());
@@ -189,10 +191,10 @@ async fn a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed(n
     let cleo = restart(&net, &address, &[ada.address()]).await;
     cleo.cluster().when_up().await.unwrap();
     assert_eq!(events_about(&mut updates, &before).await.last().unwrap(), "Removed after Down");
-    all_up(&[&ada, &bob, &cleo]).await;
+    wait_all_up(&[&ada, &bob, &cleo]).await;
 }
 
-async fn an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_address(net: Net) {
+async fn incarnation_is_marked_terminated_when_successor_connects(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
     let (address, before) = (cleo.address(), cleo.unique_address());
@@ -200,62 +202,67 @@ async fn an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_addre
     drop(cleo);
     // The new incarnation sends gossip but does not join, even though the members probe it to
     // detect another cluster.
-    let alone = |builder: NodeBuilder| builder.cluster_settings(brisk()).standalone();
-    let cleo = net.restart_with(&address, alone).await;
+    let standalone = |builder: NodeBuilder| builder.cluster_settings(fast_settings()).standalone();
+    let cleo = net.restart_with(&address, standalone).await;
     cleo.gossip(&ada.address(), b"").unwrap();
     next_event(&mut updates, |event| matches!(event, ClusterEvent::Unreachable(_)).then_some(()))
         .await;
-    let why = ada.cluster().explain().await.unwrap();
-    let accused = &why.accusations[0];
-    assert_eq!((&accused.subject, accused.status), (&before, ReachabilityStatus::Terminated));
-    all_up(&[&ada, &bob]).await;
+    let explanation = ada.cluster().explain().await.unwrap();
+    let accusation = &explanation.accusations[0];
+    assert_eq!((&accusation.subject, accusation.status), (&before, ReachabilityStatus::Terminated));
+    wait_all_up(&[&ada, &bob]).await;
 }
 
-async fn node_without_a_reachable_seed_reports_it_and_can_shut_down(net: Net) {
-    let nobody = net.nobody();
-    let ada = quick(&net).seeds([nobody.address.clone()]).start().await.unwrap();
+async fn node_without_reachable_seed_reports_it_and_can_shut_down(net: Net) {
+    let unused = net.unused_address();
+    let ada = fast_builder(&net).seeds([unused.address.clone()]).start().await.unwrap();
     assert_eq!(ada.cluster().phase(), Phase::Joining);
-    let why = ada.cluster().explain().await.unwrap();
-    let Some(JoinProgress::Asking { seeds, .. }) = &why.joining else { panic!("{why:?}") };
-    assert_eq!(seeds.as_slice(), std::slice::from_ref(&nobody.address));
-    assert!(why.to_string().contains(nobody.address.as_str()), "{why}");
-    let explanation = || async { ada.cluster().explain().await.unwrap() };
-    while explanation().await.silent.is_empty() {
+    let explanation = ada.cluster().explain().await.unwrap();
+    let Some(JoinProgress::Asking { seeds, .. }) = &explanation.joining else {
+        panic!("{explanation:?}")
+    };
+    assert_eq!(seeds.as_slice(), std::slice::from_ref(&unused.address));
+    assert!(explanation.to_string().contains(unused.address.as_str()), "{explanation}");
+    let explain = || async { ada.cluster().explain().await.unwrap() };
+    while explain().await.silent.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let silent = &explanation().await.silent[0];
-    assert_eq!((&silent.address, silent.why.is_empty()), (&nobody.address, false));
-    let problem = not_joined(&ada).await;
+    let silent = &explain().await.silent[0];
+    assert_eq!((&silent.address, silent.why.is_empty()), (&unused.address, false));
+    let diagnostic = not_joined(&ada).await;
     // A QUIC dial is not refused; it times out.
-    assert!(matches!(problem.cause, Some(Code::LinkConnect | Code::LinkTimeout)), "{problem:?}");
-    let again = ada.cluster().join([&nobody.address]).await;
+    assert!(
+        matches!(diagnostic.cause, Some(Code::LinkConnect | Code::LinkTimeout)),
+        "{diagnostic:?}"
+    );
+    let again = ada.cluster().join([&unused.address]).await;
     assert_eq!(again, Err(JoinError::Refused(machine::JoinError::AlreadyJoining)));
     assert!(ada.shutdown(LONG).await.has_left);
 }
 
-async fn the_first_seed_rejoins_its_cluster_after_a_restart(net: Net) {
+async fn first_seed_rejoins_its_cluster_after_restart(net: Net) {
     let nodes = idle_nodes(&net, 3).await;
     let seeds = [nodes[0].address(), nodes[1].address()];
     for node in &nodes {
         node.cluster().join(seeds.clone()).await.unwrap();
     }
-    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_all_up(&nodes.iter().collect::<Vec<_>>()).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
     let id = bob.cluster().state().cluster();
     drop(ada);
     let ada = restart(&net, &seeds[0], &seeds).await;
     ada.cluster().when_up().await.unwrap();
-    all_up(&[&ada, &bob, &cleo]).await;
+    wait_all_up(&[&ada, &bob, &cleo]).await;
     assert_eq!((ada.cluster().state().cluster(), bob.cluster().state().cluster()), (id, id));
 }
 
-async fn a_node_that_leaves_is_removed_without_any_downing(net: Net) {
+async fn leaving_node_is_removed_without_downing(net: Net) {
     let nodes = cluster(&net, 3).await;
     let mut updates = nodes[0].cluster().subscribe();
     assert_eq!(nodes[2].cluster().leave().await.unwrap(), StopCause::Left);
-    let course = events_about(&mut updates, &nodes[2].unique_address()).await;
-    assert_eq!(course, ["Leaving", "Exited", "Removed after Exiting"]);
-    all_up(&[&nodes[0], &nodes[1]]).await;
+    let events = events_about(&mut updates, &nodes[2].unique_address()).await;
+    assert_eq!(events, ["Leaving", "Exited", "Removed after Exiting"]);
+    wait_all_up(&[&nodes[0], &nodes[1]]).await;
     assert_eq!(nodes[2].cluster().phase(), Phase::Stopped(StopCause::Left));
     // The node keeps running after leaving the cluster.
     assert!(nodes[2].resolve(nodes[0].path("/user/anyone")).is_ok());
@@ -264,26 +271,26 @@ async fn a_node_that_leaves_is_removed_without_any_downing(net: Net) {
     assert_eq!(again, Err(JoinError::Refused(stopped)));
 }
 
-async fn a_shutdown_leaves_first(net: Net) {
+async fn shutdown_leaves_cluster_first(net: Net) {
     let nodes = cluster(&net, 3).await;
     let mut updates = nodes[0].cluster().subscribe();
     let report = nodes[1].shutdown(LONG).await;
     assert!(report.has_left && report.in_time, "{report:?}");
-    let course = events_about(&mut updates, &nodes[1].unique_address()).await;
-    assert_eq!(course, ["Leaving", "Exited", "Removed after Exiting"]);
+    let events = events_about(&mut updates, &nodes[1].unique_address()).await;
+    assert_eq!(events, ["Leaving", "Exited", "Removed after Exiting"]);
     // `has_left` is also true for the last member, which has no peer to notify, and for a node that
     // never joined.
-    let (last, alone) = (nodes[2].shutdown(LONG).await, quick(&net).start().await.unwrap());
+    let (last, alone) = (nodes[2].shutdown(LONG).await, fast_builder(&net).start().await.unwrap());
     assert!(last.has_left && nodes[0].shutdown(LONG).await.has_left);
     assert!(alone.shutdown(LONG).await.has_left);
 }
 
-async fn a_shutdown_that_may_not_wait_says_that_it_has_not_left(net: Net) {
+async fn shutdown_with_zero_leave_timeout_reports_not_left(net: Net) {
     let mut settings = Settings::local();
     settings.cluster.leave_timeout = Duration::ZERO;
-    let ada = quick(&net).start().await.unwrap();
-    let bob = quick(&net).settings(settings).seeds([ada.address()]).start().await.unwrap();
-    all_up(&[&ada, &bob]).await;
+    let ada = fast_builder(&net).start().await.unwrap();
+    let bob = fast_builder(&net).settings(settings).seeds([ada.address()]).start().await.unwrap();
+    wait_all_up(&[&ada, &bob]).await;
     let mut updates = ada.cluster().subscribe();
     assert!(!bob.shutdown(LONG).await.has_left);
     let node = next_event(&mut updates, |event| match event {
@@ -293,133 +300,134 @@ async fn a_shutdown_that_may_not_wait_says_that_it_has_not_left(net: Net) {
     assert_eq!(node.await, bob.unique_address());
 }
 
-async fn a_subscriber_can_follow_the_state_from_its_snapshot(net: Net) {
-    let ada = quick(&net).start().await.unwrap();
+async fn subscriber_tracks_state_from_snapshot_and_events(net: Net) {
+    let ada = fast_builder(&net).start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     let mut updates = ada.cluster().subscribe();
     let mut known = BTreeMap::new();
-    let bob = quick(&net).seeds([ada.address()]).start().await.unwrap();
-    let cleo = quick(&net).seeds([ada.address()]).start().await.unwrap();
-    all_up(&[&ada, &bob, &cleo]).await;
+    let bob = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
+    let cleo = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
+    wait_all_up(&[&ada, &bob, &cleo]).await;
     cleo.cluster().leave().await.unwrap();
-    let (gone, mut has_come) = (cleo.unique_address(), false);
-    while !has_come || known.contains_key(&gone) || !is_all_up(&known) {
-        follow(&mut known, within("an update", updates.next()).await.unwrap());
-        has_come |= known.contains_key(&gone);
+    let (gone, mut has_joined) = (cleo.unique_address(), false);
+    while !has_joined || known.contains_key(&gone) || !is_all_up(&known) {
+        apply_update(&mut known, within("an update", updates.next()).await.unwrap());
+        has_joined |= known.contains_key(&gone);
     }
     let statuses = ada.cluster().members();
     let statuses = statuses.iter().map(|member| (member.node().clone(), member.status()));
     assert_eq!(known, statuses.collect());
 }
 
-async fn a_slow_subscriber_is_told_what_it_missed_and_gets_a_new_snapshot(net: Net) {
+async fn slow_subscriber_receives_missed_count_and_new_snapshot(net: Net) {
     let mut settings = Settings::local();
     settings.observe.stream_capacity = 2;
-    let ada = quick(&net).settings(settings).start().await.unwrap();
+    let ada = fast_builder(&net).settings(settings).start().await.unwrap();
     let mut slow = ada.cluster().subscribe();
     let first = within("the snapshot", slow.next()).await;
     assert!(matches!(first, Some(ClusterUpdate::Snapshot { missed: 0, .. })), "{first:?}");
-    let bob = quick(&net).seeds([ada.address()]).start().await.unwrap();
-    let cleo = quick(&net).seeds([ada.address()]).start().await.unwrap();
-    all_up(&[&ada, &bob, &cleo]).await;
+    let bob = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
+    let cleo = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
+    wait_all_up(&[&ada, &bob, &cleo]).await;
     let again = within("the next snapshot", slow.next()).await;
     let Some(ClusterUpdate::Snapshot { state, missed }) = again else { panic!("{again:?}") };
     assert!(missed > 2, "{missed}");
     assert_eq!(state.members(), ada.cluster().members());
 }
 
-async fn a_downed_node_begins_anew_with_its_actors(net: Net) {
+async fn downed_node_rejoins_and_keeps_its_actors(net: Net) {
     let nodes = cluster(&net, 3).await;
     let (before, mut updates) = (nodes[2].unique_address(), nodes[2].cluster().subscribe());
-    let (ear, mut heard) = collector::<Text>();
-    let path = nodes[2].register("/user/ear", ear).unwrap();
+    let (mailbox, mut received) = collector::<Text>();
+    let path = nodes[2].register("/user/ear", mailbox).unwrap();
     nodes[0].cluster().down(&nodes[2].address()).await.unwrap();
     assert_eq!(nodes[2].cluster().when_stopped().await, Ok(StopCause::Downed));
-    let is_renewed = |update: &ClusterUpdate| {
+    let is_rejoin = |update: &ClusterUpdate| {
         matches!(update, ClusterUpdate::Event(ClusterEvent::Renewed { .. }))
     };
-    while !updates.next().await.as_ref().is_some_and(is_renewed) {}
+    while !updates.next().await.as_ref().is_some_and(is_rejoin) {}
     let next = updates.next().await;
     assert!(matches!(next, Some(ClusterUpdate::Snapshot { missed: 0, .. })), "{next:?}");
     let member = nodes[2].cluster().when_up().await.unwrap();
     assert_eq!(member.node(), &nodes[2].unique_address());
     assert_ne!(member.node(), &before);
-    all_up(&[&nodes[0], &nodes[1], &nodes[2]]).await;
+    wait_all_up(&[&nodes[0], &nodes[1], &nodes[2]]).await;
     nodes[0].resolve(path).unwrap().tell(&Text("again".into())).unwrap();
-    assert_eq!(heard.next().await, Text("again".into()));
+    assert_eq!(received.next().await, Text("again".into()));
 }
 
-async fn a_downed_node_shuts_itself_down_if_its_settings_say_so(net: Net) {
+async fn downed_node_shuts_down_if_configured(net: Net) {
     let mut settings = Settings::local();
     settings.cluster.when_downed = WhenDowned::ShutDown;
     let mut nodes = cluster(&net, 2).await;
     let seed = nodes[0].address();
-    nodes.push(quick(&net).settings(settings).seeds([seed]).start().await.unwrap());
-    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    nodes.push(fast_builder(&net).settings(settings).seeds([seed]).start().await.unwrap());
+    wait_all_up(&nodes.iter().collect::<Vec<_>>()).await;
     let mut events = nodes[2].events();
     nodes[0].cluster().down(&nodes[2].address()).await.unwrap();
     assert_eq!(nodes[2].cluster().when_stopped().await, Ok(StopCause::Downed));
-    let why = event(&mut events, |event| match event {
-        NodeEvent::MembershipEnded { why } => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::MembershipEnded { why: reason } => Some(reason),
         _ => None,
     });
-    assert_eq!(why.await, "Downed");
-    let stranger = net.nobody();
-    until("the end of the node", || nodes[2].resolve(stranger.path("/user/anyone")).is_err()).await;
-    all_up(&[&nodes[0], &nodes[1]]).await;
+    assert_eq!(reason.await, "Downed");
+    let unused = net.unused_address();
+    until("the end of the node", || nodes[2].resolve(unused.path("/user/anyone")).is_err()).await;
+    wait_all_up(&[&nodes[0], &nodes[1]]).await;
 }
 
-async fn a_downed_node_goes_on_if_its_settings_say_so(net: Net) {
+async fn downed_node_keeps_running_if_configured(net: Net) {
     let mut settings = Settings::local();
     settings.cluster.when_downed = WhenDowned::GoOn;
-    let ada = quick(&net).start().await.unwrap();
-    let bob = quick(&net).settings(settings).seeds([ada.address()]).start().await.unwrap();
-    all_up(&[&ada, &bob]).await;
+    let ada = fast_builder(&net).start().await.unwrap();
+    let bob = fast_builder(&net).settings(settings).seeds([ada.address()]).start().await.unwrap();
+    wait_all_up(&[&ada, &bob]).await;
     ada.cluster().down(&bob.address()).await.unwrap();
     assert_eq!(bob.cluster().when_stopped().await, Ok(StopCause::Downed));
-    all_up(&[&ada]).await;
+    wait_all_up(&[&ada]).await;
     assert!(bob.resolve(ada.path("/user/anyone")).is_ok());
     assert_eq!(bob.cluster().when_up().await, Err(UpError::Ended(StopCause::Downed)));
 }
 
 async fn members_see_each_others_profiles(net: Net) {
-    let ada = quick(&net).roles(["front"]).start().await.unwrap();
-    let bob = quick(&net).roles(["back", "store"]).app_version("1.2.3").data_centre("default");
+    let ada = fast_builder(&net).roles(["front"]).start().await.unwrap();
+    let bob =
+        fast_builder(&net).roles(["back", "store"]).app_version("1.2.3").data_centre("default");
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
-    all_up(&[&ada, &bob]).await;
+    wait_all_up(&[&ada, &bob]).await;
     let state = ada.cluster().state();
     let profile = state.member(&bob.unique_address()).unwrap().profile();
     assert_eq!(profile.roles().map(|role| role.as_str()).collect::<Vec<_>>(), ["back", "store"]);
     assert_eq!(profile.app_version().as_str(), "1.2.3");
     assert!(state.self_member().unwrap().profile().has_role("front"));
-    let odd = quick(&net).roles(["no spaces, please"]).start().await;
-    assert!(matches!(odd, Err(StartError::Profile(_))), "{odd:?}");
-    let mut settings = brisk();
+    let bad_role = fast_builder(&net).roles(["no spaces, please"]).start().await;
+    assert!(matches!(bad_role, Err(StartError::Profile(_))), "{bad_role:?}");
+    let mut settings = fast_settings();
     settings.gossip_interval = Duration::ZERO;
-    let hasty = quick(&net).cluster_settings(settings).start().await;
-    assert!(matches!(hasty, Err(StartError::Cluster(_))), "{hasty:?}");
+    let bad_interval = fast_builder(&net).cluster_settings(settings).start().await;
+    assert!(matches!(bad_interval, Err(StartError::Cluster(_))), "{bad_interval:?}");
 }
 
 async fn explanation_names_the_unreachable_member(net: Net) {
     let nodes = cluster(&net, 3).await;
-    let calm = nodes[0].cluster().explain().await.unwrap();
-    assert_eq!((calm.members, calm.accusations.len(), calm.phase), (3, 0, Phase::Member));
+    let healthy = nodes[0].cluster().explain().await.unwrap();
+    assert_eq!((healthy.members, healthy.accusations.len(), healthy.phase), (3, 0, Phase::Member));
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
     let (mut updates, gone) = (ada.cluster().subscribe(), cleo.unique_address());
     drop(cleo);
     next_event(&mut updates, |event| matches!(event, ClusterEvent::Unreachable(_)).then_some(()))
         .await;
-    let stuck = ada.cluster().explain().await.unwrap();
-    assert_eq!(stuck.accusations[0].subject, gone);
-    let problem = single(&stuck.diagnostics(), Code::MemberUnreachable, gone.address());
-    assert_eq!(stuck.diagnostics(), [problem]);
-    let text = stuck.to_string();
+    let degraded = ada.cluster().explain().await.unwrap();
+    assert_eq!(degraded.accusations[0].subject, gone);
+    let diagnostic = single(&degraded.diagnostics(), Code::MemberUnreachable, gone.address());
+    assert_eq!(degraded.diagnostics(), [diagnostic]);
+    let text = degraded.to_string();
     assert!(text.contains(&ada.address().to_string()) && text.contains(gone.address().as_str()));
     drop(bob);
 }
 
-async fn what_cannot_be_asked_is_refused_with_a_reason(net: Net) {
-    let ada = quick(&net).standalone().start().await.unwrap();
+async fn invalid_cluster_requests_are_refused_with_reason(net: Net) {
+    let ada = fast_builder(&net).standalone().start().await.unwrap();
     let cluster = ada.cluster();
     let no_member = ChangeRefused::Request(RequestError::NoMember);
     assert_eq!(cluster.leave().await, Err(no_member.clone()));
@@ -430,23 +438,24 @@ async fn what_cannot_be_asked_is_refused_with_a_reason(net: Net) {
     cluster.join([ada.address()]).await.unwrap();
     let again = cluster.join([ada.address()]).await;
     assert_eq!(again, Err(JoinError::Refused(machine::JoinError::AlreadyMember)));
-    let nobody = net.nobody();
-    let address = nobody.address.clone();
+    let unused = net.unused_address();
+    let address = unused.address.clone();
     let unknown = ChangeRefused::Request(RequestError::NotAMember { address: address.clone() });
     assert_eq!(cluster.down(&address).await, Err(unknown));
 
-    struct Ear;
-    impl GossipSink for Ear {
+    struct NullGossipSink;
+    impl GossipSink for NullGossipSink {
         fn receive(&self, _: &UniqueAddress, _: &[u8]) {}
     }
-    let deaf = quick(&net).gossip(Ear).seeds([ada.address()]).start().await;
-    assert!(matches!(deaf, Err(StartError::NoMembership)), "{deaf:?}");
-    let deaf = quick(&net).gossip(Ear).start().await.unwrap();
-    let joined = deaf.cluster().join([ada.address()]).await;
+    let custom_gossip =
+        fast_builder(&net).gossip(NullGossipSink).seeds([ada.address()]).start().await;
+    assert!(matches!(custom_gossip, Err(StartError::NoMembership)), "{custom_gossip:?}");
+    let custom_gossip = fast_builder(&net).gossip(NullGossipSink).start().await.unwrap();
+    let joined = custom_gossip.cluster().join([ada.address()]).await;
     assert_eq!(joined, Err(JoinError::NoMembership(NoMembership)));
 }
 
-async fn a_dropped_node_ends_its_membership(net: Net) {
+async fn dropping_node_ends_its_membership(net: Net) {
     let nodes = cluster(&net, 2).await;
     let [ada, bob] = <[Node; 2]>::try_from(nodes).unwrap();
     let (cluster, mut updates) = (bob.cluster(), bob.cluster().subscribe());
@@ -465,25 +474,29 @@ async fn a_dropped_node_ends_its_membership(net: Net) {
 
 #[tokio::test]
 async fn seeds_may_be_host_names() {
-    let ada = quick_at("tcp://localhost:0").start().await.unwrap();
+    let ada = fast_builder_at("tcp://localhost:0").start().await.unwrap();
     assert_eq!(ada.address().host(), "localhost");
-    let bob =
-        quick_at("tcp://127.0.0.1:0").seeds([ada.address().endpoint()]).start().await.unwrap();
+    let bob = fast_builder_at("tcp://127.0.0.1:0")
+        .seeds([ada.address().endpoint()])
+        .start()
+        .await
+        .unwrap();
     bob.cluster().when_up().await.unwrap();
-    all_up(&[&ada, &bob]).await;
+    wait_all_up(&[&ada, &bob]).await;
 }
 
-/// Returns a node builder with the short cluster intervals of `brisk`.
-fn quick(net: &Net) -> NodeBuilder {
-    net.builder().cluster_settings(brisk())
+/// Returns a node builder with the short cluster intervals of `fast_settings`.
+fn fast_builder(net: &Net) -> NodeBuilder {
+    net.builder().cluster_settings(fast_settings())
 }
 
-fn quick_at(endpoint: &str) -> NodeBuilder {
-    Net::Tcp.builder_at(endpoint).cluster_settings(brisk())
+fn fast_builder_at(endpoint: &str) -> NodeBuilder {
+    Net::Tcp.builder_at(endpoint).cluster_settings(fast_settings())
 }
 
-fn of_system(net: &Net, system: &str) -> NodeBuilder {
-    let builder = Node::builder(system).settings(Settings::local()).cluster_settings(brisk());
+fn builder_for_system(net: &Net, system: &str) -> NodeBuilder {
+    let builder =
+        Node::builder(system).settings(Settings::local()).cluster_settings(fast_settings());
     match net {
         Net::Mem(network) => builder.listen("mem://other:0").transport(network.clone()),
         _ => builder.listen("tcp://127.0.0.1:0"),
@@ -492,7 +505,7 @@ fn of_system(net: &Net, system: &str) -> NodeBuilder {
 
 /// Returns settings with short intervals, but with enough tolerance that a busy machine does not
 /// trigger the failure detector.
-fn brisk() -> ClusterSettings {
+fn fast_settings() -> ClusterSettings {
     let ms = Duration::from_millis;
     let mut settings = ClusterSettings::local();
     (settings.gossip_interval, settings.leader_interval) = (ms(50), ms(50));
@@ -505,47 +518,48 @@ fn brisk() -> ClusterSettings {
 async fn idle_nodes(net: &Net, count: usize) -> Vec<Node> {
     let mut nodes = Vec::new();
     for _ in 0..count {
-        nodes.push(quick(net).standalone().start().await.unwrap());
+        nodes.push(fast_builder(net).standalone().start().await.unwrap());
     }
     nodes
 }
 
 /// Starts a cluster with the first node as the seed, and waits until all members are `Up`.
 async fn cluster(net: &Net, count: usize) -> Vec<Node> {
-    let mut nodes = vec![quick(net).start().await.unwrap()];
+    let mut nodes = vec![fast_builder(net).start().await.unwrap()];
     for _ in 1..count {
         let seed = nodes[0].address();
-        nodes.push(quick(net).seeds([seed]).start().await.unwrap());
+        nodes.push(fast_builder(net).seeds([seed]).start().await.unwrap());
     }
-    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_all_up(&nodes.iter().collect::<Vec<_>>()).await;
     nodes
 }
 
 async fn restart(net: &Net, address: &Address, seeds: &[Address]) -> Node {
-    net.restart_with(address, |builder| builder.cluster_settings(brisk()).seeds(seeds)).await
+    net.restart_with(address, |builder| builder.cluster_settings(fast_settings()).seeds(seeds))
+        .await
 }
 
 /// Waits until each node sees exactly these nodes as members, all `Up`.
-async fn all_up(nodes: &[&Node]) {
-    let mut wanted: Vec<UniqueAddress> = nodes.iter().map(|node| node.unique_address()).collect();
-    wanted.sort();
-    let is_so = |state: &ClusterState| {
+async fn wait_all_up(nodes: &[&Node]) {
+    let mut expected: Vec<UniqueAddress> = nodes.iter().map(|node| node.unique_address()).collect();
+    expected.sort();
+    let predicate = |state: &ClusterState| {
         let is_up = |member: &Member| member.status() == MemberStatus::Up;
         let nodes: Vec<_> = state.members().iter().map(|member| member.node().clone()).collect();
-        nodes == wanted && state.members().iter().all(is_up)
+        nodes == expected && state.members().iter().all(is_up)
     };
     for node in nodes {
-        when_state(&node.cluster(), is_so).await;
+        wait_for_state(&node.cluster(), predicate).await;
     }
 }
 
-/// Waits until the cluster state satisfies `is_so`.
-async fn when_state(cluster: &Cluster, is_so: impl Fn(&ClusterState) -> bool) {
+/// Waits until the cluster state satisfies `predicate`.
+async fn wait_for_state(cluster: &Cluster, predicate: impl Fn(&ClusterState) -> bool) {
     let mut updates = cluster.subscribe();
     let reached = async {
         loop {
             assert!(updates.next().await.is_some(), "the node has stopped");
-            if is_so(&cluster.state()) {
+            if predicate(&cluster.state()) {
                 return;
             }
         }
@@ -573,9 +587,9 @@ async fn next_event<T>(
 
 /// Collects the names of the events about `node`, up to and including its removal.
 async fn events_about(updates: &mut ClusterUpdates, node: &UniqueAddress) -> Vec<String> {
-    let mut course: Vec<String> = Vec::new();
-    while !course.last().is_some_and(|last| last.starts_with("Removed")) {
-        let told = next_event(updates, |event| {
+    let mut events: Vec<String> = Vec::new();
+    while !events.last().is_some_and(|last| last.starts_with("Removed")) {
+        let event_name = next_event(updates, |event| {
             let (member, name) = match event {
                 ClusterEvent::Leaving(member) => (member, "Leaving".to_owned()),
                 ClusterEvent::Exited(member) => (member, "Exited".to_owned()),
@@ -589,13 +603,13 @@ async fn events_about(updates: &mut ClusterUpdates, node: &UniqueAddress) -> Vec
             };
             (member.node() == node).then_some(name)
         });
-        course.push(told.await);
+        events.push(event_name.await);
     }
-    course
+    events
 }
 
 /// Applies an update to a subscriber's copy of the member statuses.
-fn follow(known: &mut BTreeMap<UniqueAddress, MemberStatus>, update: ClusterUpdate) {
+fn apply_update(known: &mut BTreeMap<UniqueAddress, MemberStatus>, update: ClusterUpdate) {
     match update {
         ClusterUpdate::Snapshot { state, missed } => {
             assert_eq!(missed, 0);

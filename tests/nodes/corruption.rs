@@ -27,15 +27,15 @@ async fn fill(node: &Node, path: &Path, large: usize) {
     others.append_all(&vec!["x".repeat(1 << 20); large]).await.unwrap();
 }
 
-fn place(bytes: &[u8], text: &str) -> usize {
+fn find_offset(bytes: &[u8], text: &str) -> usize {
     bytes.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap()
 }
 
 /// Flips a bit in the first occurrence of `text` in a file. The file may be open elsewhere.
-fn alter(path: &Path, text: &str) {
-    let at = place(&fs::read(path).unwrap(), text);
+fn flip_bit(path: &Path, text: &str) {
+    let offset = find_offset(&fs::read(path).unwrap(), text);
     let mut file = File::options().write(true).open(path).unwrap();
-    file.seek(SeekFrom::Start(at as u64)).unwrap();
+    file.seek(SeekFrom::Start(offset as u64)).unwrap();
     file.write_all(&[text.as_bytes()[0] ^ 1]).unwrap();
 }
 
@@ -44,7 +44,7 @@ fn is_damaged<T>(outcome: &Result<T, StoreError>) -> bool {
 }
 
 /// Reads the records starting at `from`, and returns whether reading ends with a corruption error.
-async fn is_found_damaged(journal: &Journal<String>, from: u64) -> bool {
+async fn read_reports_damage(journal: &Journal<String>, from: u64) -> bool {
     let mut records = journal.records(from);
     loop {
         match records.next().await {
@@ -56,8 +56,8 @@ async fn is_found_damaged(journal: &Journal<String>, from: u64) -> bool {
 
 #[tokio::test]
 async fn damage_in_the_last_write_before_a_crash_is_refused() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let (path, crashed) = (folder.path().join("store"), folder.path().join("crashed"));
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
     let texts = node.journal::<String>("texts", &open(&path).await).unwrap();
     for text in ["the first one", "the last one"] {
         texts.append(&text.to_owned()).await.unwrap();
@@ -65,7 +65,7 @@ async fn damage_in_the_last_write_before_a_crash_is_refused() {
     let refused = async {
         loop {
             fs::copy(&path, &crashed).unwrap();
-            alter(&crashed, "the last one");
+            flip_bit(&crashed, "the last one");
             let bytes = fs::read(&crashed).unwrap();
             if is_damaged(&Store::open(&crashed)) {
                 return assert!(fs::read(&crashed).unwrap() == bytes);
@@ -78,8 +78,9 @@ async fn damage_in_the_last_write_before_a_crash_is_refused() {
 
 #[tokio::test]
 async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
-    let (folder, node, log) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await, Log::start());
-    let (path, crashed) = (folder.path().join("store"), folder.path().join("crashed"));
+    let (directory, node, log) =
+        (tempfile::tempdir().unwrap(), Net::Tcp.node().await, Log::start());
+    let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
     fill(&node, &path, 0).await;
     let database = redb::Database::open(&path).unwrap();
     let write = database.begin_write().unwrap();
@@ -88,7 +89,7 @@ async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
     for is_altered in [false, true] {
         fs::copy(&path, &crashed).unwrap();
         if is_altered {
-            alter(&crashed, "cut short");
+            flip_bit(&crashed, "cut short");
         }
         drop(Store::open(&crashed).unwrap());
         assert_eq!(log.text().contains("is left out"), is_altered, "{}", log.text());
@@ -97,43 +98,43 @@ async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
 
 #[tokio::test]
 async fn a_large_file_with_one_wrong_bit_is_refused_and_left_as_it_is() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let path = folder.path().join("store");
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = directory.path().join("store");
     fill(&node, &path, 9).await;
     drop(Store::open(&path).unwrap());
-    let whole = fs::read(&path).unwrap();
-    let text = place(&whole, "text 50 ");
+    let original = fs::read(&path).unwrap();
+    let text = find_offset(&original, "text 50 ");
     // Flip a bit in a record, in the record count of its page, and in the header flag that
     // indicates whether tables exist.
-    let has_tables = 65 + 128 * usize::from(whole[9] & 1);
-    for at in [text, text / 4_096 * 4_096 + 2, has_tables] {
-        let mut bytes = whole.clone();
-        bytes[at] ^= 1;
+    let has_tables = 65 + 128 * usize::from(original[9] & 1);
+    for offset in [text, text / 4_096 * 4_096 + 2, has_tables] {
+        let mut bytes = original.clone();
+        bytes[offset] ^= 1;
         fs::write(&path, &bytes).unwrap();
         let opened = Store::open(&path);
-        assert!(is_damaged(&opened), "{at}: {opened:?}");
-        assert!(fs::read(&path).unwrap() == bytes, "{at}");
+        assert!(is_damaged(&opened), "{offset}: {opened:?}");
+        assert!(fs::read(&path).unwrap() == bytes, "{offset}");
     }
 }
 
 #[tokio::test]
 async fn a_store_that_was_damaged_while_it_is_open_gives_no_backup() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let (path, backup) = (folder.path().join("store"), folder.path().join("backup"));
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (path, backup) = (directory.path().join("store"), directory.path().join("backup"));
     fill(&node, &path, 0).await;
     let store = open(&path).await;
-    alter(&path, "text 50 ");
+    flip_bit(&path, "text 50 ");
     let copied = store.back_up(&backup).await;
     assert!(is_damaged(&copied), "{copied:?}");
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
     let texts = node.journal::<String>("texts", &store).unwrap();
     assert!(texts.append(&"more".to_owned()).await.is_err());
 }
 
 #[tokio::test]
 async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let path = folder.path().join("store");
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = directory.path().join("store");
     fill(&node, &path, 4).await;
     let store = open(&path).await;
     let busy = node.journal::<String>("busy", &store).unwrap();
@@ -145,7 +146,7 @@ async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
     };
     let backups = async {
         for number in 0..10 {
-            store.back_up(folder.path().join(number.to_string())).await.unwrap();
+            store.back_up(directory.path().join(number.to_string())).await.unwrap();
         }
     };
     tokio::select! { () = appends => {}, () = backups => {} }
@@ -155,11 +156,11 @@ async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
 /// file.
 #[tokio::test]
 async fn damage_does_not_move_into_a_smaller_file() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let path = folder.path().join("store");
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let path = directory.path().join("store");
     fill(&node, &path, 20).await;
     let store = open(&path).await;
-    alter(&path, "text 50 ");
+    flip_bit(&path, "text 50 ");
     let others = node.journal::<String>("others", &store).unwrap();
     others.append(&String::new()).await.unwrap();
     others.keep(Keep::Bytes(0)).await.unwrap();
@@ -170,10 +171,10 @@ async fn damage_does_not_move_into_a_smaller_file() {
 /// Such gaps can exist in a backup that an earlier version made of a corrupted file.
 #[tokio::test]
 async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     for reader in ["records", "records from there", "backup", "follower", "group", "sync"] {
-        let path = folder.path().join(reader);
+        let path = directory.path().join(reader);
         fill(&node, &path, 0).await;
         let database = redb::Database::open(&path).unwrap();
         let write = database.begin_write().unwrap();
@@ -183,9 +184,9 @@ async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
         let store = open(&path).await;
         let texts = node.journal::<String>("texts", &store).unwrap();
         match reader {
-            "records" => assert!(is_found_damaged(&texts, 1).await),
-            "records from there" => assert!(is_found_damaged(&texts, 50).await),
-            "backup" => assert!(is_damaged(&store.back_up(folder.path().join("copy")).await)),
+            "records" => assert!(read_reports_damage(&texts, 1).await),
+            "records from there" => assert!(read_reports_damage(&texts, 50).await),
+            "backup" => assert!(is_damaged(&store.back_up(directory.path().join("copy")).await)),
             "sync" => {
                 let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
                 other.open_to(Peers::Any);
@@ -198,7 +199,8 @@ async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
                     _ => texts.follow(&node.resolve("/user/reader").unwrap()),
                 };
                 let follower = follow.start().unwrap();
-                until(reader, || follower.trouble().is_some_and(|it| it.contains("damaged"))).await;
+                until(reader, || follower.trouble().is_some_and(|error| error.contains("damaged")))
+                    .await;
             }
         }
     }
@@ -216,5 +218,5 @@ async fn rows_that_are_missing_between_others_are_damage() {
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append_all(&vec![String::new(); 5]).await.unwrap();
     server.run(&url, "DELETE FROM tellwire.records WHERE number = 3").unwrap();
-    assert!(is_found_damaged(&texts, 1).await && is_found_damaged(&texts, 3).await);
+    assert!(read_reports_damage(&texts, 1).await && read_reports_damage(&texts, 3).await);
 }

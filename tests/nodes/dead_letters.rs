@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::common::log::Log;
 use crate::common::{
-    Double, LONG, Net, Note, Text, association, collector, event, letter, on_each, until,
-    until_accounted, within,
+    Double, LONG, Net, Note, Text, association, collector, event, next_dead_letter,
+    on_each_transport, until, until_accounted, within,
 };
 use crate::state::join;
 use serde::{Deserialize, Serialize};
@@ -20,20 +20,20 @@ use tellwire::node::{
 };
 
 /// A receiving node (`ada`) with its dead letters, and a sending node (`bob`).
-struct Scene {
+struct Fixture {
     ada: Node,
     bob: Node,
     letters: DeadLetterStream,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(net: &Net) -> Self {
         Self::with(net, |builder| builder).await
     }
 
     /// Starts both nodes, and configures the receiver's builder with `ada`.
-    async fn with(net: &Net, ada: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
-        let (ada, bob) = (ada(net.builder()).start().await.unwrap(), net.node().await);
+    async fn with(net: &Net, configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
+        let (ada, bob) = (configure(net.builder()).start().await.unwrap(), net.node().await);
         Self { letters: ada.dead_letters(), ada, bob }
     }
 
@@ -43,8 +43,13 @@ impl Scene {
 
     /// Asserts that exactly one tell has become a dead letter with `reason`, and that the next
     /// valid tell arrives over the same link.
-    async fn ends(mut self, reason: Reason, local: &str, wire_name: &str) -> DeadLetter {
-        let letter = letter(&mut self.letters).await;
+    async fn assert_one_dead_letter(
+        mut self,
+        reason: Reason,
+        local: &str,
+        wire_name: &str,
+    ) -> DeadLetter {
+        let letter = next_dead_letter(&mut self.letters).await;
         assert_eq!(letter.reason, reason);
         assert_eq!(letter.target, Some(self.ada.path(local).unwrap()));
         assert_eq!(letter.manifest.as_deref(), Some(wire_name));
@@ -64,32 +69,32 @@ impl Scene {
 
 #[tokio::test]
 async fn a_tell_to_an_unknown_path_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
-        scene.tell("/user/nobody", &note(0));
-        scene.ends(Reason::UnknownPath, "/user/nobody", NOTE).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
+        fixture.tell("/user/nobody", &note(0));
+        fixture.assert_one_dead_letter(Reason::UnknownPath, "/user/nobody", NOTE).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_tell_in_an_unknown_manifest_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::with(&net, |ada| ada.codecs(ONLY_TEXT)).await;
-        scene.ada.register("/user/notes", |_: Note| {}).unwrap();
-        scene.tell("/user/notes", &note(0));
-        scene.ends(Reason::UnknownManifest, "/user/notes", NOTE).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::with(&net, |ada| ada.codecs(ONLY_TEXT)).await;
+        fixture.ada.register("/user/notes", |_: Note| {}).unwrap();
+        fixture.tell("/user/notes", &note(0));
+        fixture.assert_one_dead_letter(Reason::UnknownManifest, "/user/notes", NOTE).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_tell_of_a_type_that_the_actor_does_not_take_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
-        scene.ada.register("/user/doubles", |_: Double| {}).unwrap();
-        scene.tell("/user/doubles", &note(0));
-        scene.ends(Reason::NotAccepted, "/user/doubles", NOTE).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
+        fixture.ada.register("/user/doubles", |_: Double| {}).unwrap();
+        fixture.tell("/user/doubles", &note(0));
+        fixture.assert_one_dead_letter(Reason::NotAccepted, "/user/doubles", NOTE).await;
     })
     .await;
 }
@@ -105,11 +110,11 @@ impl RemoteMessage for NoteWithoutNumbers {
 
 #[tokio::test]
 async fn a_payload_that_is_not_what_its_manifest_says_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
-        scene.ada.register("/user/notes", |_: Note| {}).unwrap();
-        scene.tell("/user/notes", &NoteWithoutNumbers);
-        let letter = scene.ends(Reason::Undecodable, "/user/notes", NOTE).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
+        fixture.ada.register("/user/notes", |_: Note| {}).unwrap();
+        fixture.tell("/user/notes", &NoteWithoutNumbers);
+        let letter = fixture.assert_one_dead_letter(Reason::Undecodable, "/user/notes", NOTE).await;
         assert!(letter.detail.unwrap().contains("test.v1.Note"));
     })
     .await;
@@ -117,13 +122,13 @@ async fn a_payload_that_is_not_what_its_manifest_says_is_one_dead_letter() {
 
 #[tokio::test]
 async fn a_tell_to_a_full_mailbox_that_refuses_the_newest_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
         let (mailbox, mut inbox) = bounded::<Note>(2);
-        let registration = scene.ada.registration("/user/slow").accept::<Note, _>(mailbox);
+        let registration = fixture.ada.registration("/user/slow").accept::<Note, _>(mailbox);
         registration.when_full(WhenFull::Refuse).register().unwrap();
-        (0..3).for_each(|seq| scene.tell("/user/slow", &note(seq)));
-        scene.ends(Reason::MailboxFull, "/user/slow", NOTE).await;
+        (0..3).for_each(|seq| fixture.tell("/user/slow", &note(seq)));
+        fixture.assert_one_dead_letter(Reason::MailboxFull, "/user/slow", NOTE).await;
         assert_eq!(inbox.recv().await.unwrap().message, note(0));
         assert_eq!(inbox.recv().await.unwrap().message, note(1));
     })
@@ -132,29 +137,29 @@ async fn a_tell_to_a_full_mailbox_that_refuses_the_newest_is_one_dead_letter() {
 
 #[tokio::test]
 async fn a_tell_to_a_mailbox_that_is_gone_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
         let (mailbox, inbox) = tokio::sync::mpsc::channel::<Note>(2);
-        scene.ada.register::<Note, _>("/user/gone", mailbox).unwrap();
+        fixture.ada.register::<Note, _>("/user/gone", mailbox).unwrap();
         drop(inbox);
-        scene.tell("/user/gone", &note(0));
-        scene.ends(Reason::MailboxGone, "/user/gone", NOTE).await;
+        fixture.tell("/user/gone", &note(0));
+        fixture.assert_one_dead_letter(Reason::MailboxGone, "/user/gone", NOTE).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_tell_to_a_path_that_was_unregistered_is_one_dead_letter() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
         let (mailbox, mut notes) = collector::<Note>();
-        scene.ada.register("/user/notes", mailbox).unwrap();
-        scene.tell("/user/notes", &note(0));
+        fixture.ada.register("/user/notes", mailbox).unwrap();
+        fixture.tell("/user/notes", &note(0));
         assert_eq!(notes.next().await, note(0));
-        assert_eq!(scene.ada.unregister("/user/notes"), Ok(true));
-        assert_eq!(scene.ada.unregister("/user/notes"), Ok(false));
-        scene.tell("/user/notes", &note(1));
-        scene.ends(Reason::UnknownPath, "/user/notes", NOTE).await;
+        assert_eq!(fixture.ada.unregister("/user/notes"), Ok(true));
+        assert_eq!(fixture.ada.unregister("/user/notes"), Ok(false));
+        fixture.tell("/user/notes", &note(1));
+        fixture.assert_one_dead_letter(Reason::UnknownPath, "/user/notes", NOTE).await;
         assert!(notes.drain().is_empty());
     })
     .await;
@@ -162,25 +167,25 @@ async fn a_tell_to_a_path_that_was_unregistered_is_one_dead_letter() {
 
 #[tokio::test]
 async fn a_mailbox_that_panics_loses_the_one_tell() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
         let (record, mut seen) = collector::<u64>();
-        let clumsy = move |note: Note| {
+        let panicking = move |note: Note| {
             assert_ne!(note.seq, 1, "as the test wants it");
             record(note.seq);
         };
-        scene.ada.register("/user/clumsy", clumsy).unwrap();
-        (0..4).for_each(|seq| scene.tell("/user/clumsy", &note(seq)));
-        scene.ends(Reason::Panicked, "/user/clumsy", NOTE).await;
+        fixture.ada.register("/user/clumsy", panicking).unwrap();
+        (0..4).for_each(|seq| fixture.tell("/user/clumsy", &note(seq)));
+        fixture.assert_one_dead_letter(Reason::Panicked, "/user/clumsy", NOTE).await;
         assert_eq!(seen.take(3).await, [0, 2, 3]);
     })
     .await;
 }
 
 /// A mailbox that panics before accepting any message of a batch.
-struct Broken;
+struct PanickingMailbox;
 
-impl Mailbox<Note> for Broken {
+impl Mailbox<Note> for PanickingMailbox {
     fn try_deliver(&self, _: Delivery<Note>) -> Result<(), Refused<Note>> {
         unreachable!("batches only")
     }
@@ -192,12 +197,12 @@ impl Mailbox<Note> for Broken {
 
 #[tokio::test]
 async fn a_mailbox_that_panics_on_every_batch_makes_one_dead_letter_of_each_tell() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
-        scene.ada.register("/user/broken", Broken).unwrap();
-        (0..4).for_each(|seq| scene.tell("/user/broken", &note(seq)));
-        until_accounted(&scene.bob, &scene.ada).await;
-        assert_eq!(scene.ada.stats().dead_letters, [(Reason::Panicked, 4)]);
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
+        fixture.ada.register("/user/broken", PanickingMailbox).unwrap();
+        (0..4).for_each(|seq| fixture.tell("/user/broken", &note(seq)));
+        until_accounted(&fixture.bob, &fixture.ada).await;
+        assert_eq!(fixture.ada.stats().dead_letters, [(Reason::Panicked, 4)]);
     })
     .await;
 }
@@ -228,12 +233,13 @@ tellwire::remote_messages! {
 
 #[tokio::test]
 async fn a_codec_that_panics_loses_the_one_tell() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
-        scene.ada.register("/user/notes", |_: Unreadable| {}).unwrap();
-        scene.tell("/user/notes", &Unreadable);
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
+        fixture.ada.register("/user/notes", |_: Unreadable| {}).unwrap();
+        fixture.tell("/user/notes", &Unreadable);
         let wire_name = "panic:test.v1.Unreadable";
-        let letter = scene.ends(Reason::Panicked, "/user/notes", wire_name).await;
+        let letter =
+            fixture.assert_one_dead_letter(Reason::Panicked, "/user/notes", wire_name).await;
         assert!(letter.detail.unwrap().contains("panicked"));
     })
     .await;
@@ -249,38 +255,38 @@ impl From<Note> for Converted {
 
 #[tokio::test]
 async fn a_conversion_that_panics_loses_the_one_tell() {
-    on_each(async |net| {
-        let scene = Scene::new(&net).await;
+    on_each_transport(async |net| {
+        let fixture = Fixture::new(&net).await;
         let actor = async |_: Converted, _: &mut Context| {};
-        scene.ada.actor("/user/clumsy", actor).accept::<Note>().spawn().unwrap();
-        scene.tell("/user/clumsy", &note(0));
-        scene.ends(Reason::Panicked, "/user/clumsy", NOTE).await;
+        fixture.ada.actor("/user/clumsy", actor).accept::<Note>().spawn().unwrap();
+        fixture.tell("/user/clumsy", &note(0));
+        fixture.assert_one_dead_letter(Reason::Panicked, "/user/clumsy", NOTE).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn tells_to_a_peer_that_stays_away_become_dead_letters_when_it_is_given_up() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
             .await;
         let (mut letters, mut events) = (bob.dead_letters(), bob.events());
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/notes")).unwrap();
+        let unused = net.unused_address();
+        let target = bob.resolve(unused.path("/user/notes")).unwrap();
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
         for _ in 0..3 {
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!(letter.reason, Reason::Unreachable);
             assert_eq!(letter.target.as_ref(), Some(target.path()));
             assert_eq!(letter.manifest.as_deref(), Some(NOTE));
-            assert_eq!(letter.peer.as_ref(), Some(&nobody.address));
+            assert_eq!(letter.peer.as_ref(), Some(&unused.address));
         }
-        let why = event(&mut events, |event| match event {
-            NodeEvent::GaveUp { peer, why } => (peer == nobody.address).then_some(why),
+        let reason = event(&mut events, |event| match event {
+            NodeEvent::GaveUp { peer, why: reason } => (peer == unused.address).then_some(reason),
             _ => None,
         });
-        assert!(!why.await.is_empty());
+        assert!(!reason.await.is_empty());
         assert_eq!(bob.stats().dead_letters, [(Reason::Unreachable, 3)]);
     })
     .await;
@@ -288,7 +294,7 @@ async fn tells_to_a_peer_that_stays_away_become_dead_letters_when_it_is_given_up
 
 #[tokio::test]
 async fn a_peer_that_appears_after_it_was_given_up_is_talked_to_again() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
             .await;
@@ -316,7 +322,7 @@ async fn a_peer_that_appears_after_it_was_given_up_is_talked_to_again() {
 
 #[tokio::test]
 async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| {
                 settings.outbox.max_bytes = 64 * 1024;
@@ -324,8 +330,8 @@ async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
                 settings.association.give_up_after = Duration::from_millis(100);
             })
             .await;
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/notes")).unwrap();
+        let unused = net.unused_address();
+        let target = bob.resolve(unused.path("/user/notes")).unwrap();
         let message = Text("x".repeat(100));
         let (mut accepted, mut refused) = (0, 0);
         for _ in 0..10_000 {
@@ -334,7 +340,7 @@ async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
                 Err(TellError::Full) => refused += 1,
                 Err(other) => panic!("{other}"),
             }
-            let queued = association(&bob, &nobody.address).queued_bytes;
+            let queued = association(&bob, &unused.address).queued_bytes;
             assert!(queued <= 2 * (64 * 1024 + 200), "{queued} bytes wait");
         }
         assert_eq!(accepted + refused, 10_000);
@@ -342,22 +348,22 @@ async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
         assert_eq!(bob.stats().tells_sent, accepted);
         until("all dead letters", || bob.stats().dead_letters_total() >= accepted).await;
         assert_eq!(bob.stats().dead_letters, [(Reason::Unreachable, accepted)]);
-        assert_eq!(association(&bob, &nobody.address).queued_bytes, 0);
+        assert_eq!(association(&bob, &unused.address).queued_bytes, 0);
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_sender_that_waits_for_room_gets_it_when_the_peer_is_given_up() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| {
                 settings.outbox.max_frames = 10;
                 settings.association.give_up_after = Duration::from_millis(50);
             })
             .await;
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/notes")).unwrap();
+        let unused = net.unused_address();
+        let target = bob.resolve(unused.path("/user/notes")).unwrap();
         for seq in 0..25 {
             within("room", target.send(&note(seq))).await.unwrap();
         }
@@ -368,7 +374,7 @@ async fn a_sender_that_waits_for_room_gets_it_when_the_peer_is_given_up() {
 
 #[tokio::test]
 async fn a_message_too_large_is_refused_to_the_caller() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.max_message = 1024).await;
         let bob = net.node().await;
         let (mailbox, mut texts) = collector::<Text>();
@@ -401,10 +407,10 @@ async fn a_question_of_an_operator_is_no_dead_letter_where_none_are_answered() {
     let mut letters = host.dead_letters();
     let admin = tellwire::admin::Admin::new(&guest, &host.address()).unwrap();
     crate::common::within("the answer", admin.ping()).await.unwrap_err();
-    let nobody = guest.resolve(host.path("/user/nobody").unwrap()).unwrap();
-    nobody.tell(&crate::common::Double(4)).unwrap();
-    let first = crate::common::letter(&mut letters).await;
-    assert_eq!(first.target.map(|it| it.local().to_owned()).as_deref(), Some("/user/nobody"));
+    let missing = guest.resolve(host.path("/user/nobody").unwrap()).unwrap();
+    missing.tell(&crate::common::Double(4)).unwrap();
+    let first = crate::common::next_dead_letter(&mut letters).await;
+    assert_eq!(first.target.map(|path| path.local().to_owned()).as_deref(), Some("/user/nobody"));
 }
 
 #[tokio::test]

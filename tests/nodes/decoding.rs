@@ -10,8 +10,8 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use crate::common::{
-    Double, Doubled, LONG, Net, Wires, Wrapped, association, collector, letter, on_each, until,
-    until_accounted, within,
+    BreakableLinks, Double, Doubled, LONG, Net, WrappedTransport, association, collector,
+    next_dead_letter, on_each_transport, until, until_accounted, within,
 };
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -66,11 +66,11 @@ impl Serialize for Counted {
 
 impl Gate {
     fn new() -> Self {
-        static LAST: AtomicU64 = AtomicU64::new(OPEN);
+        static LAST: AtomicU64 = AtomicU64::new(OPEN_GATE);
         Self(LAST.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
-    fn has_visitor(&self) -> bool {
+    fn is_reached(&self) -> bool {
         GATES.lock().0.contains(&self.0)
     }
 
@@ -95,10 +95,10 @@ impl Gates {
 /// Decodes a gate number, and blocks until the gate is open.
 fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let gate = u64::deserialize(deserializer)?;
-    if gate == WALL {
+    if gate == FAILING_GATE {
         return Err(D::Error::custom("a wall"));
     }
-    if gate != OPEN {
+    if gate != OPEN_GATE {
         let mut gates = GATES.lock();
         gates.0.insert(gate);
         let is_closed = |gates: &mut (_, HashSet<u64>)| !gates.1.contains(&gate);
@@ -109,50 +109,50 @@ fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     Ok(gate)
 }
 
-/// Spawns an actor on `at` that doubles numbers, and returns a reference for sending from `from`.
-fn doubler(at: &Node, from: &Node) -> RemoteRef {
-    let double = async |Double(it): Double, cx: &mut Context| cx.reply(&Doubled(2 * it));
-    from.resolve(at.spawn("/user/double", double).unwrap().path().clone()).unwrap()
+/// Spawns an actor on `host` that doubles numbers, and returns a reference for sending from `from`.
+fn doubler(host: &Node, from: &Node) -> RemoteRef {
+    let double = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
+    from.resolve(host.spawn("/user/double", double).unwrap().path().clone()).unwrap()
 }
 
 /// Asserts that the link still carries other traffic in both directions.
-async fn goes_round(double: &RemoteRef) {
-    let asked = double.ask::<_, Doubled>(&Double(21), Duration::from_secs(10)).await;
-    assert_eq!(asked, Ok(Doubled(42)));
+async fn assert_round_trip(double: &RemoteRef) {
+    let result = double.ask::<_, Doubled>(&Double(21), Duration::from_secs(10)).await;
+    assert_eq!(result, Ok(Doubled(42)));
 }
 
 /// Breaks the link of `dialler`, and waits until `dialler` notices. The node redials immediately
 /// only if the peer has not acknowledged every message.
-async fn cut(wires: &Wires, dialler: &Node, peer: &Node) {
-    wires.break_links();
-    let knows = || {
+async fn break_link(links: &BreakableLinks, dialler: &Node, peer: &Node) {
+    links.break_links();
+    let has_noticed = || {
         let association = association(dialler, &peer.address());
         association.state != AssociationState::Up || association.activations == 2
     };
-    until("the end of the link", knows).await;
+    until("the end of the link", has_noticed).await;
 }
 
-fn numbers(loads: &[Slow]) -> Vec<u64> {
-    loads.iter().map(|load| load.seq).collect()
+fn sequence_numbers(messages: &[Slow]) -> Vec<u64> {
+    messages.iter().map(|message| message.seq).collect()
 }
 
 #[tokio::test]
 async fn what_is_decoded_for_long_keeps_its_place_and_nobody_else_waiting() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
-        let (mailbox, mut loads) = collector::<Slow>();
+        let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
         for (seq, size) in [(1, 10), (2, LARGE), (3, 10)] {
-            slow.tell(&Slow::new(seq, OPEN, size)).unwrap();
+            slow.tell(&Slow::new(seq, OPEN_GATE, size)).unwrap();
         }
-        until("the message to be decoded", || gate.has_visitor()).await;
+        until("the message to be decoded", || gate.is_reached()).await;
         until("what is behind it", || ada.stats().tells_received >= 4).await;
-        goes_round(&double).await;
-        assert!(loads.drain().is_empty(), "nothing overtakes");
+        assert_round_trip(&double).await;
+        assert!(messages.drain().is_empty(), "nothing overtakes");
         gate.open();
-        assert_eq!(numbers(&loads.take(4).await), [0, 1, 2, 3]);
+        assert_eq!(sequence_numbers(&messages.take(4).await), [0, 1, 2, 3]);
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().dead_letters_total(), 0);
     })
@@ -161,10 +161,10 @@ async fn what_is_decoded_for_long_keeps_its_place_and_nobody_else_waiting() {
 
 #[tokio::test]
 async fn what_is_decoded_slowly_holds_its_own_senders_back() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
-        let (mailbox, mut loads) = collector::<Slow>();
+        let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         let number = gate.0;
         let sending = tokio::spawn(async move {
@@ -174,10 +174,10 @@ async fn what_is_decoded_slowly_holds_its_own_senders_back() {
         });
         // A window of 16 MiB holds 16 messages, and one more message may exceed the window.
         until("a window full", || ada.stats().tells_received >= 16).await;
-        goes_round(&double).await;
+        assert_round_trip(&double).await;
         assert!(ada.stats().tells_received <= 19, "{} came", ada.stats().tells_received);
         gate.open();
-        assert_eq!(numbers(&loads.take(30).await), (0..30).collect::<Vec<_>>());
+        assert_eq!(sequence_numbers(&messages.take(30).await), (0..30).collect::<Vec<_>>());
         within("the sender", sending).await.unwrap();
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().dead_letters_total(), 0);
@@ -187,24 +187,24 @@ async fn what_is_decoded_slowly_holds_its_own_senders_back() {
 
 #[tokio::test]
 async fn a_message_outlives_the_link_that_brought_it() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
-        let (transport, wires) = Wrapped::breaking(&net);
+        let (transport, links) = WrappedTransport::breaking(&net);
         let bob = net.builder_over(transport).start().await.unwrap();
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
-        let (mailbox, mut loads) = collector::<Slow>();
+        let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
-        slow.tell(&Slow::new(1, OPEN, LARGE)).unwrap();
+        slow.tell(&Slow::new(1, OPEN_GATE, LARGE)).unwrap();
         until("both to be there", || ada.stats().tells_received == 2).await;
-        cut(&wires, &bob, &ada).await;
-        goes_round(&double).await;
-        slow.tell(&Slow::new(2, OPEN, 10)).unwrap();
-        slow.tell(&Slow::new(3, OPEN, LARGE)).unwrap();
+        break_link(&links, &bob, &ada).await;
+        assert_round_trip(&double).await;
+        slow.tell(&Slow::new(2, OPEN_GATE, 10)).unwrap();
+        slow.tell(&Slow::new(3, OPEN_GATE, LARGE)).unwrap();
         until("the others to be there", || ada.stats().tells_received == 5).await;
-        assert!(loads.drain().is_empty());
+        assert!(messages.drain().is_empty());
         gate.open();
-        assert_eq!(numbers(&loads.take(4).await), [0, 1, 2, 3]);
+        assert_eq!(sequence_numbers(&messages.take(4).await), [0, 1, 2, 3]);
         until_accounted(&bob, &ada).await;
         assert_eq!(bob.stats().possibly_lost, 0);
     })
@@ -213,7 +213,7 @@ async fn a_message_outlives_the_link_that_brought_it() {
 
 #[tokio::test]
 async fn an_actor_that_stops_ends_what_is_being_decoded_for_it() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let gate = Gate::new();
         let actor = ada.spawn("/user/slow", async |_: Slow, _: &mut Context| {}).unwrap();
@@ -226,10 +226,10 @@ async fn an_actor_that_stops_ends_what_is_being_decoded_for_it() {
             until("both to be there", || ada.stats().tells_received == 2).await;
             actor.stop();
         };
-        let (asked, ()) = tokio::join!(asking, stopping);
-        assert_eq!(asked, Err(AskError::Failed(Reason::ActorStopped)));
+        let (result, ()) = tokio::join!(asking, stopping);
+        assert_eq!(result, Err(AskError::Failed(Reason::ActorStopped)));
         for _ in 0..2 {
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!((letter.reason, letter.count), (Reason::ActorStopped, 1));
             assert_eq!(letter.manifest.as_deref(), Some("bincode:decoding.v1.Slow"));
         }
@@ -241,13 +241,13 @@ async fn an_actor_that_stops_ends_what_is_being_decoded_for_it() {
 
 #[tokio::test]
 async fn a_node_that_stops_accounts_for_what_it_is_decoding() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let gate = Gate::new();
-        let (mailbox, mut loads) = collector::<Slow>();
+        let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
-        until("it to be decoded", || gate.has_visitor()).await;
+        until("it to be decoded", || gate.is_reached()).await;
         let stopping = async { ada.shutdown(Duration::from_millis(100)).await };
         let opening = async {
             until("its end", || ada.stats().dead_letters_total() == 1).await;
@@ -255,7 +255,7 @@ async fn a_node_that_stops_accounts_for_what_it_is_decoding() {
         };
         tokio::join!(stopping, opening);
         assert_eq!(ada.stats().dead_letters, [(Reason::ActorStopped, 1)]);
-        assert!(loads.rest().await.is_empty());
+        assert!(messages.remaining().await.is_empty());
         assert_eq!(ada.stats().delivered, 0);
     })
     .await;
@@ -263,21 +263,21 @@ async fn a_node_that_stops_accounts_for_what_it_is_decoding() {
 
 #[tokio::test]
 async fn a_large_message_that_cannot_be_decoded_is_refused_like_a_small_one() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (mailbox, mut loads) = collector::<Slow>();
+        let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         let mut letters = bob.dead_letters();
-        slow.tell(&Slow::new(0, WALL, LARGE)).unwrap();
-        let letter = letter(&mut letters).await;
+        slow.tell(&Slow::new(0, FAILING_GATE, LARGE)).unwrap();
+        let letter = next_dead_letter(&mut letters).await;
         assert_eq!((letter.reason, letter.count), (Reason::Undecodable, 1));
         assert_eq!(letter.refused_by, Some(ada.address()));
         assert_eq!(letter.target.as_ref(), Some(slow.path()));
         assert_eq!(ada.stats().dead_letters, [(Reason::Undecodable, 1)]);
-        let asked = slow.ask::<_, Slow>(&Slow::new(1, WALL, LARGE), LONG).await;
-        assert_eq!(asked, Err(AskError::Failed(Reason::Undecodable)));
-        slow.tell(&Slow::new(2, OPEN, LARGE)).unwrap();
-        assert_eq!(loads.next().await.seq, 2);
+        let result = slow.ask::<_, Slow>(&Slow::new(1, FAILING_GATE, LARGE), LONG).await;
+        assert_eq!(result, Err(AskError::Failed(Reason::Undecodable)));
+        slow.tell(&Slow::new(2, OPEN_GATE, LARGE)).unwrap();
+        assert_eq!(messages.next().await.seq, 2);
         until_accounted(&bob, &ada).await;
         assert_eq!(bob.stats().refused_by_peers, [(Reason::Undecodable, 1)]);
         assert_eq!(association(&bob, &ada.address()).activations, 1);
@@ -287,9 +287,9 @@ async fn a_large_message_that_cannot_be_decoded_is_refused_like_a_small_one() {
 
 #[tokio::test]
 async fn a_reply_that_is_decoded_for_long_keeps_nobody_waiting_and_outlives_its_link() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
-        let (transport, wires) = Wrapped::breaking(&net);
+        let (transport, links) = WrappedTransport::breaking(&net);
         let bob = net.builder_over(transport).start().await.unwrap();
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
         let grow = async |small: Slow, cx: &mut Context| {
@@ -297,13 +297,13 @@ async fn a_reply_that_is_decoded_for_long_keeps_nobody_waiting_and_outlives_its_
             cx.reply(&Slow::new(small.seq, gate, LARGE))
         };
         let grower = bob.resolve(ada.spawn("/user/grow", grow).unwrap().path().clone()).unwrap();
-        let ask = Slow { seq: 7, gate: OPEN, text: gate.0.to_string() };
+        let ask = Slow { seq: 7, gate: OPEN_GATE, text: gate.0.to_string() };
         let asking = async { grower.ask::<_, Slow>(&ask, LONG).await };
         let meanwhile = async {
-            until("the reply to be decoded", || gate.has_visitor()).await;
-            goes_round(&double).await;
-            cut(&wires, &bob, &ada).await;
-            goes_round(&double).await;
+            until("the reply to be decoded", || gate.is_reached()).await;
+            assert_round_trip(&double).await;
+            break_link(&links, &bob, &ada).await;
+            assert_round_trip(&double).await;
             gate.open();
         };
         let (reply, ()) = tokio::join!(asking, meanwhile);
@@ -318,43 +318,43 @@ async fn a_sender_that_waits_for_room_encodes_its_message_once() {
     let mut settings = Settings::local();
     settings.outbox.max_bulk_bytes = 64 * 1024;
     let (ada, bob) = (net.node().await, net.builder().settings(settings).start().await.unwrap());
-    let (mailbox, mut loads) = collector::<Counted>();
+    let (mailbox, mut messages) = collector::<Counted>();
     let target = bob.resolve(ada.register("/user/counted", mailbox).unwrap()).unwrap();
     let message = Counted("x".repeat(LARGE));
     for _ in 0..50 {
         target.send(&message).await.unwrap();
     }
-    assert!(loads.take(50).await.iter().all(|load| load.0.len() == LARGE));
+    assert!(messages.take(50).await.iter().all(|received| received.0.len() == LARGE));
     assert_eq!(ENCODED.load(Ordering::SeqCst), 50);
 }
 
 /// Runs on a single thread, so that a writer that does not yield delays all other tasks.
 #[tokio::test]
 async fn a_link_that_takes_whatever_it_is_given_leaves_others_their_turn() {
-    let (transport, taken) = greedy();
+    let (transport, bytes_written) = unbounded_transport();
     let bob = Node::builder(crate::common::SYSTEM).listen("tcp://127.0.0.1:0").transport(transport);
     let (ada, bob) = (Net::Tcp.node().await, bob.start().await.unwrap());
-    let (mailbox, mut loads) = collector::<Slow>();
+    let (mailbox, mut messages) = collector::<Slow>();
     let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
-    target.tell(&Slow::new(0, OPEN, 10)).unwrap();
-    loads.next().await;
-    target.tell(&Slow::new(1, OPEN, 8 * LARGE)).unwrap();
-    let mut at_a_stretch = 0;
-    while loads.try_next().is_none() {
-        at_a_stretch = at_a_stretch.max(taken.swap(0, Ordering::SeqCst));
+    target.tell(&Slow::new(0, OPEN_GATE, 10)).unwrap();
+    messages.next().await;
+    target.tell(&Slow::new(1, OPEN_GATE, 8 * LARGE)).unwrap();
+    let mut max_burst = 0;
+    while messages.try_next().is_none() {
+        max_burst = max_burst.max(bytes_written.swap(0, Ordering::SeqCst));
         tokio::task::yield_now().await;
     }
-    assert!(at_a_stretch < LARGE / 2, "{at_a_stretch} bytes at a stretch");
+    assert!(max_burst < LARGE / 2, "{max_burst} bytes at a stretch");
 }
 
 /// Returns a TCP transport whose dialled links never block their writer, and a counter of the bytes
 /// written.
-fn greedy() -> (Wrapped, Arc<AtomicUsize>) {
-    let taken = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&taken);
-    let transport = Wrapped::over(&Net::Tcp, move |link| {
+fn unbounded_transport() -> (WrappedTransport, Arc<AtomicUsize>) {
+    let bytes_written = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&bytes_written);
+    let transport = WrappedTransport::over(&Net::Tcp, move |link| {
         let (reader, mut writer) = link.split();
-        let (on, mut pieces) = mpsc::unbounded_channel::<Vec<u8>>();
+        let (sender, mut pieces) = mpsc::unbounded_channel::<Vec<u8>>();
         tokio::spawn(async move {
             while let Some(piece) = pieces.recv().await {
                 if writer.write_all(&piece).await.is_err() {
@@ -362,25 +362,25 @@ fn greedy() -> (Wrapped, Arc<AtomicUsize>) {
                 }
             }
         });
-        Link::new(reader, Gulp { on, taken: Arc::clone(&counted) }, "greedy")
+        Link::new(reader, UnboundedWriter { sender, bytes_written: Arc::clone(&counted) }, "greedy")
     });
-    (transport, taken)
+    (transport, bytes_written)
 }
 
 /// A writer that accepts all bytes immediately, and passes them to a background task.
-struct Gulp {
-    on: mpsc::UnboundedSender<Vec<u8>>,
-    taken: Arc<AtomicUsize>,
+struct UnboundedWriter {
+    sender: mpsc::UnboundedSender<Vec<u8>>,
+    bytes_written: Arc<AtomicUsize>,
 }
 
-impl AsyncWrite for Gulp {
+impl AsyncWrite for UnboundedWriter {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut TaskContext<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.taken.fetch_add(bytes.len(), Ordering::SeqCst);
-        let sent = self.on.send(bytes.to_vec());
+        self.bytes_written.fetch_add(bytes.len(), Ordering::SeqCst);
+        let sent = self.sender.send(bytes.to_vec());
         Poll::Ready(sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into()))
     }
 
@@ -397,8 +397,8 @@ static GATES: LazyLock<Gates> =
     LazyLock::new(|| Gates { state: Mutex::default(), opened: Condvar::new() });
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
 /// The gate that is always open.
-const OPEN: u64 = 0;
+const OPEN_GATE: u64 = 0;
 /// A gate number that makes decoding fail.
-const WALL: u64 = u64::MAX;
+const FAILING_GATE: u64 = u64::MAX;
 /// A message size far above the limit for decoding inline on the link's reader task.
 const LARGE: usize = 1 << 20;

@@ -36,12 +36,12 @@ async fn bind() -> (UdpSocket, TcpListener) {
 async fn server() -> (SocketAddr, Records) {
     let records = Records::default();
     let (udp, tcp) = bind().await;
-    let at = udp.local_addr().unwrap();
-    let of_udp = Arc::clone(&records);
+    let address = udp.local_addr().unwrap();
+    let udp_records = Arc::clone(&records);
     tokio::spawn(async move {
-        let mut asked = [0; 512];
-        while let Ok((count, from)) = udp.recv_from(&mut asked).await {
-            let mut answer = answer(&asked[..count], &of_udp.lock().unwrap());
+        let mut query = [0; 512];
+        while let Ok((count, from)) = udp.recv_from(&mut query).await {
+            let mut answer = answer(&query[..count], &udp_records.lock().unwrap());
             if answer.len() > 512 {
                 // Set the truncation flag, so that the client retries over TCP.
                 answer.truncate(12);
@@ -51,26 +51,26 @@ async fn server() -> (SocketAddr, Records) {
             udp.send_to(&answer, from).await.unwrap();
         }
     });
-    let of_tcp = Arc::clone(&records);
+    let tcp_records = Arc::clone(&records);
     tokio::spawn(async move {
         while let Ok((mut link, _)) = tcp.accept().await {
-            let mut asked = vec![0; link.read_u16().await.unwrap().into()];
-            link.read_exact(&mut asked).await.unwrap();
-            let answer = answer(&asked, &of_tcp.lock().unwrap());
+            let mut query = vec![0; link.read_u16().await.unwrap().into()];
+            link.read_exact(&mut query).await.unwrap();
+            let answer = answer(&query, &tcp_records.lock().unwrap());
             link.write_u16(answer.len().try_into().unwrap()).await.unwrap();
             link.write_all(&answer).await.unwrap();
         }
     });
-    (at, records)
+    (address, records)
 }
 
 /// Builds the response to a query, according to RFC 1035 and RFC 2782.
-fn answer(asked: &[u8], records: &[(u16, u16)]) -> Vec<u8> {
-    let end = 12 + asked[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
+fn answer(query: &[u8], records: &[(u16, u16)]) -> Vec<u8> {
+    let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
     let count = u16::try_from(records.len()).unwrap().to_be_bytes();
     let code = if records.is_empty() { 3 } else { 0 };
     let mut answer =
-        [&asked[..2], &[0x81, 0x80 | code, 0, 1], &count, &[0; 4], &asked[12..end]].concat();
+        [&query[..2], &[0x81, 0x80 | code, 0, 1], &count, &[0; 4], &query[12..end]].concat();
     for (priority, port) in records {
         answer.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 0, 0, 17]);
         answer.extend([priority.to_be_bytes(), [0, 0], port.to_be_bytes()].concat());
@@ -116,15 +116,15 @@ async fn srv_records_are_limited_by_priority_and_a_failed_lookup_is_reported() {
     assert_eq!((found.len(), found[0].as_str()), (64, "localhost:1000"));
 
     // No name server listens at this address.
-    let nobody = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let node = node(nobody).await;
+    let unused = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let node = node(unused).await;
     wait_for_lookup_failure(&node).await;
 }
 
 /// Waits until the node reports being unable to join because the lookup of [`NAME`] failed.
 async fn wait_for_lookup_failure(node: &Node) {
-    wait_for(node, Code::NodeNotJoined, |problem| {
-        problem.cause == Some(Code::SeedLookupFailed) && problem.message.contains(NAME)
+    wait_for(node, Code::NodeNotJoined, |diagnostic| {
+        diagnostic.cause == Some(Code::SeedLookupFailed) && diagnostic.message.contains(NAME)
     })
     .await;
 }

@@ -12,40 +12,42 @@ use tellwire::node::{
 use tellwire::service::group::AskAnyError;
 use tellwire::{Node, RemoteRef};
 
-use crate::common::{Double, Doubled, LONG, Net, Text, letter, on_each, until, within};
+use crate::common::{
+    Double, Doubled, LONG, Net, Text, next_dead_letter, on_each_transport, until, within,
+};
 use crate::state::cluster;
 
 /// Starts a node whose registry has no Rust types and accepts `Double` by name only.
-async fn nameless(net: &Net) -> Node {
+async fn untyped_node(net: &Net) -> Node {
     let registry = CodecRegistry::from_tables(&[]).unwrap().with_names([(DOUBLE, None)]).unwrap();
     net.builder().registry(registry).start().await.unwrap()
 }
 
-/// Registers `mailbox` on `there` for encoded `Double` messages, and returns a reference to the
+/// Registers `mailbox` on `node` for encoded `Double` messages, and returns a reference to the
 /// mailbox from the node `from`.
-fn taker(there: &Node, from: &Node, mailbox: impl Mailbox<Received>) -> RemoteRef {
-    let path = there.registration("/user/taker").accept_encoded([DOUBLE], mailbox).register();
+fn register_encoded(node: &Node, from: &Node, mailbox: impl Mailbox<Received>) -> RemoteRef {
+    let path = node.registration("/user/taker").accept_encoded([DOUBLE], mailbox).register();
     from.resolve(path.unwrap()).unwrap()
 }
 
 #[tokio::test]
 async fn an_actor_takes_messages_by_name_and_replies_in_bytes() {
-    on_each(async |net| {
-        let (ada, bob) = (nameless(&net).await, net.node().await);
+    on_each_transport(async |net| {
+        let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let (mailbox, mut inbox) = bounded::<Received>(8);
-        let taker = taker(&ada, &bob, mailbox);
-        taker.tell(&Double(3)).unwrap();
-        let told = within("the tell", inbox.recv()).await.unwrap().message;
+        let target = register_encoded(&ada, &bob, mailbox);
+        target.tell(&Double(3)).unwrap();
+        let received = within("the tell", inbox.recv()).await.unwrap().message;
         assert_eq!(
-            (told.codec, told.manifest, &told.payload[..]),
+            (received.codec, received.manifest, &received.payload[..]),
             ("bincode", "test.v1.Double", &[3][..])
         );
         let mut answer = async |name: &str| {
-            let asked = inbox.recv().await.unwrap();
-            asked.envelope.reply.unwrap().reply_encoded(name, &[6])
+            let request = inbox.recv().await.unwrap();
+            request.envelope.reply.unwrap().reply_encoded(name, &[6])
         };
         let (reply, sent) =
-            tokio::join!(taker.ask(&Double(3), LONG), answer("bincode:test.v1.Doubled"));
+            tokio::join!(target.ask(&Double(3), LONG), answer("bincode:test.v1.Doubled"));
         assert_eq!((reply, sent), (Ok(Doubled(6)), Ok(())));
     })
     .await;
@@ -53,46 +55,52 @@ async fn an_actor_takes_messages_by_name_and_replies_in_bytes() {
 
 #[tokio::test]
 async fn who_asks_learns_which_reply_it_cannot_read() {
-    on_each(async |net| {
-        let (ada, bob) = (nameless(&net).await, net.node().await);
+    on_each_transport(async |net| {
+        let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let (mailbox, mut inbox) = bounded::<Received>(8);
-        let asker = taker(&ada, &bob, mailbox);
+        let target = register_encoded(&ada, &bob, mailbox);
         let answer = async {
-            let asked = inbox.recv().await.unwrap();
-            asked.envelope.reply.unwrap().reply_encoded("json:test.v1.Doubled", b"6")
+            let request = inbox.recv().await.unwrap();
+            request.envelope.reply.unwrap().reply_encoded("json:test.v1.Doubled", b"6")
         };
-        let (reply, sent) = tokio::join!(asker.ask::<_, Doubled>(&Double(3), LONG), answer);
+        let (reply, sent) = tokio::join!(target.ask::<_, Doubled>(&Double(3), LONG), answer);
         assert!(matches!(sent, Err(TellError::OtherFormats { .. })), "{sent:?}");
-        let Err(AskError::ActorFailed(why)) = reply else { panic!("{reply:?}") };
-        assert!(why.ends_with("the reply `test.v1.Doubled`, which travels as json only"), "{why}");
+        let Err(AskError::ActorFailed(reason)) = reply else { panic!("{reply:?}") };
+        assert!(
+            reason.ends_with("the reply `test.v1.Doubled`, which travels as json only"),
+            "{reason}"
+        );
         // The same error occurs when a typed actor replies to an untyped ask.
         let typed = bob
             .spawn("/user/text", async |_: Double, cx: &mut Context| cx.reply(&Text("x".into())));
         let typed = ada.resolve(typed.unwrap().path()).unwrap();
-        let Err(AskError::ActorFailed(why)) = typed.ask_encoded(DOUBLE, &[3], LONG).await else {
+        let Err(AskError::ActorFailed(reason)) = typed.ask_encoded(DOUBLE, &[3], LONG).await else {
             panic!()
         };
-        assert!(why.ends_with("the reply `test.v1.Text`, which travels as bincode only"), "{why}");
+        assert!(
+            reason.ends_with("the reply `test.v1.Text`, which travels as bincode only"),
+            "{reason}"
+        );
     })
     .await;
 }
 
 #[tokio::test]
 async fn replies_of_unknown_types_come_in_the_formats_that_were_named() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         let builder = net.builder().registry(registry).replies_in(["bincode"]);
-        let (ada, bob) = (builder.start().await.unwrap(), nameless(&net).await);
+        let (ada, bob) = (builder.start().await.unwrap(), untyped_node(&net).await);
         let typed = net.node().await;
-        let echo = async |it: Double, cx: &mut Context| cx.reply(&it);
+        let echo = async |message: Double, cx: &mut Context| cx.reply(&message);
         let typed = typed.spawn("/user/echo", echo).unwrap();
         let (mailbox, mut inbox) = bounded::<Received>(8);
         let path =
             bob.registration("/user/taker").accept_encoded([DOUBLE], mailbox).register().unwrap();
         let untyped = ada.resolve(path).unwrap();
         let answer = async {
-            let asked = inbox.recv().await.unwrap();
-            asked.envelope.reply.unwrap().reply_encoded(DOUBLE, &[4])
+            let request = inbox.recv().await.unwrap();
+            request.envelope.reply.unwrap().reply_encoded(DOUBLE, &[4])
         };
         let double = |seq| Ok(Encoded { wire_name: DOUBLE.to_owned(), payload: vec![seq] });
         assert_eq!(
@@ -104,24 +112,24 @@ async fn replies_of_unknown_types_come_in_the_formats_that_were_named() {
             (double(4), Ok(()))
         );
         // `replies_in` applies only to replies, so a tell of the same type is rejected.
-        let told = bob.resolve(ada.path("/user/x").unwrap()).unwrap().tell_encoded(DOUBLE, &[3]);
-        assert_eq!(told, Err(TellError::UnknownToPeer { manifest: "test.v1.Double" }));
+        let result = bob.resolve(ada.path("/user/x").unwrap()).unwrap().tell_encoded(DOUBLE, &[3]);
+        assert_eq!(result, Err(TellError::UnknownToPeer { manifest: "test.v1.Double" }));
     })
     .await;
 }
 
 #[tokio::test]
 async fn what_an_actor_cannot_decode_is_a_dead_letter_and_no_reply() {
-    on_each(async |net| {
-        let (ada, bob) = (nameless(&net).await, net.node().await);
+    on_each_transport(async |net| {
+        let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let mut letters = ada.dead_letters();
         let (mailbox, mut inbox) = bounded::<Received>(8);
-        let taker = taker(&ada, &bob, mailbox);
+        let target = register_encoded(&ada, &bob, mailbox);
         let refuse =
             async { inbox.recv().await.unwrap().reject(Reason::Undecodable, "missing field body") };
-        let (reply, ()) = tokio::join!(taker.ask::<_, Doubled>(&Double(3), LONG), refuse);
+        let (reply, ()) = tokio::join!(target.ask::<_, Doubled>(&Double(3), LONG), refuse);
         assert_eq!(reply, Err(AskError::Failed(Reason::Undecodable)));
-        let letter = letter(&mut letters).await;
+        let letter = next_dead_letter(&mut letters).await;
 
         assert_eq!(
             (letter.reason, letter.manifest.as_deref()),
@@ -134,32 +142,32 @@ async fn what_an_actor_cannot_decode_is_a_dead_letter_and_no_reply() {
 
 #[tokio::test]
 async fn a_sender_of_bytes_waits_for_a_slow_actor() {
-    let (ada, bob) = (nameless(&Net::Tcp).await, nameless(&Net::Tcp).await);
+    let (ada, bob) = (untyped_node(&Net::Tcp).await, untyped_node(&Net::Tcp).await);
     let (mailbox, mut inbox) = bounded::<Received>(1);
-    let slow = taker(&ada, &bob, mailbox);
+    let slow = register_encoded(&ada, &bob, mailbox);
     let payload = [7; 64 * 1024];
-    let mut told = 0;
+    let mut sent = 0;
     // The mailbox is not drained, so backpressure must end this loop.
     while slow.tell_encoded(DOUBLE, &payload) != Err(TellError::Full) {
-        told += 1;
+        sent += 1;
     }
     let sending = async {
         for _ in 0..100 {
             slow.send_encoded(DOUBLE, &payload).await.unwrap();
         }
     };
-    let taking = async {
-        for _ in 0..told + 100 {
+    let receiving = async {
+        for _ in 0..sent + 100 {
             within("what was sent", inbox.recv()).await.unwrap();
         }
     };
-    tokio::join!(sending, taking);
+    tokio::join!(sending, receiving);
 }
 
 #[tokio::test]
 async fn a_group_is_told_and_asked_in_bytes() {
     let nodes = cluster(2).await;
-    let worker = async |it: Double, cx: &mut Context| cx.reply(&Doubled(2 * it.0));
+    let worker = async |message: Double, cx: &mut Context| cx.reply(&Doubled(2 * message.0));
     nodes[0].spawn("/user/worker", worker).unwrap();
     nodes[0].group("doublers").join("/user/worker").unwrap();
     let group = nodes[1].group("doublers");
@@ -177,9 +185,9 @@ async fn a_group_is_told_and_asked_in_bytes() {
 
 /// A mailbox that reports idleness according to a flag, and counts the calls to `is_idle`.
 #[derive(Clone, Default)]
-struct Slow(Arc<(AtomicBool, AtomicU32)>);
+struct IdleProbe(Arc<(AtomicBool, AtomicU32)>);
 
-impl Mailbox<Received> for Slow {
+impl Mailbox<Received> for IdleProbe {
     fn try_deliver(&self, _: Delivery<Received>) -> Result<(), Refused<Received>> {
         Ok(())
     }
@@ -192,14 +200,14 @@ impl Mailbox<Received> for Slow {
 
 #[tokio::test]
 async fn a_shutdown_waits_for_mailboxes_that_are_not_idle() {
-    let (ada, bob) = (nameless(&Net::Tcp).await, Net::Tcp.node().await);
-    let slow = Slow::default();
-    taker(&ada, &bob, slow.clone());
-    let ending = tokio::spawn(async move { ada.shutdown(LONG).await });
-    until("ten looks", || slow.0.1.load(Ordering::SeqCst) >= 10).await;
-    assert!(!ending.is_finished(), "it has not waited");
-    slow.0.0.store(true, Ordering::SeqCst);
-    assert!(within("the end", ending).await.unwrap().in_time);
+    let (ada, bob) = (untyped_node(&Net::Tcp).await, Net::Tcp.node().await);
+    let probe = IdleProbe::default();
+    register_encoded(&ada, &bob, probe.clone());
+    let shutdown = tokio::spawn(async move { ada.shutdown(LONG).await });
+    until("ten looks", || probe.0.1.load(Ordering::SeqCst) >= 10).await;
+    assert!(!shutdown.is_finished(), "it has not waited");
+    probe.0.0.store(true, Ordering::SeqCst);
+    assert!(within("the end", shutdown).await.unwrap().in_time);
 }
 
 const DOUBLE: &str = "bincode:test.v1.Double";

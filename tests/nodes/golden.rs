@@ -152,9 +152,9 @@ mod postgres {
         assert_eq!(parked, [("group readers", Some(30), "unknown")]);
 
         let (sender, mut received) = mpsc::unbounded_channel();
-        let forward = async |to: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
-            to.send(number)
-        };
+        let forward = async |sender: &mut mpsc::UnboundedSender<u64>,
+                             number: u64,
+                             _: &mut Context| { sender.send(number) };
         node.spawn_with("/user/reader", sender, forward).unwrap();
         node.group("readers").join("/user/reader").unwrap();
         // The expiry time of the follower's stored lease may be ahead of this machine's clock.

@@ -17,22 +17,24 @@ use crate::state::{cluster, join};
 /// Starts an actor that replies with its own path, and adds the actor to `group`.
 fn worker(node: &Node, group: &str, name: &str) -> ActorPath {
     let path = format!("/user/{name}");
-    let own = node.path(&path).unwrap();
-    let reply = own.to_string();
-    node.spawn_with(&path, reply, async |own: &mut String, _: u32, cx: &mut Context| cx.reply(own))
-        .unwrap();
+    let full_path = node.path(&path).unwrap();
+    let reply = full_path.to_string();
+    node.spawn_with(&path, reply, async |reply: &mut String, _: u32, cx: &mut Context| {
+        cx.reply(reply)
+    })
+    .unwrap();
     node.group(group).join(&path).unwrap();
-    own
+    full_path
 }
 
-async fn has(group: &Group, members: &[&ActorPath]) {
+async fn wait_for_members(group: &Group, members: &[&ActorPath]) {
     let mut members: Vec<_> = members.iter().map(|path| (*path).clone()).collect();
     members.sort();
     until("the members of the group", || group.members() == members).await;
 }
 
 /// Asks any member of the group, and returns the path of the member that replied.
-async fn who(group: &Group) -> String {
+async fn ask_path(group: &Group) -> String {
     group.ask_any(&1_u32, LONG).await.unwrap()
 }
 
@@ -40,13 +42,13 @@ async fn who(group: &Group) -> String {
 async fn an_actor_that_is_started_again_at_once_has_left_and_joined() {
     let nodes = cluster(2).await;
     let mut changes = nodes[1].group("workers").changes();
-    let own = worker(&nodes[0], "workers", "a");
+    let path = worker(&nodes[0], "workers", "a");
     let mut next = async || within("a change", changes.next()).await.unwrap();
-    assert_eq!(next().await, GroupChange::Joined(own.clone()));
+    assert_eq!(next().await, GroupChange::Joined(path.clone()));
     nodes[0].unregister("/user/a").unwrap();
     worker(&nodes[0], "workers", "a");
-    assert_eq!(next().await, GroupChange::Left(own.clone()));
-    assert_eq!(next().await, GroupChange::Joined(own));
+    assert_eq!(next().await, GroupChange::Left(path.clone()));
+    assert_eq!(next().await, GroupChange::Joined(path));
 }
 
 #[tokio::test]
@@ -56,7 +58,7 @@ async fn every_member_finds_the_actors_of_a_group_until_they_end() {
     let mut changes = groups[2].changes();
     let paths: Vec<_> = nodes.iter().map(|node| worker(node, "workers", "a")).collect();
     for group in &groups {
-        has(group, &paths.iter().collect::<Vec<_>>()).await;
+        wait_for_members(group, &paths.iter().collect::<Vec<_>>()).await;
     }
     let mut joined = Vec::new();
     while joined.len() < 3 {
@@ -67,18 +69,18 @@ async fn every_member_finds_the_actors_of_a_group_until_they_end() {
     groups[0].leave("/user/a").unwrap().unwrap();
     assert!(groups[0].leave("/user/a").unwrap().is_none());
     for group in &groups {
-        has(group, &[&paths[1], &paths[2]]).await;
+        wait_for_members(group, &[&paths[1], &paths[2]]).await;
     }
     nodes[1].unregister("/user/a").unwrap();
     for group in &groups {
-        has(group, &[&paths[2]]).await;
+        wait_for_members(group, &[&paths[2]]).await;
     }
     let left = [within("an end", changes.next()).await, within("an end", changes.next()).await];
     assert!(paths[..2].iter().all(|path| left.contains(&Some(GroupChange::Left(path.clone())))));
     nodes.remove(2).shutdown(LONG).await;
-    has(&groups[0], &[]).await;
+    wait_for_members(&groups[0], &[]).await;
     assert_eq!(within("the end", changes.next()).await, None);
-    has(&groups[1], &[]).await;
+    wait_for_members(&groups[1], &[]).await;
     // A new actor at the same path does not inherit the group membership.
     nodes[1].spawn("/user/a", async |_: u32, _: &mut Context| {}).unwrap();
     assert_eq!(groups[1].members(), []);
@@ -104,8 +106,8 @@ async fn a_handle_with_a_type_reaches_the_same_members() {
     workers.tell_by("key", &1).unwrap();
     assert_eq!(workers.tell_all(&1), Ok(1));
     workers.untyped().leave("/user/a").unwrap();
-    let nobody = workers.ask_any(&1, LONG).await.unwrap_err();
-    assert!(!nobody.may_have_run(), "{nobody}");
+    let error = workers.ask_any(&1, LONG).await.unwrap_err();
+    assert!(!error.may_have_run(), "{error}");
 }
 
 #[tokio::test]
@@ -115,23 +117,23 @@ async fn messages_go_to_one_member_to_that_of_a_key_or_to_all() {
         [worker(&nodes[0], "g", "a"), worker(&nodes[0], "g", "b"), worker(&nodes[1], "g", "c")];
     let group = nodes[1].group("g");
     for group in [&group, &nodes[0].group("g")] {
-        has(group, &paths.iter().collect::<Vec<_>>()).await;
+        wait_for_members(group, &paths.iter().collect::<Vec<_>>()).await;
     }
-    let mut turns = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for _ in 0..10 {
         // All handles of a group on the same node share the round-robin order.
         for group in [&group, &group.clone(), &nodes[1].group("g")] {
-            *turns.entry(who(group).await).or_insert(0) += 1;
+            *counts.entry(ask_path(group).await).or_insert(0) += 1;
         }
     }
-    assert_eq!(turns.into_values().collect::<Vec<_>>(), [10, 10, 10]);
+    assert_eq!(counts.into_values().collect::<Vec<_>>(), [10, 10, 10]);
     // A key maps to the same group member on every node.
     for key in 0..50 {
         let member =
             |node: &Node| node.group("g").member_for(&key.to_string()).unwrap().path().clone();
         assert_eq!(member(&nodes[0]), member(&nodes[1]));
     }
-    let (inbox, mut heard) = mpsc::channel::<Text>(10);
+    let (inbox, mut received) = mpsc::channel::<Text>(10);
     let path = nodes[0].register::<Text, _>("/user/news", inbox).unwrap();
     nodes[0].group("news").join(&path).unwrap();
     let news = nodes[1].group("news");
@@ -140,7 +142,7 @@ async fn messages_go_to_one_member_to_that_of_a_key_or_to_all() {
     news.tell_by("key", &Text("by".into())).unwrap();
     assert_eq!(news.tell_all(&Text("all".into())), Ok(1));
     for expected in ["any", "by", "all"] {
-        assert_eq!(within("news", heard.recv()).await, Some(Text(expected.into())));
+        assert_eq!(within("news", received.recv()).await, Some(Text(expected.into())));
     }
 }
 
@@ -150,7 +152,7 @@ async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
     (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
     (settings.outbox.max_held_frames, settings.outbox.max_frames) = (4, 4);
     let node = Net::Tcp.builder().settings(settings).start().await.unwrap();
-    let (fast, mut heard) = mpsc::unbounded_channel();
+    let (fast, mut received) = mpsc::unbounded_channel();
     node.spawn("/user/slow", async |_: Text, _: &mut Context| std::future::pending::<()>().await)
         .unwrap();
     node.spawn_with(
@@ -170,12 +172,12 @@ async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
         within("room", group.send_any(&Text(number.to_string()))).await.unwrap();
     }
     for _ in 0..1_500 {
-        within("the fast one", heard.recv()).await.unwrap();
+        within("the fast one", received.recv()).await.unwrap();
     }
     let mut refused = None;
     for _ in 0..200 {
         match group.tell_all(&Text("all".into())) {
-            Ok(told) => assert_eq!(told, 2),
+            Ok(count) => assert_eq!(count, 2),
             Err(error) => refused = Some(error),
         }
         tokio::task::yield_now().await;
@@ -187,16 +189,16 @@ async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
 #[tokio::test]
 async fn asks_go_on_to_another_member_only_where_they_may() {
     let nodes = cluster(3).await;
-    let (asked, mut is_asked) = mpsc::unbounded_channel::<()>();
+    let (ask_sender, mut asks) = mpsc::unbounded_channel::<()>();
     for node in &nodes[1..] {
         // These actors never reply.
-        let asked = asked.clone();
+        let ask_sender = ask_sender.clone();
         node.spawn_with(
             "/user/a",
-            asked,
-            async |asked: &mut mpsc::UnboundedSender<()>, _: u32, cx: &mut Context| {
+            ask_sender,
+            async |ask_sender: &mut mpsc::UnboundedSender<()>, _: u32, cx: &mut Context| {
                 let _reply = cx.take_reply();
-                asked.send(()).unwrap();
+                ask_sender.send(()).unwrap();
                 std::future::pending::<()>().await;
             },
         )
@@ -206,38 +208,39 @@ async fn asks_go_on_to_another_member_only_where_they_may() {
     let group = nodes[0].group("g");
     within("both", group.when_members(2)).await.unwrap();
     let ask = |group: Group| async move { group.ask_any::<_, String>(&1_u32, LONG).await };
-    let (once, again) =
+    let (once, retried) =
         (tokio::spawn(ask(group.clone())), tokio::spawn(ask(group.clone().repeat_lost_asks())));
-    within("both asks", async { (is_asked.recv().await, is_asked.recv().await) }).await;
+    within("both asks", async { (asks.recv().await, asks.recv().await) }).await;
     let helper = worker(&nodes[0], "g", "helper");
     for node in &nodes[1..] {
         node.shutdown(Duration::ZERO).await;
     }
-    let lost = once.await.unwrap().unwrap_err();
-    assert!(matches!(lost, AskAnyError::Ask(AskError::Failed(_))), "{lost}");
-    assert_eq!(again.await.unwrap().unwrap(), helper.to_string());
+    let error = once.await.unwrap().unwrap_err();
+    assert!(matches!(error, AskAnyError::Ask(AskError::Failed(_))), "{error}");
+    assert_eq!(retried.await.unwrap().unwrap(), helper.to_string());
 }
 
 #[tokio::test]
 async fn a_repeated_ask_that_the_next_member_refuses_says_that_it_may_have_run() {
     let nodes = cluster(2).await;
-    let (asked, mut is_asked) = mpsc::unbounded_channel::<()>();
-    let never_replies = async |asked: &mut mpsc::UnboundedSender<()>, _: u32, cx: &mut Context| {
-        let _reply = cx.take_reply();
-        asked.send(()).unwrap();
-        std::future::pending::<()>().await;
-    };
-    nodes[1].spawn_with("/user/a", asked, never_replies).unwrap();
+    let (ask_sender, mut asks) = mpsc::unbounded_channel::<()>();
+    let never_replies =
+        async |ask_sender: &mut mpsc::UnboundedSender<()>, _: u32, cx: &mut Context| {
+            let _reply = cx.take_reply();
+            ask_sender.send(()).unwrap();
+            std::future::pending::<()>().await;
+        };
+    nodes[1].spawn_with("/user/a", ask_sender, never_replies).unwrap();
     nodes[1].group("g").join("/user/a").unwrap();
     let group = nodes[0].group("g").repeat_lost_asks();
     within("the member", group.when_members(1)).await.unwrap();
     let asking = tokio::spawn(async move { group.ask_any::<_, String>(&1_u32, LONG).await });
-    within("the ask", is_asked.recv()).await;
+    within("the ask", asks.recv()).await;
     nodes[0].spawn("/user/texts", async |_: Text, _: &mut Context| {}).unwrap();
     nodes[0].group("g").join("/user/texts").unwrap();
     nodes[1].shutdown(Duration::ZERO).await;
-    let lost = within("its end", asking).await.unwrap().unwrap_err();
-    assert!(lost.may_have_run(), "{lost}");
+    let error = within("its end", asking).await.unwrap().unwrap_err();
+    assert!(error.may_have_run(), "{error}");
 }
 
 #[tokio::test]
@@ -249,7 +252,7 @@ async fn roles_and_data_centres_narrow_a_group() {
     within("a member", second.cluster().when_up()).await.unwrap();
     let (one, other) = (worker(&first, "g", "a"), worker(&second, "g", "b"));
     let group = second.group("g");
-    has(&group, &[&one, &other]).await;
+    wait_for_members(&group, &[&one, &other]).await;
     assert_eq!(group.clone().role("web").members().len(), 2);
     assert_eq!(group.clone().role("web").role("gpu").members(), [one]);
     assert_eq!(group.clone().data_centre("north").members(), [other]);
@@ -262,20 +265,20 @@ async fn a_node_that_comes_back_brings_its_actors_and_no_others() {
     let third = join(&nodes[0]).await;
     let (address, path) = (third.address(), worker(&third, "g", "a"));
     let group = nodes[0].group("g");
-    has(&group, &[&path]).await;
+    wait_for_members(&group, &[&path]).await;
     drop(third);
-    let again =
+    let restarted =
         Net::Tcp.restart_with(&address, |builder| builder.seeds([nodes[0].address()])).await;
-    within("a member", again.cluster().when_up()).await.unwrap();
-    has(&group, &[]).await;
-    assert_eq!(worker(&again, "g", "a"), path);
-    has(&group, &[&path]).await;
-    assert_eq!(who(&group).await, path.to_string());
+    within("a member", restarted.cluster().when_up()).await.unwrap();
+    wait_for_members(&group, &[]).await;
+    assert_eq!(worker(&restarted, "g", "a"), path);
+    wait_for_members(&group, &[&path]).await;
+    assert_eq!(ask_path(&group).await, path.to_string());
     // After being downed, the node rejoins and announces its group members again.
     nodes[1].cluster().down(&address).await.unwrap();
-    has(&group, &[]).await;
-    has(&group, &[&path]).await;
-    assert_eq!(who(&group).await, path.to_string());
+    wait_for_members(&group, &[]).await;
+    wait_for_members(&group, &[&path]).await;
+    assert_eq!(ask_path(&group).await, path.to_string());
 }
 
 #[tokio::test]
@@ -284,8 +287,8 @@ async fn wrong_use_has_its_own_answer() {
     let group = nodes[0].group("g");
     let elsewhere = worker(&nodes[1], "other", "a");
     assert_eq!(group.join(&elsewhere).unwrap_err(), GroupError::NotLocal { path: elsewhere });
-    let nobody: ActorPath = "/user/nobody".parse().unwrap();
-    assert_eq!(group.join(&nobody).unwrap_err(), GroupError::NotRegistered { path: nobody });
+    let unknown: ActorPath = "/user/nobody".parse().unwrap();
+    assert_eq!(group.join(&unknown).unwrap_err(), GroupError::NotRegistered { path: unknown });
     assert!(matches!(group.join("user"), Err(GroupError::Path(_))));
     worker(&nodes[0], "x", "a");
     for (name, length) in [(String::new(), 0), ("x".repeat(513), 513)] {
@@ -297,11 +300,11 @@ async fn wrong_use_has_its_own_answer() {
     assert_eq!(group.tell_any(&1_u32), Err(empty.clone()));
     assert_eq!(group.tell_by("k", &1_u32), Err(empty));
     assert_eq!(group.tell_all(&1_u32), Ok(0));
-    let asked = group.ask_any::<_, Doubled>(&1_u32, LONG).await;
-    assert_eq!(asked, Err(AskAnyError::Empty { group: name, only }));
-    let narrow = nodes[0].group("x").role("gpu").role("new").tell_any(&1_u32).unwrap_err();
+    let result = group.ask_any::<_, Doubled>(&1_u32, LONG).await;
+    assert_eq!(result, Err(AskAnyError::Empty { group: name, only }));
+    let error = nodes[0].group("x").role("gpu").role("new").tell_any(&1_u32).unwrap_err();
     let expected = "nobody is in the group `x` with the role `gpu` and the role `new`";
-    assert_eq!(narrow.to_string(), expected);
+    assert_eq!(error.to_string(), expected);
     // If every member refuses the ask, the error carries the reason.
     let refused = nodes[0].group("x").ask_any::<_, Doubled>(&Text(String::new()), LONG).await;
     assert_eq!(refused, Err(AskAnyError::Ask(AskError::Failed(Reason::NotAccepted))));
@@ -315,21 +318,22 @@ async fn wrong_use_has_its_own_answer() {
 #[tokio::test]
 async fn a_node_sets_right_whatever_another_one_says_of_its_actors_however_much_that_is() {
     // Exceeds the number of changed entries that the group service records between two polls.
-    const GHOSTS: usize = 20_000;
+    const FORGED_ENTRIES: usize = 20_000;
     let nodes = cluster(2).await;
     let group = nodes[0].group("ghosts");
-    let own = nodes[0].unique_address();
-    let seated = (own.uid().get(), Some(7_u64));
-    let seated = bincode::serde::encode_to_vec(seated, bincode::config::standard()).unwrap();
-    let entry = |ghost| {
-        let content = (0_u8, "bincode:tellwire.v1.Seated", &seated);
-        ("\0group/ghosts", format!("{}/user/{ghost}", own.address()), 1_u64, content)
+    let address = nodes[0].unique_address();
+    let membership = (address.uid().get(), Some(7_u64));
+    let membership =
+        bincode::serde::encode_to_vec(membership, bincode::config::standard()).unwrap();
+    let entry = |number| {
+        let content = (0_u8, "bincode:tellwire.v1.Seated", &membership);
+        ("\0group/ghosts", format!("{}/user/{number}", address.address()), 1_u64, content)
     };
-    let news = (0_u8, (0..GHOSTS).map(entry).collect::<Vec<_>>());
-    let haunted = group.clone();
-    let haunted = tokio::spawn(async move { haunted.when_members(1).await.map(|_| ()) });
-    let said = ask_service((&nodes[1], &nodes[0]), ("state", "State"), &news, LONG).await;
-    assert_eq!(said, Err(AskError::Failed(Reason::NoReply)), "it is told, and not asked");
-    assert_eq!(within("a ghost", haunted).await.unwrap(), Ok(()));
+    let update = (0_u8, (0..FORGED_ENTRIES).map(entry).collect::<Vec<_>>());
+    let observer = group.clone();
+    let observer = tokio::spawn(async move { observer.when_members(1).await.map(|_| ()) });
+    let result = ask_service((&nodes[1], &nodes[0]), ("state", "State"), &update, LONG).await;
+    assert_eq!(result, Err(AskError::Failed(Reason::NoReply)), "it is told, and not asked");
+    assert_eq!(within("a ghost", observer).await.unwrap(), Ok(()));
     until("the ghosts to be gone", || group.members().is_empty()).await;
 }

@@ -92,8 +92,8 @@ async fn a_node_without_a_limit_of_handshakes_hears_its_peers() {
     let bob = Node::builder("Handles").transport(net).listen("mem://bob:1").start().await.unwrap();
     let mut letters = ada.dead_letters();
     bob.resolve(ada.path("/user/nobody").unwrap()).unwrap().tell(&Ping).unwrap();
-    let heard = tokio::time::timeout(std::time::Duration::from_secs(10), letters.next()).await;
-    assert!(matches!(heard, Ok(Some(Observed::Item(_)))), "{heard:?}");
+    let received = tokio::time::timeout(std::time::Duration::from_secs(10), letters.next()).await;
+    assert!(matches!(received, Ok(Some(Observed::Item(_)))), "{received:?}");
 }
 
 #[tokio::test]

@@ -19,9 +19,9 @@ use crate::common::{LONG, Net, until, within};
 use crate::state::{cluster, join};
 use crate::store;
 use crate::store_fixtures::on_each_store;
-use crate::watch::spell_end;
+use crate::watch::encode_terminated;
 
-type Heard = mpsc::UnboundedSender<u64>;
+type RecordSender = mpsc::UnboundedSender<u64>;
 
 async fn node() -> Node {
     Net::Tcp.builder().start().await.unwrap()
@@ -29,13 +29,17 @@ async fn node() -> Node {
 
 /// Starts an actor that forwards each received number to the returned channel.
 fn listener(node: &Node) -> (RemoteRef, mpsc::UnboundedReceiver<u64>) {
-    let (heard, inbox) = mpsc::unbounded_channel();
-    let pass_on = async |heard: &mut Heard, number: u64, _: &mut Context| heard.send(number);
-    let actor = node.spawn_with("/user/listener", heard, pass_on).unwrap();
+    let (sender, inbox) = mpsc::unbounded_channel();
+    let forward =
+        async |sender: &mut RecordSender, number: u64, _: &mut Context| sender.send(number);
+    let actor = node.spawn_with("/user/listener", sender, forward).unwrap();
     (node.resolve(actor.path().clone()).unwrap(), inbox)
 }
 
-async fn hears(inbox: &mut mpsc::UnboundedReceiver<u64>, numbers: std::ops::RangeInclusive<u64>) {
+async fn expect_records(
+    inbox: &mut mpsc::UnboundedReceiver<u64>,
+    numbers: std::ops::RangeInclusive<u64>,
+) {
     for number in numbers {
         assert_eq!(within("a record", inbox.recv()).await, Some(number));
     }
@@ -47,14 +51,14 @@ async fn a_journal_may_have_messages_that_are_made_of_others() {
         let (here, there) = (node().await, node().await);
         here.journal::<Option<u64>>("sums", &store).unwrap().append(&Some(7)).await.unwrap();
         let sums = here.journal::<Option<u64>>("sums", &store).unwrap();
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let pass_on = async |heard: &mut Heard, sum: Option<u64>, _: &mut Context| {
-            heard.send(sum.unwrap_or_default())
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let forward = async |sender: &mut RecordSender, sum: Option<u64>, _: &mut Context| {
+            sender.send(sum.unwrap_or_default())
         };
-        let listener = there.spawn_with("/user/listener", heard, pass_on).unwrap();
+        let listener = there.spawn_with("/user/listener", sender, forward).unwrap();
         let listener = here.resolve(listener.path().clone()).unwrap();
         let _follower = sums.follow(&listener).start().unwrap();
-        hears(&mut inbox, 7..=7).await;
+        expect_records(&mut inbox, 7..=7).await;
     })
     .await;
 }
@@ -69,20 +73,20 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
         let (listener, mut inbox) = listener(&there);
         let listener = here.resolve(listener.path().clone()).unwrap();
         let follower = numbers.follow(&listener).start().unwrap();
-        hears(&mut inbox, 1..=5_000).await;
+        expect_records(&mut inbox, 1..=5_000).await;
         for number in 5_001..=5_100 {
             assert_eq!(numbers.append(&number).await, Ok(number));
         }
-        hears(&mut inbox, 5_001..=5_100).await;
+        expect_records(&mut inbox, 5_001..=5_100).await;
         assert!(within("the last one", follower.when_confirmed(5_100)).await);
         // A stopped follower resumes from its offset.
         follower.stop();
         numbers.append(&5_101).await.unwrap();
-        let again = numbers.follow(&listener).start().unwrap();
-        hears(&mut inbox, 5_101..=5_101).await;
-        assert!(within("it", again.when_confirmed(5_101)).await);
+        let resumed = numbers.follow(&listener).start().unwrap();
+        expect_records(&mut inbox, 5_101..=5_101).await;
+        assert!(within("it", resumed.when_confirmed(5_101)).await);
         assert!(inbox.try_recv().is_err());
-        assert_eq!((follower.trouble(), again.trouble()), (None, None));
+        assert_eq!((follower.trouble(), resumed.trouble()), (None, None));
     })
     .await;
 }
@@ -93,14 +97,14 @@ async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
     const FAST: u64 = 2_500;
     on_each_store(async |store| {
         let node = node().await;
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let actor = async |heard: &mut Heard, number: u64, _: &mut Context| {
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let actor = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
             if number > FAST {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            heard.send(number)
+            sender.send(number)
         };
-        let actor = node.spawn_with("/user/slow", heard, actor).unwrap();
+        let actor = node.spawn_with("/user/slow", sender, actor).unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&(1..=5_000).collect::<Vec<_>>()).await.unwrap();
         let follower =
@@ -119,12 +123,12 @@ async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
 async fn a_record_that_fails_is_tried_again_and_then_set_aside() {
     on_each_store(async |store| {
         let node = node().await;
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let actor = async |heard: &mut Heard, number: u64, _: &mut Context| {
-            heard.send(number).unwrap();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let actor = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
+            sender.send(number).unwrap();
             if number == 2 { Err("two is too much") } else { Ok(()) }
         };
-        let actor = node.spawn_with("/user/picky", heard, actor).unwrap();
+        let actor = node.spawn_with("/user/picky", sender, actor).unwrap();
         let actor = node.resolve(actor.path().clone()).unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2, 3]).await.unwrap();
@@ -146,21 +150,21 @@ async fn a_record_that_fails_is_tried_again_and_then_set_aside() {
 async fn a_record_can_be_confirmed_by_hand_and_the_next_one_waits() {
     on_each_store(async |store| {
         let node = node().await;
-        let taken = Arc::new(Mutex::new(VecDeque::<(u64, ReplyTo)>::new()));
-        let take = async |taken: &mut Arc<Mutex<VecDeque<_>>>, number: u64, cx: &mut Context| {
+        let pending = Arc::new(Mutex::new(VecDeque::<(u64, ReplyTo)>::new()));
+        let take = async |pending: &mut Arc<Mutex<VecDeque<_>>>, number: u64, cx: &mut Context| {
             assert!(!cx.is_ask());
-            taken.lock().unwrap().push_back((number, cx.take_reply().unwrap()));
+            pending.lock().unwrap().push_back((number, cx.take_reply().unwrap()));
         };
-        let actor = node.spawn_with("/user/slow", Arc::clone(&taken), take).unwrap();
+        let actor = node.spawn_with("/user/slow", Arc::clone(&pending), take).unwrap();
         let actor = node.resolve(actor.path().clone()).unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2]).await.unwrap();
         let follower = numbers.follow(&actor).start().unwrap();
         for expected in 1..=2 {
-            until("a record", || !taken.lock().unwrap().is_empty()).await;
+            until("a record", || !pending.lock().unwrap().is_empty()).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let (number, record) = taken.lock().unwrap().pop_front().unwrap();
-            assert_eq!((number, taken.lock().unwrap().len()), (expected, 0));
+            let (number, record) = pending.lock().unwrap().pop_front().unwrap();
+            assert_eq!((number, pending.lock().unwrap().len()), (expected, 0));
             record.confirm();
         }
         assert!(within("both", follower.when_confirmed(2)).await);
@@ -173,17 +177,17 @@ struct Ledger {
     store: Store,
     entries: Journal<u64>,
     /// Reports each received record, and whether the transaction was committed now or earlier.
-    heard: mpsc::UnboundedSender<(u64, Committed)>,
+    sender: mpsc::UnboundedSender<(u64, Committed)>,
 }
 
 /// A fixture for a journal's node and its follower's node, with the store files of both.
-struct Ends {
+struct LedgerFixture {
     folder: tempfile::TempDir,
-    heard: mpsc::UnboundedSender<(u64, Committed)>,
+    sender: mpsc::UnboundedSender<(u64, Committed)>,
     port: u16,
 }
 
-impl Ends {
+impl LedgerFixture {
     async fn open(&self, name: &str) -> Store {
         store::open(self.folder.path().join(name)).await
     }
@@ -199,11 +203,11 @@ impl Ends {
         let node = builder.start().await.unwrap();
         self.port = node.listens_on().port();
         let entries = node.journal("entries", &store).unwrap();
-        let ledger = Ledger { store, entries: entries.clone(), heard: self.heard.clone() };
+        let ledger = Ledger { store, entries: entries.clone(), sender: self.sender.clone() };
         let enter = async |ledger: &mut Ledger, number: u64, cx: &mut Context| {
             let entry = ledger.store.transaction().append(&ledger.entries, &number)?.handled(cx);
             let committed = entry.commit().await?;
-            ledger.heard.send((number, committed)).unwrap();
+            ledger.sender.send((number, committed)).unwrap();
             if (number, committed) == (3, Committed::Now) {
                 // Hang, so that the crash happens after the commit but before the confirmation.
                 std::future::pending::<()>().await;
@@ -230,26 +234,26 @@ impl Ends {
 #[tokio::test]
 async fn after_crashes_of_both_sides_a_transaction_is_not_done_again() {
     for positions in [false, true] {
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let mut ends = Ends { folder: tempfile::tempdir().unwrap(), heard, port: 0 };
-        let ledger = ends.ledger(positions).await;
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+        let ledger = fixture.ledger(positions).await;
         for number in 1..=3 {
-            let _here = ends.write(number).await;
+            let _here = fixture.write(number).await;
             while within("a record", inbox.recv()).await != Some((number, Committed::Now)) {}
         }
         drop(ledger);
-        let (_there, entries) = ends.ledger(positions).await;
-        let (_here, follower) = ends.write(4).await;
+        let (_there, entries) = fixture.ledger(positions).await;
+        let (_here, follower) = fixture.write(4).await;
         assert!(within("all", follower.when_confirmed(4)).await);
-        let mut again = Vec::new();
+        let mut deliveries = Vec::new();
         while let Ok(next) = inbox.try_recv() {
-            again.push(next);
+            deliveries.push(next);
         }
-        assert_eq!(again.pop(), Some((4, Committed::Now)));
-        assert_eq!(again.last(), if positions { None } else { Some(&(3, Committed::Before)) });
+        assert_eq!(deliveries.pop(), Some((4, Committed::Now)));
+        assert_eq!(deliveries.last(), if positions { None } else { Some(&(3, Committed::Before)) });
         let mut records = entries.records(1);
         for expected in 1..=4 {
-            assert_eq!(records.next().await.unwrap().map(|it| it.message), Some(expected));
+            assert_eq!(records.next().await.unwrap().map(|record| record.message), Some(expected));
         }
         assert_eq!(records.next().await, Ok(None));
     }
@@ -257,43 +261,45 @@ async fn after_crashes_of_both_sides_a_transaction_is_not_done_again() {
 
 #[tokio::test]
 async fn a_journal_that_was_restored_from_a_backup_goes_on() {
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let mut ends = Ends { folder: tempfile::tempdir().unwrap(), heard, port: 0 };
-    let _ledger = ends.ledger(true).await;
-    let (file, backup) = (ends.folder.path().join("numbers"), ends.folder.path().join("backup"));
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+    let _ledger = fixture.ledger(true).await;
+    let (file, backup) =
+        (fixture.folder.path().join("numbers"), fixture.folder.path().join("backup"));
     for (number, from, to) in [(1, &file, &backup), (2, &backup, &file), (2, &file, &backup)] {
-        let (here, follower) = ends.write(number).await;
+        let (here, follower) = fixture.write(number).await;
         assert!(within("the record", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await, Some((number, Committed::Now)));
         drop((here, follower));
         // Wait until the store is closed before copying its file.
-        drop(ends.open("numbers").await);
+        drop(fixture.open("numbers").await);
         std::fs::copy(from, to).unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_follower_that_was_forgotten_gets_only_what_its_store_does_not_know() {
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let mut ends = Ends { folder: tempfile::tempdir().unwrap(), heard, port: 0 };
-    let (file, backup) = (ends.folder.path().join("ledger"), ends.folder.path().join("backup"));
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+    let (file, backup) =
+        (fixture.folder.path().join("ledger"), fixture.folder.path().join("backup"));
     for (number, from, to) in [(1, &file, &backup), (2, &backup, &file)] {
-        let ledger = ends.ledger(true).await;
-        let (here, follower) = ends.write(number).await;
+        let ledger = fixture.ledger(true).await;
+        let (here, follower) = fixture.write(number).await;
         assert!(within("the record", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await, Some((number, Committed::Now)));
         let name = follower.name().to_owned();
         drop((ledger, here, follower));
-        drop(ends.open("ledger").await);
+        drop(fixture.open("ledger").await);
         std::fs::copy(from, to).unwrap();
         if number == 2 {
             let here = node().await;
-            let numbers = here.journal::<u64>("numbers", &ends.open("numbers").await).unwrap();
+            let numbers = here.journal::<u64>("numbers", &fixture.open("numbers").await).unwrap();
             numbers.forget(&name).await.unwrap();
         }
     }
-    let _ledger = ends.ledger(true).await;
-    let _here = ends.write(3).await;
+    let _ledger = fixture.ledger(true).await;
+    let _here = fixture.write(3).await;
     for number in 2..=3 {
         assert_eq!(within("it", inbox.recv()).await, Some((number, Committed::Now)));
     }
@@ -309,19 +315,19 @@ async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_fo
         let listener = here.resolve(listener.path().clone()).unwrap();
         let mut follower = numbers.follow(&listener).start().unwrap();
         for _ in 0..2 {
-            hears(&mut inbox, 1..=3).await;
+            expect_records(&mut inbox, 1..=3).await;
             assert!(within("the last one", follower.when_confirmed(3)).await);
             assert_eq!(numbers.forget(follower.name()).await, Ok(true));
             follower = numbers.follow(&listener).start().unwrap();
         }
-        hears(&mut inbox, 1..=3).await;
+        expect_records(&mut inbox, 1..=3).await;
         assert!(within("the last one", follower.when_confirmed(3)).await);
         // Without `forget`, the follower resumes from its offset.
         follower.stop();
         let follower = numbers.follow(&listener).start().unwrap();
         numbers.append(&4).await.unwrap();
         assert!(within("the next one", follower.when_confirmed(4)).await);
-        hears(&mut inbox, 4..=4).await;
+        expect_records(&mut inbox, 4..=4).await;
     })
     .await;
 }
@@ -362,14 +368,14 @@ async fn a_group_shares_the_records_and_gets_those_that_a_dead_member_had() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
         let workers = node.group("workers");
         for worker in 0..2_u64 {
             let work =
-                async |(worker, heard): &mut (u64, mpsc::UnboundedSender<_>),
+                async |(worker, sender): &mut (u64, mpsc::UnboundedSender<_>),
                        number: u64,
-                       _: &mut Context| { heard.send((*worker, number)) };
-            let actor = node.spawn_with(format!("/user/{worker}"), (worker, heard.clone()), work);
+                       _: &mut Context| { sender.send((*worker, number)) };
+            let actor = node.spawn_with(format!("/user/{worker}"), (worker, sender.clone()), work);
             workers.join(actor.unwrap().path().clone()).unwrap();
         }
         let (mailbox, mut dying) = mpsc::channel::<Delivery<u64>>(8);
@@ -403,18 +409,18 @@ async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again(
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
         let workers = node.group("workers");
         for worker in 0..2 {
-            let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+            let work = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
                 if number <= 4 {
                     Err("it is a bad one")
                 } else {
-                    heard.send(number).unwrap();
+                    sender.send(number).unwrap();
                     Ok(())
                 }
             };
-            let actor = node.spawn_with(format!("/user/{worker}"), heard.clone(), work).unwrap();
+            let actor = node.spawn_with(format!("/user/{worker}"), sender.clone(), work).unwrap();
             workers.join(actor.path().clone()).unwrap();
         }
         numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
@@ -423,8 +429,8 @@ async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again(
         while handled.len() < 96 {
             assert!(handled.insert(within("a good one", inbox.recv()).await.unwrap()));
         }
-        let trouble = follower.trouble().unwrap();
-        assert!(trouble.contains(": it is a bad one ("), "{trouble}");
+        let error = follower.trouble().unwrap();
+        assert!(error.contains(": it is a bad one ("), "{error}");
         assert_eq!(follower.confirmed(), 0);
     })
     .await;
@@ -434,14 +440,14 @@ async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again(
 async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
     on_each_store(async |store| {
         let node = node().await;
-        let (workers, (heard, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
+        let (workers, (sender, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
         // Failing workers sort before and after the healthy worker, so the test does not depend on
         // which worker is offered records first.
-        for sick in ["/user/a", "/user/c"] {
-            node.spawn(sick, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
-            workers.join(sick).unwrap();
+        for path in ["/user/a", "/user/c"] {
+            node.spawn(path, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
+            workers.join(path).unwrap();
         }
-        slow_worker(&node, "/user/b", &heard);
+        slow_worker(&node, "/user/b", &sender);
         workers.join("/user/b").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         let follower = numbers.share(&workers).tries(3).start().unwrap();
@@ -456,10 +462,10 @@ async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
 
 #[tokio::test(start_paused = true)]
 async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one() {
-    for (sick, tries) in [(2, 2), (3, 3), (4, 10)] {
+    for (failing, attempts) in [(2, 2), (3, 3), (4, 10)] {
         let node = node().await;
         let workers = node.group("workers");
-        for path in (0..sick).map(|number| format!("/user/sick{number}")) {
+        for path in (0..failing).map(|number| format!("/user/sick{number}")) {
             node.spawn(&*path, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
             workers.join(&*path).unwrap();
         }
@@ -467,7 +473,7 @@ async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one(
             async |_: u64, _: &mut Context| tokio::time::sleep(Duration::from_millis(100)).await;
         workers.join(node.spawn("/user/sound", work).unwrap().path().clone()).unwrap();
         let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-        let follower = numbers.share(&workers).tries(tries).start().unwrap();
+        let follower = numbers.share(&workers).tries(attempts).start().unwrap();
         for number in 1..=100 {
             numbers.append(&number).await.unwrap();
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -475,29 +481,32 @@ async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one(
         assert!(follower.when_confirmed(100).await);
         // A worker is known to be failing only after its first failure, so the first few records
         // may be parked.
-        let aside = numbers.set_aside().await.unwrap();
-        assert!(aside.iter().all(|it| it.number < sick), "{sick} sick ones: {aside:?}");
+        let parked = numbers.set_aside().await.unwrap();
+        assert!(
+            parked.iter().all(|record| record.number < failing),
+            "{failing} sick ones: {parked:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_says_so() {
     let folder = tempfile::tempdir().unwrap();
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let is_mended = Arc::new(AtomicBool::new(false));
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let is_fixed = Arc::new(AtomicBool::new(false));
     let start = async || {
         let (node, store) = (node().await, store::open(folder.path().join("store")).await);
-        let work = async |(heard, is_mended): &mut (Heard, Arc<AtomicBool>),
+        let work = async |(sender, is_fixed): &mut (RecordSender, Arc<AtomicBool>),
                           number: u64,
                           _: &mut Context| {
-            if number % 2 == 0 && !is_mended.load(Ordering::Relaxed) {
+            if number % 2 == 0 && !is_fixed.load(Ordering::Relaxed) {
                 Err("even")
             } else {
-                heard.send(number).unwrap();
+                sender.send(number).unwrap();
                 Ok(())
             }
         };
-        let worker = (heard.clone(), Arc::clone(&is_mended));
+        let worker = (sender.clone(), Arc::clone(&is_fixed));
         node.spawn_with("/user/worker", worker, work).unwrap();
         node.group("workers").join("/user/worker").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -512,16 +521,18 @@ async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_
     drop((node, numbers, follower));
 
     let (_node, numbers, follower) = start().await;
-    let aside = numbers.set_aside().await.unwrap();
-    let said = |it: &SetAside<u64>| (it.follower.clone(), it.number, it.message, it.why.clone());
-    let of = |number| ("group workers".to_owned(), number, Some(number), "even".to_owned());
-    assert_eq!(aside.iter().map(said).collect::<Vec<_>>(), [of(2), of(4)]);
+    let parked = numbers.set_aside().await.unwrap();
+    let summary = |record: &SetAside<u64>| {
+        (record.follower.clone(), record.number, record.message, record.why.clone())
+    };
+    let expected = |number| ("group workers".to_owned(), number, Some(number), "even".to_owned());
+    assert_eq!(parked.iter().map(summary).collect::<Vec<_>>(), [expected(2), expected(4)]);
     assert_eq!(numbers.try_again("nobody", ..).await, Ok(0));
     // The retry fails, and the record is parked again.
     assert_eq!(numbers.try_again(follower.name(), 3..).await, Ok(1));
-    let time = aside[1].time;
+    let time = parked[1].time;
     until_async(async || numbers.set_aside().await.unwrap()[1].time > time).await;
-    is_mended.store(true, Ordering::Relaxed);
+    is_fixed.store(true, Ordering::Relaxed);
     assert_eq!(numbers.try_again(follower.name(), ..).await, Ok(2));
     assert_eq!(within("the first", inbox.recv()).await, Some(2));
     assert_eq!(within("the second", inbox.recv()).await, Some(4));
@@ -532,34 +543,34 @@ async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_
 }
 
 /// Polls an asynchronous condition until the condition is true.
-async fn until_async(is_so: impl AsyncFn() -> bool) {
-    let looking = async {
-        while !is_so().await {
+async fn until_async(condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within("it to be so", looking).await;
+    within("it to be so", polling).await;
 }
 
 #[tokio::test]
 async fn an_actor_gets_again_what_it_alone_has_failed_with() {
     on_each_store(async |store| {
         let node = node().await;
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
-            heard.send(number).unwrap();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let work = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
+            sender.send(number).unwrap();
             if number == 1 { Err("one") } else { Ok(()) }
         };
-        node.spawn_with("/user/worker", heard, work).unwrap();
+        node.spawn_with("/user/worker", sender, work).unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2]).await.unwrap();
         let worker = node.resolve("/user/worker").unwrap();
         let follower = numbers.follow(&worker).tries(1).start().unwrap();
         assert!(within("both", follower.when_confirmed(2)).await);
-        hears(&mut inbox, 1..=2).await;
+        expect_records(&mut inbox, 1..=2).await;
         let time = numbers.set_aside().await.unwrap()[0].time;
         assert_eq!(numbers.try_again(follower.name(), 1..=1).await, Ok(1));
-        hears(&mut inbox, 1..=1).await;
+        expect_records(&mut inbox, 1..=1).await;
         // The retry has failed, so the record is parked again.
         until_async(async || numbers.set_aside().await.unwrap()[0].time > time).await;
         assert_eq!(numbers.discard(follower.name(), ..).await, Ok(1));
@@ -572,16 +583,16 @@ async fn an_actor_gets_again_what_it_alone_has_failed_with() {
 async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
     on_each_store(async |store| {
         let node = node().await;
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let work = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
             if number == 1 {
                 Err("one")
             } else {
-                heard.send(number).unwrap();
+                sender.send(number).unwrap();
                 Ok(())
             }
         };
-        node.spawn_with("/user/worker", heard, work).unwrap();
+        node.spawn_with("/user/worker", sender, work).unwrap();
         let workers = node.group("workers");
         workers.join("/user/worker").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -590,7 +601,7 @@ async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
             let all: Vec<_> = (numbers.last().unwrap() + 1..=last).collect();
             numbers.append_all(&all).await.unwrap();
             let follower = numbers.share(&workers).start().unwrap();
-            hears(&mut inbox, expected..=last).await;
+            expect_records(&mut inbox, expected..=last).await;
             expected = last + 1;
             // Wait until the follower has processed the last confirmation before stopping the
             // follower.
@@ -610,7 +621,7 @@ async fn append_next(numbers: &Journal<u64>, count: u64) -> Result<u64, JournalE
 
 /// Shuts a node down while records of its journal are being handled and new records are being
 /// appended.
-async fn shut_down_amid(node: Node, numbers: Journal<u64>) {
+async fn shut_down_under_load(node: Node, numbers: Journal<u64>) {
     let appending = tokio::spawn(async move {
         while append_next(&numbers, 1).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -623,21 +634,21 @@ async fn shut_down_amid(node: Node, numbers: Journal<u64>) {
 }
 
 /// Starts an actor that takes 15 ms per record.
-fn slow_worker(node: &Node, path: &str, heard: &Heard) {
-    let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+fn slow_worker(node: &Node, path: &str, sender: &RecordSender) {
+    let work = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
         tokio::time::sleep(Duration::from_millis(15)).await;
-        heard.send(number)
+        sender.send(number)
     };
-    node.spawn_with(path, heard.clone(), work).unwrap();
+    node.spawn_with(path, sender.clone(), work).unwrap();
 }
 
 #[tokio::test]
 async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
     on_each_store(async |store| {
         let there = cluster(1).await.remove(0);
-        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
         for path in ["/user/a", "/user/b", "/user/c"] {
-            slow_worker(&there, path, &heard);
+            slow_worker(&there, path, &sender);
             there.group("workers").join(path).unwrap();
         }
         let mut handled = Vec::new();
@@ -654,7 +665,7 @@ async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
             for _ in 0..20 {
                 handled.push(within("a record", inbox.recv()).await.unwrap());
             }
-            shut_down_amid(here, numbers).await;
+            shut_down_under_load(here, numbers).await;
         }
         let (_here, numbers, follower) = start().await;
         let last = numbers.last().unwrap();
@@ -663,8 +674,8 @@ async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
             handled.push(number);
         }
         handled.sort_unstable();
-        let again: Vec<_> = handled.windows(2).filter(|two| two[0] == two[1]).collect();
-        assert!(again.is_empty(), "{again:?}");
+        let duplicates: Vec<_> = handled.windows(2).filter(|pair| pair[0] == pair[1]).collect();
+        assert!(duplicates.is_empty(), "{duplicates:?}");
         assert_eq!(handled, (1..=last).collect::<Vec<_>>());
     })
     .await;
@@ -674,11 +685,12 @@ async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
 async fn only_what_a_member_has_at_the_deadline_comes_again_after_a_stop_of_the_journal() {
     on_each_store(async |store| {
         let there = cluster(1).await.remove(0);
-        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let (sender, mut inbox) = mpsc::unbounded_channel();
         let (mailbox, mut stuck) = mpsc::channel::<Delivery<u64>>(8);
         there.register::<u64, _>("/user/stuck", mailbox).unwrap();
-        let pass_on = async |heard: &mut Heard, number: u64, _: &mut Context| heard.send(number);
-        there.spawn_with("/user/listener", heard, pass_on).unwrap();
+        let forward =
+            async |sender: &mut RecordSender, number: u64, _: &mut Context| sender.send(number);
+        there.spawn_with("/user/listener", sender, forward).unwrap();
         let workers = there.group("workers");
         workers.join("/user/stuck").unwrap();
         workers.join("/user/listener").unwrap();
@@ -710,21 +722,21 @@ async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
     const FAST: u64 = 4_000;
     on_each_store(async |store| {
         let there = node().await;
-        let (heard, mut inbox) = mpsc::unbounded_channel();
-        let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+        let (sender, mut inbox) = mpsc::unbounded_channel();
+        let work = async |sender: &mut RecordSender, number: u64, _: &mut Context| {
             if number > FAST {
                 tokio::time::sleep(Duration::from_millis(15)).await;
             }
-            heard.send(number)
+            sender.send(number)
         };
-        there.spawn_with("/user/slow", heard, work).unwrap();
+        there.spawn_with("/user/slow", sender, work).unwrap();
         let path = there.path("/user/slow").unwrap();
         let here = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         append_next(&numbers, 20_000).await.unwrap();
         let _follower = numbers.follow(&here.resolve(path.clone()).unwrap()).start().unwrap();
-        hears(&mut inbox, 1..=FAST + 3).await;
-        shut_down_amid(here, numbers).await;
+        expect_records(&mut inbox, 1..=FAST + 3).await;
+        shut_down_under_load(here, numbers).await;
         let mut last = FAST + 3;
         while let Ok(number) = inbox.try_recv() {
             last = number;
@@ -774,18 +786,18 @@ async fn a_follower_whose_program_has_ended_is_missed_in_the_words_of_the_system
         let numbers = here.journal::<u64>("numbers", &Store::in_memory()).unwrap();
         let follower = numbers.follow(&listener).start().unwrap();
         numbers.append(&1).await.unwrap();
-        hears(&mut inbox, 1..=1).await;
+        expect_records(&mut inbox, 1..=1).await;
         there.shutdown(LONG).await;
         numbers.append(&2).await.unwrap();
-        let trouble = || follower.trouble().unwrap_or_default();
-        until("the reason", || trouble().to_lowercase().contains("refused")).await;
-        assert!(trouble().starts_with("record 2: cannot reach tcp://"), "{}", trouble());
+        let last_error = || follower.trouble().unwrap_or_default();
+        until("the reason", || last_error().to_lowercase().contains("refused")).await;
+        assert!(last_error().starts_with("record 2: cannot reach tcp://"), "{}", last_error());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn journals_work_in_paused_time() {
-    const AN_HOUR: Duration = Duration::from_secs(3_600);
+    const ONE_HOUR: Duration = Duration::from_secs(3_600);
     let node = node().await;
     let folder = tempfile::tempdir().unwrap();
     let stores = [Store::in_memory(), Store::open(folder.path().join("store")).unwrap()];
@@ -794,10 +806,10 @@ async fn journals_work_in_paused_time() {
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         let follower = numbers.follow(&listener).start().unwrap();
         for number in 1..=100 {
-            let appended = tokio::time::timeout(AN_HOUR, numbers.append(&number)).await;
+            let appended = tokio::time::timeout(ONE_HOUR, numbers.append(&number)).await;
             assert_eq!(appended, Ok(Ok(number)));
-            assert_eq!(tokio::time::timeout(AN_HOUR, inbox.recv()).await, Ok(Some(number)));
-            let confirmed = tokio::time::timeout(AN_HOUR, follower.when_confirmed(number)).await;
+            assert_eq!(tokio::time::timeout(ONE_HOUR, inbox.recv()).await, Ok(Some(number)));
+            let confirmed = tokio::time::timeout(ONE_HOUR, follower.when_confirmed(number)).await;
             assert_eq!(confirmed, Ok(true));
         }
     }
@@ -820,13 +832,13 @@ async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
     assert_eq!(follower.trouble(), None);
     numbers.append(&101).await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let why = "its actor has had it for more than 10 s";
-    assert_eq!(follower.trouble(), Some(format!("record 100: {why}")));
+    let reason = "its actor has had it for more than 10 s";
+    assert_eq!(follower.trouble(), Some(format!("record 100: {reason}")));
     tokio::time::sleep(Duration::from_secs(30)).await;
     let lines = log.lines_with(Code::JournalFollowerStalled);
     let [line] = &lines[..] else { panic!("{}", log.text()) };
     assert!(
-        ["subject=numbers ", "/user/printer", why].iter().all(|part| line.contains(part)),
+        ["subject=numbers ", "/user/printer", reason].iter().all(|part| line.contains(part)),
         "{line}"
     );
 }
@@ -849,8 +861,8 @@ async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() 
     // The error also remains after the journal has repeated its ask.
     for minute in 6..30 {
         for follower in &followers {
-            let trouble = follower.trouble().unwrap_or_default();
-            assert!(trouble.starts_with("record 1: "), "minute {minute}: {trouble}");
+            let error = follower.trouble().unwrap_or_default();
+            assert!(error.starts_with("record 1: "), "minute {minute}: {error}");
         }
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
@@ -859,18 +871,19 @@ async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() 
 #[tokio::test(start_paused = true)]
 async fn a_database_that_is_away_for_half_an_hour_costs_no_record() {
     let node = node().await;
-    let began = tokio::time::Instant::now();
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let work =
-        async |(heard, began): &mut (Heard, tokio::time::Instant), number: u64, _: &mut Context| {
-            if began.elapsed() < Duration::from_secs(1_800) {
-                Err("no database")
-            } else {
-                heard.send(number).unwrap();
-                Ok(())
-            }
-        };
-    let actor = node.spawn_with("/user/worker", (heard, began), work).unwrap();
+    let start = tokio::time::Instant::now();
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let work = async |(sender, start): &mut (RecordSender, tokio::time::Instant),
+                      number: u64,
+                      _: &mut Context| {
+        if start.elapsed() < Duration::from_secs(1_800) {
+            Err("no database")
+        } else {
+            sender.send(number).unwrap();
+            Ok(())
+        }
+    };
+    let actor = node.spawn_with("/user/worker", (sender, start), work).unwrap();
     node.group("workers").join(actor.path().clone()).unwrap();
     let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     numbers.append_all(&(1..=10).collect::<Vec<_>>()).await.unwrap();
@@ -898,8 +911,8 @@ async fn wrong_use_has_its_own_answer() {
     assert_eq!(Store::open(&path).err(), Some(StoreError::InUse { path: path.clone() }));
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     let other = node.journal::<String>("numbers", &store).err().unwrap();
-    let wanted = "the journal `numbers` has messages of another type than `tellwire.v1.String`";
-    assert_eq!(other.to_string(), wanted);
+    let expected = "the journal `numbers` has messages of another type than `tellwire.v1.String`";
+    assert_eq!(other.to_string(), expected);
     assert_eq!(node.journal::<u64>("", &store).err(), Some(JournalError::Name { length: 0 }));
 
     numbers.append(&1).await.unwrap();
@@ -925,21 +938,21 @@ async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
         let (here, there) = (node().await, node().await);
         here.cluster().join([there.address()]).await.unwrap();
         within("a member", here.cluster().when_up()).await.unwrap();
-        let (mailbox, mut taken) = mpsc::channel::<Delivery<u64>>(8);
+        let (mailbox, mut inbox) = mpsc::channel::<Delivery<u64>>(8);
         let actor = there.registration("/user/members").accept::<u64, _>(mailbox);
         let path = actor.only_from(Peers::Members).register().unwrap();
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2]).await.unwrap();
         let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-        let first = within("a record", taken.recv()).await.unwrap();
+        let first = within("a record", inbox.recv()).await.unwrap();
         within("it to be out", here.cluster().leave()).await.unwrap();
         until("the other to know", || there.cluster().members().len() == 1).await;
         // The second record arrived in the same batch as the first, before the node left.
         first.envelope.reply.unwrap().confirm();
         until("the reason", || follower.trouble().is_some()).await;
-        let why = "record 2: it takes messages of members only";
-        assert_eq!((follower.trouble().as_deref(), follower.confirmed()), (Some(why), 1));
-        assert!(taken.try_recv().is_err());
+        let reason = "record 2: it takes messages of members only";
+        assert_eq!((follower.trouble().as_deref(), follower.confirmed()), (Some(reason), 1));
+        assert!(inbox.try_recv().is_err());
     })
     .await;
 }
@@ -948,21 +961,21 @@ async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
 async fn no_journal_of_another_node_tells_an_actor_of_an_end() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
-        let (mailbox, mut taken) = mpsc::channel::<Delivery<Terminated>>(8);
+        let (mailbox, mut inbox) = mpsc::channel::<Delivery<Terminated>>(8);
         let path = there.register::<Terminated, _>("/user/watcher", mailbox).unwrap();
-        let end: Terminated = bincode::serde::decode_from_slice(
-            &spell_end(&there.path("/user/alive").unwrap().to_string()),
+        let terminated: Terminated = bincode::serde::decode_from_slice(
+            &encode_terminated(&there.path("/user/alive").unwrap().to_string()),
             bincode::config::standard(),
         )
         .unwrap()
         .0;
-        let ends = here.journal::<Terminated>("ends", &store).unwrap();
-        ends.append(&end).await.unwrap();
-        let follower = ends.follow(&here.resolve(path).unwrap()).start().unwrap();
+        let terminations = here.journal::<Terminated>("ends", &store).unwrap();
+        terminations.append(&terminated).await.unwrap();
+        let follower = terminations.follow(&here.resolve(path).unwrap()).start().unwrap();
         until("the reason", || follower.trouble().is_some()).await;
-        let why = "record 1: it takes such messages of its own node only";
-        assert_eq!(follower.trouble().as_deref(), Some(why));
-        assert!(taken.try_recv().is_err());
+        let reason = "record 1: it takes such messages of its own node only";
+        assert_eq!(follower.trouble().as_deref(), Some(reason));
+        assert!(inbox.try_recv().is_err());
     })
     .await;
 }

@@ -14,7 +14,7 @@ use crate::common::{Net, within};
 ///
 /// The node has its own runtime, so that the node can stop like a killed process: immediately, and
 /// without notifying its peers.
-struct Killable {
+struct KillableNode {
     runtime: Option<Runtime>,
     _node: Node,
     numbers: Journal<u64>,
@@ -25,7 +25,7 @@ struct Killable {
     fast: mpsc::UnboundedReceiver<u64>,
 }
 
-impl Killable {
+impl KillableNode {
     async fn start(store: &Store) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = { runtime }.worker_threads(1).enable_all().build().unwrap();
@@ -57,47 +57,47 @@ impl Killable {
                 }
             }
         });
-        let here = starting.await.unwrap();
-        Self { runtime: Some(runtime), ..here }
+        let started = starting.await.unwrap();
+        Self { runtime: Some(runtime), ..started }
     }
 }
 
 /// Kills the node by shutting down its runtime.
-fn kill(here: Killable) {
-    here.runtime.into_iter().for_each(Runtime::shutdown_background);
+fn kill(killable: KillableNode) {
+    killable.runtime.into_iter().for_each(Runtime::shutdown_background);
 }
 
 #[tokio::test]
 async fn records_behind_one_that_takes_long_do_not_all_come_again() {
     let store = Store::in_memory();
-    let mut here = Killable::start(&store).await;
-    let long = loop {
-        here.numbers.append(&1).await.unwrap();
+    let mut killable = KillableNode::start(&store).await;
+    let slow_record = loop {
+        killable.numbers.append(&1).await.unwrap();
         tokio::select! {
-            long = here.slow.recv() => break long,
+            slow_record = killable.slow.recv() => break slow_record,
             // The fast worker received the record; try again.
-            _ = here.fast.recv() => {}
+            _ = killable.fast.recv() => {}
         }
     };
     let mut last = 0;
     for _ in 0..10 {
         // By the time the worker receives a record, the journal knows that the previous record was
         // handled.
-        last = here.numbers.append(&1).await.unwrap();
-        within("it", here.fast.recv()).await.unwrap();
+        last = killable.numbers.append(&1).await.unwrap();
+        within("it", killable.fast.recv()).await.unwrap();
     }
-    kill(here);
-    drop(long);
-    let mut here = Killable::start(&store).await;
-    here.slow.close();
+    kill(killable);
+    drop(slow_record);
+    let mut killable = KillableNode::start(&store).await;
+    killable.slow.close();
     // The slow worker may have received a record before its mailbox was closed. Drop the record, so
     // that the fast worker takes over.
-    while here.slow.recv().await.is_some() {}
-    assert!(within("all", here.follower.when_confirmed(last)).await);
-    let mut again = 0;
-    while here.fast.try_recv().is_ok() {
-        again += 1;
+    while killable.slow.recv().await.is_some() {}
+    assert!(within("all", killable.follower.when_confirmed(last)).await);
+    let mut redelivered = 0;
+    while killable.fast.try_recv().is_ok() {
+        redelivered += 1;
     }
-    kill(here);
-    assert!((1..11).contains(&again), "{again} of {last} came again");
+    kill(killable);
+    assert!((1..11).contains(&redelivered), "{redelivered} of {last} came again");
 }

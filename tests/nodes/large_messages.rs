@@ -10,7 +10,8 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use crate::common::{
-    LONG, Net, Note, Wrapped, association, collector, letter, on_each, until, until_accounted,
+    LONG, Net, Note, WrappedTransport, association, collector, next_dead_letter, on_each_transport,
+    until, until_accounted,
 };
 use serde::{Deserialize, Serialize};
 use tellwire::event::Reason;
@@ -57,7 +58,7 @@ fn size(random: &mut fastrand::Rng) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_another_cause() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let mut settings = Settings::local();
         // Suppress pings, so that no other traffic wakes the writer.
         settings.association.ping_interval = LONG;
@@ -83,32 +84,32 @@ async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_anoth
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_all_sizes_reach_each_actor_in_the_order_told() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let mut random = fastrand::Rng::with_seed(3);
-        let mut all = Vec::new();
+        let mut targets = Vec::new();
         for actor in 0..4 {
             let (mailbox, loads) = collector::<Load>();
             let path = ada.register(format!("/user/a{actor}"), mailbox).unwrap();
-            all.push((bob.resolve(path).unwrap(), loads));
+            targets.push((bob.resolve(path).unwrap(), loads));
         }
         for seq in 0..400 {
-            let to = random.usize(..all.len() - 1);
-            all[to].0.send(&Load::new(seq, size(&mut random))).await.unwrap();
-            all[3].0.send(&Load::new(seq, 10)).await.unwrap();
+            let to = random.usize(..targets.len() - 1);
+            targets[to].0.send(&Load::new(seq, size(&mut random))).await.unwrap();
+            targets[3].0.send(&Load::new(seq, 10)).await.unwrap();
         }
         let mut arrived = 0;
-        for (_, loads) in &mut all[..3] {
+        for (_, loads) in &mut targets[..3] {
             let mut last = None;
             while arrived < 400 {
-                let Some(load) = within_reach(loads, &ada).await else { break };
+                let Some(load) = next_or_done(loads, &ada).await else { break };
                 assert!(load.is_intact() && last < Some(load.seq), "{} after {last:?}", load.seq);
                 last = Some(load.seq);
                 arrived += 1;
             }
         }
         assert_eq!(arrived, 400);
-        let small: Vec<u64> = all[3].1.take(400).await.iter().map(|load| load.seq).collect();
+        let small: Vec<u64> = targets[3].1.take(400).await.iter().map(|load| load.seq).collect();
         assert_eq!(small, (0..400).collect::<Vec<_>>());
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().tells_received, 800);
@@ -119,12 +120,12 @@ async fn messages_of_all_sizes_reach_each_actor_in_the_order_told() {
 
 /// Returns the next message, or `None` once all 800 messages have been delivered and `loads` is
 /// empty.
-async fn within_reach(loads: &mut crate::common::Collected<Load>, node: &Node) -> Option<Load> {
+async fn next_or_done(loads: &mut crate::common::Collected<Load>, node: &Node) -> Option<Load> {
     let mut next = None;
     until("the next message", || {
-        let is_over = node.stats().delivered == 800;
+        let is_done = node.stats().delivered == 800;
         next = loads.try_next();
-        next.is_some() || is_over
+        next.is_some() || is_done
     })
     .await;
     next.or_else(|| loads.try_next())
@@ -146,7 +147,7 @@ async fn messages_of_all_sizes_to_this_node_itself_arrive_in_order() {
 
 #[tokio::test]
 async fn a_message_and_a_reply_of_the_largest_size_arrive_intact() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let echo = async |load: Load, cx: &mut Context| cx.reply(&load);
         let path = ada.spawn("/user/echo", echo).unwrap().path().clone();
@@ -154,15 +155,15 @@ async fn a_message_and_a_reply_of_the_largest_size_arrive_intact() {
         let largest = Load::new(1, Settings::default().inbound.max_message - 16);
         let reply: Load = target.ask(&largest, crate::common::LONG).await.unwrap();
         assert!(reply == largest);
-        let beyond = Load::new(1, Settings::default().inbound.max_message);
-        assert!(matches!(target.tell(&beyond), Err(TellError::TooLarge { .. })));
+        let oversized = Load::new(1, Settings::default().inbound.max_message);
+        assert!(matches!(target.tell(&oversized), Err(TellError::TooLarge { .. })));
     })
     .await;
 }
 
 #[tokio::test]
 async fn small_tells_to_another_actor_pass_a_large_message() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (order, mut arrivals) = collector::<&str>();
         let large = order.clone();
@@ -178,7 +179,7 @@ async fn small_tells_to_another_actor_pass_a_large_message() {
 
 #[tokio::test]
 async fn a_large_message_does_not_overtake_the_tells_before_it() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut loads) = collector::<Load>();
         let target = bob.resolve(ada.register("/user/loads", mailbox).unwrap()).unwrap();
@@ -195,7 +196,7 @@ async fn a_large_message_does_not_overtake_the_tells_before_it() {
 
 #[tokio::test]
 async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.max_message = 100_000).await;
         let bob = net.node().await;
         let (mailbox, mut loads) = collector::<Load>();
@@ -205,12 +206,12 @@ async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link(
         for (seq, size) in [(0, 10), (1, 99_000), (2, 200_000), (3, 10), (4, 99_000)] {
             target.tell(&Load::new(seq, size)).unwrap();
         }
-        let asked = target.ask::<_, Load>(&Load::new(5, 100_001), crate::common::LONG).await;
-        assert_eq!(asked, Err(AskError::Failed(Reason::TooLarge)));
+        let result = target.ask::<_, Load>(&Load::new(5, 100_001), crate::common::LONG).await;
+        assert_eq!(result, Err(AskError::Failed(Reason::TooLarge)));
         let seen: Vec<u64> = loads.take(4).await.iter().map(|load| load.seq).collect();
         assert_eq!(seen, [0, 1, 3, 4]);
         for _ in 0..2 {
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!((letter.reason, letter.count), (Reason::TooLarge, 1));
             assert_eq!(letter.target.as_ref(), Some(target.path()));
         }
@@ -224,10 +225,10 @@ async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link(
 
 #[tokio::test]
 async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others() {
-    on_each(async |net| {
-        let nobody = net.nobody();
+    on_each_transport(async |net| {
+        let absent = net.unused_address();
         let bob = net.node_with(|settings| settings.outbox.max_bulk_bytes = 1 << 20).await;
-        let resolve = |name: String| bob.resolve(nobody.path(&format!("/user/{name}"))).unwrap();
+        let resolve = |name: String| bob.resolve(absent.path(&format!("/user/{name}"))).unwrap();
         let small = resolve("small".to_owned());
         let load = Load::new(0, 300_000);
         // Use a separate target for each message, because a target's initial credit allows only a
@@ -236,7 +237,7 @@ async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others(
         assert_eq!(large.by_ref().take_while(Result::is_ok).count(), 4);
         assert_eq!(large.next(), Some(Err(TellError::Full)));
         small.tell(&Load::new(0, 1)).unwrap();
-        let snapshot = association(&bob, &nobody.address);
+        let snapshot = association(&bob, &absent.address);
         let (ordinary, bulk) = (snapshot.queued(Lane::Ordinary), snapshot.queued(Lane::Bulk));
         assert_eq!((ordinary.frames, bulk.frames, snapshot.queued_frames), (1, 4, 5));
         assert!((1_200_000..1_201_000).contains(&bulk.bytes), "{bulk:?}");
@@ -246,23 +247,23 @@ async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others(
 
 #[tokio::test]
 async fn large_messages_that_reach_nobody_are_one_dead_letter_each() {
-    on_each(async |net| {
-        let nobody = net.nobody();
+    on_each_transport(async |net| {
+        let absent = net.unused_address();
         let bob = net
             .node_with(|settings| {
                 settings.association.give_up_after = std::time::Duration::from_millis(50)
             })
             .await;
         let mut letters = bob.dead_letters();
-        let large = bob.resolve(nobody.path("/user/large")).unwrap();
+        let large = bob.resolve(absent.path("/user/large")).unwrap();
         large.tell(&Load::new(0, 300_000)).unwrap();
         large.tell(&Load::new(1, 10)).unwrap();
-        let asked = large.ask::<_, Load>(&Load::new(2, 300_000), crate::common::LONG).await;
-        assert_eq!(asked, Err(AskError::Failed(Reason::Unreachable)));
+        let result = large.ask::<_, Load>(&Load::new(2, 300_000), crate::common::LONG).await;
+        assert_eq!(result, Err(AskError::Failed(Reason::Unreachable)));
         for _ in 0..3 {
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!((letter.reason, letter.count), (Reason::Unreachable, 1));
-            assert_eq!(letter.target.unwrap().to_string(), nobody.path("/user/large"));
+            assert_eq!(letter.target.unwrap().to_string(), absent.path("/user/large"));
             assert_eq!(letter.manifest.as_deref(), Some("bincode:lanes.v1.Load"));
         }
         assert_eq!(bob.stats().dead_letters_total(), 3);
@@ -272,13 +273,13 @@ async fn large_messages_that_reach_nobody_are_one_dead_letter_each() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_breaks_anywhere_in_a_large_message_loses_and_doubles_nothing_unreported() {
-    on_each(async |net| {
-        let mut lost_in_all = 0;
+    on_each_transport(async |net| {
+        let mut total_lost = 0;
         for cut in (0..40).map(|cut| 5000 + cut * 10_007) {
             let ada = net.node().await;
             let (mailbox, mut loads) = collector::<Load>();
             let path = ada.register("/user/loads", mailbox).unwrap();
-            let bob = fragile(&net, cut).await;
+            let bob = node_with_breaking_link(&net, cut).await;
             let target = bob.resolve(path).unwrap();
             for (seq, size) in [(0, 140_000), (1, 10), (2, 180_000), (3, 10)] {
                 target.tell(&Load::new(seq, size)).unwrap();
@@ -290,30 +291,30 @@ async fn a_link_that_breaks_anywhere_in_a_large_message_loses_and_doubles_nothin
                     load.seq
                 }));
                 let lost = bob.stats().possibly_lost;
-                let known = seen.len() as u64 + lost;
-                assert!(known <= 4, "{seen:?} arrived and {lost} lost, cut at {cut}");
-                known == 4
+                let accounted = seen.len() as u64 + lost;
+                assert!(accounted <= 4, "{seen:?} arrived and {lost} lost, cut at {cut}");
+                accounted == 4
             })
             .await;
-            assert!(seen.is_sorted_by(|one, next| one < next), "{seen:?}, cut at {cut}");
+            assert!(seen.is_sorted_by(|previous, next| previous < next), "{seen:?}, cut at {cut}");
             assert_eq!(association(&bob, &ada.address()).activations, 1 + u64::from(cut < 320_000));
-            lost_in_all += bob.stats().possibly_lost;
+            total_lost += bob.stats().possibly_lost;
             until_accounted(&bob, &ada).await;
         }
         // Only a message that was completely written to the link can be lost, and few of the cuts
         // cause such a loss.
-        assert!(lost_in_all < 40, "{lost_in_all} lost");
+        assert!(total_lost < 40, "{total_lost} lost");
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_large_ask_whose_link_breaks_before_its_end_is_answered_over_the_next() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let echo = async |load: Load, cx: &mut Context| cx.reply(&Note { from: 0, seq: load.seq });
         let path = ada.spawn("/user/echo", echo).unwrap().path().clone();
-        let bob = fragile(&net, 1_000_000).await;
+        let bob = node_with_breaking_link(&net, 1_000_000).await;
         let target = bob.resolve(path).unwrap();
         let reply = target.ask::<_, Note>(&Load::new(7, 2_000_000), crate::common::LONG).await;
         assert_eq!(reply, Ok(Note { from: 0, seq: 7 }));
@@ -324,35 +325,35 @@ async fn a_large_ask_whose_link_breaks_before_its_end_is_answered_over_the_next(
 }
 
 /// Starts a node whose first link breaks after `bytes` bytes have been written.
-async fn fragile(net: &Net, bytes: usize) -> Node {
+async fn node_with_breaking_link(net: &Net, bytes: usize) -> Node {
     let left = AtomicUsize::new(bytes);
-    let transport = Wrapped::over(net, move |link| match left.swap(0, Ordering::SeqCst) {
+    let transport = WrappedTransport::over(net, move |link| match left.swap(0, Ordering::SeqCst) {
         0 => link,
         left => {
             let (reader, writer) = link.split();
-            Link::new(reader, Breaking { writer, left }, "fragile")
+            Link::new(reader, BreakingWriter { writer, left }, "fragile")
         }
     });
     net.builder_over(transport).start().await.unwrap()
 }
 
 /// A writer that accepts `left` bytes and then fails.
-struct Breaking<W> {
+struct BreakingWriter<W> {
     writer: W,
     left: usize,
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for Breaking<W> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for BreakingWriter<W> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut TaskContext<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let now = bytes.len().min(self.left);
-        if now == 0 {
+        let len = bytes.len().min(self.left);
+        if len == 0 {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let written = Pin::new(&mut self.writer).poll_write(cx, &bytes[..now]);
+        let written = Pin::new(&mut self.writer).poll_write(cx, &bytes[..len]);
         if let Poll::Ready(Ok(written)) = written {
             self.left -= written;
         }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::common::{
-    COMMON, Double, Doubled, LONG, Net, Note, Text, association, collector, event, letter, on_each,
-    patient, until, until_accounted, within,
+    COMMON, Double, Doubled, LONG, Net, Note, Text, association, collector, event,
+    long_link_timeouts, next_dead_letter, on_each_transport, until, until_accounted, within,
 };
 use async_trait::async_trait;
 use tellwire::address::{Address, Endpoint};
@@ -20,7 +20,7 @@ use tokio::runtime::{Handle, Runtime};
 
 #[tokio::test]
 async fn talk_goes_on_when_the_peer_restarts_at_the_same_port() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
         let (mailbox, mut notes) = collector::<Note>();
@@ -52,13 +52,13 @@ async fn talk_goes_on_when_the_peer_restarts_at_the_same_port() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (address, mut old_letters) = (ada.address(), ada.dead_letters());
         let received = Arc::new(AtomicU64::new(0));
         let path = ada.register("/user/counter", counter(&received)).unwrap();
         let target = bob.resolve(path).unwrap();
-        let telling = tokio::spawn(async move {
+        let sending = tokio::spawn(async move {
             for seq in 0..20_000 {
                 target.send(&note(seq)).await.unwrap();
                 if seq % 64 == 0 {
@@ -72,17 +72,17 @@ async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
         // incarnation.
         let ada = net.restart(&address).await;
         ada.register("/user/counter", counter(&received)).unwrap();
-        telling.await.unwrap();
+        sending.await.unwrap();
         until("the outbox to be empty", || association(&bob, &address).queued_frames == 0).await;
-        let at_the_old = count_letters(&mut old_letters).await;
-        let ended = || {
+        let old_letter_count = count_letters(&mut old_letters).await;
+        let accounted = || {
             let letters = bob.stats().dead_letters_total() + ada.stats().dead_letters_total();
-            received.load(Ordering::SeqCst) + letters + at_the_old
+            received.load(Ordering::SeqCst) + letters + old_letter_count
         };
-        until("every tell to end", || ended() >= 20_000).await;
+        until("every tell to end", || accounted() >= 20_000).await;
         // Frames that the old incarnation received but did not acknowledge are counted twice: as
         // received and as possibly lost.
-        let certain = ended() - bob.stats().possibly_lost;
+        let certain = accounted() - bob.stats().possibly_lost;
         assert!(certain <= 20_000, "{certain} ends of 20000 tells");
         assert_eq!(bob.stats().tells_sent, 20_000);
     })
@@ -104,9 +104,9 @@ async fn count_letters(letters: &mut DeadLetterStream) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         // All tells must be flushed within the drain timeout.
-        let mut settings = patient();
+        let mut settings = long_link_timeouts();
         settings.outbox.max_frames = 200_000;
         settings.outbox.max_bytes = 32 << 20;
         // Tells without credit are held outside the lanes, under separate limits.
@@ -123,12 +123,14 @@ async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
         assert_eq!((report.unflushed, report.in_time), (0, true));
         assert_eq!(received.load(Ordering::SeqCst), 100_000);
         assert_eq!(bob.stats().dead_letters_total(), 0);
-        let why = event(&mut events, |event| match event {
-            NodeEvent::AssociationDown { peer, why } => (peer == bob.address()).then_some(why),
+        let reason = event(&mut events, |event| match event {
+            NodeEvent::AssociationDown { peer, why: reason } => {
+                (peer == bob.address()).then_some(reason)
+            }
             _ => None,
         })
         .await;
-        assert!(why.contains("goodbye"), "{why}");
+        assert!(reason.contains("goodbye"), "{reason}");
         assert_eq!(target.tell(&note(0)), Err(TellError::Stopped));
         assert_eq!(target.send(&note(0)).await, Err(TellError::Stopped));
         assert!(matches!(bob.resolve("tcp://Test@127.0.0.1:1/user/x"), Err(ResolveError::Stopped)));
@@ -138,7 +140,7 @@ async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
 
 #[tokio::test]
 async fn a_tell_right_before_shutdown_is_flushed_over_a_link_that_was_not_there() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
@@ -152,7 +154,7 @@ async fn a_tell_right_before_shutdown_is_flushed_over_a_link_that_was_not_there(
 
 #[tokio::test]
 async fn tells_to_this_node_itself_are_flushed_by_shutdown() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = ada.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
@@ -167,10 +169,10 @@ async fn tells_to_this_node_itself_are_flushed_by_shutdown() {
 
 #[tokio::test]
 async fn shutdown_reports_what_an_unreachable_peer_did_not_get() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net.node().await;
-        let nobody = net.nobody();
-        let target = bob.resolve(nobody.path("/user/notes")).unwrap();
+        let absent = net.unused_address();
+        let target = bob.resolve(absent.path("/user/notes")).unwrap();
         (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
         let report = within("the deadline", bob.shutdown(Duration::from_millis(300))).await;
         assert_eq!(report.unflushed, 5);
@@ -182,13 +184,13 @@ async fn shutdown_reports_what_an_unreachable_peer_did_not_get() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         for _ in 0..20 {
             let (ada, bob) = net.pair().await;
             let received = Arc::new(AtomicU64::new(0));
             let path = ada.register("/user/counter", counter(&received)).unwrap();
             let target = bob.resolve(path).unwrap();
-            let telling = tokio::spawn(async move {
+            let sending = tokio::spawn(async move {
                 for seq in 0..5_000 {
                     target.send(&note(seq)).await.unwrap();
                 }
@@ -196,7 +198,7 @@ async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
             until("the first tells", || received.load(Ordering::SeqCst) > 100).await;
             let report = ada.shutdown(LONG).await;
             assert_eq!((report.unflushed, report.in_time), (0, true));
-            telling.await.unwrap();
+            sending.await.unwrap();
             // Tells sent after the goodbye are still queued for the stopped peer. The shutdown
             // turns these tells into dead letters.
             bob.shutdown(LONG).await;
@@ -211,7 +213,7 @@ async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
 
 #[tokio::test]
 async fn two_nodes_that_stop_at_once_both_end_in_time() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
@@ -226,25 +228,25 @@ async fn two_nodes_that_stop_at_once_both_end_in_time() {
 
 #[test]
 fn shutdown_leaves_no_task_and_gives_the_port_back() {
-    leaves_nothing(async |node: Node| {
+    assert_no_leaks(async |node: Node| {
         node.shutdown(LONG).await;
     });
 }
 
 #[test]
 fn dropping_the_last_handle_ends_everything() {
-    leaves_nothing(async |node: Node| drop(node));
+    assert_no_leaks(async |node: Node| drop(node));
 }
 
 /// Stops two active nodes with `end`, and asserts that their ports, tasks and mailboxes are
 /// released. The nodes run in a dedicated runtime.
-fn leaves_nothing(end: impl AsyncFn(Node)) {
+fn assert_no_leaks(end: impl AsyncFn(Node)) {
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(on_each(async |net| {
+    runtime.block_on(on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let nobody = net.nobody();
-        let before = Arc::new(());
-        let held = Arc::clone(&before);
+        let absent = net.unused_address();
+        let token = Arc::new(());
+        let held = Arc::clone(&token);
         let (mailbox, mut notes) = collector::<Note>();
         let echo = ada.resolve("/user/notes").unwrap();
         let relay = move |note: Note| {
@@ -258,7 +260,7 @@ fn leaves_nothing(end: impl AsyncFn(Node)) {
         let target = bob.resolve(ada.path("/user/notes")).unwrap();
         target.tell(&note(0)).unwrap();
         notes.next().await;
-        bob.resolve(nobody.path("/user/x")).unwrap().tell(&note(0)).unwrap();
+        bob.resolve(absent.path("/user/x")).unwrap().tell(&note(0)).unwrap();
         let addresses = [ada.address(), bob.address()];
         drop(target);
         end(ada).await;
@@ -268,15 +270,15 @@ fn leaves_nothing(end: impl AsyncFn(Node)) {
         }
         let tasks = || Handle::current().metrics().num_alive_tasks();
         // All QUIC dials share a socket, whose task runs as long as the transport exists.
-        let kept = usize::from(net.free_port().starts_with("quic"));
-        until("the tasks to end", || tasks() <= kept).await;
-        until("the mailboxes to be dropped", || Arc::strong_count(&before) == 1).await;
+        let socket_tasks = usize::from(net.free_port().starts_with("quic"));
+        until("the tasks to end", || tasks() <= socket_tasks).await;
+        until("the mailboxes to be dropped", || Arc::strong_count(&token) == 1).await;
     }));
 }
 
 #[tokio::test]
 async fn streams_end_with_their_node() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mut letters, mut events) = (ada.dead_letters(), bob.events());
         ada.shutdown(LONG).await;
@@ -290,10 +292,10 @@ async fn streams_end_with_their_node() {
 
 #[tokio::test]
 async fn an_address_in_use_is_a_start_error() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
-        let taken = net.builder_at(ada.address().endpoint()).start().await;
-        let endpoint = match taken {
+        let result = net.builder_at(ada.address().endpoint()).start().await;
+        let endpoint = match result {
             Err(StartError::Transport(TransportError::AddressInUse { endpoint })) => endpoint,
             other => panic!("{other:?}"),
         };
@@ -353,7 +355,7 @@ async fn a_scheme_without_transport_is_a_start_error() {
 
 #[tokio::test]
 async fn a_required_codec_that_is_missing_is_named() {
-    let node = Net::Tcp.builder().codecs(NOTHING).require(COMMON).start();
+    let node = Net::Tcp.builder().codecs(NO_CODECS).require(COMMON).start();
     match node.await {
         Err(StartError::Registry(error @ RegistryError::Missing { .. })) => {
             assert!(error.to_string().contains("test.v1.Note"), "{error}");
@@ -386,10 +388,10 @@ fn a_start_outside_a_runtime_is_a_start_error() {
 /// A transport that redirects dials of the public endpoint to the private endpoint, like a port
 /// mapping.
 #[derive(Debug, Clone)]
-struct Mapping(InProcessNetwork);
+struct PortMapping(InProcessNetwork);
 
 #[async_trait]
-impl Transport for Mapping {
+impl Transport for PortMapping {
     fn scheme(&self) -> &'static str {
         self.0.scheme()
     }
@@ -398,8 +400,8 @@ impl Transport for Mapping {
         self.0.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        self.0.listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.0.listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -412,7 +414,7 @@ impl Transport for Mapping {
 
 #[tokio::test]
 async fn the_advertised_host_and_port_are_what_peers_see() {
-    let mapping = Mapping(InProcessNetwork::new());
+    let mapping = PortMapping(InProcessNetwork::new());
     let builder = || Node::builder("Test").transport(mapping.clone());
     let ada = builder().listen("mem://private:1").advertise("mem://public:9");
     let ada = ada.start().await.unwrap();
@@ -451,10 +453,10 @@ async fn nodes_talk_over_ipv6() {
 
 #[tokio::test]
 async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let endpoint = ada.address().endpoint();
-        let bob = net.builder_of("Other", net.free_port()).start().await.unwrap();
+        let bob = net.builder_for_system("Other", net.free_port()).start().await.unwrap();
         let foreign = bob.resolve(ada.path("/user/notes"));
         assert!(matches!(foreign, Err(ResolveError::OtherSystem { .. })), "{foreign:?}");
         let (mut here, mut there) = (ada.events(), bob.events());
@@ -462,16 +464,16 @@ async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
         // Bob addresses the endpoint as if a node of his own system listened there.
         let path = format!("{}/user/notes", endpoint.with_system("Other").unwrap());
         bob.resolve(path).unwrap().tell(&note(0)).unwrap();
-        let letter = letter(&mut letters).await;
+        let letter = next_dead_letter(&mut letters).await;
         assert_eq!(letter.reason, Reason::HandshakeRefused);
         assert!(letter.detail.unwrap().contains("`Test`"));
         for events in [&mut here, &mut there] {
-            let why = event(events, |event| match event {
-                NodeEvent::HandshakeRefused { why, .. } => Some(why),
+            let reason = event(events, |event| match event {
+                NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
                 _ => None,
             });
-            let why = why.await;
-            assert!(why.contains("another system"), "{why}");
+            let reason = reason.await;
+            assert!(reason.contains("another system"), "{reason}");
         }
         until_accounted(&bob, &ada).await;
     })
@@ -480,7 +482,7 @@ async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
 
 #[tokio::test]
 async fn a_peer_that_says_goodbye_is_told_again_once_it_is_back() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
         let (mailbox, mut texts) = collector::<Text>();
@@ -523,26 +525,26 @@ fn note(seq: u64) -> Note {
 
 /// The address at which the node behind the port mapping listens.
 const PRIVATE: &str = "mem://Test@private:1";
-static NOTHING: &[CodecEntry] = &[];
+static NO_CODECS: &[CodecEntry] = &[];
 
 #[tokio::test(start_paused = true)]
 async fn links_of_an_age_give_way_to_new_ones_and_no_tell_is_lost() {
     let net = Net::Mem(InProcessNetwork::new());
     let minute = Duration::from_secs(60);
-    let ada = net.node_with(|s| s.association.max_link_age = Some(minute)).await;
+    let ada = net.node_with(|settings| settings.association.max_link_age = Some(minute)).await;
     let bob = net.node().await;
     let (notes, mut seen) = collector::<Note>();
     let double = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
     bob.spawn("/user/double", double).unwrap();
     let to_bob = ada.resolve(bob.register("/user/notes", notes).unwrap()).unwrap();
-    let asked = ada.resolve(bob.path("/user/double").unwrap()).unwrap();
+    let doubler = ada.resolve(bob.path("/user/double").unwrap()).unwrap();
     let mut sent = 0;
     while association(&ada, &bob.address()).activations < 4 {
         for _ in 0..100 {
             to_bob.send(&note(sent)).await.unwrap();
             sent += 1;
         }
-        assert_eq!(asked.ask::<_, Doubled>(&Double(sent), LONG).await, Ok(Doubled(2 * sent)));
+        assert_eq!(doubler.ask::<_, Doubled>(&Double(sent), LONG).await, Ok(Doubled(2 * sent)));
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(sent < 100_000, "links go on for ever");
     }

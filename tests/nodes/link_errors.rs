@@ -12,13 +12,13 @@ use tellwire::transport::{
 
 /// A transport whose dials always fail with the given error.
 #[derive(Debug)]
-struct Rejected {
+struct FailingDial {
     network: InProcessNetwork,
     error: fn() -> io::Error,
 }
 
 #[async_trait::async_trait]
-impl Transport for Rejected {
+impl Transport for FailingDial {
     fn scheme(&self) -> &'static str {
         self.network.scheme()
     }
@@ -27,8 +27,8 @@ impl Transport for Rejected {
         self.network.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        self.network.listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.network.listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -36,8 +36,8 @@ impl Transport for Rejected {
     }
 }
 
-async fn first_seed_forms_a_cluster(error: fn() -> io::Error) -> bool {
-    let transport = Rejected { network: InProcessNetwork::new(), error };
+async fn first_seed_forms_cluster(error: fn() -> io::Error) -> bool {
+    let transport = FailingDial { network: InProcessNetwork::new(), error };
     let builder = Node::builder("Test").listen("mem://first:1").transport(transport);
     let seeds = ["mem://Test@first:1", "mem://Test@second:1"];
     let node = builder.seeds(seeds).start().await.unwrap();
@@ -48,13 +48,13 @@ async fn first_seed_forms_a_cluster(error: fn() -> io::Error) -> bool {
 #[tokio::test(start_paused = true)]
 async fn first_seed_forms_no_cluster_while_another_seed_rejects_its_credentials() {
     let rejected = || LinkError::new(LinkErrorKind::Authentication, "token expired").into();
-    assert!(!first_seed_forms_a_cluster(rejected).await);
-    assert!(first_seed_forms_a_cluster(|| io::Error::other("token expired")).await);
+    assert!(!first_seed_forms_cluster(rejected).await);
+    assert!(first_seed_forms_cluster(|| io::Error::other("token expired")).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn wording_decides_only_for_an_unclassified_error() {
     let unreachable = || LinkError::new(LinkErrorKind::Connect, "no certificate server").into();
-    assert!(first_seed_forms_a_cluster(unreachable).await);
-    assert!(!first_seed_forms_a_cluster(|| io::Error::other("bad certificate")).await);
+    assert!(first_seed_forms_cluster(unreachable).await);
+    assert!(!first_seed_forms_cluster(|| io::Error::other("bad certificate")).await);
 }

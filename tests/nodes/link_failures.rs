@@ -15,15 +15,15 @@ use crate::common::diagnostics::not_joined;
 use crate::common::log::Log;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, association, event, until, within};
 
-/// Runs `act`, and returns the reason of the next handshake refusal on `host`.
-async fn refusal(host: &Node, act: impl FnOnce()) -> String {
+/// Runs `action`, and returns the reason of the next handshake refusal on `host`.
+async fn refusal(host: &Node, action: impl FnOnce()) -> String {
     let mut events = host.events();
-    act();
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+    action();
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    why.await
+    reason.await
 }
 
 #[tokio::test]
@@ -59,15 +59,15 @@ async fn who_only_looks_whether_the_port_is_open_is_nobody_s_fault() {
 #[tokio::test]
 async fn who_speaks_another_protocol_is_told_apart() {
     let host = Net::Tcp.node().await;
-    for (said, why) in [
+    for (request, expected) in [
         ("GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n", "speaks HTTP"),
         ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "speaks HTTP"),
         ("PROXY TCP4 10.0.0.1 10.0.0.2 7 7\r\n", "PROXY protocol"),
         ("\r\n\r\n\0\r\nQUIT\n", "PROXY protocol"),
     ] {
         let mut stream = TcpStream::connect(("127.0.0.1", host.address().port())).unwrap();
-        let heard = refusal(&host, || stream.write_all(said.as_bytes()).unwrap()).await;
-        assert!(heard.contains(why), "{heard}");
+        let reason = refusal(&host, || stream.write_all(request.as_bytes()).unwrap()).await;
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
@@ -75,27 +75,27 @@ async fn who_speaks_another_protocol_is_told_apart() {
 #[tokio::test]
 async fn a_client_with_a_certificate_hears_that_a_node_speaks_no_tls() {
     let host = Net::Tcp.node().await;
-    let client = Net::tls().over(Node::builder(SYSTEM).client()).start().await.unwrap();
-    let there = client.resolve(host.path("/user/nobody").unwrap()).unwrap();
-    let heard = refusal(&host, || {
-        tokio::spawn(async move { there.ask_if_up::<_, Doubled>(&Double(4), LONG).await });
+    let client = Net::tls().add_transport(Node::builder(SYSTEM).client()).start().await.unwrap();
+    let target = client.resolve(host.path("/user/nobody").unwrap()).unwrap();
+    let host_reason = refusal(&host, || {
+        tokio::spawn(async move { target.ask_if_up::<_, Doubled>(&Double(4), LONG).await });
     });
     let advice = "127.0.0.1: no transport for scheme `tls`: call `transport(Tls::new(identity))`, of the feature `tls`; it is a client";
-    assert_eq!(heard.await, advice);
+    assert_eq!(host_reason.await, advice);
     until("the reason", || association(&client, &host.address()).last_failure.is_some()).await;
-    let why = association(&client, &host.address()).last_failure.unwrap();
-    assert!(why.contains("has no transport for `tls`"), "{why}");
+    let client_reason = association(&client, &host.address()).last_failure.unwrap();
+    assert!(client_reason.contains("has no transport for `tls`"), "{client_reason}");
 }
 
 /// A transport whose listener returns the given errors from `accept` before accepting links.
 #[derive(Debug, Default)]
-struct Starved(InProcessNetwork, Mutex<Vec<std::io::Error>>);
+struct FailingAccept(InProcessNetwork, Mutex<Vec<std::io::Error>>);
 
 #[derive(Debug)]
-struct StarvedListener(Box<dyn Listener>, Vec<std::io::Error>);
+struct FailingListener(Box<dyn Listener>, Vec<std::io::Error>);
 
 #[async_trait::async_trait]
-impl Transport for Starved {
+impl Transport for FailingAccept {
     fn scheme(&self) -> &'static str {
         self.0.scheme()
     }
@@ -104,9 +104,9 @@ impl Transport for Starved {
         self.0.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
         let errors = std::mem::take(&mut *self.1.lock().unwrap());
-        Ok(Box::new(StarvedListener(self.0.listen(at).await?, errors)))
+        Ok(Box::new(FailingListener(self.0.listen(endpoint).await?, errors)))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -115,7 +115,7 @@ impl Transport for Starved {
 }
 
 #[async_trait::async_trait]
-impl Listener for StarvedListener {
+impl Listener for FailingListener {
     fn endpoint(&self) -> &Endpoint {
         self.0.endpoint()
     }
@@ -132,8 +132,8 @@ impl Listener for StarvedListener {
 async fn accept_failure_is_logged_with_the_os_error() {
     let log = Log::start();
     let errors = Mutex::new(vec![std::io::Error::other("Too many open files")]);
-    let starved = Starved(InProcessNetwork::new(), errors);
-    let host = Node::builder(SYSTEM).listen("mem://host:1").transport(starved).start().await;
+    let transport = FailingAccept(InProcessNetwork::new(), errors);
+    let host = Node::builder(SYSTEM).listen("mem://host:1").transport(transport).start().await;
     until("the line", || !log.lines_with(Code::NodeAcceptFailed).is_empty()).await;
     let lines = log.lines_with(Code::NodeAcceptFailed);
     let [line] = &lines[..] else { panic!("{lines:?}") };
@@ -143,10 +143,10 @@ async fn accept_failure_is_logged_with_the_os_error() {
 
 /// A transport whose dials never complete, and which resolves every name to two addresses.
 #[derive(Debug)]
-struct Silent;
+struct HangingDial;
 
 #[async_trait::async_trait]
-impl Transport for Silent {
+impl Transport for HangingDial {
     fn scheme(&self) -> &'static str {
         "mem"
     }
@@ -163,43 +163,44 @@ impl Transport for Silent {
         std::future::pending().await
     }
 
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        let place = |host| Address::new(of.scheme(), of.system(), host, of.port()).unwrap();
-        vec![place("10.0.0.7"), place("10.0.0.8")]
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        let with_host =
+            |host| Address::new(address.scheme(), address.system(), host, address.port()).unwrap();
+        vec![with_host("10.0.0.7"), with_host("10.0.0.8")]
     }
 }
 
 #[tokio::test]
 async fn a_dial_without_an_answer_says_where_the_name_has_led() {
-    let client = Node::builder(SYSTEM).client().transport(Silent);
+    let client = Node::builder(SYSTEM).client().transport(HangingDial);
     let client = client.settings(tellwire::Settings::local()).start().await.unwrap();
-    let there = client.resolve("mem://Test@web.shop:1/user/x").unwrap();
-    let asked = within("the reason", there.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
-    let why = asked.unwrap_err().to_string();
-    assert!(why.contains("`web.shop` leads to 10.0.0.7, 10.0.0.8"), "{why}");
+    let target = client.resolve("mem://Test@web.shop:1/user/x").unwrap();
+    let result = within("the reason", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
+    let reason = result.unwrap_err().to_string();
+    assert!(reason.contains("`web.shop` leads to 10.0.0.7, 10.0.0.8"), "{reason}");
 }
 
 #[tokio::test]
 async fn ask_reports_a_listener_that_accepts_and_never_answers() {
     let (hung, proxy) = (TcpListener::bind("127.0.0.1:0"), TcpListener::bind("127.0.0.1:0"));
     let (hung, proxy) = (hung.unwrap(), proxy.unwrap());
-    let address = |of: &TcpListener| -> Address {
-        format!("tcp://{SYSTEM}@{}", of.local_addr().unwrap()).parse().unwrap()
+    let address = |listener: &TcpListener| -> Address {
+        format!("tcp://{SYSTEM}@{}", listener.local_addr().unwrap()).parse().unwrap()
     };
-    let (hung_at, proxy_at) = (address(&hung), address(&proxy));
+    let (hung_address, proxy_address) = (address(&hung), address(&proxy));
     // Simulate a proxy whose backend node is gone: the proxy closes every connection.
     std::thread::spawn(move || proxy.incoming().take(100).for_each(drop));
-    let node = Net::Tcp.builder().seeds([hung_at.clone()]).start().await.unwrap();
-    for (address, expected) in [(&hung_at, "it stands still"), (&proxy_at, "")] {
-        let there = node.resolve(format!("{address}/user/x")).unwrap();
-        let asked = within("the reason", there.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
-        let Err(AskError::Unreached { why }) = asked else { panic!("{asked:?}") };
+    let node = Net::Tcp.builder().seeds([hung_address.clone()]).start().await.unwrap();
+    for (address, expected) in [(&hung_address, "it stands still"), (&proxy_address, "")] {
+        let target = node.resolve(format!("{address}/user/x")).unwrap();
+        let result = within("the reason", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
+        let Err(AskError::Unreached { why: reason }) = result else { panic!("{result:?}") };
         assert!(
-            why.contains(expected) && association(&node, address).last_failure.is_some(),
-            "{why}"
+            reason.contains(expected) && association(&node, address).last_failure.is_some(),
+            "{reason}"
         );
     }
     let problem = not_joined(&node).await;
     assert_eq!(problem.cause, Some(Code::LinkTimeout), "{problem}");
-    assert!(problem.message.contains(hung_at.as_str()), "{problem}");
+    assert!(problem.message.contains(hung_address.as_str()), "{problem}");
 }

@@ -4,13 +4,14 @@
 #[path = "../common/raw.rs"]
 mod raw;
 
-use crate::common::{LONG, Net, Text, collector, on_each};
-use raw::{Raw, SYSTEM, chooser, frame};
+use crate::common::{LONG, Net, Text, collector, on_each_transport};
+use raw::{RawLink, SYSTEM, chooser, frame};
 use tellwire::wire::FrameKind;
 
 /// Sends texts of many sizes, and returns the ratio of bytes on the wire to payload bytes.
-async fn travel(net: &Net, are_packed: [bool; 2]) -> f64 {
-    let [ada, bob] = are_packed.map(|is| if is { net.builder().compress() } else { net.builder() });
+async fn compression_ratio(net: &Net, compress: [bool; 2]) -> f64 {
+    let [ada, bob] =
+        compress.map(|enabled| if enabled { net.builder().compress() } else { net.builder() });
     let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
     let (texts, mut seen) = collector::<Text>();
     let texts = ada.resolve(bob.register("/user/texts", texts).unwrap()).unwrap();
@@ -29,10 +30,10 @@ async fn travel(net: &Net, are_packed: [bool; 2]) -> f64 {
 
 #[tokio::test]
 async fn frames_travel_compressed_where_both_nodes_want_that() {
-    on_each(async |net| {
-        assert!(travel(&net, [true, true]).await < 0.1);
-        for one_alone in [[true, false], [false, true]] {
-            assert!(travel(&net, one_alone).await > 1.0);
+    on_each_transport(async |net| {
+        assert!(compression_ratio(&net, [true, true]).await < 0.1);
+        for one_sided in [[true, false], [false, true]] {
+            assert!(compression_ratio(&net, one_sided).await > 1.0);
         }
     })
     .await;
@@ -40,26 +41,27 @@ async fn frames_travel_compressed_where_both_nodes_want_that() {
 
 #[tokio::test]
 async fn a_pack_that_breaks_the_rules_costs_the_link() {
-    let node = Net::Tcp.builder_of(SYSTEM, "tcp://127.0.0.1:0").compress().start().await.unwrap();
-    let pack = |length: u32, block: &[u8]| {
+    let node =
+        Net::Tcp.builder_for_system(SYSTEM, "tcp://127.0.0.1:0").compress().start().await.unwrap();
+    let compressed = |length: u32, block: &[u8]| {
         frame(FrameKind::PACKED, &[&length.to_be_bytes()[..], block].concat())
     };
     // An LZ4 block with 5 literal bytes, which form an empty frame of an unknown kind.
     let unknown = [0x50, 0, 0, 0, 1, 200];
     // A compressed frame with the same block, nested inside another block.
-    let inner = pack(5, &unknown);
+    let inner = compressed(5, &unknown);
     let nested = [&[u8::try_from(inner.len()).unwrap() << 4][..], &inner].concat();
     for (number, (name, bytes)) in (1..).zip([
         ("no length", frame(FrameKind::PACKED, &[0, 0])),
-        ("4 GiB", pack(u32::MAX, &unknown)),
-        ("another length", pack(6, &unknown)),
-        ("half a frame", pack(4, &[0x40, 0, 0, 0, 9])),
-        ("a pack in a pack", pack(u32::try_from(inner.len()).unwrap(), &nested)),
+        ("4 GiB", compressed(u32::MAX, &unknown)),
+        ("another length", compressed(6, &unknown)),
+        ("half a frame", compressed(4, &[0x40, 0, 0, 0, 9])),
+        ("a pack in a pack", compressed(u32::try_from(inner.len()).unwrap(), &nested)),
     ]) {
-        let mut raw = Raw::join(&node, chooser(number)).await;
-        raw.send(&pack(5, &unknown)).await;
+        let mut raw = RawLink::join(&node, chooser(number)).await;
+        raw.send(&compressed(5, &unknown)).await;
         raw.try_send(&bytes).await;
-        assert!(raw.ends_within(LONG).await, "{name}");
+        assert!(raw.closes_within(LONG).await, "{name}");
         assert_eq!(node.stats().unknown_frames, number, "{name}");
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{
-    Double, LONG, Net, Note, Recorder, Text, Wrapped, association, collector, on_each, patient,
-    until, until_accounted, within,
+    Double, LONG, Net, Note, Recorder, Text, WrappedTransport, association, collector,
+    long_link_timeouts, on_each_transport, until, until_accounted, within,
 };
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, RemoteRef};
@@ -16,37 +16,40 @@ use tokio::sync::Barrier;
 async fn a_million_tells_of_eight_senders_arrive_once_and_in_order() {
     let (ada, bob) = Net::Tcp.pair().await;
     let next: Arc<[AtomicU64; SENDERS]> = Arc::default();
-    let wrong = Arc::new(AtomicU64::new(0));
-    let (expected, misplaced) = (Arc::clone(&next), Arc::clone(&wrong));
+    let out_of_order = Arc::new(AtomicU64::new(0));
+    let (expected, out_of_order_count) = (Arc::clone(&next), Arc::clone(&out_of_order));
     let count = move |note: Note| {
-        let place = expected[note.from as usize].fetch_add(1, Ordering::Relaxed);
-        misplaced.fetch_add(u64::from(place != note.seq), Ordering::Relaxed);
+        let position = expected[note.from as usize].fetch_add(1, Ordering::Relaxed);
+        out_of_order_count.fetch_add(u64::from(position != note.seq), Ordering::Relaxed);
     };
     let path = ada.register("/user/counter", count).unwrap();
     let senders = (0..SENDERS).map(|from| tokio::spawn(tell_many(bob.clone(), path.clone(), from)));
     for sender in senders.collect::<Vec<_>>() {
         sender.await.unwrap();
     }
-    until("everything to arrive", || next.iter().all(|n| n.load(Ordering::Relaxed) >= EACH)).await;
-    assert_eq!(wrong.load(Ordering::Relaxed), 0);
+    until("everything to arrive", || {
+        next.iter().all(|count| count.load(Ordering::Relaxed) >= TELLS_PER_SENDER)
+    })
+    .await;
+    assert_eq!(out_of_order.load(Ordering::Relaxed), 0);
     // The counters are updated after delivery to the mailbox, so they may lag behind.
     until_accounted(&bob, &ada).await;
-    assert_eq!(bob.stats().tells_sent, EACH * SENDERS as u64);
-    assert_eq!(ada.stats().tells_received, EACH * SENDERS as u64);
+    assert_eq!(bob.stats().tells_sent, TELLS_PER_SENDER * SENDERS as u64);
+    assert_eq!(ada.stats().tells_received, TELLS_PER_SENDER * SENDERS as u64);
     assert_eq!(ada.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
 }
 
 async fn tell_many(node: Node, path: tellwire::ActorPath, from: usize) {
     let target = node.resolve(path).unwrap();
     let from = u32::try_from(from).unwrap();
-    for seq in 0..EACH {
+    for seq in 0..TELLS_PER_SENDER {
         target.send(&Note { from, seq }).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn tells_told_before_the_handshake_arrive_first_and_in_order() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
@@ -68,10 +71,10 @@ async fn tells_told_before_the_handshake_arrive_first_and_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_racing_for_the_first_tell_dial_once() {
-    on_each(async |net| {
-        let ada = net.builder().settings(patient()).start().await.unwrap();
-        let (dialler, dials) = Wrapped::counting(&net);
-        let bob = net.builder_over(dialler).settings(patient()).start().await.unwrap();
+    on_each_transport(async |net| {
+        let ada = net.builder().settings(long_link_timeouts()).start().await.unwrap();
+        let (dialler, dials) = WrappedTransport::counting(&net);
+        let bob = net.builder_over(dialler).settings(long_link_timeouts()).start().await.unwrap();
         let (mailbox, mut notes) = collector::<Note>();
         let path = ada.register("/user/notes", mailbox).unwrap();
         let start = Arc::new(Barrier::new(RACERS));
@@ -93,11 +96,11 @@ async fn tasks_racing_for_the_first_tell_dial_once() {
 
 #[tokio::test]
 async fn both_directions_use_the_one_link() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ((here, from_ada), (there, from_bob)) =
-            (Wrapped::counting(&net), Wrapped::counting(&net));
-        let ada = net.builder_over(here).settings(patient()).start().await.unwrap();
-        let bob = net.builder_over(there).settings(patient()).start().await.unwrap();
+            (WrappedTransport::counting(&net), WrappedTransport::counting(&net));
+        let ada = net.builder_over(here).settings(long_link_timeouts()).start().await.unwrap();
+        let bob = net.builder_over(there).settings(long_link_timeouts()).start().await.unwrap();
         let (mailbox, mut at_ada) = collector::<Note>();
         let to_ada = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
         let (mailbox, mut at_bob) = collector::<Note>();
@@ -120,7 +123,7 @@ async fn both_directions_use_the_one_link() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_that_dial_each_other_at_once_lose_and_reorder_nothing() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         for _ in 0..10 {
             let (ada, bob) = net.pair().await;
             let (mailbox, mut at_ada) = collector::<Note>();
@@ -144,7 +147,7 @@ async fn two_nodes_that_dial_each_other_at_once_lose_and_reorder_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_tells_over_many_fresh_links_are_never_lost() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
         let path = ada.register("/user/notes", mailbox).unwrap();
@@ -164,7 +167,7 @@ async fn the_first_tells_over_many_fresh_links_are_never_lost() {
 
 #[tokio::test]
 async fn two_message_types_reach_one_actor_in_the_order_told() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (record, mut seen) = collector::<u64>();
         let actor =
@@ -183,7 +186,7 @@ async fn two_message_types_reach_one_actor_in_the_order_told() {
 
 #[tokio::test]
 async fn two_mailboxes_of_one_path_see_the_order_told() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (record, mut seen) = collector::<u64>();
         let record_double = record.clone();
@@ -205,30 +208,30 @@ async fn two_mailboxes_of_one_path_see_the_order_told() {
 
 #[tokio::test]
 async fn tells_interleaved_over_a_hundred_actors_keep_each_actors_order() {
-    on_each(async |net| interleave(net, 100, 100).await).await;
+    on_each_transport(async |net| interleave(net, 100, 100).await).await;
 }
 
 #[tokio::test]
 async fn more_paths_than_the_dictionary_holds_keep_each_actors_order() {
-    on_each(async |net| interleave(net, 1500, 3).await).await;
+    on_each_transport(async |net| interleave(net, 1500, 3).await).await;
 }
 
 /// Sends `rounds` numbered messages to each of `actors` actors in round-robin order, and checks the
 /// order at each actor.
 async fn interleave(net: Net, actors: u32, rounds: u64) {
     let (ada, bob) = net.pair().await;
-    let mut all = Vec::new();
+    let mut targets = Vec::new();
     for from in 0..actors {
         let (mailbox, notes) = collector::<Note>();
         let path = ada.register(format!("/user/a{from}"), mailbox).unwrap();
-        all.push((from, bob.resolve(path).unwrap(), notes));
+        targets.push((from, bob.resolve(path).unwrap(), notes));
     }
     for seq in 0..rounds {
-        for (from, target, _) in &all {
+        for (from, target, _) in &targets {
             target.send(&Note { from: *from, seq }).await.unwrap();
         }
     }
-    for (from, _, notes) in &mut all {
+    for (from, _, notes) in &mut targets {
         let seen = notes.take(usize::try_from(rounds).unwrap()).await;
         let expected: Vec<_> = (0..rounds).map(|seq| Note { from: *from, seq }).collect();
         assert_eq!(seen, expected);
@@ -238,14 +241,14 @@ async fn interleave(net: Net, actors: u32, rounds: u64) {
 
 #[tokio::test]
 async fn tells_to_this_node_itself_arrive_in_order() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
         ada.register("/user/notes", mailbox).unwrap();
-        let by_short = ada.resolve("/user/notes").unwrap();
-        let by_whole = ada.resolve(ada.path("/user/notes")).unwrap();
+        let by_local_path = ada.resolve("/user/notes").unwrap();
+        let by_full_path = ada.resolve(ada.path("/user/notes")).unwrap();
         for seq in 0..1000 {
-            let target = if seq % 2 == 0 { &by_short } else { &by_whole };
+            let target = if seq % 2 == 0 { &by_local_path } else { &by_full_path };
             target.send(&Note { from: 0, seq }).await.unwrap();
         }
         let seen: Vec<u64> = notes.take(1000).await.iter().map(|note| note.seq).collect();
@@ -256,7 +259,7 @@ async fn tells_to_this_node_itself_arrive_in_order() {
 }
 
 const SENDERS: usize = 8;
-const EACH: u64 = 125_000;
+const TELLS_PER_SENDER: u64 = 125_000;
 const RACERS: usize = 64;
 
 #[tokio::test(start_paused = true)]
@@ -282,27 +285,27 @@ async fn who_sends_much_lets_the_writer_and_others_run() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn senders_outside_of_the_node_s_runtime_are_served_too() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
-        let elsewhere = target.clone();
-        let on_a_runtime = std::thread::spawn(move || {
+        let sender = target.clone();
+        let runtime_thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            runtime.block_on(send_range(&elsewhere, 0..EACH_ELSEWHERE));
+            runtime.block_on(send_range(&sender, 0..TELLS_PER_THREAD));
         });
-        let elsewhere = target.clone();
-        let on_a_thread = std::thread::spawn(move || {
-            block_on(send_range(&elsewhere, EACH_ELSEWHERE..2 * EACH_ELSEWHERE));
+        let sender = target.clone();
+        let plain_thread = std::thread::spawn(move || {
+            block_on(send_range(&sender, TELLS_PER_THREAD..2 * TELLS_PER_THREAD));
         });
         let mut seen: Vec<u64> = Vec::new();
-        for note in notes.take(usize::try_from(2 * EACH_ELSEWHERE).unwrap()).await {
+        for note in notes.take(usize::try_from(2 * TELLS_PER_THREAD).unwrap()).await {
             seen.push(note.seq);
         }
-        on_a_runtime.join().unwrap();
-        on_a_thread.join().unwrap();
+        runtime_thread.join().unwrap();
+        plain_thread.join().unwrap();
         let (first, second): (Vec<u64>, Vec<u64>) =
-            seen.iter().partition(|seq| **seq < EACH_ELSEWHERE);
+            seen.iter().partition(|seq| **seq < TELLS_PER_THREAD);
         assert!(first.is_sorted() && second.is_sorted());
         until_accounted(&bob, &ada).await;
         within("the end", bob.shutdown(LONG)).await;
@@ -331,4 +334,4 @@ fn block_on(future: impl Future<Output = ()>) {
     }
 }
 
-const EACH_ELSEWHERE: u64 = 20_000;
+const TELLS_PER_THREAD: u64 = 20_000;

@@ -23,9 +23,9 @@ use crate::common::{Net, until, within};
 use crate::store_fixtures::{database, server};
 
 /// Returns the number of repetitions for a test: the value of `TELLWIRE_ROUNDS` if set, and
-/// otherwise `few`.
-fn rounds(few: u32) -> u32 {
-    std::env::var("TELLWIRE_ROUNDS").map_or(few, |rounds| rounds.parse().unwrap())
+/// otherwise `default`.
+fn rounds(default: u32) -> u32 {
+    std::env::var("TELLWIRE_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap())
 }
 
 async fn node() -> Node {
@@ -40,30 +40,30 @@ async fn numbers(url: &str) -> (Node, Journal<u64>) {
 }
 
 /// A transaction of another database client, which stays open until the test calls `end`.
-struct Held {
+struct OpenTransaction {
     url: String,
-    ended: JoinHandle<std::io::Result<String>>,
+    session: JoinHandle<std::io::Result<String>>,
 }
 
-impl Held {
+impl OpenTransaction {
     /// Runs `sql` in a separate session, and returns once the statements have executed and the
     /// session is sleeping.
     async fn begin(url: &str, sql: &str) -> Self {
-        let (of_task, sql) = (url.to_owned(), format!("{sql}; SELECT pg_sleep(3600)"));
-        let ended = spawn_blocking(move || server().unwrap().run(&of_task, &sql));
-        let held = Self { url: url.to_owned(), ended };
-        until("the transaction", || held.ask("count(*)") == "1").await;
-        held
+        let (task_url, sql) = (url.to_owned(), format!("{sql}; SELECT pg_sleep(3600)"));
+        let session = spawn_blocking(move || server().unwrap().run(&task_url, &sql));
+        let transaction = Self { url: url.to_owned(), session };
+        until("the transaction", || transaction.query_activity("count(*)") == "1").await;
+        transaction
     }
 
     async fn end(self) {
-        assert_eq!(self.ask("pg_terminate_backend(pid)"), "t", "it was open until now");
-        assert!(self.ended.await.unwrap().is_err());
+        assert_eq!(self.query_activity("pg_terminate_backend(pid)"), "t", "it was open until now");
+        assert!(self.session.await.unwrap().is_err());
     }
 
-    fn ask(&self, what: &str) -> String {
-        let it = "datname = current_database() AND wait_event = 'PgSleep'";
-        let sql = format!("SELECT {what} FROM pg_stat_activity WHERE {it}");
+    fn query_activity(&self, expression: &str) -> String {
+        let filter = "datname = current_database() AND wait_event = 'PgSleep'";
+        let sql = format!("SELECT {expression} FROM pg_stat_activity WHERE {filter}");
         server().unwrap().run(&self.url, &sql).unwrap()
     }
 }
@@ -71,12 +71,12 @@ impl Held {
 #[tokio::test]
 async fn records_of_many_writers_on_two_nodes_have_numbers_without_gaps_in_the_order_of_commits() {
     let Some(url) = database() else { return };
-    writers(&url, 1_000).await;
+    check_concurrent_writers(&url, 1_000).await;
 }
 
-/// Appends `each` records from each of eight tasks on two nodes, while a third node reads the
+/// Appends `per_writer` records from each of eight tasks on two nodes, while a third node reads the
 /// records and checks their order.
-async fn writers(url: &str, each: u64) {
+async fn check_concurrent_writers(url: &str, per_writer: u64) {
     const WRITERS: u64 = 8;
     let (first, second, reader) = (numbers(url).await, numbers(url).await, numbers(url).await);
     let mut writers = tokio::task::JoinSet::new();
@@ -84,15 +84,15 @@ async fn writers(url: &str, each: u64) {
         let journal = if writer % 2 == 0 { first.1.clone() } else { second.1.clone() };
         writers.spawn(async move {
             let mut last = 0;
-            for nth in 0..each {
-                let number = journal.append(&(writer * each + nth)).await.unwrap();
+            for nth in 0..per_writer {
+                let number = journal.append(&(writer * per_writer + nth)).await.unwrap();
                 assert!(number > last);
                 last = number;
             }
         });
     }
     let (mut records, mut next) = (reader.1.records(1), [0; 8]);
-    for expected in 1..=WRITERS * each {
+    for expected in 1..=WRITERS * per_writer {
         let record = loop {
             match within("a record", records.next()).await.unwrap() {
                 Some(record) => break record,
@@ -100,15 +100,15 @@ async fn writers(url: &str, each: u64) {
             }
         };
         assert_eq!(record.number, expected);
-        let writer = usize::try_from(record.message / each).unwrap();
-        assert_eq!(record.message % each, next[writer], "each once, and in order");
+        let writer = usize::try_from(record.message / per_writer).unwrap();
+        assert_eq!(record.message % per_writer, next[writer], "each once, and in order");
         next[writer] += 1;
     }
-    while let Some(ended) = writers.join_next().await {
-        ended.unwrap();
+    while let Some(result) = writers.join_next().await {
+        result.unwrap();
     }
     assert_eq!(records.next().await, Ok(None));
-    assert_eq!(reader.1.newest().await, Ok(WRITERS * each));
+    assert_eq!(reader.1.newest().await, Ok(WRITERS * per_writer));
 }
 
 #[tokio::test]
@@ -141,22 +141,29 @@ async fn wrong_settings_are_named_and_passwords_are_not() {
              CREATE ROLE strict LOGIN; ALTER ROLE strict SET default_transaction_isolation = 'serializable'",
         )
         .unwrap();
-    for (who, words) in [
+    for (user, expected) in [
         ("clerk:wrong-secret", "password"),
         ("guest", "GRANT"),
         ("strict", "default_transaction_isolation"),
         ("nobody", "nobody"),
     ] {
-        let refused = Store::connect(&server.url(who, database)).await.unwrap_err().to_string();
-        assert!(refused.contains(words) && !refused.contains("secret"), "{refused}");
+        let refused = Store::connect(&server.url(user, database)).await.unwrap_err().to_string();
+        assert!(refused.contains(expected) && !refused.contains("secret"), "{refused}");
     }
     let wrong = server.url("clerk:wrong-secret", database);
     let (before, after) = wrong.rsplit_once('/').unwrap();
-    let of_two = Store::connect(&format!("{before},%2Fnowhere/{after}")).await.unwrap_err();
-    let of_two = of_two.to_string();
-    assert!(of_two.contains("password") && of_two.contains("/nowhere: "), "{of_two}");
-    let as_file = Store::open(&wrong).unwrap_err().to_string();
-    assert!(as_file.contains("Store::connect") && !as_file.contains("secret"), "{as_file}");
+    let multi_host_error =
+        Store::connect(&format!("{before},%2Fnowhere/{after}")).await.unwrap_err();
+    let multi_host_error = multi_host_error.to_string();
+    assert!(
+        multi_host_error.contains("password") && multi_host_error.contains("/nowhere: "),
+        "{multi_host_error}"
+    );
+    let open_error = Store::open(&wrong).unwrap_err().to_string();
+    assert!(
+        open_error.contains("Store::connect") && !open_error.contains("secret"),
+        "{open_error}"
+    );
     assert_eq!(server.run(&url, "SELECT to_regnamespace('tellwire')").unwrap(), "");
     server.run(&url, "GRANT CREATE ON DATABASE postgres TO clerk").unwrap();
     drop(Store::connect(&server.url("clerk:secret", "postgres")).await.unwrap());
@@ -196,7 +203,7 @@ async fn a_node_whose_leases_are_in_another_database_is_not_let_in() {
     for node in &nodes {
         node.cluster().join([nodes[0].address()]).await.unwrap();
         let outcome = within("an answer", node.cluster().when_up()).await;
-        outcomes.push(outcome.err().map(|why| why.to_string().contains("lease.store")));
+        outcomes.push(outcome.err().map(|error| error.to_string().contains("lease.store")));
     }
     assert_eq!(outcomes, [None, None, Some(true)]);
 }

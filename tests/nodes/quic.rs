@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::common::pki::{Authority, Issued};
 use crate::common::{
-    Double, Doubled, LONG, Net, SYSTEM, Text, Wrapped, association, collector, event, patient,
-    within,
+    Double, Doubled, LONG, Net, SYSTEM, Text, WrappedTransport, association, collector, event,
+    long_link_timeouts, within,
 };
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::event::NodeEvent;
@@ -24,7 +24,7 @@ fn builder(identity: Identity) -> NodeBuilder {
 }
 
 fn builder_at(endpoint: impl ToString, identity: Identity) -> NodeBuilder {
-    let builder = Node::builder(SYSTEM).listen(endpoint).settings(patient());
+    let builder = Node::builder(SYSTEM).listen(endpoint).settings(long_link_timeouts());
     builder.transport(Quic::new(identity))
 }
 
@@ -45,17 +45,17 @@ async fn ask(node: &Node, path: &str) -> Result<Doubled, AskError> {
 
 /// Sends an ask that must fail in the handshake, and returns the reasons reported by `guest` and by
 /// `host`.
-async fn refused(guest: &Node, host: &Node, asked: &str) -> [String; 2] {
+async fn refusal_reasons(guest: &Node, host: &Node, target: &str) -> [String; 2] {
     let mut events = host.events();
-    let path: ActorPath = asked.parse().unwrap();
-    let asked = guest.resolve(&path).unwrap();
-    asked.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
-    let by_guest = association(guest, path.address().unwrap()).last_failure.unwrap();
-    let by_host = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+    let path: ActorPath = target.parse().unwrap();
+    let target = guest.resolve(&path).unwrap();
+    target.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
+    let guest_reason = association(guest, path.address().unwrap()).last_failure.unwrap();
+    let host_reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    [by_guest, by_host.await]
+    [guest_reason, host_reason.await]
 }
 
 #[tokio::test]
@@ -81,8 +81,9 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     // The stranger trusts our CA, but its certificate was issued by another CA.
     let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
     // The CA was recreated with the same name and a new key.
-    let again = Authority::new("the shop").issue(&["127.0.0.1"]);
-    let again = Identity::from_pem(&again.certificate, &again.key, ours.pem()).unwrap();
+    let recreated_ca = Authority::new("the shop").issue(&["127.0.0.1"]);
+    let recreated_ca =
+        Identity::from_pem(&recreated_ca.certificate, &recreated_ca.key, ours.pem()).unwrap();
     let day = Duration::from_secs(24 * 60 * 60);
     let expired = ours.issue_with(&["127.0.0.1"], |params| {
         params.not_after = (SystemTime::now() - day).into();
@@ -93,18 +94,18 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     let server = ours.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
-    for (identity, [by_guest, by_host]) in [
+    for (identity, [guest_reason, host_reason]) in [
         (stranger, ["does not know the authority", "is signed by no authority that this node"]),
-        (again, ["another authority of the same name", "is signed by another authority"]),
+        (recreated_ca, ["another authority of the same name", "is signed by another authority"]),
         (theirs.identity(&["127.0.0.1"]), ["is signed by no authority", "does not know the auth"]),
         (ours.identity_of(&expired), ["this node has expired: it was", "peer has expired: it was"]),
         (ours.identity_of(&early), ["this node is not valid yet: it", "peer is not valid yet: it"]),
         (ours.identity_of(&server), ["refuses the handshake", "needs serverAuth and clientAuth"]),
         (ours.identity(&["10.0.0.7"]), ["names 10.0.0.7", "names 10.0.0.7"]),
     ] {
-        let heard = refused(&node(identity).await, &host, &path).await;
-        assert!(heard[0].contains(by_guest), "{by_guest}: {}", heard[0]);
-        assert!(heard[1].contains(by_host), "{by_host}: {}", heard[1]);
+        let reasons = refusal_reasons(&node(identity).await, &host, &path).await;
+        assert!(reasons[0].contains(guest_reason), "{guest_reason}: {}", reasons[0]);
+        assert!(reasons[1].contains(host_reason), "{host_reason}: {}", reasons[1]);
     }
     assert_eq!(host.stats().tells_received, 0);
 }
@@ -119,12 +120,14 @@ async fn who_does_not_answer_at_its_own_address_is_no_member() {
     let bob = builder(authority.identity(&["localhost"])).seeds([ada.address()]);
     let bob = bob.advertise(format!("quic://localhost:{}", elsewhere.address().port()));
     let (mut events, bob) = (ada.events(), bob.start().await.unwrap());
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { peer, why, .. } if peer == Some(bob.address()) => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
+            Some(reason)
+        }
         _ => None,
     });
-    let why = why.await;
-    assert!(why.contains("does not answer at its address"), "{why}");
+    let reason = reason.await;
+    assert!(reason.contains("does not answer at its address"), "{reason}");
     assert_eq!(ada.cluster().members().len(), 1);
 }
 
@@ -134,8 +137,8 @@ async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
     let impostor = node(authority.identity(&["db.shop"])).await;
     let path = double(&impostor);
     let guest = node(authority.identity(&["127.0.0.1"])).await;
-    let [by_guest, _] = refused(&guest, &guest, &path).await;
-    assert!(by_guest.contains("names db.shop"), "{by_guest}");
+    let [guest_reason, _] = refusal_reasons(&guest, &guest, &path).await;
+    assert!(guest_reason.contains("names db.shop"), "{guest_reason}");
     assert_eq!(impostor.stats().tells_received, 0);
 }
 
@@ -166,7 +169,7 @@ async fn new_links_use_changed_files() {
 
 /// Starts a node with a doubling actor in a dedicated runtime. Dropping the runtime kills the node
 /// without notifying its peers.
-fn mortal(endpoint: String, identity: Identity) -> (Runtime, Address) {
+fn killable_node(endpoint: String, identity: Identity) -> (Runtime, Address) {
     let runtime = Runtime::new().unwrap();
     let started = runtime.block_on(async {
         // Retry, because another test may briefly occupy the port.
@@ -195,30 +198,30 @@ fn mortal(endpoint: String, identity: Identity) -> (Runtime, Address) {
 fn a_killed_node_is_found_again_when_it_is_back() {
     let authority = Authority::new("the shop");
     let identity = || authority.identity(&["127.0.0.1"]);
-    let (life, ada) = mortal("quic://127.0.0.1:0".to_owned(), identity());
+    let (runtime, ada) = killable_node("quic://127.0.0.1:0".to_owned(), identity());
     let path = format!("{ada}/user/double");
     let survivor = Runtime::new().unwrap();
     let bob = survivor.block_on(node(identity()));
     assert_eq!(survivor.block_on(ask(&bob, &path)), Ok(Doubled(8)));
-    drop(life);
-    let (_life, again) = mortal(ada.endpoint().to_string(), identity());
-    assert_eq!(again, ada);
+    drop(runtime);
+    let (_runtime, restarted) = killable_node(ada.endpoint().to_string(), identity());
+    assert_eq!(restarted, ada);
     survivor.block_on(within("an answer of the next life", async {
         while ask(&bob, &path).await != Ok(Doubled(8)) {}
     }));
 }
 
 /// A gossip sink that forwards each PDU to a channel.
-struct Rumours(mpsc::UnboundedSender<Vec<u8>>);
+struct GossipChannel(mpsc::UnboundedSender<Vec<u8>>);
 
-impl GossipSink for Rumours {
+impl GossipSink for GossipChannel {
     fn receive(&self, _: &UniqueAddress, pdu: &[u8]) {
         self.0.send(pdu.to_vec()).unwrap();
     }
 }
 
 /// Wraps `link` so that its bulk stream is blocked until `gate` opens.
-fn behind(mut gate: watch::Receiver<bool>, mut link: Link) -> Link {
+fn gate_bulk_stream(mut gate: watch::Receiver<bool>, mut link: Link) -> Link {
     let (near, mut far) = tokio::io::duplex(4096);
     let (reader, writer) = link.take_bulk_stream().unwrap();
     tokio::spawn(async move {
@@ -233,34 +236,34 @@ fn behind(mut gate: watch::Receiver<bool>, mut link: Link) -> Link {
 async fn a_bulk_message_that_is_held_up_holds_up_its_like_and_no_gossip() {
     let net = Net::quic();
     let (gate, closed) = watch::channel(false);
-    let gated = Wrapped::over(&net, move |link| behind(closed.clone(), link));
-    let (ada_hears, mut at_ada) = mpsc::unbounded_channel();
-    let (bob_hears, mut at_bob) = mpsc::unbounded_channel();
-    let mut settings = patient();
+    let gated = WrappedTransport::over(&net, move |link| gate_bulk_stream(closed.clone(), link));
+    let (ada_gossip, mut at_ada) = mpsc::unbounded_channel();
+    let (bob_gossip, mut at_bob) = mpsc::unbounded_channel();
+    let mut settings = long_link_timeouts();
     // A message that stalls for the liveness timeout would close the link.
     settings.association.liveness_timeout = LONG;
-    let ada = net.builder_over(gated).settings(settings.clone()).gossip(Rumours(ada_hears));
-    let bob = net.builder().settings(settings).gossip(Rumours(bob_hears));
+    let ada = net.builder_over(gated).settings(settings.clone()).gossip(GossipChannel(ada_gossip));
+    let bob = net.builder().settings(settings).gossip(GossipChannel(bob_gossip));
     let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
     assert_eq!(ask(&ada, &double(&bob)).await, Ok(Doubled(8)));
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 
-    let mut heard = Vec::new();
-    for (from, to, rumours) in [(&ada, &bob, &mut at_bob), (&bob, &ada, &mut at_ada)] {
-        let (take, mut texts) = collector::<Text>();
-        let there = from.resolve(to.register("/user/texts", take).unwrap()).unwrap();
+    let mut inboxes = Vec::new();
+    for (from, to, gossip) in [(&ada, &bob, &mut at_bob), (&bob, &ada, &mut at_ada)] {
+        let (mailbox, mut texts) = collector::<Text>();
+        let target = from.resolve(to.register("/user/texts", mailbox).unwrap()).unwrap();
         for size in [3_000_000, 1, 200_000, 2] {
-            there.tell(&Text("x".repeat(size))).unwrap();
+            target.tell(&Text("x".repeat(size))).unwrap();
         }
-        for rumour in [b"one", b"two"] {
-            from.gossip(&to.address(), rumour).unwrap();
-            assert_eq!(within("gossip", rumours.recv()).await.unwrap(), rumour);
+        for pdu in [b"one", b"two"] {
+            from.gossip(&to.address(), pdu).unwrap();
+            assert_eq!(within("gossip", gossip.recv()).await.unwrap(), pdu);
         }
         assert_eq!(texts.try_next(), None);
-        heard.push(texts);
+        inboxes.push(texts);
     }
     gate.send(true).unwrap();
-    for mut texts in heard {
+    for mut texts in inboxes {
         for size in [3_000_000, 1, 200_000, 2] {
             assert_eq!(texts.next().await.0.len(), size);
         }
@@ -281,8 +284,8 @@ async fn rubbish_harms_nobody() {
     for number in 0..10_000 {
         let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(number % 1400).collect();
         // This datagram starts like a QUIC Initial packet (RFC 9000, section 17.2.2).
-        let first = [&[0xc0 | random.u8(..0x40), 0, 0, 0, 1, 8][..], &bytes].concat();
-        for datagram in [bytes, first] {
+        let initial = [&[0xc0 | random.u8(..0x40), 0, 0, 0, 1, 8][..], &bytes].concat();
+        for datagram in [bytes, initial] {
             // Ignore send errors, because the kernel's buffer may be full.
             drop(stranger.send(&datagram));
         }

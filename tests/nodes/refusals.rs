@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tellwire::event::Reason;
 use tellwire::node::{Delivery, Mailbox, Refused};
 
-use crate::common::{LONG, Text, association, letter, on_each, until};
+use crate::common::{LONG, Text, association, next_dead_letter, on_each_transport, until};
 
 #[tokio::test]
 async fn the_sender_sees_what_the_peer_refused_with_its_reason() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let mut letters = bob.dead_letters();
-        let nobody = bob.resolve(ada.path("/user/nobody")).unwrap();
-        nobody.tell(&Text("lost".into())).unwrap();
-        let letter = letter(&mut letters).await;
+        let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
+        unknown.tell(&Text("lost".into())).unwrap();
+        let letter = next_dead_letter(&mut letters).await;
         assert_eq!(letter.reason, Reason::UnknownPath);
         assert_eq!(letter.refused_by, Some(ada.address()));
         assert_eq!(letter.target, Some(ada.path("/user/nobody").unwrap()));
@@ -27,11 +27,11 @@ async fn the_sender_sees_what_the_peer_refused_with_its_reason() {
 
 #[tokio::test]
 async fn many_refusals_are_summed_and_the_link_stays() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
-        let nobody = bob.resolve(ada.path("/user/nobody")).unwrap();
+        let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
         for _ in 0..1000 {
-            nobody.send(&Text("lost".into())).await.unwrap();
+            unknown.send(&Text("lost".into())).await.unwrap();
         }
         let refused = || bob.stats().refused_by_peers.first().map_or(0, |(_, count)| *count);
         until("the peer's sums", || refused() == 1000).await;
@@ -43,12 +43,12 @@ async fn many_refusals_are_summed_and_the_link_stays() {
 
 #[tokio::test]
 async fn a_refused_ask_is_answered_and_not_told_twice() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
-        let nobody = bob.resolve(ada.path("/user/nobody")).unwrap();
-        let answer = nobody.ask::<_, Text>(&Text("?".into()), LONG).await;
+        let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
+        let answer = unknown.ask::<_, Text>(&Text("?".into()), LONG).await;
         assert!(answer.is_err());
-        nobody.tell(&Text("!".into())).unwrap();
+        unknown.tell(&Text("!".into())).unwrap();
         until("the tell's refusal", || !bob.stats().refused_by_peers.is_empty()).await;
         assert_eq!(bob.stats().refused_by_peers, [(Reason::UnknownPath, 1)]);
         let snapshot = association(&bob, &ada.address());
@@ -59,9 +59,9 @@ async fn a_refused_ask_is_answered_and_not_told_twice() {
 }
 
 /// A mailbox that returns `Full` for the first five attempts, and `Overflow` afterwards.
-struct Undecided(AtomicU32);
+struct FullThenOverflow(AtomicU32);
 
-impl Mailbox<Text> for Undecided {
+impl Mailbox<Text> for FullThenOverflow {
     fn try_deliver(&self, delivery: Delivery<Text>) -> Result<(), Refused<Text>> {
         match self.0.fetch_add(1, Ordering::Relaxed) {
             ..5 => Err(Refused::Full(delivery)),
@@ -72,12 +72,12 @@ impl Mailbox<Text> for Undecided {
 
 #[tokio::test]
 async fn the_sender_also_sees_what_was_refused_after_it_had_waited() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let mut letters = bob.dead_letters();
-        let path = ada.register("/user/undecided", Undecided(AtomicU32::new(0))).unwrap();
+        let path = ada.register("/user/undecided", FullThenOverflow(AtomicU32::new(0))).unwrap();
         bob.resolve(path).unwrap().tell(&Text("late".into())).unwrap();
-        let letter = letter(&mut letters).await;
+        let letter = next_dead_letter(&mut letters).await;
         assert_eq!((letter.reason, letter.refused_by), (Reason::MailboxFull, Some(ada.address())));
     })
     .await;

@@ -20,15 +20,15 @@ use tokio::net::TcpSocket;
 async fn a_seed_is_found_by_another_spelling_of_its_address() {
     let ada = tcp().start().await.unwrap();
     let port = ada.address().port();
-    let spelled = format!("tcp://LocalHost.:{port}/");
-    let bob = tcp().seeds([&spelled]).start().await.unwrap();
+    let alias = format!("tcp://LocalHost.:{port}/");
+    let bob = tcp().seeds([&alias]).start().await.unwrap();
     let mut events = bob.events();
     let answered = event(&mut events, |event| match event {
         NodeEvent::Introduced { answered, .. } => Some(answered),
         _ => None,
     });
     assert_eq!(within("the answer", answered).await, ada.address());
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 }
 
 #[tokio::test]
@@ -37,16 +37,16 @@ async fn a_first_seed_that_is_spelled_otherwise_forms_the_cluster() {
     let seeds = [format!("tcp://localhost:{}", ada.address().port())];
     ada.cluster().join(&seeds).await.unwrap();
     let bob = tcp().seeds(&seeds).start().await.unwrap();
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 }
 
 #[tokio::test]
 async fn a_list_from_an_environment_variable_is_one_text() {
     let ada = tcp().start().await.unwrap();
-    let nobody = Net::Tcp.nobody();
-    let variable = format!("\"{}/, TCP://{}\"\n", nobody.address.endpoint(), place(&ada));
+    let absent = Net::Tcp.unused_address();
+    let variable = format!("\"{}/, TCP://{}\"\n", absent.address.endpoint(), host_port(&ada));
     let bob = tcp().seeds([variable]).start().await.unwrap();
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 }
 
 #[tokio::test]
@@ -56,26 +56,26 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
     };
     let first =
         [tcp().start().await.unwrap(), tcp().start().await.unwrap(), tcp().start().await.unwrap()];
-    let places: Vec<_> = first.iter().map(|node| format!("tcp://{}", place(node))).collect();
+    let endpoints: Vec<_> = first.iter().map(|node| format!("tcp://{}", host_port(node))).collect();
     drop(first);
     let start = async |n: usize| {
-        start_at(&places[n], |node| node.seeds(&places).members_file(path(n))).await
+        start_at(&endpoints[n], |node| node.seeds(&endpoints).members_file(path(n))).await
     };
     let nodes = [start(0).await, start(1).await, start(2).await];
-    members(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_for_cluster(&nodes.iter().collect::<Vec<_>>()).await;
     let is_written =
         |n| std::fs::read_to_string(path(n)).is_ok_and(|text| text.lines().count() == 4);
     until("all remember", || (0..3).all(is_written)).await;
     drop(nodes);
 
     let ada = start(0).await;
-    let held = [hold(&places[1]).await, hold(&places[2]).await];
+    let reserved = [reserve_port(&endpoints[1]).await, reserve_port(&endpoints[2]).await];
     // Wait much longer than a first seed normally waits before forming a cluster.
     tokio::time::sleep(5 * ClusterSettings::local().join.seed_timeout).await;
     assert_eq!(ada.cluster().phase(), Phase::Joining);
-    drop(held);
+    drop(reserved);
     let bob = start(1).await;
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
     (0..3).for_each(|n| std::fs::remove_file(path(n)).unwrap());
 }
 
@@ -85,57 +85,58 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
 async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former_one() {
     let mut settings = ClusterSettings::local();
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
-    let patient = |node: NodeBuilder| node.cluster_settings(settings.clone());
-    let ada = patient(tcp()).start().await.unwrap();
-    let bob = patient(tcp()).seeds([ada.address()]).start().await.unwrap();
-    members(&[&ada, &bob]).await;
+    let slow_downing = |node: NodeBuilder| node.cluster_settings(settings.clone());
+    let ada = slow_downing(tcp()).start().await.unwrap();
+    let bob = slow_downing(tcp()).seeds([ada.address()]).start().await.unwrap();
+    wait_for_cluster(&[&ada, &bob]).await;
     // An unreachable member prevents convergence, so no joining node becomes `Up`.
-    let _bob = hold_after(bob).await;
+    let _bob = crash_and_reserve_port(bob).await;
     until("it to be missed", || !ada.cluster().state().unreachable().is_empty()).await;
 
     let (file, cy) = (tempfile::NamedTempFile::new().unwrap(), tcp().start().await.unwrap());
-    let (at, seeds) = (format!("tcp://{}", place(&cy)), [cy.address(), ada.address()]);
+    let (endpoint, seeds) = (format!("tcp://{}", host_port(&cy)), [cy.address(), ada.address()]);
     std::fs::write(&file, format!("# tellwire members 1 of 7\n{}\n", cy.address())).unwrap();
     drop(cy);
-    let start =
-        async || start_at(&at, |node| patient(node).seeds(&seeds).members_file(file.path())).await;
+    let start = async || {
+        start_at(&endpoint, |node| slow_downing(node).seeds(&seeds).members_file(file.path())).await
+    };
     let cy = start().await;
     let names_ada = || std::fs::read_to_string(&file).unwrap().contains(seeds[1].as_str());
     until("it to remember", names_ada).await;
     drop(cy);
-    let _ada = hold_after(ada).await;
+    let _ada = crash_and_reserve_port(ada).await;
     let cy = start().await;
     tokio::time::sleep(5 * settings.join.seed_timeout).await;
     assert_eq!(cy.cluster().phase(), Phase::Joining);
 }
 
 /// Simulates a crash of `node`, and reserves its port.
-async fn hold_after(node: Node) -> impl Sized {
-    let at = format!("tcp://{}", place(&node));
+async fn crash_and_reserve_port(node: Node) -> impl Sized {
+    let endpoint = format!("tcp://{}", host_port(&node));
     drop(node);
-    hold(&at).await
+    reserve_port(&endpoint).await
 }
 
 #[tokio::test]
 async fn members_that_could_not_be_written_are_as_soon_as_they_can() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, in_its_way) = (folder.path().join("members"), folder.path().join("members.new"));
-    std::fs::create_dir(&in_its_way).unwrap();
+    let (file, blocker) = (folder.path().join("members"), folder.path().join("members.new"));
+    std::fs::create_dir(&blocker).unwrap();
     let ada = tcp().members_file(&file).start().await.unwrap();
     let bob = tcp().seeds([ada.address()]).start().await.unwrap();
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
     assert!(!file.exists());
-    std::fs::remove_dir(in_its_way).unwrap();
+    std::fs::remove_dir(blocker).unwrap();
     let is_written = || std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == 3);
     until("both are remembered", is_written).await;
 }
 
 #[tokio::test]
 async fn a_node_that_has_moved_does_not_wait_for_its_former_members() {
-    let gone = Net::Tcp.nobody();
-    let file = Scratch::new("moved", &format!("# tellwire members 1 of 1\n{}\n", gone.address));
-    let here = format!("tcp://{}", place(&tcp().start().await.unwrap()));
-    let ada = start_at(&here, |node| node.seeds([&here]).members_file(&file.0)).await;
+    let gone = Net::Tcp.unused_address();
+    let file = TempFile::new("moved", &format!("# tellwire members 1 of 1\n{}\n", gone.address));
+    let endpoint = format!("tcp://{}", host_port(&tcp().start().await.unwrap()));
+    let ada = start_at(&endpoint, |node| node.seeds([&endpoint]).members_file(&file.0)).await;
     within("its own cluster", ada.cluster().when_up()).await.unwrap();
 }
 
@@ -143,14 +144,14 @@ async fn a_node_that_has_moved_does_not_wait_for_its_former_members() {
 async fn nodes_that_change_their_ports_one_after_the_other_stay_one_cluster() {
     let ada = tcp().start().await.unwrap();
     let bob = tcp().seeds([ada.address()]).start().await.unwrap();
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
     let known = format!("# tellwire members 1 of 1\n{}\n{}\n", ada.address(), bob.address());
-    let file = Scratch::new("new-ports", &known);
+    let file = TempFile::new("new-ports", &known);
     bob.shutdown(Duration::from_secs(1)).await;
     // The node is the first of the new seeds, which the other members do not know yet.
-    let here = format!("tcp://{}", place(&tcp().start().await.unwrap()));
-    let bob = start_at(&here, |node| node.seeds([&here]).members_file(&file.0)).await;
-    members(&[&ada, &bob]).await;
+    let endpoint = format!("tcp://{}", host_port(&tcp().start().await.unwrap()));
+    let bob = start_at(&endpoint, |node| node.seeds([&endpoint]).members_file(&file.0)).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 }
 
 #[tokio::test]
@@ -160,34 +161,34 @@ async fn an_empty_list_is_as_none() {
         assert_eq!(ada.cluster().phase(), Phase::Idle);
         let bob = tcp().seeds(none).start().await.unwrap();
         bob.cluster().join([ada.address()]).await.unwrap();
-        members(&[&ada, &bob]).await;
+        wait_for_cluster(&[&ada, &bob]).await;
     }
     let alone = tcp().standalone().seeds([""]).start().await.unwrap();
     let bob = tcp().seeds([alone.address()]).start().await.unwrap();
-    let patience = 3 * brisk().join.seed_timeout;
-    assert!(tokio::time::timeout(patience, bob.cluster().when_up()).await.is_err());
+    let timeout = 3 * short_seed_timeout().join.seed_timeout;
+    assert!(tokio::time::timeout(timeout, bob.cluster().when_up()).await.is_err());
 }
 
 #[tokio::test]
 async fn a_file_of_seeds_is_read_again_while_the_node_looks() {
-    let (nobody, ada) = (Net::Tcp.nobody(), tcp().start().await.unwrap());
-    let file = Scratch::new("changing", &format!("{} # gone\n", nobody.address.endpoint()));
+    let (absent, ada) = (Net::Tcp.unused_address(), tcp().start().await.unwrap());
+    let file = TempFile::new("changing", &format!("{} # gone\n", absent.address.endpoint()));
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
     // A partially written file is harmless.
     file.write("tcp://");
-    tokio::time::sleep(2 * brisk().join.ask_interval).await;
+    tokio::time::sleep(2 * short_seed_timeout().join.ask_interval).await;
     file.write(&format!("# moved\r\n{}\r\n", ada.address()));
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 }
 
 #[tokio::test]
 async fn a_file_may_be_empty_at_first_but_not_missing_or_wrong() {
-    let (file, ada) = (Scratch::new("filled", "# none yet"), tcp().start().await.unwrap());
+    let (file, ada) = (TempFile::new("filled", "# none yet"), tcp().start().await.unwrap());
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
     file.write(ada.address().as_str());
-    members(&[&ada, &bob]).await;
+    wait_for_cluster(&[&ada, &bob]).await;
 
     let missing = tcp().seeds_file(file.0.with_extension("none")).start().await;
     let Err(StartError::Seed(error @ SeedError::File { .. })) = missing else {
@@ -195,39 +196,39 @@ async fn a_file_may_be_empty_at_first_but_not_missing_or_wrong() {
     };
     assert!(error.to_string().contains(".none"), "{error}");
     let secret = "6f1ed002ab5595859014ebf0951522d9";
-    let wrong = tcp().seeds_file(secret).start().await.unwrap_err().to_string();
-    assert!(wrong.contains("in place of a path") && !wrong.contains(secret), "{wrong}");
+    let message = tcp().seeds_file(secret).start().await.unwrap_err().to_string();
+    assert!(message.contains("in place of a path") && !message.contains(secret), "{message}");
     file.write("tcp://a:1\ntcp://b:x");
-    let wrong = tcp().seeds_file(&file.0).start().await.unwrap_err().to_string();
-    assert!(wrong.contains("line 2") && wrong.contains("\"x\""), "{wrong}");
+    let message = tcp().seeds_file(&file.0).start().await.unwrap_err().to_string();
+    assert!(message.contains("line 2") && message.contains("\"x\""), "{message}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_behind_one_name_find_each_other_and_form_one_cluster() {
-    let service = Service::new(Places::All);
+    let service = ServiceTransport::new(Lookup::All);
     let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(service.node(number, &["mem://shop:1"]).await);
     }
-    members(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_for_cluster(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_name_that_leads_to_one_node_at_a_time_leads_into_the_cluster() {
-    let service = Service::new(Places::One);
+    let service = ServiceTransport::new(Lookup::One);
     let ada = service.node(1, &["mem://web-1:1"]).await;
     ada.cluster().when_up().await.unwrap();
     let bob = service.node(2, &["mem://shop:1"]).await;
     let cleo = service.node(3, &["mem://shop:1"]).await;
-    members(&[&ada, &bob, &cleo]).await;
+    wait_for_cluster(&[&ada, &bob, &cleo]).await;
 }
 
 /// A transport that simulates a service name: `shop` resolves to all nodes, and `10.0.0.N` is an
 /// address of the node `web-N`.
 #[derive(Debug, Clone)]
-struct Service {
+struct ServiceTransport {
     network: InProcessNetwork,
-    shown: Places,
+    lookup: Lookup,
     running: Arc<Mutex<Running>>,
 }
 
@@ -239,14 +240,14 @@ struct Running {
 
 /// The addresses returned by a lookup of the service name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Places {
+enum Lookup {
     All,
     One,
 }
 
-impl Service {
-    fn new(shown: Places) -> Self {
-        Self { network: InProcessNetwork::new(), shown, running: Arc::default() }
+impl ServiceTransport {
+    fn new(lookup: Lookup) -> Self {
+        Self { network: InProcessNetwork::new(), lookup, running: Arc::default() }
     }
 
     async fn node(&self, number: u8, seeds: &[&str]) -> Node {
@@ -254,7 +255,7 @@ impl Service {
             .transport(self.clone())
             .listen(format!("mem://web-{number}:1"))
             .settings(Settings::local())
-            .cluster_settings(brisk())
+            .cluster_settings(short_seed_timeout())
             .seeds(seeds)
             .start()
             .await
@@ -279,7 +280,7 @@ impl Service {
 }
 
 #[async_trait]
-impl Transport for Service {
+impl Transport for ServiceTransport {
     fn scheme(&self) -> &'static str {
         self.network.scheme()
     }
@@ -288,8 +289,8 @@ impl Transport for Service {
         self.network.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        self.network.listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.network.listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -297,20 +298,21 @@ impl Transport for Service {
         self.network.dial(&node).await
     }
 
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        if of.host() != "shop" || self.shown == Places::One {
-            return vec![of.clone()];
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        if address.host() != "shop" || self.lookup == Lookup::One {
+            return vec![address.clone()];
         }
         let nodes = self.running.lock().unwrap().nodes.clone();
-        let place = |number| Address::new("mem", SYSTEM, &format!("10.0.0.{number}"), 1).unwrap();
-        nodes.into_iter().rev().map(place).collect()
+        let node_address =
+            |number| Address::new("mem", SYSTEM, &format!("10.0.0.{number}"), 1).unwrap();
+        nodes.into_iter().rev().map(node_address).collect()
     }
 }
 
 /// A temporary file that is deleted on drop.
-struct Scratch(PathBuf);
+struct TempFile(PathBuf);
 
-impl Scratch {
+impl TempFile {
     fn new(name: &str, text: &str) -> Self {
         let name = format!("tellwire-seeds-{}-{name}", std::process::id());
         let file = Self(std::env::temp_dir().join(name));
@@ -323,16 +325,16 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempFile {
     fn drop(&mut self) {
         std::fs::remove_file(&self.0).unwrap();
     }
 }
 
 /// Starts a node at the endpoint of a stopped node, retrying until the port is free.
-async fn start_at(place: &str, set: impl Fn(NodeBuilder) -> NodeBuilder) -> Node {
+async fn start_at(endpoint: &str, configure: impl Fn(NodeBuilder) -> NodeBuilder) -> Node {
     loop {
-        match set(tcp().listen(place)).start().await {
+        match configure(tcp().listen(endpoint)).start().await {
             Ok(node) => return node,
             // The previous node's socket is not closed yet.
             Err(error) => assert!(error.to_string().contains("in use"), "{error}"),
@@ -343,13 +345,13 @@ async fn start_at(place: &str, set: impl Fn(NodeBuilder) -> NodeBuilder) -> Node
 
 /// Reserves the port of a stopped node with a socket that refuses connections. Otherwise, a node of
 /// another test could take the port and answer.
-async fn hold(place: &str) -> TcpSocket {
-    let at = place.trim_start_matches("tcp://").parse().unwrap();
+async fn reserve_port(endpoint: &str) -> TcpSocket {
+    let address = endpoint.trim_start_matches("tcp://").parse().unwrap();
     loop {
         let socket = TcpSocket::new_v4().unwrap();
         // The stopped node's connections may still be closing.
         socket.set_reuseaddr(true).unwrap();
-        if socket.bind(at).is_ok() {
+        if socket.bind(address).is_ok() {
             return socket;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -357,22 +359,22 @@ async fn hold(place: &str) -> TcpSocket {
 }
 
 fn tcp() -> NodeBuilder {
-    Net::Tcp.builder().cluster_settings(brisk())
+    Net::Tcp.builder().cluster_settings(short_seed_timeout())
 }
 
 /// Returns the `host:port` of a node.
-fn place(node: &Node) -> String {
+fn host_port(node: &Node) -> String {
     format!("{}:{}", node.address().host(), node.address().port())
 }
 
-fn brisk() -> ClusterSettings {
+fn short_seed_timeout() -> ClusterSettings {
     let mut settings = ClusterSettings::local();
     settings.join.seed_timeout = Duration::from_millis(500);
     settings
 }
 
 /// Waits until `nodes` are the only members of the same cluster, and all are `Up`.
-async fn members(nodes: &[&Node]) {
+async fn wait_for_cluster(nodes: &[&Node]) {
     for node in nodes {
         within("the node to be Up", node.cluster().when_up()).await.unwrap();
     }

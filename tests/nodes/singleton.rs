@@ -18,7 +18,7 @@ use crate::common::{LONG, Net, SYSTEM, ask_service, until, within};
 
 /// The state shared by all runs of a singleton in a test.
 #[derive(Debug, Default)]
-struct Books {
+struct RunTracker {
     is_running: AtomicBool,
     last: AtomicU64,
 }
@@ -26,21 +26,21 @@ struct Books {
 /// A singleton actor that panics if another run is active, or if an earlier run had an equal or
 /// higher number.
 struct Billing {
-    books: Arc<Books>,
-    heard: mpsc::UnboundedSender<u32>,
+    tracker: Arc<RunTracker>,
+    sender: mpsc::UnboundedSender<u32>,
 }
 
 impl Billing {
-    fn new(run: &Run, books: &Arc<Books>, heard: &mpsc::UnboundedSender<u32>) -> Self {
-        assert!(!books.is_running.swap(true, Ordering::SeqCst), "two run at once");
-        assert!(books.last.swap(run.number, Ordering::SeqCst) < run.number, "numbers rise");
-        Self { books: Arc::clone(books), heard: heard.clone() }
+    fn new(run: &Run, tracker: &Arc<RunTracker>, sender: &mpsc::UnboundedSender<u32>) -> Self {
+        assert!(!tracker.is_running.swap(true, Ordering::SeqCst), "two run at once");
+        assert!(tracker.last.swap(run.number, Ordering::SeqCst) < run.number, "numbers rise");
+        Self { tracker: Arc::clone(tracker), sender: sender.clone() }
     }
 }
 
 impl Drop for Billing {
     fn drop(&mut self) {
-        self.books.is_running.store(false, Ordering::SeqCst);
+        self.tracker.is_running.store(false, Ordering::SeqCst);
     }
 }
 
@@ -49,7 +49,7 @@ impl Actor<u32> for Billing {
         if number == u32::MAX {
             panic!("as asked");
         }
-        self.heard.send(number).unwrap();
+        self.sender.send(number).unwrap();
         if cx.is_ask() {
             cx.reply(&number).unwrap();
         }
@@ -65,29 +65,29 @@ async fn a_singleton_may_be_for_members_only() {
     ada.singleton::<u32, _>("till", echo).only_from(Peers::Members).start().unwrap();
     let start = move |node: &Node, run: Run| node.spawn::<u32, _>(run.path.clone(), echo(run));
     ada.singleton_with("vault", start).only_from(Peers::Members).start().unwrap();
-    let client = Net::Tcp.over(Node::builder(SYSTEM).client()).start().await.unwrap();
-    for (name, of_client) in [
+    let client = Net::Tcp.add_transport(Node::builder(SYSTEM).client()).start().await.unwrap();
+    for (name, expected) in [
         ("open", Ok(4)),
         ("till", Err(AskError::Failed(Reason::NotAccepted))),
         ("vault", Err(AskError::Failed(Reason::NotAccepted))),
     ] {
         assert_eq!(ada.group(name).ask_any::<_, u32>(&4_u32, LONG).await.unwrap(), 4, "{name}");
         let path = ada.path(format!("/singleton/{name}").as_str()).unwrap();
-        let asked = client.resolve(path).unwrap().ask::<_, u32>(&4_u32, LONG).await;
-        assert_eq!(asked, of_client, "{name}");
+        let result = client.resolve(path).unwrap().ask::<_, u32>(&4_u32, LONG).await;
+        assert_eq!(result, expected, "{name}");
     }
 }
 
 struct Fleet {
-    books: Arc<Books>,
-    heard: mpsc::UnboundedSender<u32>,
+    tracker: Arc<RunTracker>,
+    sender: mpsc::UnboundedSender<u32>,
     nodes: Vec<(Node, Singleton)>,
 }
 
 impl Fleet {
     async fn start(size: usize) -> (Self, mpsc::UnboundedReceiver<u32>) {
-        let (heard, inbox) = mpsc::unbounded_channel();
-        let mut fleet = Self { books: Arc::default(), heard, nodes: Vec::new() };
+        let (sender, inbox) = mpsc::unbounded_channel();
+        let mut fleet = Self { tracker: Arc::default(), sender, nodes: Vec::new() };
         for _ in 0..size {
             fleet.add().await;
         }
@@ -102,41 +102,42 @@ impl Fleet {
             node.cluster().join([node.address()]).await.unwrap();
         }
         within("a member", node.cluster().when_up()).await.unwrap();
-        let (books, heard) = (Arc::clone(&self.books), self.heard.clone());
-        let billing = node.singleton("billing", move |run| Billing::new(&run, &books, &heard));
+        let (tracker, sender) = (Arc::clone(&self.tracker), self.sender.clone());
+        let billing = node.singleton("billing", move |run| Billing::new(&run, &tracker, &sender));
         self.nodes.push((node.clone(), billing.start().unwrap()));
     }
 
     /// Waits until every node sees all members as `Up` and the cluster has converged. A member that
     /// has only just become `Up` does not count in the downing decision.
-    async fn agrees(&self) {
+    async fn wait_for_convergence(&self) {
         let is_up = |member: &Member| member.status() == MemberStatus::Up;
-        let agreeing = async {
+        let converging = async {
             for cluster in self.nodes.iter().map(|(node, _)| node.cluster()) {
-                while cluster.members().iter().filter(|it| is_up(it)).count() < self.nodes.len()
+                while cluster.members().iter().filter(|member| is_up(member)).count()
+                    < self.nodes.len()
                     || !cluster.explain().await.unwrap().not_seen.is_empty()
                 {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
         };
-        within("all to know the same", agreeing).await;
+        within("all to know the same", converging).await;
     }
 
-    /// Waits until the singleton runs on the node with index `place`.
-    async fn runs_on(&self, place: usize) {
-        let runs = || self.nodes[place].1.runs_here().is_some();
+    /// Waits until the singleton runs on the node with index `index`.
+    async fn wait_for_run_on(&self, index: usize) {
+        let runs = || self.nodes[index].1.runs_here().is_some();
         until("the singleton to run there", runs).await;
     }
 }
 
 #[tokio::test]
 async fn it_runs_on_the_oldest_member_and_moves_on_without_losing_a_tell() {
-    let (mut fleet, mut heard) = Fleet::start(4).await;
-    fleet.runs_on(0).await;
-    let teller = fleet.nodes.pop().unwrap();
-    let group = teller.0.group("billing");
-    teller.1.stop();
+    let (mut fleet, mut inbox) = Fleet::start(4).await;
+    fleet.wait_for_run_on(0).await;
+    let caller = fleet.nodes.pop().unwrap();
+    let group = caller.0.group("billing");
+    caller.1.stop();
     within("it", group.when_members(1)).await.unwrap();
     let mut sent = 0_u32;
     while fleet.nodes.len() > 1 {
@@ -150,17 +151,17 @@ async fn it_runs_on_the_oldest_member_and_moves_on_without_losing_a_tell() {
         assert!(leaving.await.unwrap().has_left);
     }
     for expected in 0..sent {
-        assert_eq!(within("a tell", heard.recv()).await, Some(expected));
+        assert_eq!(within("a tell", inbox.recv()).await, Some(expected));
     }
-    assert_eq!(teller.0.stats().dead_letters_total(), 0);
+    assert_eq!(caller.0.stats().dead_letters_total(), 0);
 }
 
 #[tokio::test]
 async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
-    const TOLD: u32 = 1_000;
+    const TELLS: u32 = 1_000;
     let mut settings = Settings::local();
     (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
-    let (heard, mut done) = mpsc::unbounded_channel();
+    let (sender, mut done) = mpsc::unbounded_channel();
     let mut nodes = Vec::<Node>::new();
     for _ in 0..2 {
         let builder = Net::Tcp.builder().settings(settings.clone());
@@ -170,12 +171,12 @@ async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
             node.cluster().join([node.address()]).await.unwrap();
         }
         within("a member", node.cluster().when_up()).await.unwrap();
-        let heard = heard.clone();
-        let slow = async |heard: &mut mpsc::UnboundedSender<u32>, number, _: &mut Context| {
+        let sender = sender.clone();
+        let slow = async |sender: &mut mpsc::UnboundedSender<u32>, number, _: &mut Context| {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            heard.send(number).unwrap();
+            sender.send(number).unwrap();
         };
-        let start = move |node: &Node, run: Run| node.spawn_with(run.path, heard.clone(), slow);
+        let start = move |node: &Node, run: Run| node.spawn_with(run.path, sender.clone(), slow);
         node.singleton_with("slow", start).start().unwrap();
         nodes.push(node);
     }
@@ -183,37 +184,37 @@ async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
     for group in &groups {
         within("it", group.when_members(1)).await.unwrap();
     }
-    for number in 0..TOLD {
+    for number in 0..TELLS {
         groups[0].tell_any(&number).unwrap();
-        groups[1].tell_any(&(TOLD + number)).unwrap();
+        groups[1].tell_any(&(TELLS + number)).unwrap();
     }
     // Use the long shutdown deadline as the only timeout, because 2,000 sleeps are slow on a busy
     // machine.
     let report = nodes.remove(0).shutdown(LONG).await;
     assert!(report.is_whole(), "{report}");
-    let (mut near, mut far) = (Vec::new(), Vec::new());
-    for _ in 0..2 * TOLD {
+    let (mut local, mut remote) = (Vec::new(), Vec::new());
+    for _ in 0..2 * TELLS {
         let number = within("a tell", done.recv()).await.unwrap();
-        if number < TOLD { near.push(number) } else { far.push(number) }
+        if number < TELLS { local.push(number) } else { remote.push(number) }
     }
-    assert!(near.into_iter().eq(0..TOLD) && far.into_iter().eq(TOLD..2 * TOLD));
+    assert!(local.into_iter().eq(0..TELLS) && remote.into_iter().eq(TELLS..2 * TELLS));
     assert_eq!(nodes[0].stats().dead_letters_total(), 0);
 }
 
 #[tokio::test]
 async fn a_node_that_leaves_waits_until_one_that_moves_has_been_told() {
     let nodes = crate::state::cluster(2).await;
-    let (heard, mut inbox) = mpsc::unbounded_channel::<u32>();
+    let (sender, mut inbox) = mpsc::unbounded_channel::<u32>();
     let may_run = Arc::new(AtomicBool::new(false));
     let may_start = Arc::clone(&may_run);
     let start = move |node: &Node, run: Run| {
-        let number = async |heard: &mut mpsc::UnboundedSender<u32>, number, _: &mut Context| {
-            heard.send(number).unwrap();
+        let forward = async |sender: &mut mpsc::UnboundedSender<u32>, number, _: &mut Context| {
+            sender.send(number).unwrap();
         };
         // Until `may_start` is set, the empty path makes the spawn fail.
         let path =
             if may_start.load(Ordering::SeqCst) { run.path.to_string() } else { String::new() };
-        node.spawn_with(path, heard.clone(), number)
+        node.spawn_with(path, sender.clone(), forward)
     };
     nodes[0].singleton_with("late", start).start().unwrap();
     let group = nodes[1].group("late");
@@ -231,9 +232,9 @@ async fn a_node_that_leaves_waits_until_one_that_moves_has_been_told() {
 
 #[tokio::test]
 async fn it_starts_elsewhere_after_a_crash_and_what_was_told_waits() {
-    let (mut fleet, mut heard) = Fleet::start(3).await;
-    fleet.runs_on(0).await;
-    fleet.agrees().await;
+    let (mut fleet, mut inbox) = Fleet::start(3).await;
+    fleet.wait_for_run_on(0).await;
+    fleet.wait_for_convergence().await;
     let crashed = fleet.nodes.remove(0);
     let address = crashed.0.address();
     let group = fleet.nodes[1].0.group("billing");
@@ -246,16 +247,16 @@ async fn it_starts_elsewhere_after_a_crash_and_what_was_told_waits() {
     }
     let reply = within("a reply", group.ask_any::<_, u32>(&10_u32, LONG)).await;
     assert_eq!(reply, Ok(10));
-    fleet.runs_on(0).await;
+    fleet.wait_for_run_on(0).await;
     for expected in 0..=10 {
-        assert_eq!(within("a tell", heard.recv()).await, Some(expected), "{address} has crashed");
+        assert_eq!(within("a tell", inbox.recv()).await, Some(expected), "{address} has crashed");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_its_own_node_has_told_it_is_done_before_it_stops() {
-    let (fleet, mut heard) = Fleet::start(1).await;
-    fleet.runs_on(0).await;
+    let (fleet, mut inbox) = Fleet::start(1).await;
+    fleet.wait_for_run_on(0).await;
     let (node, billing) = &fleet.nodes[0];
     let group = node.group("billing");
     within("it", group.when_members(1)).await.unwrap();
@@ -264,15 +265,15 @@ async fn what_its_own_node_has_told_it_is_done_before_it_stops() {
     }
     billing.stop();
     for expected in 0..100 {
-        assert_eq!(within("a tell", heard.recv()).await, Some(expected));
+        assert_eq!(within("a tell", inbox.recv()).await, Some(expected));
     }
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
 #[tokio::test]
 async fn a_run_that_fails_is_followed_by_the_next() {
-    let (fleet, _heard) = Fleet::start(2).await;
-    fleet.runs_on(0).await;
+    let (fleet, _inbox) = Fleet::start(2).await;
+    fleet.wait_for_run_on(0).await;
     let first = fleet.nodes[0].1.runs_here().unwrap();
     let group = fleet.nodes[1].0.group("billing");
     within("it", group.when_members(1)).await.unwrap();
@@ -283,13 +284,13 @@ async fn a_run_that_fails_is_followed_by_the_next() {
     until("the next run", runs_again).await;
     // Stopping the singleton on its node moves the singleton to another node.
     fleet.nodes[0].1.stop();
-    fleet.runs_on(1).await;
+    fleet.wait_for_run_on(1).await;
     assert_eq!(fleet.nodes[0].1.runs_here(), None);
 }
 
 #[tokio::test]
 async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
-    let (fleet, _heard) = Fleet::start(1).await;
+    let (fleet, _inbox) = Fleet::start(1).await;
     let node = &fleet.nodes[0].0;
     let start = |name: &str| {
         node.singleton::<u32, _>(name, |_| async |_: u32, _: &mut Context| {}).start().map(drop)
@@ -306,11 +307,11 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     .await;
     assert!(problem.message.contains("backend"), "{problem}");
     assert_eq!(reports.runs_here(), None);
-    let asked = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
-    assert_eq!(asked, Err(AskAnyError::RunsNowhere { name: "reports".into() }));
+    let result = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
+    assert_eq!(result, Err(AskAnyError::RunsNowhere { name: "reports".into() }));
     node.spawn("/user/stranger", async |_: u32, _: &mut Context| {}).unwrap();
-    let stranger = node.group("billing").join("/user/stranger").map(drop);
-    assert_eq!(stranger, Err(GroupError::Singleton { name: "billing".into() }));
+    let joined = node.group("billing").join("/user/stranger").map(drop);
+    assert_eq!(joined, Err(GroupError::Singleton { name: "billing".into() }));
     node.shutdown(LONG).await;
     assert_eq!(start("late"), Err(SingletonError::Stopped));
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::{
-    Double, Doubled, LONG, Note, Wrapped, association, collector, letter, on_each, patient, until,
-    until_accounted,
+    Double, Doubled, LONG, Note, WrappedTransport, association, collector, long_link_timeouts,
+    next_dead_letter, on_each_transport, until, until_accounted,
 };
 use tellwire::address::UniqueAddress;
 use tellwire::codec::CodecRegistry;
@@ -17,11 +17,11 @@ use tellwire::node::{
 
 /// A sink that replies to `Double` asks and reports all other messages to a callback. The sink
 /// refuses messages to `/user/refuses`, and panics on messages to `/user/panics`.
-struct OwnSink<F>(F, CodecRegistry);
+struct CustomSink<F>(F, CodecRegistry);
 
 /// A message that the sink has received.
 #[derive(Debug, PartialEq, Eq)]
-struct Seen {
+struct ReceivedTell {
     target: String,
     wire_name: String,
     payload: Vec<u8>,
@@ -29,19 +29,19 @@ struct Seen {
     peer: UniqueAddress,
 }
 
-impl<F: Fn(Seen) + Send + Sync + 'static> RemoteMessageSink for OwnSink<F> {
+impl<F: Fn(ReceivedTell) + Send + Sync + 'static> RemoteMessageSink for CustomSink<F> {
     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
         match tell.target {
             "/user/refuses" => return Err(DeliverError::new(Reason::SinkRefused)),
             "/user/panics" => panic!("as the test wants it"),
             _ => {}
         }
-        if let Some(asker) = tell.reply {
+        if let Some(reply_to) = tell.reply {
             let Double(number) = self.1.decode(tell.wire_name, tell.payload)?;
-            asker.reply(&Doubled(2 * number)).unwrap();
+            reply_to.reply(&Doubled(2 * number)).unwrap();
             return Ok(());
         }
-        (self.0)(Seen {
+        (self.0)(ReceivedTell {
             target: tell.target.to_owned(),
             wire_name: tell.wire_name.to_owned(),
             payload: tell.payload.to_vec(),
@@ -52,15 +52,15 @@ impl<F: Fn(Seen) + Send + Sync + 'static> RemoteMessageSink for OwnSink<F> {
     }
 }
 
-fn own_sink() -> (impl RemoteMessageSink, crate::common::Collected<Seen>) {
-    let (show, seen) = collector::<Seen>();
-    (OwnSink(show, CodecRegistry::linked().unwrap()), seen)
+fn custom_sink() -> (impl RemoteMessageSink, crate::common::Collected<ReceivedTell>) {
+    let (record, seen) = collector::<ReceivedTell>();
+    (CustomSink(record, CodecRegistry::linked().unwrap()), seen)
 }
 
 #[tokio::test]
 async fn a_sink_gets_path_name_payload_sender_and_peer() {
-    on_each(async |net| {
-        let (sink, mut seen) = own_sink();
+    on_each_transport(async |net| {
+        let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
         let bob = net.node().await;
         let sender = bob.path("/user/me").unwrap();
@@ -68,7 +68,7 @@ async fn a_sink_gets_path_name_payload_sender_and_peer() {
         target.tell_from(&sender, &note(7)).unwrap();
         let mut payload = Vec::new();
         tellwire::codec::encode(&note(7), &mut payload).unwrap();
-        let expected = Seen {
+        let expected = ReceivedTell {
             target: "/user/any/where".into(),
             wire_name: "bincode:test.v1.Note".into(),
             payload,
@@ -84,8 +84,8 @@ async fn a_sink_gets_path_name_payload_sender_and_peer() {
 
 #[tokio::test]
 async fn a_sink_gets_the_tells_to_its_own_node_too() {
-    on_each(async |net| {
-        let (sink, mut seen) = own_sink();
+    on_each_transport(async |net| {
+        let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
         ada.resolve("/user/any").unwrap().tell(&note(1)).unwrap();
         assert_eq!(seen.next().await.peer, ada.unique_address());
@@ -95,8 +95,8 @@ async fn a_sink_gets_the_tells_to_its_own_node_too() {
 
 #[tokio::test]
 async fn a_sinks_error_is_one_dead_letter_and_a_panic_costs_one_tell() {
-    on_each(async |net| {
-        let (sink, mut seen) = own_sink();
+    on_each_transport(async |net| {
+        let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
         let bob = net.node().await;
         let mut letters = ada.dead_letters();
@@ -105,14 +105,14 @@ async fn a_sinks_error_is_one_dead_letter_and_a_panic_costs_one_tell() {
         {
             let target = bob.resolve(ada.path(local)).unwrap();
             target.tell(&note(0)).unwrap();
-            let letter = letter(&mut letters).await;
+            let letter = next_dead_letter(&mut letters).await;
             assert_eq!((letter.reason, letter.count), (reason, 1));
             assert_eq!(letter.target.as_ref(), Some(target.path()));
             assert_eq!(letter.manifest.as_deref(), Some("bincode:test.v1.Note"));
             assert_eq!(letter.peer, Some(bob.address()));
-            let asked: Result<Doubled, _> = target.ask(&Double(1), LONG).await;
-            assert_eq!(asked, Err(AskError::Failed(reason)));
-            crate::common::letter(&mut letters).await;
+            let result: Result<Doubled, _> = target.ask(&Double(1), LONG).await;
+            assert_eq!(result, Err(AskError::Failed(reason)));
+            crate::common::next_dead_letter(&mut letters).await;
         }
         bob.resolve(ada.path("/user/any")).unwrap().tell(&note(1)).unwrap();
         seen.next().await;
@@ -125,8 +125,8 @@ async fn a_sinks_error_is_one_dead_letter_and_a_panic_costs_one_tell() {
 
 #[tokio::test]
 async fn nothing_can_be_registered_beside_a_sink() {
-    on_each(async |net| {
-        let ada = net.builder().sink(own_sink().0).start().await.unwrap();
+    on_each_transport(async |net| {
+        let ada = net.builder().sink(custom_sink().0).start().await.unwrap();
         assert_eq!(ada.register("/user/x", |_: Note| {}), Err(RegisterError::Sink));
         let spawned = ada.spawn("/user/x", async |_: Note, _: &mut Context| {});
         assert_eq!(spawned.unwrap_err(), RegisterError::Sink);
@@ -136,9 +136,9 @@ async fn nothing_can_be_registered_beside_a_sink() {
 }
 
 /// A gossip sink that reports each PDU to a callback.
-struct Ear<F>(F);
+struct GossipCallback<F>(F);
 
-impl<F: Fn((UniqueAddress, Vec<u8>)) + Send + Sync + 'static> GossipSink for Ear<F> {
+impl<F: Fn((UniqueAddress, Vec<u8>)) + Send + Sync + 'static> GossipSink for GossipCallback<F> {
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
         assert_ne!(pdu, b"panic", "as the test wants it");
         (self.0)((from.clone(), pdu.to_vec()));
@@ -147,28 +147,34 @@ impl<F: Fn((UniqueAddress, Vec<u8>)) + Send + Sync + 'static> GossipSink for Ear
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gossip_and_tells_share_one_association_and_keep_flowing() {
-    on_each(async |net| {
-        let (hear, mut rumours) = collector();
-        let ada = net.builder().settings(patient()).gossip(Ear(hear)).start().await.unwrap();
-        let (dialler, dials) = Wrapped::counting(&net);
-        let bob = net.builder_over(dialler).settings(patient()).start().await.unwrap();
+    on_each_transport(async |net| {
+        let (callback, mut gossip) = collector();
+        let ada = net
+            .builder()
+            .settings(long_link_timeouts())
+            .gossip(GossipCallback(callback))
+            .start()
+            .await
+            .unwrap();
+        let (dialler, dials) = WrappedTransport::counting(&net);
+        let bob = net.builder_over(dialler).settings(long_link_timeouts()).start().await.unwrap();
         let received = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&received);
         let count = move |_: Note| {
             counter.fetch_add(1, Ordering::SeqCst);
         };
         let target = bob.resolve(ada.register("/user/counter", count).unwrap()).unwrap();
-        let telling = tokio::spawn(async move {
+        let sending = tokio::spawn(async move {
             for seq in 0..20_000 {
                 target.send(&note(seq)).await.unwrap();
             }
         });
         for round in 0..200_u32 {
             bob.gossip(&ada.address(), &round.to_be_bytes()).unwrap();
-            let (from, pdu) = rumours.next().await;
+            let (from, pdu) = gossip.next().await;
             assert_eq!((from, pdu), (bob.unique_address(), round.to_be_bytes().to_vec()));
         }
-        telling.await.unwrap();
+        sending.await.unwrap();
         until("the tells", || received.load(Ordering::SeqCst) == 20_000).await;
         assert_eq!(ada.stats().gossip_received, 200);
         assert_eq!(dials.load(Ordering::SeqCst), 1);
@@ -179,15 +185,15 @@ async fn gossip_and_tells_share_one_association_and_keep_flowing() {
 
 #[tokio::test]
 async fn gossip_alone_brings_a_link_up_and_a_panic_costs_one_pdu() {
-    on_each(async |net| {
-        let (hear, mut rumours) = collector::<(UniqueAddress, Vec<u8>)>();
-        let ada = net.builder().gossip(Ear(hear)).start().await.unwrap();
+    on_each_transport(async |net| {
+        let (callback, mut gossip) = collector::<(UniqueAddress, Vec<u8>)>();
+        let ada = net.builder().gossip(GossipCallback(callback)).start().await.unwrap();
         let bob = net.node().await;
         for pdu in [&b"one"[..], b"panic", b"two"] {
             bob.gossip(&ada.address(), pdu).unwrap();
         }
-        assert_eq!(rumours.next().await.1, b"one");
-        assert_eq!(rumours.next().await.1, b"two");
+        assert_eq!(gossip.next().await.1, b"one");
+        assert_eq!(gossip.next().await.1, b"two");
         assert_eq!(bob.gossip(&bob.address(), b"me"), Err(GossipError::Own));
         let huge = vec![0; 1 << 20];
         let refused = bob.gossip(&ada.address(), &huge);
@@ -198,13 +204,13 @@ async fn gossip_alone_brings_a_link_up_and_a_panic_costs_one_pdu() {
 
 #[tokio::test]
 async fn gossip_to_nobody_is_bounded() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let bob = net.node().await;
-        let nobody = net.nobody();
+        let absent = net.unused_address();
         let pdu = [0; 1024];
-        let sent = (0..1000).take_while(|_| bob.gossip(&nobody.address, &pdu).is_ok()).count();
+        let sent = (0..1000).take_while(|_| bob.gossip(&absent.address, &pdu).is_ok()).count();
         assert!((200..300).contains(&sent), "{sent} PDUs were taken");
-        assert_eq!(bob.gossip(&nobody.address, &pdu), Err(GossipError::Full));
+        assert_eq!(bob.gossip(&absent.address, &pdu), Err(GossipError::Full));
     })
     .await;
 }
@@ -213,22 +219,22 @@ async fn gossip_to_nobody_is_bounded() {
 mod recording {
     use std::time::Duration;
 
-    use super::{LONG, Note, Reason, note, on_each, until_accounted};
+    use super::{LONG, Note, Reason, note, on_each_transport, until_accounted};
     use tellwire::codec::RemoteMessage;
     use tellwire::testkit::{RecordingSink, TooFew};
 
     #[tokio::test]
     async fn a_recording_sink_gives_the_tells_in_their_order() {
-        on_each(async |net| {
+        on_each_transport(async |net| {
             let sink = RecordingSink::new(100);
             let ada = net.builder().sink(sink.clone()).start().await.unwrap();
             let bob = net.node().await;
             let target = bob.resolve(ada.path("/user/any")).unwrap();
-            let me = bob.path("/user/me").unwrap();
-            (0..3).for_each(|seq| target.tell_from(&me, &note(seq)).unwrap());
+            let sender = bob.path("/user/me").unwrap();
+            (0..3).for_each(|seq| target.tell_from(&sender, &note(seq)).unwrap());
             let tells = sink.wait_for(3, LONG).await.unwrap();
             for (seq, tell) in (0..3).zip(&tells) {
-                assert_eq!((&*tell.target, &tell.sender), ("/user/any", &Some(me.clone())));
+                assert_eq!((&*tell.target, &tell.sender), ("/user/any", &Some(sender.clone())));
                 let decoded: Note = ada.registry().decode(&tell.wire_name, &tell.payload).unwrap();
                 assert_eq!(decoded, note(seq));
                 assert!(tell.wire_name.ends_with(Note::MANIFEST));
@@ -240,7 +246,7 @@ mod recording {
 
     #[tokio::test]
     async fn a_recording_sink_is_bounded_and_what_is_over_is_a_dead_letter() {
-        on_each(async |net| {
+        on_each_transport(async |net| {
             let sink = RecordingSink::new(2);
             let ada = net.builder().sink(sink.clone()).start().await.unwrap();
             let bob = net.node().await;
@@ -257,13 +263,13 @@ mod recording {
     async fn waiting_for_too_many_tells_ends_and_takes_nothing() {
         let sink = RecordingSink::new(2);
         let deadline = Duration::from_secs(5);
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let error = sink.wait_for(1, deadline).await.unwrap_err();
         assert_eq!(error, sink.wait_for(1, deadline).await.unwrap_err());
-        assert_eq!(began.elapsed(), 2 * deadline);
+        assert_eq!(started.elapsed(), 2 * deadline);
         let TooFew { wanted, recorded, .. } = sink.wait_for(3, deadline).await.unwrap_err();
         assert_eq!((wanted, recorded), (3, 0));
-        assert_eq!(began.elapsed(), 2 * deadline);
+        assert_eq!(started.elapsed(), 2 * deadline);
     }
 }
 

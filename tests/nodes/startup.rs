@@ -4,13 +4,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{Double, Doubled, LONG, Net, Note, association, on_each, until, within};
+use crate::common::{
+    Double, Doubled, LONG, Net, Note, association, on_each_transport, until, within,
+};
 use tellwire::membership::machine::Phase;
 use tellwire::node::{Context, RegisterError, StartError};
 
 #[tokio::test]
 async fn what_was_sent_while_a_node_restarts_finds_the_actors_of_its_builder() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
         let notes = bob.resolve(ada.path("/user/notes").unwrap()).unwrap();
@@ -36,13 +38,14 @@ async fn what_was_sent_while_a_node_restarts_finds_the_actors_of_its_builder() {
 
 #[tokio::test]
 async fn a_closed_node_lets_nobody_in_and_joins_nothing_until_it_opens() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let seed = net.node().await;
         let late = net.builder().seeds([seed.address()]).closed().start().await.unwrap();
         let double = seed.resolve(late.path("/user/double").unwrap()).unwrap();
-        let asked = tokio::spawn(async move { double.ask::<_, Doubled>(&Double(4), LONG).await });
-        let waits = || association(&seed, &late.address()).queued_frames > 0;
-        until("the ask to wait", waits).await;
+        let pending_ask =
+            tokio::spawn(async move { double.ask::<_, Doubled>(&Double(4), LONG).await });
+        let is_queued = || association(&seed, &late.address()).queued_frames > 0;
+        until("the ask to wait", is_queued).await;
         assert!(seed.cluster().members().is_empty());
         late.spawn("/user/double", async |Double(number): Double, cx: &mut Context| {
             cx.reply(&Doubled(2 * number))
@@ -50,7 +53,7 @@ async fn a_closed_node_lets_nobody_in_and_joins_nothing_until_it_opens() {
         .unwrap();
         late.open();
         late.open();
-        assert_eq!(within("the reply", asked).await.unwrap(), Ok(Doubled(8)));
+        assert_eq!(within("the reply", pending_ask).await.unwrap(), Ok(Doubled(8)));
         within("the cluster", late.cluster().when_up()).await.unwrap();
         let closed = net.builder().closed().start().await.unwrap();
         assert!(within("its end", closed.shutdown(LONG)).await.in_time);
@@ -61,7 +64,7 @@ async fn a_closed_node_lets_nobody_in_and_joins_nothing_until_it_opens() {
 
 #[tokio::test]
 async fn an_actor_keeps_the_state_that_it_was_spawned_with() {
-    on_each(async |net| {
+    on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let sum = async |sum: &mut u64, Double(number): Double, cx: &mut Context| {
             *sum += number;

@@ -27,7 +27,7 @@ pub(crate) async fn join(seed: &Node) -> Node {
     node
 }
 
-async fn has(state: &State<u64>, key: &str, value: Option<u64>) {
+async fn wait_for_value(state: &State<u64>, key: &str, value: Option<u64>) {
     until("a write to arrive", || state.get(key).unwrap() == value).await;
 }
 
@@ -39,7 +39,7 @@ async fn every_member_has_what_one_of_them_writes_and_removes() {
     nodes[1].state::<u64>("other").set("tea", &1).unwrap();
     let written = states[0].set("tea", &5).unwrap();
     for state in &states {
-        has(state, "tea", Some(5)).await;
+        wait_for_value(state, "tea", Some(5)).await;
         assert_eq!(state.version("tea"), written.version());
     }
     let Some(Observed::Item(Change { key, value, .. })) = within("news", changes.next()).await
@@ -51,14 +51,14 @@ async fn every_member_has_what_one_of_them_writes_and_removes() {
     states[2].set("tea", &6).unwrap();
     states[2].set("milk", &1).unwrap();
     for state in &states {
-        has(state, "tea", Some(6)).await;
-        has(state, "milk", Some(1)).await;
+        wait_for_value(state, "tea", Some(6)).await;
+        wait_for_value(state, "milk", Some(1)).await;
         let all: Vec<_> = state.entries().map(|(key, value)| (key, value.unwrap())).collect();
         assert_eq!(all, [("milk".to_owned(), 1), ("tea".to_owned(), 6)]);
     }
     states[3].remove("tea").unwrap();
     for state in &states {
-        has(state, "tea", None).await;
+        wait_for_value(state, "tea", None).await;
         assert_eq!(state.entries().count(), 1);
     }
     let lost: u64 = nodes.iter().map(|node| node.stats().dead_letters_total()).sum();
@@ -83,14 +83,14 @@ async fn a_write_says_who_has_it() {
     let majority = written.reached(Members::Majority, LONG).await.unwrap();
     assert!(majority.members.len() >= 2 && !majority.members.contains(&address));
     let lacking = async {
-        let mut wait = Duration::from_millis(200);
-        while let Err(missed) = written.reached(Members::All, wait).await {
+        let mut timeout = Duration::from_millis(200);
+        while let Err(missed) = written.reached(Members::All, timeout).await {
             assert!(missed.needed == 3 && missed.lacks.contains(&address), "{missed:?}");
             if missed.lacks.len() == 1 {
                 return;
             }
             // The remaining member may be slow to acknowledge the write.
-            wait *= 2;
+            timeout *= 2;
         }
     };
     within("who lacks it", lacking).await;
@@ -107,14 +107,14 @@ async fn a_new_member_gets_a_large_state_and_brings_its_own() {
         stock.set(&format!("item {number}"), &number).unwrap();
     }
     let late = Net::Tcp.node().await;
-    let own: State<u64> = late.state("stock");
-    own.set("brought along", &7).unwrap();
-    let begun = Instant::now();
+    let late_stock: State<u64> = late.state("stock");
+    late_stock.set("brought along", &7).unwrap();
+    let started = Instant::now();
     late.cluster().join([nodes[0].address()]).await.unwrap();
-    until("all to be there", || own.entries().count() == 20_001).await;
-    has(&nodes[1].state("stock"), "brought along", Some(7)).await;
-    assert!(begun.elapsed() < LONG);
-    assert_eq!(own.get("item 19999"), Ok(Some(19_999)));
+    until("all to be there", || late_stock.entries().count() == 20_001).await;
+    wait_for_value(&nodes[1].state("stock"), "brought along", Some(7)).await;
+    assert!(started.elapsed() < LONG);
+    assert_eq!(late_stock.get("item 19999"), Ok(Some(19_999)));
 }
 
 #[tokio::test]
@@ -126,10 +126,10 @@ async fn a_member_that_leaves_has_handed_over_all_that_it_alone_had() {
     for number in 0..30_000 {
         stock.set(&format!("item {number}"), &number).unwrap();
     }
-    let heir = join(&first).await;
+    let successor = join(&first).await;
     assert!(first.shutdown(LONG).await.has_left);
-    assert_eq!(heir.state::<u64>("stock").entries().count(), 30_000);
-    assert_eq!(heir.stats().dead_letters_total(), 0);
+    assert_eq!(successor.state::<u64>("stock").entries().count(), 30_000);
+    assert_eq!(successor.stats().dead_letters_total(), 0);
 }
 
 #[tokio::test]
@@ -158,15 +158,15 @@ async fn wrong_use_has_its_own_answer() {
     settings.state.max_value = 100;
     let node = Net::Tcp.builder().settings(settings).start().await.unwrap();
     let notes: State<String> = node.state("notes");
-    let refused = |done: Result<tellwire::service::state::Write, StateError>| done.unwrap_err();
+    let refused = |result: Result<tellwire::service::state::Write, StateError>| result.unwrap_err();
     let short = "x".to_owned();
     assert_eq!(refused(notes.set("", &short)), StateError::Name { what: "key", length: 0 });
     assert!(matches!(refused(notes.set("a", &"x".repeat(100))), StateError::TooLarge { .. }));
     assert_eq!(refused(notes.set_at("a", &short, 0)), StateError::Outdated { version: 0 });
     assert_eq!(notes.set_at("a", &short, 3).unwrap().version(), 3);
     assert_eq!(refused(notes.set_at("a", &short, 3)), StateError::Outdated { version: 3 });
-    let nameless: State<String> = node.state("");
-    assert_eq!(refused(nameless.set("a", &short)), StateError::Name { what: "state", length: 0 });
+    let unnamed: State<String> = node.state("");
+    assert_eq!(refused(unnamed.set("a", &short)), StateError::Name { what: "state", length: 0 });
     let error = node.state::<u64>("notes").get("a").unwrap_err().to_string();
     assert!(error.contains("String") && error.contains("u64"), "{error}");
     let mut changes = notes.changes();

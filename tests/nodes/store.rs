@@ -65,10 +65,10 @@ async fn stores_of_all_formats_can_be_opened() {
         let path = folder.path().join("new");
         fill(&path).await;
         let packed = lz4_flex::compress_prepend_size(&fs::read(path).unwrap());
-        fs::write(golden(PRESENT), packed).unwrap();
+        fs::write(golden(CURRENT_FORMAT), packed).unwrap();
     }
     let node = node().await;
-    for format in 1..=PRESENT {
+    for format in 1..=CURRENT_FORMAT {
         let path = folder.path().join(format!("store-{format}"));
         let bytes = fs::read(golden(format)).unwrap();
         fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
@@ -111,58 +111,60 @@ async fn what_earlier_versions_have_set_aside_is_found() {
     fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
     let (node, store) = (node().await, Store::open(&path).unwrap());
     let texts = node.journal::<String>("texts", &store).unwrap();
-    let aside = texts.set_aside().await.unwrap();
-    let said: Vec<_> =
-        aside.iter().map(|it| (it.number, it.message.as_deref(), &*it.why)).collect();
-    assert_eq!(said, [(1, Some("kept"), "unknown"), (2, Some("foreign"), "unknown")]);
-    assert_eq!(aside[0].follower, "group readers");
+    let parked = texts.set_aside().await.unwrap();
+    let summaries: Vec<_> = parked
+        .iter()
+        .map(|record| (record.number, record.message.as_deref(), &*record.why))
+        .collect();
+    assert_eq!(summaries, [(1, Some("kept"), "unknown"), (2, Some("foreign"), "unknown")]);
+    assert_eq!(parked[0].follower, "group readers");
 }
 
 #[tokio::test]
 async fn damaged_files_and_newer_ones_are_refused_and_stay_as_they_are() {
     let folder = tempfile::tempdir().unwrap();
-    let (whole, path) = (folder.path().join("whole"), folder.path().join("store"));
-    fill(&whole).await;
-    let bytes = fs::read(&whole).unwrap();
+    let (intact, path) = (folder.path().join("whole"), folder.path().join("store"));
+    fill(&intact).await;
+    let bytes = fs::read(&intact).unwrap();
     for damaged in [&bytes[..1], &bytes[..5_000], &bytes[..bytes.len() / 2], b"a text, saved here"]
     {
         fs::write(&path, damaged).unwrap();
-        let refused = Store::open(&path).unwrap_err();
-        assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
-        assert!(fs::read(&path).unwrap() == damaged, "{refused}");
+        let error = Store::open(&path).unwrap_err();
+        assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+        assert!(fs::read(&path).unwrap() == damaged, "{error}");
     }
     let about = TableDefinition::<&str, &[u8]>::new("about");
-    let database = redb::Database::open(&whole).unwrap();
+    let database = redb::Database::open(&intact).unwrap();
     let write = database.begin_write().unwrap();
-    write.open_table(about).unwrap().insert("version", &[PRESENT + 1, 0, 0, 0][..]).unwrap();
+    write.open_table(about).unwrap().insert("version", &[CURRENT_FORMAT + 1, 0, 0, 0][..]).unwrap();
     write.commit().unwrap();
     drop(database);
-    let newer = StoreError::Newer { path: whole.clone(), version: u32::from(PRESENT) + 1 };
-    assert_eq!(Store::open(&whole).unwrap_err(), newer);
+    let newer = StoreError::Newer { path: intact.clone(), version: u32::from(CURRENT_FORMAT) + 1 };
+    assert_eq!(Store::open(&intact).unwrap_err(), newer);
 
     // A leftover file from an interrupted store creation does not prevent opening.
     fs::write(folder.path().join("late.unfinished"), &bytes[..5_000]).unwrap();
     drop(Store::open(folder.path().join("late")).unwrap());
     assert!(!folder.path().join("late.unfinished").exists());
 
-    let theirs = TableDefinition::<&str, u64>::new("theirs");
+    let foreign_table = TableDefinition::<&str, u64>::new("theirs");
     let database = redb::Database::create(folder.path().join("other")).unwrap();
     let write = database.begin_write().unwrap();
-    write.open_table(theirs).unwrap().insert("key", 1).unwrap();
+    write.open_table(foreign_table).unwrap().insert("key", 1).unwrap();
     write.commit().unwrap();
     drop(database);
-    let refused = Store::open(folder.path().join("other")).unwrap_err();
-    assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
+    let error = Store::open(folder.path().join("other")).unwrap_err();
+    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
     let database = redb::Database::open(folder.path().join("other")).unwrap();
     assert_eq!(database.begin_read().unwrap().list_tables().unwrap().count(), 1);
 
-    let folder = Store::open(folder.path().join("missing/store")).unwrap_err();
-    assert!(matches!(folder, StoreError::File { .. }), "{folder}");
+    let error = Store::open(folder.path().join("missing/store")).unwrap_err();
+    assert!(matches!(error, StoreError::File { .. }), "{error}");
 }
 
 #[test]
 fn the_log_says_where_a_new_store_begins() {
-    let (folder, log) = (tempfile::tempdir().unwrap(), Log::down_to(Level::INFO));
+    let (folder, log) = (tempfile::tempdir().unwrap(), Log::with_level(Level::INFO));
     let (missing, empty) = (folder.path().join("missing"), folder.path().join("empty"));
     fs::write(&empty, "").unwrap();
     for path in [missing, empty] {
@@ -174,17 +176,17 @@ fn the_log_says_where_a_new_store_begins() {
     }
 }
 
-/// Appends repeatedly until the error message contains `words`. Every append must fail.
+/// Appends repeatedly until the error message contains `expected`. Every append must fail.
 #[cfg(unix)]
-async fn refused(journal: &Journal<u64>, words: &str) {
-    let mut refused = journal.append(&0).await.unwrap_err().to_string();
+async fn wait_for_append_error(journal: &Journal<u64>, expected: &str) {
+    let mut error = journal.append(&0).await.unwrap_err().to_string();
     let appends = async {
-        while !refused.contains(words) {
+        while !error.contains(expected) {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            refused = journal.append(&0).await.unwrap_err().to_string();
+            error = journal.append(&0).await.unwrap_err().to_string();
         }
     };
-    within(words, appends).await;
+    within(expected, appends).await;
 }
 
 /// Otherwise, the follower's offset would be written to the copy, and the parked record would be
@@ -204,7 +206,7 @@ async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
     assert!(within("it", follower.unwrap().when_confirmed(1)).await);
     fs::rename(&path, &away).unwrap();
     fs::rename(&copy, &path).unwrap();
-    refused(&journal, "a copy without the last writes lies in its place").await;
+    wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
     fs::rename(&away, &path).unwrap();
     within("the file", async { while journal.append(&2).await.is_err() {} }).await;
     assert_eq!(journal.set_aside().await.unwrap().len(), 1);
@@ -215,9 +217,9 @@ async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
 #[tokio::test]
 async fn no_record_goes_into_a_file_that_was_taken_away() {
     let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
-    let at = |name| folder.path().join(name);
+    let file = |name| folder.path().join(name);
     let (path, link, away, copy, other) =
-        (at("store"), at("link"), at("away"), at("copy"), at("other"));
+        (file("store"), file("link"), file("away"), file("copy"), file("other"));
     std::os::unix::fs::symlink(&path, &link).unwrap();
     for opened in [&path, &link] {
         let journal = node.journal::<u64>("numbers", &open(opened).await).unwrap();
@@ -225,33 +227,33 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         fs::copy(&path, &copy).unwrap();
         journal.append(&2).await.unwrap();
         fs::rename(&path, &away).unwrap();
-        refused(&journal, "No such file").await;
+        wait_for_append_error(&journal, "No such file").await;
         fs::rename(&copy, &path).unwrap();
-        refused(&journal, "a copy without the last writes lies in its place").await;
+        wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
         // The copy is still refused after receiving more records of its own.
         fs::rename(&path, &copy).unwrap();
-        refused(&journal, "No such file").await;
-        let of_copy = node.journal::<u64>("numbers", &open(&copy).await).unwrap();
-        of_copy.append_all(&[7; 30]).await.unwrap();
-        drop(of_copy);
+        wait_for_append_error(&journal, "No such file").await;
+        let copy_journal = node.journal::<u64>("numbers", &open(&copy).await).unwrap();
+        copy_journal.append_all(&[7; 30]).await.unwrap();
+        drop(copy_journal);
         drop(open(&copy).await);
         fs::rename(&copy, &path).unwrap();
-        refused(&journal, "a copy without the last writes lies in its place").await;
+        wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
         fs::rename(&away, &path).unwrap();
         within("the file", async { while journal.append(&3).await.is_err() {} }).await;
 
         drop(Store::open(&other).unwrap());
-        let theirs = fs::read(&other).unwrap();
+        let other_bytes = fs::read(&other).unwrap();
         fs::rename(&path, &away).unwrap();
         fs::rename(&other, &path).unwrap();
-        refused(&journal, "another store lies in its place").await;
-        assert!(fs::read(&path).unwrap() == theirs);
+        wait_for_append_error(&journal, "another store lies in its place").await;
+        assert!(fs::read(&path).unwrap() == other_bytes);
         drop(journal);
         fs::rename(&away, &path).unwrap();
-        let mut kept = numbers(&node, &open(opened).await).await;
+        let mut stored = numbers(&node, &open(opened).await).await;
         // A record whose append failed may still have been written.
-        kept.retain(|number| *number != 0);
-        assert_eq!(kept, [1, 2, 3]);
+        stored.retain(|number| *number != 0);
+        assert_eq!(stored, [1, 2, 3]);
         fs::remove_file(&path).unwrap();
         fs::write(&path, "").unwrap();
     }
@@ -261,14 +263,14 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
 #[cfg(unix)]
 #[tokio::test]
 async fn no_record_goes_into_a_file_that_somebody_has_emptied() {
-    for left in [0, 5_000] {
+    for length in [0, 5_000] {
         let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
         let path = folder.path().join("store");
         let journal = node.journal::<u64>("numbers", &open(&path).await).unwrap();
         journal.append(&1).await.unwrap();
-        fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(left).unwrap();
-        let refused = journal.append(&2).await.unwrap_err().to_string();
-        assert!(refused.contains("it ends too early"), "{refused}");
+        fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(length).unwrap();
+        let error = journal.append(&2).await.unwrap_err().to_string();
+        assert!(error.contains("it ends too early"), "{error}");
     }
 }
 
@@ -286,7 +288,7 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
     let done = follow("/user/done");
     assert!(within("the record", done.when_confirmed(number)).await);
     fs::remove_file(&path).unwrap();
-    refused(&journal, "No such file").await;
+    wait_for_append_error(&journal, "No such file").await;
     follow("/user/late");
     let is_logged = || log.lines_with(Code::JournalFollowerStalled).concat().contains("/user/late");
     until("a line about the follower that lacks a record", is_logged).await;
@@ -308,7 +310,7 @@ async fn no_record_goes_into_a_mounted_file_that_was_removed() {
     journal.append(&1).await.unwrap();
     fs::remove_file(&path).unwrap();
     for _ in 0..3 {
-        refused(&journal, "the file was removed").await;
+        wait_for_append_error(&journal, "the file was removed").await;
     }
 }
 
@@ -318,8 +320,8 @@ async fn a_link_to_a_disk_that_is_not_there_yet_stays() {
     let folder = tempfile::tempdir().unwrap();
     let (link, file) = (folder.path().join("link"), folder.path().join("disk/clinic.db"));
     std::os::unix::fs::symlink(&file, &link).unwrap();
-    let refused = Store::open(&link).unwrap_err().to_string();
-    assert!(refused.contains(file.to_str().unwrap()), "{refused}");
+    let error = Store::open(&link).unwrap_err().to_string();
+    assert!(error.contains(file.to_str().unwrap()), "{error}");
     fs::create_dir(folder.path().join("disk")).unwrap();
     assert!(Store::open(&link).is_err(), "that may be where it is to be mounted");
     fill(&file).await;
@@ -332,16 +334,16 @@ async fn a_store_that_has_no_id_gets_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     fill(&path).await;
-    let (about, none) = (TableDefinition::<&str, &[u8]>::new("about"), &[0; 16][..]);
+    let (about, zero_id) = (TableDefinition::<&str, &[u8]>::new("about"), &[0; 16][..]);
     let database = redb::Database::open(&path).unwrap();
     let write = database.begin_write().unwrap();
-    write.open_table(about).unwrap().insert("id", none).unwrap();
+    write.open_table(about).unwrap().insert("id", zero_id).unwrap();
     write.commit().unwrap();
     drop(database);
     drop(Store::open(&path).unwrap());
     let database = redb::Database::open(&path).unwrap();
     let about = database.begin_read().unwrap().open_table(about).unwrap();
-    assert_ne!(about.get("id").unwrap().unwrap().value(), none);
+    assert_ne!(about.get("id").unwrap().unwrap().value(), zero_id);
 }
 
 #[cfg(unix)]
@@ -359,18 +361,18 @@ fn a_store_is_its_owners_alone_unless_its_owner_says_otherwise() {
     assert_eq!(mode(), 0o640);
 }
 
-/// Waits until the journal's first record has the number `least` or higher, and returns the
+/// Waits until the journal's first record has the number `min` or higher, and returns the
 /// record's number.
-async fn until_first<M: RemoteMessage>(journal: &Journal<M>, least: u64) -> u64 {
-    let gone = async {
+async fn wait_for_first_record<M: RemoteMessage>(journal: &Journal<M>, min: u64) -> u64 {
+    let trimmed = async {
         loop {
             match journal.records(1).next().await.unwrap().unwrap().number {
-                first if first >= least => return first,
+                first if first >= min => return first,
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         }
     };
-    within("the old ones to go", gone).await
+    within("the old ones to go", trimmed).await
 }
 
 #[tokio::test]
@@ -379,19 +381,19 @@ async fn what_is_no_longer_kept_goes_while_records_are_appended() {
         let node = node().await;
         let logs = node.journal::<String>("logs", &store).unwrap();
         logs.append_all(&vec!["x".repeat(99); 3_000]).await.unwrap();
-        assert_eq!(until_first(&logs, 1).await, 1);
+        assert_eq!(wait_for_first_record(&logs, 1).await, 1);
         logs.keep(Keep::Bytes(100_000)).await.unwrap();
         for _ in 0..5 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
-        let (kept, last) = (until_first(&logs, 9_000).await, logs.last().unwrap());
+        let (first, last) = (wait_for_first_record(&logs, 9_000).await, logs.last().unwrap());
         assert_eq!(last, 10_500);
-        assert!(kept <= last - 900, "{kept} of {last}");
+        assert!(first <= last - 900, "{first} of {last}");
         logs.keep(Keep::For(Duration::ZERO)).await.unwrap();
         for _ in 0..3 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
-        assert_eq!(until_first(&logs, 15_000).await, 15_000, "the last one stays");
+        assert_eq!(wait_for_first_record(&logs, 15_000).await, 15_000, "the last one stays");
     })
     .await;
 }
@@ -404,7 +406,7 @@ async fn records_go_when_their_time_is_over_though_nobody_writes() {
         numbers.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
         // Append more records than retention deletes in a single commit.
         numbers.append_all(&(1..=12_000).collect::<Vec<_>>()).await.unwrap();
-        until_first(&numbers, 12_000).await;
+        wait_for_first_record(&numbers, 12_000).await;
     })
     .await;
 }
@@ -425,7 +427,7 @@ async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
         };
         for kind in ["fold", "actor", "group"] {
             let (numbers, later) = (confirmed(kind).await, confirmed(&format!("{kind} 2")).await);
-            let sum = || numbers.fold(0_u64, |sum, it| *sum += it.message).named("sum");
+            let sum = || numbers.fold(0_u64, |sum, record| *sum += record.message).named("sum");
             let mut sum = (kind == "fold").then(sum);
             let follow = match kind {
                 "actor" => Some(numbers.follow(&node.resolve("/user/new").unwrap())),
@@ -437,8 +439,8 @@ async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
             // Retention processes the journals in this order, so `numbers` has been checked once
             // `later` has been trimmed.
             later.keep(Keep::UntilConfirmed).await.unwrap();
-            until_first(&later, 5).await;
-            assert_eq!(until_first(&numbers, 1).await, 1, "{kind}");
+            wait_for_first_record(&later, 5).await;
+            assert_eq!(wait_for_first_record(&numbers, 1).await, 1, "{kind}");
             if let Some(sum) = &mut sum {
                 assert_eq!(sum.state().await, Ok(&15));
             }
@@ -446,11 +448,11 @@ async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
                 numbers.forget(follower.name()).await.unwrap();
             }
             numbers.keep(Keep::UntilConfirmed).await.unwrap();
-            until_first(&numbers, 5).await;
+            wait_for_first_record(&numbers, 5).await;
         }
     })
     .await;
 }
 
 /// The store format written by this version.
-const PRESENT: u8 = 2;
+const CURRENT_FORMAT: u8 = 2;

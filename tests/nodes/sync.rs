@@ -18,7 +18,7 @@ use crate::store_fixtures::on_each_store;
 const ORDERS: usize = 100;
 
 /// Maps each record to the records that were in its writer's journal at the time of the write.
-type Seen = BTreeMap<String, Vec<String>>;
+type Predecessors = BTreeMap<String, Vec<String>>;
 
 /// A node with a journal that is open to sync.
 struct Site {
@@ -38,7 +38,7 @@ impl Site {
         Self::new(&Store::in_memory()).await
     }
 
-    async fn at(path: &Path) -> Self {
+    async fn from_file(path: &Path) -> Self {
         Self::new(&open(path).await).await
     }
 
@@ -48,31 +48,31 @@ impl Site {
     }
 
     /// Appends a text, and stores its causal predecessors in `seen`.
-    async fn write_seeing(&self, text: String, seen: &mut Seen) {
-        let before = self.all().await;
+    async fn write_tracked(&self, text: String, seen: &mut Predecessors) {
+        let before = self.read_all().await;
         self.write(&[&text]).await;
         seen.insert(text, before);
     }
 
     /// Asserts causal order: every record follows all records that its writer had seen.
-    async fn check_order(&self, seen: &Seen, what: &str) {
-        let all = self.all().await;
-        for (at, text) in all.iter().enumerate() {
+    async fn check_order(&self, seen: &Predecessors, label: &str) {
+        let all = self.read_all().await;
+        for (index, text) in all.iter().enumerate() {
             for before in seen.get(text).into_iter().flatten() {
                 assert!(
-                    all[..at].contains(before),
-                    "{what}: {text:?} is before {before:?} in {all:?}"
+                    all[..index].contains(before),
+                    "{label}: {text:?} is before {before:?} in {all:?}"
                 );
             }
         }
     }
 
-    async fn sync(&self, with: &Self) -> Synced {
-        self.visits.sync(&with.node.address()).await.unwrap()
+    async fn sync(&self, peer: &Self) -> Synced {
+        self.visits.sync(&peer.node.address()).await.unwrap()
     }
 
     /// Returns all records of the site, in journal order.
-    async fn all(&self) -> Vec<String> {
+    async fn read_all(&self) -> Vec<String> {
         let (mut records, mut all) = (self.visits.records(1), Vec::new());
         while let Some(record) = records.next().await.unwrap() {
             assert_eq!(record.number, all.len() as u64 + 1);
@@ -90,7 +90,7 @@ impl Site {
     }
 
     async fn sorted(&self) -> Vec<String> {
-        let mut all = self.all().await;
+        let mut all = self.read_all().await;
         all.sort();
         all
     }
@@ -104,8 +104,8 @@ async fn two_nodes_get_what_they_lack_and_nothing_twice() {
         there.write(&["b1"]).await;
         let first = here.sync(&there).await;
         assert_eq!((first.sent, first.received, first.is_exhausted), (2, 1, false));
-        assert_eq!(here.all().await, ["a1", "a2", "b1"]);
-        assert_eq!(there.all().await, ["b1", "a1", "a2"]);
+        assert_eq!(here.read_all().await, ["a1", "a2", "b1"]);
+        assert_eq!(there.read_all().await, ["b1", "a1", "a2"]);
         here.write(&["a3"]).await;
         there.write(&["b2"]).await;
         here.write(&["a4"]).await;
@@ -133,12 +133,12 @@ async fn records_pass_through_a_third_node_in_their_order_and_with_their_time() 
         let late = Site::in_memory().await;
         late.write(&["late"]).await;
         assert_eq!(late.sync(&hub).await.received, 2);
-        assert_eq!(late.all().await, ["late", "question", "answer"]);
+        assert_eq!(late.read_all().await, ["late", "question", "answer"]);
         let written = a.visits.records(1).next().await.unwrap().unwrap().time;
         assert_eq!(late.visits.records(2).next().await.unwrap().unwrap().time, written);
         // A site is not sent records that were already received by another route.
-        let all = a.sync(&late).await;
-        assert_eq!((all.sent, all.received), (0, 2));
+        let synced = a.sync(&late).await;
+        assert_eq!((synced.sent, synced.received), (0, 2));
         assert_eq!(a.sync(&b).await.sent, 1);
     })
     .await;
@@ -173,12 +173,12 @@ async fn a_record_never_comes_before_those_that_its_writer_had_seen() {
         let mut answers = 0;
         while answers < ORDERS {
             other.sync(&hub).await;
-            let all = other.all().await;
+            let all = other.read_all().await;
             let answered = all.iter().enumerate().filter(|(_, text)| text.starts_with("answer"));
             answers = answered.clone().count();
-            for (place, answer) in answered {
+            for (index, answer) in answered {
                 let order = answer.replace("answer", "order");
-                assert!(all[..place].contains(&order), "{answer} without its order");
+                assert!(all[..index].contains(&order), "{answer} without its order");
             }
         }
     };
@@ -196,19 +196,20 @@ async fn a_bound_on_the_bytes_ends_a_sync_and_the_next_one_goes_on_there() {
         let (mut sessions, mut sent, mut received) = (0, 0, 0);
         loop {
             let before = site.node.stats();
-            let done = site.visits.sync(&hub.node.address()).max_bytes(4_096).await.unwrap();
+            let synced = site.visits.sync(&hub.node.address()).max_bytes(4_096).await.unwrap();
             let after = site.node.stats();
-            let passed =
+            let transferred =
                 after.bytes_sent + after.bytes_received - before.bytes_sent - before.bytes_received;
-            let counted = done.bytes_sent + done.bytes_received;
-            assert!(passed <= counted && counted <= 4_096, "{passed} {done:?}");
-            (sessions, sent, received) = (sessions + 1, sent + done.sent, received + done.received);
-            if !done.is_exhausted {
+            let counted = synced.bytes_sent + synced.bytes_received;
+            assert!(transferred <= counted && counted <= 4_096, "{transferred} {synced:?}");
+            (sessions, sent, received) =
+                (sessions + 1, sent + synced.sent, received + synced.received);
+            if !synced.is_exhausted {
                 break;
             }
             assert!(
-                done.sent > 0 && done.received > 0,
-                "both directions have their share: {done:?}"
+                synced.sent > 0 && synced.received > 0,
+                "both directions have their share: {synced:?}"
             );
         }
         assert_eq!((sent, received), (500, 500));
@@ -216,10 +217,10 @@ async fn a_bound_on_the_bytes_ends_a_sync_and_the_next_one_goes_on_there() {
         assert_eq!(site.sorted().await, hub.sorted().await);
 
         site.write(&[&"x".repeat(100_000)]).await;
-        let small = site.visits.sync(&hub.node.address()).max_bytes(600).await.unwrap_err();
-        let SyncError::Budget { max: 600, needed } = small else { panic!("{small}") };
-        let done = site.visits.sync(&hub.node.address()).max_bytes(needed).await.unwrap();
-        assert_eq!((done.sent, done.is_exhausted), (1, false), "{needed}");
+        let error = site.visits.sync(&hub.node.address()).max_bytes(600).await.unwrap_err();
+        let SyncError::Budget { max: 600, needed } = error else { panic!("{error}") };
+        let synced = site.visits.sync(&hub.node.address()).max_bytes(needed).await.unwrap();
+        assert_eq!((synced.sent, synced.is_exhausted), (1, false), "{needed}");
     })
     .await;
 }
@@ -233,8 +234,8 @@ async fn no_byte_passes_beyond_the_bound() {
             let text = |_| (0..300).map(|_| fastrand::alphanumeric()).collect::<String>();
             writer.visits.append_all(&(0..3).map(text).collect::<Vec<_>>()).await.unwrap();
         }
-        let done = site.visits.sync(&hub.node.address()).max_bytes(max).await.unwrap();
-        assert!(done.bytes_sent + done.bytes_received <= max, "{max}: {done:?}");
+        let synced = site.visits.sync(&hub.node.address()).max_bytes(max).await.unwrap();
+        assert!(synced.bytes_sent + synced.bytes_received <= max, "{max}: {synced:?}");
     }
 }
 
@@ -244,20 +245,20 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let (hub, third) = (Site::new(&store).await, Site::in_memory().await);
-        let site = Site::at(&path("site")).await;
+        let site = Site::from_file(&path("site")).await;
         site.write(&["1", "2", "3"]).await;
         site.sync(&hub).await;
         drop(site);
         drop(open(&path("site")).await);
         fs::copy(path("site"), path("backup")).unwrap();
-        let site = Site::at(&path("site")).await;
+        let site = Site::from_file(&path("site")).await;
         site.write(&["4", "5", "6"]).await;
         site.sync(&hub).await;
         drop(site);
 
         // The restored store lacks the latest records, and syncs its new records with a third node
         // first.
-        let restored = Site::at(&path("backup")).await;
+        let restored = Site::from_file(&path("backup")).await;
         restored.write(&["4 again", "5 again"]).await;
         restored.sync(&third).await;
         restored.write(&["6 again"]).await;
@@ -268,11 +269,12 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
         third.sync(&hub).await;
         assert_eq!(third.sorted().await, all);
         // The original store is still in use as well.
-        let site = Site::at(&path("site")).await;
+        let site = Site::from_file(&path("site")).await;
         site.write(&["7"]).await;
-        for (one, other) in [(&site, &third), (&third, &restored), (&restored, &hub), (&hub, &site)]
+        for (initiator, other) in
+            [(&site, &third), (&third, &restored), (&restored, &hub), (&hub, &site)]
         {
-            one.sync(other).await;
+            initiator.sync(other).await;
         }
         for site in [&site, &restored, &third, &hub] {
             assert_eq!(site.sorted().await.len(), 10);
@@ -292,33 +294,33 @@ async fn a_restored_store_may_sync_with_two_at_once_while_it_writes() {
             let folder = tempfile::tempdir().unwrap();
             let path = |name: &str| folder.path().join(name);
             let (hub, other) = (Site::in_memory().await, Site::new(&store).await);
-            let (mut seen, mut seen_there) = (Seen::new(), Seen::new());
-            let site = Site::at(&path("site")).await;
+            let (mut seen, mut seen_there) = (Predecessors::new(), Predecessors::new());
+            let site = Site::from_file(&path("site")).await;
             site.write(&["first", "second"]).await;
             drop(site);
             drop(open(&path("site")).await);
             fs::copy(path("site"), path("backup")).unwrap();
-            let site = Site::at(&path("site")).await;
+            let site = Site::from_file(&path("site")).await;
             for number in 0..20 {
-                site.write_seeing(format!("lost {number}"), &mut seen).await;
+                site.write_tracked(format!("lost {number}"), &mut seen).await;
             }
             site.sync(&hub).await;
             other.sync(&hub).await;
 
-            let site = Site::at(&path("backup")).await;
+            let site = Site::from_file(&path("backup")).await;
             let writing = async {
                 for number in 0..60 {
-                    site.write_seeing(format!("new {number}"), &mut seen).await;
+                    site.write_tracked(format!("new {number}"), &mut seen).await;
                 }
             };
-            let syncing = async |one: &Site, with: &Site| {
+            let syncing = async |initiator: &Site, peer: &Site| {
                 for _ in 0..10 {
-                    drop(one.visits.sync(&with.node.address()).await);
+                    drop(initiator.visits.sync(&peer.node.address()).await);
                 }
             };
             let answering = async {
                 for number in 0..20 {
-                    other.write_seeing(format!("other {number}"), &mut seen_there).await;
+                    other.write_tracked(format!("other {number}"), &mut seen_there).await;
                 }
             };
             let syncs = (syncing(&site, &hub), syncing(&other, &site), syncing(&other, &hub));
@@ -376,25 +378,27 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     let closed = here.node.journal::<String>("closed", &store).unwrap();
     let refused = SyncError::Closed { peer: peer.clone(), journal };
     assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
-    let theirs = there.node.journal::<String>("closed", &store).unwrap();
-    theirs.open_to(Peers::Members);
+    let remote = there.node.journal::<String>("closed", &store).unwrap();
+    remote.open_to(Peers::Members);
     let log = Log::start();
     for _ in 0..3 {
         assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
     }
-    let (said, by) = (log.text(), here.node.address().to_string());
-    assert_eq!(said.matches("a sync was refused").count(), 1, "{said}");
-    let made_up = here.node.journal::<String>("made-up", &store).unwrap();
-    made_up.sync(&peer).await.unwrap_err();
+    let (text, initiator) = (log.text(), here.node.address().to_string());
+    assert_eq!(text.matches("a sync was refused").count(), 1, "{text}");
+    let unknown = here.node.journal::<String>("made-up", &store).unwrap();
+    unknown.sync(&peer).await.unwrap_err();
     assert_eq!(log.text().matches("a sync was refused").count(), 1, "it had a line before");
     assert!(
-        ["a sync was refused", "journal=\"closed\"", &by].iter().all(|it| said.contains(it)),
-        "{said}"
+        ["a sync was refused", "journal=\"closed\"", &initiator]
+            .iter()
+            .all(|part| text.contains(part)),
+        "{text}"
     );
 
-    let (mine, theirs) = (Store::in_memory(), Store::in_memory());
-    let numbers = here.node.journal::<u64>("numbers", &mine).unwrap();
-    let texts = there.node.journal::<String>("numbers", &theirs).unwrap();
+    let (local_store, remote_store) = (Store::in_memory(), Store::in_memory());
+    let numbers = here.node.journal::<u64>("numbers", &local_store).unwrap();
+    let texts = there.node.journal::<String>("numbers", &remote_store).unwrap();
     texts.open_to(Peers::Any);
     numbers.append(&1).await.unwrap();
     let (journal, message) = ("numbers".to_owned(), "bincode:tellwire.v1.u64".to_owned());
@@ -402,9 +406,9 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     assert_eq!(numbers.sync(&peer).await, Err(other));
     assert!(log.text().contains("messages of different types"), "{}", log.text());
     assert_eq!((numbers.last(), texts.last()), (Ok(1), Ok(0)));
-    there.node.journal::<u64>("counts", &theirs).unwrap().open_to(Peers::Any);
-    there.node.journal::<u64>("counts", &theirs).unwrap().append(&1).await.unwrap();
-    here.node.journal::<String>("counts", &mine).unwrap().sync(&peer).await.unwrap_err();
+    there.node.journal::<u64>("counts", &remote_store).unwrap().open_to(Peers::Any);
+    there.node.journal::<u64>("counts", &remote_store).unwrap().append(&1).await.unwrap();
+    here.node.journal::<String>("counts", &local_store).unwrap().sync(&peer).await.unwrap_err();
     assert!(log.text().contains("`counts` has messages of one type here"), "{}", log.text());
 
     let misspelt = peer.to_string().replace("tcp://Test@", "tcp://Tset@").parse().unwrap();
@@ -423,12 +427,12 @@ async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
     let wrong = Store::connect(&url).await.unwrap();
     let wrong = here.node.journal::<String>("counts", &wrong).unwrap();
     wrong.open_to(Peers::Any);
-    let own = Store::in_memory();
-    let texts = there.node.journal::<String>("counts", &own).unwrap();
+    let local_store = Store::in_memory();
+    let texts = there.node.journal::<String>("counts", &local_store).unwrap();
     texts.append(&"one".to_owned()).await.unwrap();
     texts.open_to(Peers::Any);
-    for (one, other) in [(&wrong, &there), (&texts, &here)] {
-        let refused = one.sync(&other.node.address()).await.unwrap_err();
+    for (initiator, other) in [(&wrong, &there), (&texts, &here)] {
+        let refused = initiator.sync(&other.node.address()).await.unwrap_err();
         assert!(matches!(refused, SyncError::OtherType { .. }), "{refused}");
     }
     assert_eq!(wrong.newest().await, Ok(1));
@@ -468,9 +472,9 @@ async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
 #[tokio::test]
 async fn whatever_happens_all_end_with_the_same_records() {
     for seed in 0..SEEDS {
-        let mut region = Region::new(seed);
-        region.live().await;
-        region.check(&format!("seed {seed}")).await;
+        let mut simulation = Simulation::new(seed);
+        simulation.run().await;
+        simulation.check(&format!("seed {seed}")).await;
     }
 }
 
@@ -481,32 +485,39 @@ async fn whatever_happens_to_files_and_databases_all_end_with_the_same_records()
     if crate::store_fixtures::server().is_none() {
         return;
     }
-    let given = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let first = given("TELLWIRE_SEED", 100);
-    for seed in first..first + given("TELLWIRE_ROUNDS", 1) {
-        let mut region = Region::new(seed);
-        region.databases.extend([1, 3].map(|site| site.to_string()));
-        region.live().await;
-        region.check(&format!("seed {seed}")).await;
+    let env_or =
+        |name, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let first = env_or("TELLWIRE_SEED", 100);
+    for seed in first..first + env_or("TELLWIRE_ROUNDS", 1) {
+        let mut simulation = Simulation::new(seed);
+        simulation.databases.extend([1, 3].map(|site| site.to_string()));
+        simulation.run().await;
+        simulation.check(&format!("seed {seed}")).await;
     }
 }
 
 /// A set of simulated sites. Each site has a file or database named after its index, and possibly a
 /// backup.
-struct Region {
+struct Simulation {
     random: fastrand::Rng,
     folder: tempfile::TempDir,
     /// The names of the sites and backups stored in a database.
     databases: BTreeSet<String>,
     sites: Vec<Site>,
-    seen: Seen,
+    seen: Predecessors,
 }
 
-impl Region {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let random = fastrand::Rng::with_seed(seed);
         let folder = tempfile::tempdir().unwrap();
-        Self { random, folder, databases: BTreeSet::new(), sites: Vec::new(), seen: Seen::new() }
+        Self {
+            random,
+            folder,
+            databases: BTreeSet::new(),
+            sites: Vec::new(),
+            seen: Predecessors::new(),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -518,50 +529,50 @@ impl Region {
         if self.databases.contains(name) {
             return Site::new(&Store::connect(&self.database(name)).await.unwrap()).await;
         }
-        Site::at(&self.path(name)).await
+        Site::from_file(&self.path(name)).await
     }
 
     /// Returns the URL of a database, creating the database if necessary.
     #[cfg(all(feature = "postgres", unix))]
     fn database(&self, name: &str) -> String {
         let server = crate::store_fixtures::server().unwrap();
-        let (name, all) = (self.name(name), server.url("postgres", "postgres"));
+        let (name, admin_url) = (self.database_name(name), server.url("postgres", "postgres"));
         let known = format!("SELECT count(*) FROM pg_database WHERE datname = '{name}'");
-        if server.run(&all, &known).unwrap() == "0" {
-            server.run(&all, &format!("CREATE DATABASE \"{name}\"")).unwrap();
+        if server.run(&admin_url, &known).unwrap() == "0" {
+            server.run(&admin_url, &format!("CREATE DATABASE \"{name}\"")).unwrap();
         }
         server.url("postgres", &name)
     }
 
     /// Returns a database name unique to this region, because other regions share the server.
     #[cfg(all(feature = "postgres", unix))]
-    fn name(&self, name: &str) -> String {
+    fn database_name(&self, name: &str) -> String {
         let folder = self.folder.path().file_name().unwrap().to_str().unwrap();
         format!("{folder}-{}", name.replace(' ', "-"))
     }
 
-    async fn live(&mut self) {
+    async fn run(&mut self) {
         for index in 0..4 {
             self.sites.push(self.open(&index.to_string()).await);
         }
         for number in 0..60 {
             let index = self.random.usize(..self.sites.len());
             let other = self.random.usize(..self.sites.len());
-            let (text, bound) = (format!("{number} of {index}"), self.random.u64(700..3_000));
+            let (text, max_bytes) = (format!("{number} of {index}"), self.random.u64(700..3_000));
             let (site, peer) = (&self.sites[index], self.sites[other].node.address());
             let sync = || site.visits.sync(&peer);
             match self.random.u8(..20) {
-                0..8 => site.write_seeing(text, &mut self.seen).await,
-                8..12 => drop(sync().max_bytes(bound).await),
+                0..8 => site.write_tracked(text, &mut self.seen).await,
+                8..12 => drop(sync().max_bytes(max_bytes).await),
                 // Write during a sync, at either side of the sync or at a third site.
                 12..16 => {
                     let writer = &self.sites[self.random.usize(..self.sites.len())];
-                    let write = writer.write_seeing(text, &mut self.seen);
+                    let write = writer.write_tracked(text, &mut self.seen);
                     drop(tokio::join!(sync().into_future(), write).0);
                 }
                 16 => {
-                    let time = Duration::from_micros(self.random.u64(..5_000));
-                    drop(tokio::time::timeout(time, sync()).await);
+                    let timeout = Duration::from_micros(self.random.u64(..5_000));
+                    drop(tokio::time::timeout(timeout, sync()).await);
                 }
                 17 => self.copy(index, &format!("backup of {index}")).await,
                 18 => self.restore(index).await,
@@ -578,7 +589,7 @@ impl Region {
     /// Closes a site, copies its store to `to`, and reopens the site.
     async fn copy(&mut self, index: usize, to: &str) {
         self.close(index).await;
-        self.put(&index.to_string(), to).await;
+        self.copy_store(&index.to_string(), to).await;
         self.sites.insert(index, self.open(&index.to_string()).await);
     }
 
@@ -588,13 +599,13 @@ impl Region {
         let backup = format!("backup of {index}");
         if self.path(&backup).exists() || self.databases.contains(&backup) {
             self.close(index).await;
-            self.put(&backup, &index.to_string()).await;
+            self.copy_store(&backup, &index.to_string()).await;
             self.sites.insert(index, self.open(&index.to_string()).await);
         }
     }
 
     /// Replaces the file or database `to` with a copy of `from`.
-    async fn put(&mut self, from: &str, to: &str) {
+    async fn copy_store(&mut self, from: &str, to: &str) {
         if !self.databases.contains(from) {
             fs::copy(self.path(from), self.path(to)).unwrap();
             return;
@@ -603,7 +614,7 @@ impl Region {
         #[cfg(all(feature = "postgres", unix))]
         {
             let server = crate::store_fixtures::server().unwrap();
-            let (from, to) = (self.name(from), self.name(to));
+            let (from, to) = (self.database_name(from), self.database_name(to));
             let run = |sql: String| server.run(&server.url("postgres", "postgres"), &sql);
             // The server refuses these statements while either database has connections.
             crate::common::until("the connections to end", || {
@@ -622,7 +633,7 @@ impl Region {
         }
     }
 
-    async fn check(&self, what: &str) {
+    async fn check(&self, label: &str) {
         for _ in 0..2 {
             for site in &self.sites[1..] {
                 site.sync(&self.sites[0]).await;
@@ -630,8 +641,8 @@ impl Region {
         }
         let all = self.sites[0].sorted().await;
         for site in &self.sites {
-            assert_eq!(site.sorted().await, all, "{what}");
-            site.check_order(&self.seen, what).await;
+            assert_eq!(site.sorted().await, all, "{label}");
+            site.check_order(&self.seen, label).await;
         }
     }
 }
@@ -662,20 +673,20 @@ const SEEDS: u64 = 8;
 
 #[tokio::test]
 async fn both_nodes_log_what_was_removed_before_a_sync() {
-    for is_asked in [false, true] {
+    for hub_initiates in [false, true] {
         on_each_store(async |store| {
             let (site, hub, log) = (Site::new(&store).await, Site::in_memory().await, Log::start());
-            let (one, other) = if is_asked { (&hub, &site) } else { (&site, &hub) };
+            let (initiator, other) = if hub_initiates { (&hub, &site) } else { (&site, &hub) };
             site.write(&["a1", "a2"]).await;
-            one.sync(other).await;
+            initiator.sync(other).await;
             site.write(&["a3", "a4", "a5", "a6"]).await;
             site.keep_last().await;
             for _ in 0..2 {
-                one.sync(other).await;
+                initiator.sync(other).await;
             }
             let text = log.text();
-            for words in ["missed_there=3 missed_here=0", "missed_there=0 missed_here=3"] {
-                assert_eq!(text.matches(words).count(), 1, "{text}");
+            for fields in ["missed_there=3 missed_here=0", "missed_there=0 missed_here=3"] {
+                assert_eq!(text.matches(fields).count(), 1, "{text}");
             }
         })
         .await;
@@ -684,18 +695,18 @@ async fn both_nodes_log_what_was_removed_before_a_sync() {
 
 #[tokio::test]
 async fn the_log_says_once_that_the_last_records_of_a_writer_were_removed_before_a_sync() {
-    for is_asked in [false, true] {
+    for hub_initiates in [false, true] {
         let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
         let (third, log) = (Site::in_memory().await, Log::start());
         site.write(&["a1", "a2"]).await;
         third.write(&["b1"]).await;
         site.sync(&third).await;
         site.keep_last().await;
-        let (one, other) = if is_asked { (&hub, &site) } else { (&site, &hub) };
+        let (initiator, other) = if hub_initiates { (&hub, &site) } else { (&site, &hub) };
         for _ in 0..2 {
-            one.sync(other).await;
+            initiator.sync(other).await;
         }
-        let words = if is_asked { "missed_here=2" } else { "missed_there=2" };
-        assert_eq!(log.text().matches(words).count(), 1, "{}", log.text());
+        let fields = if hub_initiates { "missed_here=2" } else { "missed_there=2" };
+        assert_eq!(log.text().matches(fields).count(), 1, "{}", log.text());
     }
 }

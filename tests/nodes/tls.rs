@@ -12,7 +12,8 @@ use crate::common::diagnostics::not_joined;
 use crate::common::log::Log;
 use crate::common::pki::{Authority, Issued};
 use crate::common::{
-    Double, Doubled, LONG, Note, SYSTEM, association, collector, event, patient, until, within,
+    Double, Doubled, LONG, Note, SYSTEM, association, collector, event, long_link_timeouts, until,
+    within,
 };
 use tellwire::Node;
 use tellwire::diagnostic::Code;
@@ -25,7 +26,7 @@ use tokio::sync::mpsc;
 /// Returns a builder for a node on the loopback interface, with timeouts long enough for a busy
 /// machine.
 fn builder(identity: Identity) -> NodeBuilder {
-    let builder = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(patient());
+    let builder = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(long_link_timeouts());
     builder.transport(Tls::new(identity))
 }
 
@@ -58,9 +59,9 @@ async fn nodes_join_and_tell_and_see_whom_the_certificate_of_the_other_names() {
 }
 
 /// A sink that reports the names in each sender's certificate.
-struct Names(mpsc::UnboundedSender<Vec<String>>);
+struct PeerNamesSink(mpsc::UnboundedSender<Vec<String>>);
 
-impl RemoteMessageSink for Names {
+impl RemoteMessageSink for PeerNamesSink {
     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), tellwire::node::DeliverError> {
         self.0.send(tell.peer_names.to_vec()).map_err(|_| Reason::SinkRefused.into())
     }
@@ -70,7 +71,11 @@ impl RemoteMessageSink for Names {
 async fn a_sink_sees_the_names_of_the_sender() {
     let authority = Authority::new("the shop");
     let (names, mut seen) = mpsc::unbounded_channel();
-    let ada = builder(authority.identity(&["127.0.0.1"])).sink(Names(names)).start().await.unwrap();
+    let ada = builder(authority.identity(&["127.0.0.1"]))
+        .sink(PeerNamesSink(names))
+        .start()
+        .await
+        .unwrap();
     let bob = node(authority.identity(&["127.0.0.1", "bob.shop"])).await;
     let path = ada.path("/user/anybody").unwrap();
     bob.resolve(path).unwrap().tell(&Note { from: 0, seq: 0 }).unwrap();
@@ -102,17 +107,17 @@ async fn who_asks_for_no_certificates_answers_anybody() {
     let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
     let ada =
         Node::builder(SYSTEM).listen("tls://127.0.0.1:0").transport(tls).start().await.unwrap();
-    let file = files::Folder::new();
-    let authorities = file.write("ca.pem", authority.pem());
+    let file = files::TempDir::new();
+    let ca_file = file.write("ca.pem", authority.pem());
     let client = Node::builder(SYSTEM).client();
-    let client = client.transport(Tls::new(Identity::anonymous(authorities).unwrap()));
+    let client = client.transport(Tls::new(Identity::anonymous(ca_file).unwrap()));
     assert_eq!(ask(&client.start().await.unwrap(), &double(&ada)).await, Ok(Doubled(8)));
 }
 
 #[tokio::test]
 async fn new_links_use_changed_files_and_running_links_go_on() {
     let authority = Authority::new("the shop");
-    let folder = files::Folder::new();
+    let folder = files::TempDir::new();
     let write = |issued: &Issued| {
         folder.write("node.pem", &issued.certificate);
         folder.write("node.key", &issued.key);
@@ -149,17 +154,18 @@ async fn new_links_use_changed_files_and_running_links_go_on() {
 async fn a_certificate_that_ends_soon_or_names_another_host_is_an_event() {
     let authority = Authority::new("the shop");
     let issued = authority.issue_with(&["web-1.shop"], |params| {
-        params.not_after = (std::time::SystemTime::now() + Duration::from_secs(13 * DAY)).into();
+        params.not_after =
+            (std::time::SystemTime::now() + Duration::from_secs(13 * DAY_SECS)).into();
     });
     let ada = node(authority.identity_of(&issued)).await;
     let mut events = ada.events();
-    let why = |event| match event {
-        NodeEvent::Certificate { why } => Some(why),
+    let certificate_warning = |event| match event {
+        NodeEvent::Certificate { why: reason } => Some(reason),
         _ => None,
     };
-    let soon = event(&mut events, why).await;
+    let soon = event(&mut events, certificate_warning).await;
     assert!(soon.contains("expires soon: it is valid from 1975-01-01T00:00:00Z until "), "{soon}");
-    let misnamed = event(&mut events, why).await;
+    let misnamed = event(&mut events, certificate_warning).await;
     assert!(misnamed.contains("names web-1.shop, and not 127.0.0.1"), "{misnamed}");
 }
 
@@ -188,11 +194,11 @@ async fn a_cluster_moves_from_tcp_to_tls_node_by_node() {
         nodes[0].unregister("/user/double").unwrap();
         nodes.push(node);
     }
-    let is_whole = |node: &Node| {
+    let is_migrated = |node: &Node| {
         let members = node.cluster().members();
-        members.len() == 3 && members.iter().all(|it| it.node().address().scheme() == "tls")
+        members.len() == 3 && members.iter().all(|member| member.node().address().scheme() == "tls")
     };
-    until("all to be members over TLS", || nodes.iter().all(is_whole)).await;
+    until("all to be members over TLS", || nodes.iter().all(is_migrated)).await;
 }
 
 #[tokio::test]
@@ -210,16 +216,16 @@ async fn who_dials_a_further_endpoint_is_told_the_address() {
 #[tokio::test]
 async fn where_no_certificate_is_asked_for_is_in_the_log() {
     let authority = Authority::new("the shop");
-    let log = Log::down_to(tracing::Level::INFO);
+    let log = Log::with_level(tracing::Level::INFO);
     let ada = builder(authority.identity(&["127.0.0.1"])).start().await.unwrap();
     assert!(!log.text().contains("certificate"), "{}", log.text());
     let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
     let bob = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").transport(tls);
     let bob = bob.also_listen("tcp://127.0.0.1:0").start().await.unwrap();
     let (tls, tcp) = (bob.listens_on().to_string(), bob.also_listens_on()[0].to_string());
-    for (endpoint, words) in [(tls, "anonymous clients"), (tcp, "without certificates")] {
-        let is_said = |line: &str| line.contains(&endpoint) && line.contains(words);
-        assert_eq!(log.text().lines().filter(|line| is_said(line)).count(), 1, "{}", log.text());
+    for (endpoint, expected) in [(tls, "anonymous clients"), (tcp, "without certificates")] {
+        let is_match = |line: &str| line.contains(&endpoint) && line.contains(expected);
+        assert_eq!(log.text().lines().filter(|line| is_match(line)).count(), 1, "{}", log.text());
     }
     drop(ada);
 }
@@ -253,4 +259,4 @@ async fn a_slow_actor_holds_back_its_senders_and_all_arrives_in_order() {
     until("all to be counted", || ada.stats().delivered == 50_000).await;
 }
 
-const DAY: u64 = 24 * 60 * 60;
+const DAY_SECS: u64 = 24 * 60 * 60;

@@ -10,21 +10,21 @@ use tokio::task::JoinSet;
 
 use crate::Shop;
 use crate::common::{until, within};
-use crate::root_causes::{client, undecided};
+use crate::root_causes::{client, manual_downing};
 
-async fn alone() -> Node {
+async fn lone_node() -> Node {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     builder.start().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn questions_and_orders_are_passed_on_to_members_alone() {
-    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
-    let (stranger, me) = (alone().await, client().await);
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
-    let through = admin.of(&stranger.address());
-    let answers = [through.ping().await.map(drop), through.join([stranger.address()]).await];
+    let (stranger, operator) = (lone_node().await, client().await);
+    let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
+    let forwarded = admin.of(&stranger.address());
+    let answers = [forwarded.ping().await.map(drop), forwarded.join([stranger.address()]).await];
     for answer in answers {
         let refused = answer.unwrap_err();
         assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
@@ -40,15 +40,15 @@ async fn questions_and_orders_are_passed_on_to_members_alone() {
     shop.mesh.split(&[1], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
-    let silent = member.ping().await.unwrap_err();
-    assert!(!silent.to_string().contains("is no member"), "{silent}");
+    let error = member.ping().await.unwrap_err();
+    assert!(!error.to_string().contains("is no member"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_whose_questions_wait_keeps_nobody_out() {
-    let (node, greedy, operator) = (alone().await, client().await, client().await);
+    let (node, greedy, operator) = (lone_node().await, client().await, client().await);
     let [greedy, operator] =
-        [&greedy, &operator].map(|by| Admin::new(by, &node.address()).unwrap());
+        [&greedy, &operator].map(|caller| Admin::new(caller, &node.address()).unwrap());
     let last = greedy.events(None, Duration::ZERO).await.unwrap().last;
     let mut waiting = JoinSet::new();
     for _ in 0..2_000 {

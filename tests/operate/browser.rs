@@ -23,18 +23,18 @@ pub(crate) struct Browser {
 }
 
 struct Pipe {
-    to: ChildStdin,
-    from: BufReader<ChildStdout>,
-    last: u64,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
+    last_id: u64,
 }
 
 /// Returns whether Chromium is installed. If not, prints a notice that the test is skipped.
-pub(crate) fn is_there() -> bool {
-    let is_there = std::process::Command::new("chromium").arg("--version").output().is_ok();
-    if !is_there {
+pub(crate) fn is_installed() -> bool {
+    let is_installed = std::process::Command::new("chromium").arg("--version").output().is_ok();
+    if !is_installed {
         eprintln!("skipped: there is no chromium");
     }
-    is_there
+    is_installed
 }
 
 impl Browser {
@@ -79,9 +79,9 @@ impl Browser {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let to = process.stdin.take().unwrap();
-        let from = BufReader::new(process.stdout.take().unwrap());
-        let mut pipe = Pipe { to, from, last: 0 };
+        let stdin = process.stdin.take().unwrap();
+        let stdout = BufReader::new(process.stdout.take().unwrap());
+        let mut pipe = Pipe { stdin, stdout, last_id: 0 };
         let target = pipe.call(None, "Target.createTarget", json!({ "url": url })).await;
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
         let session = pipe.call(None, "Target.attachToTarget", attach).await["sessionId"].clone();
@@ -90,22 +90,22 @@ impl Browser {
 
     /// Evaluates a JavaScript expression in the page, and returns its value.
     pub(crate) async fn evaluate(&self, expression: &str) -> Value {
-        let asked = json!({ "expression": expression, "returnByValue": true });
-        self.call("Runtime.evaluate", asked).await["result"]["value"].clone()
+        let params = json!({ "expression": expression, "returnByValue": true });
+        self.call("Runtime.evaluate", params).await["result"]["value"].clone()
     }
 
     /// Waits until the visible text of the page contains all of `words` at the same time.
-    pub(crate) async fn sees(&self, words: &[&str]) {
+    pub(crate) async fn wait_for_text(&self, expected: &[&str]) {
         let mut seen = String::new();
-        let looking = async {
-            while !words.iter().all(|words| seen.contains(words)) {
+        let polling = async {
+            while !expected.iter().all(|phrase| seen.contains(phrase)) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 let text = self.evaluate("document.body ? document.body.innerText : ''").await;
                 seen = text.as_str().unwrap_or_default().to_owned();
             }
         };
-        if timeout(PATIENCE, looking).await.is_err() {
-            panic!("the page does not say {words:?}, but:\n{seen}");
+        if timeout(PAGE_TIMEOUT, polling).await.is_err() {
+            panic!("the page does not say {expected:?}, but:\n{seen}");
         }
     }
 }
@@ -113,25 +113,26 @@ impl Browser {
 impl Pipe {
     /// Sends a command, and returns its result. Each message is terminated by a zero byte.
     async fn call(&mut self, session: Option<&Value>, method: &str, params: Value) -> Value {
-        self.last += 1;
-        let mut command = json!({ "id": self.last, "method": method, "params": params });
+        self.last_id += 1;
+        let mut command = json!({ "id": self.last_id, "method": method, "params": params });
         if let Some(session) = session {
             command["sessionId"] = session.clone();
         }
-        self.to.write_all(format!("{command}\0").as_bytes()).await.unwrap();
+        self.stdin.write_all(format!("{command}\0").as_bytes()).await.unwrap();
         loop {
-            let mut answer = Vec::new();
-            let read = within("the browser", self.from.read_until(0, &mut answer)).await.unwrap();
+            let mut response = Vec::new();
+            let read =
+                within("the browser", self.stdout.read_until(0, &mut response)).await.unwrap();
             assert!(read > 0, "the browser has ended; is chromium installed?");
-            answer.pop();
-            let answer: Value = serde_json::from_slice(&answer).unwrap();
-            if answer["id"] == self.last {
-                assert!(answer["error"].is_null(), "{method}: {answer}");
-                return answer["result"].clone();
+            response.pop();
+            let response: Value = serde_json::from_slice(&response).unwrap();
+            if response["id"] == self.last_id {
+                assert!(response["error"].is_null(), "{method}: {response}");
+                return response["result"].clone();
             }
         }
     }
 }
 
 /// The timeout of `Browser::sees`. A cluster on a single machine converges much faster.
-const PATIENCE: Duration = Duration::from_secs(40);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(40);

@@ -17,15 +17,15 @@ use crate::diagnostics::{Source, problem};
 use crate::{AddItem, Added, Secret, Shop, tellwire, text};
 
 /// Runs a command that must succeed, and returns its standard output.
-pub(crate) async fn prints(arguments: &[&str]) -> String {
+pub(crate) async fn run_ok(arguments: &[&str]) -> String {
     let output = tellwire(arguments).await;
-    let said = [&output.stderr[..], &output.stdout].map(text).join("\n");
-    assert!(output.status.success(), "{arguments:?}: {said}");
+    let combined = [&output.stderr[..], &output.stdout].map(text).join("\n");
+    assert!(output.status.success(), "{arguments:?}: {combined}");
     text(&output.stdout)
 }
 
 /// Runs a command that is expected to fail, and returns its exit code and standard error.
-pub(crate) async fn fails(arguments: &[&str]) -> (i32, String) {
+pub(crate) async fn run_err(arguments: &[&str]) -> (i32, String) {
     let output = tellwire(arguments).await;
     (output.status.code().unwrap(), text(&output.stderr))
 }
@@ -35,54 +35,57 @@ async fn a_cluster_is_shown_to_people_and_to_scripts() {
     let shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     let (first, last) = (shop.address(0), shop.address(2));
-    let place = first.rsplit('@').next().unwrap().to_owned();
+    let host_port = first.rsplit('@').next().unwrap().to_owned();
 
     // The node is given by host and port only, with stray characters, as a user might type the
     // address.
-    let members = prints(&["--node", &format!(" {place}/"), "members"]).await;
+    let members = run_ok(&["--node", &format!(" {host_port}/"), "members"]).await;
     assert_eq!(members.lines().count(), 4, "{members}");
     assert!(members.contains("leader") && members.contains("till-2"), "{members}");
     let report: Value =
-        serde_json::from_str(&prints(&["-n", &first, "members", "--json"]).await).unwrap();
+        serde_json::from_str(&run_ok(&["-n", &first, "members", "--json"]).await).unwrap();
     assert_eq!(report["members"].as_array().unwrap().len(), 3);
     assert_eq!(report["is_ready"], true);
 
-    let explained = prints(&["-n", &first, "explain"]).await;
+    let explained = run_ok(&["-n", &first, "explain"]).await;
     assert!(explained.contains("3 of 3 members are up") && explained.contains("nothing is wrong"));
-    assert!(prints(&["-n", &first, "explain", "--full"]).await.contains("converged"));
+    assert!(run_ok(&["-n", &first, "explain", "--full"]).await.contains("converged"));
 
     shop.nodes[1]
         .group("tills")
         .join(shop.nodes[1].spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap().path())
         .unwrap();
     within("the group", shop.nodes[0].group("tills").when_members(1)).await.unwrap();
-    assert!(prints(&["-n", &first, "groups"]).await.contains("/user/till"));
+    assert!(run_ok(&["-n", &first, "groups"]).await.contains("/user/till"));
 
-    assert!(prints(&["-n", &first, "ping", &last]).await.contains("ms"));
-    let links = prints(&["-n", &first, "associations", &last, "--json"]).await;
+    assert!(run_ok(&["-n", &first, "ping", &last]).await.contains("ms"));
+    let links = run_ok(&["-n", &first, "associations", &last, "--json"]).await;
     let links: Value = serde_json::from_str(&links).unwrap();
     assert!(links.as_array().unwrap().iter().any(|link| link["peer"] == first.as_str()), "{links}");
-    let top = prints(&["-n", &first, "top", "--rounds", "2", "--json"]).await;
+    let top = run_ok(&["-n", &first, "top", "--rounds", "2", "--json"]).await;
     let round: Value = serde_json::from_str(top.lines().nth(1).unwrap()).unwrap();
     assert_eq!(round.as_array().unwrap().len(), 3);
     assert!(round[0]["tells_out"].is_u64(), "{round}");
 
-    prints(&["-n", &first, "leave", &last]).await;
+    run_ok(&["-n", &first, "leave", &last]).await;
     shop.when_up(2).await;
     let second = shop.address(1);
-    for order in ["down", "leave"] {
-        let (code, why) = fails(&["-n", &first, order, &format!("{second}#1")]).await;
-        assert!(code == 4 && why.contains("is no member"), "that incarnation is gone: {why}");
+    for command in ["down", "leave"] {
+        let (code, stderr) = run_err(&["-n", &first, command, &format!("{second}#1")]).await;
+        assert!(code == 4 && stderr.contains("is no member"), "that incarnation is gone: {stderr}");
     }
-    let said = prints(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
-    assert!(said.contains("still runs and is cut off") && said.contains("two clusters"), "{said}");
-    let (code, why) = fails(&["-n", &first, "down", "127.0.0.1:1"]).await;
-    assert_eq!(code, 4, "{why}");
-    assert!(why.contains("is no member"), "{why}");
+    let output = run_ok(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
+    assert!(
+        output.contains("still runs and is cut off") && output.contains("two clusters"),
+        "{output}"
+    );
+    let (code, stderr) = run_err(&["-n", &first, "down", "127.0.0.1:1"]).await;
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.contains("is no member"), "{stderr}");
     for command in ["down", "leave", "record", "join", "ping", "explain"] {
         for node in ["tcp://me:sesame@127.0.0.1:1", "127.0.0.1:1?secret=sesame"] {
-            let (_, why) = fails(&["-n", &first, command, node]).await;
-            assert!(!why.contains("sesame"), "{command}: {why}");
+            let (_, stderr) = run_err(&["-n", &first, command, node]).await;
+            assert!(!stderr.contains("sesame"), "{command}: {stderr}");
         }
     }
 }
@@ -94,19 +97,21 @@ async fn a_node_that_is_in_no_cluster_is_told_to_form_one_and_another_to_join_it
         builder.standalone().start().await.unwrap()
     };
     let (first, second) = (start().await, start().await);
-    let [at, other] = [&first, &second].map(|node| node.address().to_string());
-    let (code, why) = fails(&["-n", &at, "join", "nowhere:x"]).await;
-    assert_eq!(code, 4, "{why}");
-    prints(&["-n", &at, "join", &at]).await;
+    let [address, other] = [&first, &second].map(|node| node.address().to_string());
+    let (code, stderr) = run_err(&["-n", &address, "join", "nowhere:x"]).await;
+    assert_eq!(code, 4, "{stderr}");
+    run_ok(&["-n", &address, "join", &address]).await;
     within("the cluster", first.cluster().when_up()).await.unwrap();
-    prints(&["-n", &other, "join", &at, &other]).await;
+    run_ok(&["-n", &other, "join", &address, &other]).await;
     within("the second", second.cluster().when_up()).await.unwrap();
     assert_eq!(second.cluster().members().len(), 2);
     let seen: Value =
-        serde_json::from_str(&prints(&["-n", &other, "members", "--json"]).await).unwrap();
+        serde_json::from_str(&run_ok(&["-n", &other, "members", "--json"]).await).unwrap();
     let members = seen.as_array().or(seen["members"].as_array()).unwrap();
-    let oldest: Vec<_> = members.iter().filter(|it| it["is_oldest"] == true).collect();
-    assert!(matches!(oldest[..], [it] if it["node"] == *first.unique_address().to_string()));
+    let oldest: Vec<_> = members.iter().filter(|member| member["is_oldest"] == true).collect();
+    assert!(
+        matches!(oldest[..], [member] if member["node"] == *first.unique_address().to_string())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,16 +129,16 @@ async fn actors_are_told_and_asked_in_json() {
     })
     .unwrap();
     node.spawn("/user/vault", async |_: Secret, _: &mut Context| {}).unwrap();
-    let (at, item) = (node.address().to_string(), r#"{"sku":"tea","count":21}"#);
+    let (address, item) = (node.address().to_string(), r#"{"sku":"tea","count":21}"#);
 
-    let cart = format!("{at}/user/cart");
-    let reply = prints(&["ask", &cart, "operate.v1.AddItem", item, "--json"]).await;
+    let cart = format!("{address}/user/cart");
+    let reply = run_ok(&["ask", &cart, "operate.v1.AddItem", item, "--json"]).await;
     assert_eq!(serde_json::from_str::<Value>(&reply).unwrap(), json!({"lines": 3}));
-    let reply = prints(&["-n", &at, "ask", "/user/double", "operate.v1.AddItem", item]).await;
+    let reply = run_ok(&["-n", &address, "ask", "/user/double", "operate.v1.AddItem", item]).await;
     assert_eq!(reply, "42\n");
-    prints(&["tell", &cart, "operate.v1.AddItem", item]).await;
+    run_ok(&["tell", &cart, "operate.v1.AddItem", item]).await;
 
-    for (path, manifest, message, code, words) in [
+    for (path, manifest, message, code, expected) in [
         (
             "/user/vault",
             "operate.v1.Secret",
@@ -147,12 +152,12 @@ async fn actors_are_told_and_asked_in_json() {
         ("/user/cart", "operate.v1.AddItem", "{sku", 2, "no JSON"),
         ("/user/cart", "AddItem", item, 2, "no wire name"),
     ] {
-        let (found, why) = fails(&["-n", &at, "tell", path, manifest, message]).await;
-        assert_eq!(found, code, "{path} {manifest}: {why}");
-        assert!(why.contains(words), "{why}");
+        let (found, stderr) = run_err(&["-n", &address, "tell", path, manifest, message]).await;
+        assert_eq!(found, code, "{path} {manifest}: {stderr}");
+        assert!(stderr.contains(expected), "{stderr}");
     }
 
-    let letters = prints(&["-n", &at, "dead-letters"]).await;
+    let letters = run_ok(&["-n", &address, "dead-letters"]).await;
     assert!(letters.contains("/user/nobody: unknown path"), "{letters}");
 }
 
@@ -170,32 +175,33 @@ async fn results_options_and_lists_are_shown_and_taken() {
     .unwrap();
     node.spawn("/user/twice", async |number: u64, cx: &mut Context| cx.reply(&(2 * number)))
         .unwrap();
-    let (at, item) = (node.address().to_string(), r#"{"sku":"tea","count":3}"#);
+    let (address, item) = (node.address().to_string(), r#"{"sku":"tea","count":3}"#);
     for (path, manifest, message, expected) in [
         ("/user/twice", "u64", "7", json!(14)),
         ("/user/cart", "Option<operate.v1.AddItem>", item, json!({"Ok": {"lines": 3}})),
         ("/user/cart", "Option<operate.v1.AddItem>", "null", json!({"Err": "there is none"})),
         ("/user/upto", "operate.v1.AddItem", item, json!([null, 1, 2])),
     ] {
-        let reply = prints(&["-n", &at, "ask", path, manifest, message]).await;
+        let reply = run_ok(&["-n", &address, "ask", path, manifest, message]).await;
         assert_eq!(serde_json::from_str::<Value>(&reply).unwrap(), expected);
     }
-    let (code, why) =
-        fails(&["-n", &at, "tell", "/user/upto", "Vec<operate.v1.AddItem>", "[]"]).await;
-    assert_eq!(code, 4, "{why}");
+    let (code, stderr) =
+        run_err(&["-n", &address, "tell", "/user/upto", "Vec<operate.v1.AddItem>", "[]"]).await;
+    assert_eq!(code, 4, "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_records_are_listed_and_retried() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
-    let (heard, mut inbox) = tokio::sync::mpsc::unbounded_channel();
-    let print =
-        async |heard: &mut tokio::sync::mpsc::UnboundedSender<_>, text: String, _: &mut Context| {
-            heard.send(text).unwrap();
-            Err::<(), _>("no paper")
-        };
-    node.spawn_with("/user/printer", heard, print).unwrap();
+    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let (sender, mut inbox) = tokio::sync::mpsc::unbounded_channel();
+    let print = async |sender: &mut tokio::sync::mpsc::UnboundedSender<_>,
+                       text: String,
+                       _: &mut Context| {
+        sender.send(text).unwrap();
+        Err::<(), _>("no paper")
+    };
+    node.spawn_with("/user/printer", sender, print).unwrap();
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
     let printer = node.resolve("/user/printer").unwrap();
     let follower = bills.follow(&printer).tries(1).start().unwrap();
@@ -204,59 +210,59 @@ async fn parked_records_are_listed_and_retried() {
         assert!(within("it", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await.as_deref(), Some(bill));
     }
-    let shown = prints(&["-n", &at, "set-aside"]).await;
+    let shown = run_ok(&["-n", &address, "set-aside"]).await;
     assert_eq!(shown.lines().count(), 3, "{shown}");
     for word in ["bills", "/user/printer", "no paper"] {
         assert!(shown.contains(word), "{shown}");
     }
     let parked = problem(Code::JournalRecordsParked).about("bills").mentioning("/user/printer");
     let parked = parked.mentioning("2 records").mentioning("`tellwire set-aside`");
-    parked.assert_among(&["-n", &at, "explain"].current().await);
-    assert!(prints(&["-n", &at, "try-again", "bills", "2"]).await.ends_with(": 1\n"));
+    parked.assert_among(&["-n", &address, "explain"].current().await);
+    assert!(run_ok(&["-n", &address, "try-again", "bills", "2"]).await.ends_with(": 1\n"));
     assert_eq!(within("it", inbox.recv()).await.as_deref(), Some("milk"));
-    assert_eq!(prints(&["-n", &at, "try-again", "nothing", "--json"]).await, "0\n");
-    for (asked, said) in [
+    assert_eq!(run_ok(&["-n", &address, "try-again", "nothing", "--json"]).await, "0\n");
+    for (arguments, expected) in [
         (
             &["try-again", "nothing"][..],
             "nothing is set aside in `nothing` on this node; `tellwire set-aside`",
         ),
         (&["try-again", "bills", "7"], "record 7 of `bills` is not set aside"),
     ] {
-        let printed = prints(&[&["-n", &at], asked].concat()).await;
-        assert!(printed.starts_with(said), "{printed}");
+        let printed = run_ok(&[&["-n", &address], arguments].concat()).await;
+        assert!(printed.starts_with(expected), "{printed}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_gone_for_good_is_forgotten_by_its_name() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let (node, address) = (&shop.nodes[0], shop.address(0));
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
-    let forget = async |journal, name| fails(&["-n", &at, "forget", journal, name]).await;
-    let (code, why) = forget("bils", "group tills").await;
-    assert!(code == 4 && why.contains("has no journal `bils`, but `bills`"), "{code}: {why}");
-    let (code, why) = forget("bills", "group tills").await;
-    assert!(code == 4 && why.contains("nobody follows the journal `bills`"), "{code}: {why}");
+    let forget = async |journal, name| run_err(&["-n", &address, "forget", journal, name]).await;
+    let (code, stderr) = forget("bils", "group tills").await;
+    assert!(code == 4 && stderr.contains("has no journal `bils`, but `bills`"), "{code}: {stderr}");
+    let (code, stderr) = forget("bills", "group tills").await;
+    assert!(code == 4 && stderr.contains("nobody follows the journal `bills`"), "{code}: {stderr}");
     let number = bills.append(&"tea".to_owned()).await.unwrap();
 
     node.spawn("/user/printer", async |_: String, _: &mut Context| {}).unwrap();
     let printer = bills.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();
     assert!(within("it", printer.when_confirmed(number)).await);
-    let (code, why) = forget("bills", "/user/printer").await;
+    let (code, stderr) = forget("bills", "/user/printer").await;
     let known = format!("does not follow the journal `bills`, but `{}`", printer.name());
-    assert!(code == 4 && why.contains(&known), "{code}: {why}");
-    let said = prints(&["-n", &at, "forget", "bills", printer.name()]).await;
-    assert!(said.contains("keeps nothing for"), "{said}");
-    let (code, why) = forget("bills", printer.name()).await;
-    assert!(code == 4 && why.contains("nobody follows the journal `bills`"), "{code}: {why}");
+    assert!(code == 4 && stderr.contains(&known), "{code}: {stderr}");
+    let output = run_ok(&["-n", &address, "forget", "bills", printer.name()]).await;
+    assert!(output.contains("keeps nothing for"), "{output}");
+    let (code, stderr) = forget("bills", printer.name()).await;
+    assert!(code == 4 && stderr.contains("nobody follows the journal `bills`"), "{code}: {stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_may_not_ask_is_told_how_to() {
     let closed = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
-    let (code, why) = fails(&["-n", &closed.address().to_string(), "members"]).await;
+    let (code, stderr) = run_err(&["-n", &closed.address().to_string(), "members"]).await;
     assert_eq!(code, 4);
-    assert!(why.contains(".admin(Peers::Trusted)"), "{why}");
+    assert!(stderr.contains(".admin(Peers::Trusted)"), "{stderr}");
 
     let members = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
@@ -264,37 +270,37 @@ async fn who_may_not_ask_is_told_how_to() {
         .start()
         .await
         .unwrap();
-    let (code, why) = fails(&["-n", &members.address().to_string(), "members"]).await;
+    let (code, stderr) = run_err(&["-n", &members.address().to_string(), "members"]).await;
     assert_eq!(code, 4);
-    assert!(why.contains("through a member"), "{why}");
-    assert!(why.contains("with `Peers::named`, with a certificate"), "{why}");
+    assert!(stderr.contains("through a member"), "{stderr}");
+    assert!(stderr.contains("with `Peers::named`, with a certificate"), "{stderr}");
 
-    let nobody = crate::common::Net::Tcp.nobody();
-    let (code, why) = fails(&["-n", &nobody.address.to_string(), "members"]).await;
+    let absent = crate::common::Net::Tcp.unused_address();
+    let (code, stderr) = run_err(&["-n", &absent.address.to_string(), "members"]).await;
     assert_eq!(code, 3);
-    assert!(why.contains("refused"), "{why}");
+    assert!(stderr.contains("refused"), "{stderr}");
     // If the user gives only a host and port, the error does not mention a system name.
-    let (_, why) = fails(&["-n", &nobody.address.endpoint().to_string(), "members"]).await;
-    assert!(why.contains("refused") && !why.contains('@'), "{why}");
-    assert_eq!(fails(&["-n", "nonsense", "members"]).await.0, 2);
-    assert_eq!(fails(&["mebmers"]).await.0, 2);
+    let (_, stderr) = run_err(&["-n", &absent.address.endpoint().to_string(), "members"]).await;
+    assert!(stderr.contains("refused") && !stderr.contains('@'), "{stderr}");
+    assert_eq!(run_err(&["-n", "nonsense", "members"]).await.0, 2);
+    assert_eq!(run_err(&["mebmers"]).await.0, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_refuses_queries_is_named_but_no_problem() {
     let only_the_first = |number| if number == 0 { Peers::Trusted } else { Peers::Nobody };
-    let shop = Shop::start_asked_by(only_the_first, 3, |_, builder| builder).await;
+    let shop = Shop::start_with_admin_peers(only_the_first, 3, |_, builder| builder).await;
     shop.when_up(3).await;
-    let said = prints(&["-n", &shop.address(0), "explain"]).await;
-    assert!(said.contains("nothing is wrong with those that answer"), "{said}");
-    let line = said.lines().find(|line| line.contains(" no questions")).expect(&said);
-    assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{said}");
-    assert!(!said.contains("certificate"), "{said}");
-    let top = prints(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
+    let output = run_ok(&["-n", &shop.address(0), "explain"]).await;
+    assert!(output.contains("nothing is wrong with those that answer"), "{output}");
+    let line = output.lines().find(|line| line.contains(" no questions")).expect(&output);
+    assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{output}");
+    assert!(!output.contains("certificate"), "{output}");
+    let top = run_ok(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
     assert_eq!(top.matches(r#""dead_letters":null"#).count(), 2, "nobody knows: {top}");
     // A refusal counts as a problem if the member is named on the command line.
-    let asked = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;
-    assert_eq!(asked.status.code(), Some(1), "{}", text(&asked.stdout));
+    let result = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;
+    assert_eq!(result.status.code(), Some(1), "{}", text(&result.stdout));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -314,20 +320,20 @@ async fn a_node_is_reached_where_it_was_found_whatever_it_calls_itself() {
     let other = start(format!("tcp://localhost:{}", pod.listens_on().port())).await;
     let item = r#"{"sku":"tea","count":21}"#;
     for node in [&pod, &other] {
-        let found = node.listens_on().to_string();
-        for named in [found.clone(), found.replace("127.0.0.1", "localhost")] {
-            let report = prints(&["-n", &named, "members", "--json"]).await;
+        let endpoint = node.listens_on().to_string();
+        for named in [endpoint.clone(), endpoint.replace("127.0.0.1", "localhost")] {
+            let report = run_ok(&["-n", &named, "members", "--json"]).await;
             let report: Value = serde_json::from_str(&report).unwrap();
             assert_eq!(report["node"], node.unique_address().to_string());
         }
-        let ask = ["-n", &found, "ask", "/user/double", "operate.v1.AddItem", item];
-        assert_eq!(prints(&ask).await, "42\n");
+        let ask = ["-n", &endpoint, "ask", "/user/double", "operate.v1.AddItem", item];
+        assert_eq!(run_ok(&ask).await, "42\n");
         assert_eq!(node.stats().handshakes_refused, 0, "nobody was refused");
     }
     // The same applies to a node given as an argument in addition to `--node`.
-    let place = pod.listens_on().to_string().replace("tcp://", "");
-    let said = prints(&["-n", &other.listens_on().to_string(), "ping", &place]).await;
-    assert!(said.contains("ms"), "{said}");
+    let host_port = pod.listens_on().to_string().replace("tcp://", "");
+    let output = run_ok(&["-n", &other.listens_on().to_string(), "ping", &host_port]).await;
+    assert!(output.contains("ms"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -344,11 +350,11 @@ async fn the_same_holds_over_tls_with_options_on_both_sides_of_the_command() {
     };
     let (ca, cert) = (write("ca", authority.pem()), write("cert", issued.certificate));
     let key = write("key", issued.key);
-    let at = node.listens_on().to_string();
-    let ping = ["-n", &at, "--cert", &cert, "ping", "--ca", &ca, "--key", &key];
-    assert!(prints(&ping).await.contains("ms"));
-    let (code, why) = fails(&ping[..7]).await;
-    assert_eq!((code, why.contains("--cert and --key need each other")), (2, true), "{why}");
+    let address = node.listens_on().to_string();
+    let ping = ["-n", &address, "--cert", &cert, "ping", "--ca", &ca, "--key", &key];
+    assert!(run_ok(&ping).await.contains("ms"));
+    let (code, stderr) = run_err(&ping[..7]).await;
+    assert_eq!((code, stderr.contains("--cert and --key need each other")), (2, true), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -356,17 +362,18 @@ async fn who_asks_a_node_over_tls_without_a_certificate_is_told_how_to_show_one(
     let tls = Tls::new(Authority::new("the shop").identity(&["127.0.0.1"]));
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
-    let place = node.address().endpoint().to_string().replace("tls://", "");
-    for (named, code) in [(place, 3), (node.address().to_string(), 2)] {
-        let (found, why) = fails(&["-n", &named, "explain"]).await;
-        let names_options = ["--ca", "--cert", "--key"].iter().all(|it| why.contains(it));
-        assert!(found == code && names_options && !why.contains("--node"), "{found}: {why}");
+    let host_port = node.address().endpoint().to_string().replace("tls://", "");
+    for (named, code) in [(host_port, 3), (node.address().to_string(), 2)] {
+        let (found, stderr) = run_err(&["-n", &named, "explain"]).await;
+        let names_options =
+            ["--ca", "--cert", "--key"].iter().all(|option| stderr.contains(option));
+        assert!(found == code && names_options && !stderr.contains("--node"), "{found}: {stderr}");
     }
 }
 
 #[tokio::test]
 async fn an_empty_variable_counts_as_not_set_and_a_secret_in_a_wrong_one_is_not_shown() {
-    let nobody = crate::common::Net::Tcp.nobody();
+    let absent = crate::common::Net::Tcp.unused_address();
     let secret = "6f1ed002ab5595859014ebf0951522d9";
     let run = async |arguments: &[&str], variables: &[(&str, &str)]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tellwire"));
@@ -376,18 +383,18 @@ async fn an_empty_variable_counts_as_not_set_and_a_secret_in_a_wrong_one_is_not_
     };
     let files = ["TELLWIRE_SECRET_FILE", "TELLWIRE_CA", "TELLWIRE_CERT", "TELLWIRE_KEY"];
     let empty = files.map(|name| (name, ""));
-    let (code, said) = run(&["-n", &nobody.address.to_string(), "members"], &empty).await;
-    assert_eq!(code, Some(3), "{said}");
-    let (code, said) =
+    let (code, output) = run(&["-n", &absent.address.to_string(), "members"], &empty).await;
+    assert_eq!(code, Some(3), "{output}");
+    let (code, output) =
         run(&["replay", "tests/golden/recording-1.jsonl", "--show"], &[("TELLWIRE_NODE", " ")])
             .await;
-    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(code, Some(0), "{output}");
 
     let wrong = [("TELLWIRE_SECRET_FILE", secret), ("TELLWIRE_NODE", "127.0.0.1:1")];
-    let (code, said) = run(&["members"], &wrong).await;
-    assert_eq!((code, said.contains("TELLWIRE_SECRET_FILE")), (Some(2), true), "{said}");
+    let (code, output) = run(&["members"], &wrong).await;
+    assert_eq!((code, output.contains("TELLWIRE_SECRET_FILE")), (Some(2), true), "{output}");
     let (_, help) = run(&["--help"], &wrong).await;
-    assert!(!said.contains(secret) && !help.contains(secret), "{said}{help}");
+    assert!(!output.contains(secret) && !help.contains(secret), "{output}{help}");
 }
 
 #[cfg(unix)]
@@ -399,7 +406,7 @@ fn a_closed_output_ends_every_command_quietly() {
         ["completions bash", "man", "--help", "replay tests/golden/recording-1.jsonl --show"]
     {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tellwire"));
-        let output = command.args(arguments.split(' ')).stdout(closed()).output().unwrap();
+        let output = command.args(arguments.split(' ')).stdout(closed_pipe()).output().unwrap();
         assert_eq!(
             (output.status.code(), text(&output.stderr)),
             (Some(0), String::new()),
@@ -407,13 +414,13 @@ fn a_closed_output_ends_every_command_quietly() {
         );
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_tellwire"));
-    let failed = command.args(["replay", "no such file", "--show"]).stderr(closed()).output();
+    let failed = command.args(["replay", "no such file", "--show"]).stderr(closed_pipe()).output();
     assert_eq!(failed.unwrap().status.code(), Some(2));
 }
 
 /// Returns a pipe whose read end is closed.
 #[cfg(unix)]
-fn closed() -> std::process::ChildStdin {
+fn closed_pipe() -> std::process::ChildStdin {
     let mut reader = std::process::Command::new("true").stdin(Stdio::piped()).spawn().unwrap();
     let closed = reader.stdin.take().unwrap();
     reader.wait().unwrap();
@@ -428,17 +435,17 @@ async fn what_happens_can_be_followed() {
         .start()
         .await
         .unwrap();
-    let at = node.address().to_string();
+    let address = node.address().to_string();
     let mut following = Command::new(env!("CARGO_BIN_EXE_tellwire"))
-        .args(["-n", &at, "dead-letters", "--follow", "--json"])
+        .args(["-n", &address, "dead-letters", "--follow", "--json"])
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(following.stdout.take().unwrap()).lines();
-    let nobody = node.resolve("/user/nobody").unwrap();
+    let unknown = node.resolve("/user/nobody").unwrap();
     for number in 1..=3_u64 {
-        nobody.tell(&7_u32).unwrap();
+        unknown.tell(&7_u32).unwrap();
         let line = within("a line", lines.next_line()).await.unwrap().unwrap();
         let letter: Value = serde_json::from_str(&line).unwrap();
         assert_eq!((&letter["number"], &letter["kind"]), (&json!(number), &json!("unknown_path")));
@@ -447,8 +454,8 @@ async fn what_happens_can_be_followed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shell_gets_completions_and_a_manual_page() {
-    assert!(prints(&["completions", "bash"]).await.contains("dead-letters"));
-    assert!(prints(&["man"]).await.contains(".SH NAME"));
+    assert!(run_ok(&["completions", "bash"]).await.contains("dead-letters"));
+    assert!(run_ok(&["man"]).await.contains(".SH NAME"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -463,8 +470,9 @@ async fn a_node_that_is_named_by_tcp_is_asked_so_by_who_has_a_certificate() {
         file.display().to_string()
     };
     let (ca, cert) = (write("ca.pem", &authority.pem()), write("me.pem", &issued.certificate));
-    let (key, at) = (write("me.key", &issued.key), node.address().endpoint().to_string());
-    prints(&["--ca", &ca, "--cert", &cert, "--key", &key, "--node", &at, "associations"]).await;
+    let (key, address) = (write("me.key", &issued.key), node.address().endpoint().to_string());
+    run_ok(&["--ca", &ca, "--cert", &cert, "--key", &key, "--node", &address, "associations"])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -473,10 +481,11 @@ async fn a_node_whose_certificate_names_no_host_is_asked_by_who_allows_its_name(
     let tls = Tls::new(authority.identity(&["spiffe://shop/web"])).allow_anonymous_clients();
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
-    let (ca, at) = (folder.path().join("ca.pem"), node.listens_on().to_string());
+    let (ca, address) = (folder.path().join("ca.pem"), node.listens_on().to_string());
     std::fs::write(&ca, authority.pem()).unwrap();
-    let ping = ["-n", &at, "--ca", ca.to_str().unwrap(), "ping", "--allow", "x, spiffe://shop/*"];
-    let (_, why) = fails(&ping[..5]).await;
-    assert!(why.contains("--allow") && !why.contains("it refuses"), "{why}");
-    assert!(prints(&ping).await.contains("ms"));
+    let ping =
+        ["-n", &address, "--ca", ca.to_str().unwrap(), "ping", "--allow", "x, spiffe://shop/*"];
+    let (_, stderr) = run_err(&ping[..5]).await;
+    assert!(stderr.contains("--allow") && !stderr.contains("it refuses"), "{stderr}");
+    assert!(run_ok(&ping).await.contains("ms"));
 }

@@ -11,67 +11,69 @@ use tokio::net::TcpStream;
 use crate::Shop;
 use crate::browser::{self, Browser};
 use crate::common::{LONG, within};
-use crate::root_causes::{Log, undecided};
+use crate::root_causes::{Log, manual_downing};
 
 /// Sends a plain HTTP `GET` request, and returns the whole response, including the headers.
 pub(crate) async fn get(page: SocketAddr, path: &str, host: &str) -> String {
     let mut stream = TcpStream::connect(page).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_follows_membership_changes() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
     let mut shop = Shop::start(3, |_, builder| builder).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    browser.sees(&["Healthy: 3 of 3 members are up", "till-2"]).await;
+    browser.wait_for_text(&["Healthy: 3 of 3 members are up", "till-2"]).await;
     let drawn = browser.evaluate("document.querySelectorAll('#map g.on').length").await;
     assert_eq!(drawn, 3);
 
     // Simulate a crash: the member becomes unreachable, and is then removed.
     let crashed = shop.address(2);
     shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
-    browser.sees(&["Degraded", "member.unreachable", &crashed]).await;
+    browser.wait_for_text(&["Degraded", "member.unreachable", &crashed]).await;
     drop(shop.nodes.pop());
-    browser.sees(&["Degraded: 1 problem", "member.downed", &crashed, "till-2"]).await;
+    browser.wait_for_text(&["Degraded: 1 problem", "member.downed", &crashed, "till-2"]).await;
     assert_eq!(browser.rows("members").await.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_is_neutral_while_loading() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let browser = Browser::open_paused(node.page_address().unwrap(), "*/live").await;
-    browser.sees(&["Loading…"]).await;
+    browser.wait_for_text(&["Loading…"]).await;
     let is_loaded = async || browser.evaluate("document.readyState").await == "complete";
     within("the script", async { while !is_loaded().await {} }).await;
     assert_eq!(browser.evaluate("document.body.innerText.trim()").await, "Loading…");
     assert_eq!(browser.evaluate(HEALTH).await, "");
     browser.resume().await;
-    browser.sees(&["Healthy"]).await;
+    browser.wait_for_text(&["Healthy"]).await;
     assert_eq!(browser.evaluate(HEALTH).await, "good");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_shows_unreachable_member_with_downing_countdown() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
     shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
-    let victim = format!("would down {}.", place(&shop.nodes[2]));
-    browser.sees(&["Degraded: 1 of 3 members is unreachable", "Downing decides in", &victim]).await;
+    let victim = format!("would down {}.", host_and_port(&shop.nodes[2]));
+    browser
+        .wait_for_text(&["Degraded: 1 of 3 members is unreachable", "Downing decides in", &victim])
+        .await;
     assert_eq!(browser.evaluate(HEALTH).await, "bad");
     let seconds = async || {
         let seconds = r"Number(document.getElementById('downing').innerText.match(/\d+/)[0])";
@@ -81,34 +83,34 @@ async fn dashboard_shows_unreachable_member_with_downing_countdown() {
     assert!((500..=600).contains(&first), "{first}");
     within("the countdown", async { while seconds().await >= first {} }).await;
     shop.mesh.heal();
-    browser.sees(&["Healthy: 3 of 3 members are up"]).await;
+    browser.wait_for_text(&["Healthy: 3 of 3 members are up"]).await;
     assert_eq!(browser.evaluate("document.getElementById('downing').innerText").await, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_shows_shards_per_node() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
-    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     let idle = async |_: &mut u32, _: u32, _: &mut Context| {};
     let host = |node: &Node| node.entities_with("cart", 0, idle).shards(16).start().unwrap();
     let _hosts = Vec::from_iter(shop.nodes.iter().map(host));
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
     for node in &shop.nodes {
-        browser.sees(&[&format!("cart\t{}\t8 of 16", place(node))]).await;
+        browser.wait_for_text(&[&format!("cart\t{}\t8 of 16", host_and_port(node))]).await;
     }
     shop.mesh.split(&[1], tellwire::testkit::proxy::Cut::Silent);
-    browser.sees(&["cart\tunavailable\t8 of 16"]).await;
+    browser.wait_for_text(&["cart\tunavailable\t8 of 16"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_shows_journal_lag_and_store_status() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
-    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     // The store and the dashboard are on different members.
     let node = &shop.nodes[1];
@@ -119,22 +121,22 @@ async fn dashboard_shows_journal_lag_and_store_status() {
     orders.append_all(&[1, 2, 3]).await.unwrap();
     let _follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    let row = |lag: u64| format!("orders\t{}\t3\t{lag}\t", place(node));
-    browser.sees(&[&row(3), "/user/till (stalled)", "✓ writable"]).await;
+    let row = |lag: u64| format!("orders\t{}\t3\t{lag}\t", host_and_port(node));
+    browser.wait_for_text(&[&row(3), "/user/till (stalled)", "✓ writable"]).await;
     node.spawn("/user/till", async |_: u64, _: &mut Context| {}).unwrap();
-    browser.sees(&[&row(0), "Healthy"]).await;
+    browser.wait_for_text(&[&row(0), "Healthy"]).await;
 
     let moved = folder.path().join("moved");
     std::fs::rename(&path, &moved).unwrap();
     within("a failed write", async { while orders.append(&1).await.is_ok() {} }).await;
-    browser.sees(&["store.write_failed", &format!("✕ {}", path.display())]).await;
+    browser.wait_for_text(&["store.write_failed", &format!("✕ {}", path.display())]).await;
     std::fs::rename(&moved, &path).unwrap();
-    browser.sees(&["✓ writable", "Healthy"]).await;
+    browser.wait_for_text(&["✓ writable", "Healthy"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_groups_equal_dead_letters() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
@@ -143,7 +145,7 @@ async fn dashboard_groups_equal_dead_letters() {
         node.resolve(path).unwrap().tell(&1_u32).unwrap();
     }
     let browser = Browser::open(node.page_address().unwrap()).await;
-    browser.sees(&["4 unknown path", "3\tunknown path", "1\tunknown path"]).await;
+    browser.wait_for_text(&["4 unknown path", "3\tunknown path", "1\tunknown path"]).await;
     let rows = browser.rows("letters").await;
     let [till, post] = &rows[..] else { panic!("{rows:#?}") };
     assert!(till.starts_with("3\t") && till.contains("/user/till"), "{till}");
@@ -151,7 +153,7 @@ async fn dashboard_groups_equal_dead_letters() {
 }
 
 /// Returns a node's host and port, as the dashboard's tables show them.
-fn place(node: &Node) -> String {
+fn host_and_port(node: &Node) -> String {
     format!("{}:{}", node.address().host(), node.address().port())
 }
 
@@ -160,7 +162,7 @@ const HEALTH: &str = "document.getElementById('health').className";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_users_write_stays_text() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
     let node = Node::builder("Shop")
@@ -175,7 +177,7 @@ async fn what_users_write_stays_text() {
     let kind = format!("{name} of entities");
     node.entity(&kind, "ada").tell(&1_u32).unwrap_err();
     let browser = Browser::open(node.page_address().unwrap()).await;
-    browser.sees(&[name, &kind]).await;
+    browser.wait_for_text(&[name, &kind]).await;
     assert_eq!(browser.evaluate("document.querySelectorAll('img').length").await, 0);
     assert_ne!(browser.evaluate("document.title").await, "owned");
     // On a phone-sized screen, only tables may be wider than the viewport.
@@ -196,24 +198,24 @@ async fn an_orchestrator_learns_when_a_node_takes_part() {
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
     assert!(get(page, "/readyz", "10.0.0.1").await.contains("200 OK"), "alone by choice");
 
-    let nobody = crate::common::Net::Tcp.nobody();
-    let seeking = builder(0).seeds([nobody.address.endpoint()]).start().await.unwrap();
-    let answer = get(seeking.page_address().unwrap(), "/readyz", "x").await;
-    assert!(answer.contains("503") && answer.contains("joining"), "{answer}");
+    let unused = crate::common::Net::Tcp.unused_address();
+    let joining = builder(0).seeds([unused.address.endpoint()]).start().await.unwrap();
+    let response = get(joining.page_address().unwrap(), "/readyz", "x").await;
+    assert!(response.contains("503") && response.contains("joining"), "{response}");
 
     // The node is not ready from the start of the shutdown, while an actor is still working.
     let actor = async |_: u32, _: &mut Context| std::future::pending::<()>().await;
     alone.spawn("/user/slow", actor).unwrap();
     alone.resolve("/user/slow").unwrap().tell(&1_u32).unwrap();
-    let ending = tokio::spawn({
+    let shutdown = tokio::spawn({
         let node = alone.clone();
         async move { node.shutdown(LONG).await }
     });
-    let asking = async { while !get(page, "/readyz", "x").await.contains("503") {} };
-    within("the node to be unready", asking).await;
-    assert!(!ending.is_finished(), "its actor still works");
+    let unready = async { while !get(page, "/readyz", "x").await.contains("503") {} };
+    within("the node to be unready", unready).await;
+    assert!(!shutdown.is_finished(), "its actor still works");
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
-    ending.abort();
+    shutdown.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,26 +243,26 @@ async fn silent_connections_keep_neither_an_orchestrator_nor_an_open_page_out() 
     let page = node.page_address().unwrap();
     let mut open = TcpStream::connect(page).await.unwrap();
     open.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-    let mut heard = [0; 1];
-    open.read_exact(&mut heard).await.unwrap();
-    let mut silent = Vec::new();
+    let mut first_byte = [0; 1];
+    open.read_exact(&mut first_byte).await.unwrap();
+    let mut idle = Vec::new();
     for number in 0..600 {
         let mut stream = TcpStream::connect(page).await.unwrap();
         if number % 2 == 0 {
             // A connection can also go idle after a first request.
             stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
         }
-        silent.push(stream);
+        idle.push(stream);
     }
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
-    let goes_on = async {
+    let updates = async {
         let mut bytes = vec![0; 1 << 16];
         // Read several times, because data sent before a close could still be buffered.
         for _ in 0..3 {
             assert_ne!(open.read(&mut bytes).await.unwrap(), 0, "the page was closed");
         }
     };
-    within("news of the page", goes_on).await;
+    within("news of the page", updates).await;
 }
 
 #[tokio::test]
@@ -280,8 +282,8 @@ async fn open_pages_keep_no_orchestrator_out_since_the_oldest_gives_way() {
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
 
     let mut bytes = vec![0; 1 << 16];
-    let is_over = async { while open[0].read(&mut bytes).await.is_ok_and(|read| read > 0) {} };
-    within("the end of the oldest", is_over).await;
+    let closed = async { while open[0].read(&mut bytes).await.is_ok_and(|read| read > 0) {} };
+    within("the end of the oldest", closed).await;
     let newest = open.last_mut().unwrap();
     for _ in 0..3 {
         let read = within("news of the page", newest.read(&mut bytes)).await.unwrap();
@@ -308,42 +310,42 @@ async fn other_sites_see_nothing_of_the_page() {
     assert!(
         get(page, "/page.js", "localhost\r\nSec-Fetch-Site: cross-site").await.contains(" 403 ")
     );
-    let home = get(page, "/", "localhost:8558").await;
-    assert!(home.contains("200 OK") && home.contains("default-src 'self'"), "{home}");
+    let index = get(page, "/", "localhost:8558").await;
+    assert!(index.contains("200 OK") && index.contains("default-src 'self'"), "{index}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_names_members_that_refuse_queries() {
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
-    let shop = Shop::start_asked_by(|_| Peers::Nobody, 3, |_, builder| builder).await;
+    let shop = Shop::start_with_admin_peers(|_| Peers::Nobody, 3, |_, builder| builder).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    browser.sees(&["Healthy", "accept no queries", &place(&shop.nodes[1])]).await;
+    browser.wait_for_text(&["Healthy", "accept no queries", &host_and_port(&shop.nodes[1])]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_reports_silent_node() {
     use tellwire::testkit::proxy::{Direction, FaultProxy};
-    if !browser::is_there() {
+    if !browser::is_installed() {
         return;
     }
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
     let browser = Browser::open(tunnel.address()).await;
-    browser.sees(&["Healthy"]).await;
+    browser.wait_for_text(&["Healthy"]).await;
     let watch = "new MutationObserver(() => window.said ||= document.title === 'no answer')\
         .observe(document.head, { childList: true, subtree: true }); \
         live.onopen = () => document.body.append('connected anew'); 0";
     browser.evaluate(watch).await;
     tunnel.handle().reset();
-    browser.sees(&["connected anew"]).await;
+    browser.wait_for_text(&["connected anew"]).await;
     assert_ne!(browser.evaluate("window.said").await, true, "as when it gives way to another page");
     tunnel.handle().stall(Direction::FromTarget);
-    browser.sees(&["The node does not answer"]).await;
+    browser.wait_for_text(&["The node does not answer"]).await;
     tunnel.handle().pass();
-    browser.sees(&["Healthy"]).await;
+    browser.wait_for_text(&["Healthy"]).await;
 }
 
 #[tokio::test]
@@ -353,10 +355,10 @@ async fn other_work_has_its_turn_between_requests_that_come_in_a_row() {
     let mut stream = TcpStream::connect(node.page_address().unwrap()).await.unwrap();
     let requests = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n".repeat(100);
     stream.write_all(requests.as_bytes()).await.unwrap();
-    let (mut answers, mut turns) = (Vec::with_capacity(1 << 16), 0);
-    while crate::text(&answers).matches("200 OK").count() < 100 {
+    let (mut responses, mut reads) = (Vec::with_capacity(1 << 16), 0);
+    while crate::text(&responses).matches("200 OK").count() < 100 {
         tokio::task::yield_now().await;
-        turns += usize::from(stream.try_read_buf(&mut answers).is_ok());
+        reads += usize::from(stream.try_read_buf(&mut responses).is_ok());
     }
-    assert!(turns >= 50, "{turns}");
+    assert!(reads >= 50, "{reads}");
 }

@@ -16,7 +16,7 @@ use tellwire::transport::{Identity, Tls};
 use crate::common::pki::Authority;
 use crate::common::{until, within};
 use crate::diagnostics::{Expected, Source, problem};
-use crate::root_causes::{client, renew, undecided};
+use crate::root_causes::{client, manual_downing, write_certificate};
 use crate::{Shop, tellwire};
 
 /// Simulates a crash: resets the node's links first, so that no peer is notified of the shutdown.
@@ -29,7 +29,7 @@ async fn kill(shop: &Shop, number: usize) {
 async fn who_runs_again_at_another_port_before_it_is_missed_is_back() {
     let mesh = Mesh::start(4).await.unwrap();
     let seeds = (0..2).map(|node| mesh.endpoint(node)).collect();
-    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
     let till = |builder: NodeBuilder| builder.roles(["till"]);
     for _ in 0..3 {
         shop.add(till).await;
@@ -38,17 +38,17 @@ async fn who_runs_again_at_another_port_before_it_is_missed_is_back() {
     kill(&shop, 2).await;
     shop.add(till).await;
 
-    let (me, killed) = (client().await, shop.address(2));
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
-    let is_declared_dead = async || {
+    let (client_node, killed) = (client().await, shop.address(2));
+    let admin = Admin::new(&client_node, &shop.nodes[0].address()).unwrap();
+    let is_downed = async || {
         let events = admin.events(None, Duration::ZERO).await.unwrap().entries;
-        events.iter().any(|it| it.kind == "downed" && it.text.contains(&killed))
+        events.iter().any(|event| event.kind == "downed" && event.text.contains(&killed))
     };
-    within("its end", async { while !is_declared_dead().await {} }).await;
+    within("its end", async { while !is_downed().await {} }).await;
     shop.when_up(3).await;
-    let is_all_well =
+    let is_healthy =
         async || tellwire(&["-n", &shop.address(0), "explain"]).await.status.code() == Some(0);
-    within("nothing to be wrong", async { while !is_all_well().await {} }).await;
+    within("nothing to be wrong", async { while !is_healthy().await {} }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,8 +63,8 @@ async fn member_that_returns_with_other_settings_is_one_line() {
     settings.downing.unstable = Unstable::Wait;
     shop.add(|builder| builder.cluster_settings(settings)).await;
 
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
+    let client_node = client().await;
+    let admin = Admin::new(&client_node, &shop.nodes[0].address()).unwrap();
     let refused = problem(Code::MemberJoinRefused).about(shop.address(2));
     refused.wait_among(&admin).await;
     refused.assert_only(&["-n", &shop.address(0), "explain"].current().await);
@@ -79,7 +79,7 @@ async fn reports_once(shop: &Shop, node: usize, others: &[usize], code: Code) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_is_one_line_with_all_unreachable_members() {
-    let shop = Shop::start(5, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(5, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(5).await;
     shop.mesh.split(&[0, 1], Cut::Silent);
     reports_once(&shop, 0, &[2, 3, 4], Code::MemberUnreachable).await;
@@ -98,7 +98,7 @@ async fn node_refused_for_its_certificate_reports_it_once() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
-    renew(folder.path(), &authority, -1);
+    write_certificate(folder.path(), &authority, -1);
     let start = async |identity: Identity| {
         let builder = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
         let builder = builder.transport(Tls::new(identity)).admin(Peers::Trusted);

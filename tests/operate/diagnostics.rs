@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{LONG, until, within};
 use crate::dashboard::get;
-use crate::root_causes::{Log, causes, undecided};
+use crate::root_causes::{Log, causes, manual_downing};
 use crate::{Shop, tellwire, text};
 
 /// A pattern for a group of diagnostics. Each group is displayed as a single line.
@@ -52,15 +52,17 @@ impl Expected {
 
     /// Returns whether the problem is reported, possibly among others.
     pub(crate) fn is_among(&self, all: &[Diagnostic]) -> bool {
-        let found = all.iter().filter(|next| self.matches(next));
-        let mut subjects = Vec::from_iter(found.map(|next| next.subject.name.clone()));
+        let found = all.iter().filter(|diagnostic| self.matches(diagnostic));
+        let mut subjects = Vec::from_iter(found.map(|diagnostic| diagnostic.subject.name.clone()));
         subjects.sort();
         !subjects.is_empty() && (self.subjects.is_empty() || subjects == self.subjects)
     }
 
     /// Returns whether the diagnostics form a single line, and the line reports this problem.
     pub(crate) fn is_only(&self, all: &[Diagnostic]) -> bool {
-        group(all).len() == 1 && all.iter().all(|next| self.matches(next)) && self.is_among(all)
+        group(all).len() == 1
+            && all.iter().all(|diagnostic| self.matches(diagnostic))
+            && self.is_among(all)
     }
 
     #[track_caller]
@@ -116,20 +118,21 @@ impl<const N: usize> Source for [&str; N] {
 /// Runs an `explain` command with `--json`, checks its exit code, and returns all diagnostics.
 pub(crate) async fn explain(arguments: &[&str]) -> Vec<Diagnostic> {
     let output = tellwire(&[arguments, &["--json"]].concat()).await;
-    let answers: Vec<Value> = serde_json::from_slice(&output.stdout)
+    let responses: Vec<Value> = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}", text(&output.stderr)));
-    let all = answers.iter().flat_map(|answer| answer["diagnostics"].as_array().unwrap());
-    let all = Vec::from_iter(all.map(|next| serde_json::from_value(next.clone()).unwrap()));
+    let all = responses.iter().flat_map(|response| response["diagnostics"].as_array().unwrap());
+    let all =
+        Vec::from_iter(all.map(|diagnostic| serde_json::from_value(diagnostic.clone()).unwrap()));
     assert_eq!(output.status.code(), Some(i32::from(!all.is_empty())), "{all:#?}");
     all
 }
 
-/// Polls `source` until its diagnostics satisfy `holds`.
-pub(crate) async fn wait_for(source: impl Source, holds: impl Fn(&[Diagnostic]) -> bool) {
+/// Polls `source` until its diagnostics satisfy `condition`.
+pub(crate) async fn wait_for(source: impl Source, condition: impl Fn(&[Diagnostic]) -> bool) {
     let deadline = Instant::now() + LONG;
     loop {
         let all = source.current().await;
-        if holds(&all) {
+        if condition(&all) {
             return;
         }
         assert!(Instant::now() < deadline, "unexpected diagnostics: {all:#?}");
@@ -158,7 +161,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts three members, and partitions the last one from the others.
 async fn partitioned() -> Shop {
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
@@ -168,7 +171,7 @@ async fn partitioned() -> Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn diagnostics_metric_rises_and_falls_with_the_problem() {
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     let page = shop.nodes[0].page_address().unwrap();
     let reaches = async |count: usize| {
         let line = format!("\ntellwire_diagnostics{{code=\"member.unreachable\"}} {count}\n");
@@ -189,14 +192,16 @@ async fn explain_prints_codes_in_json_and_text() {
     let shop = partitioned().await;
     let first = shop.address(0);
     let output = tellwire(&["-n", &first, "explain", "--json"]).await;
-    let answers: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(answers[0]["node"], first);
-    assert_eq!(answers[1]["diagnostics"], json!([]), "the problem is reported once: {answers}");
-    let [found] = &answers[0]["diagnostics"].as_array().unwrap()[..] else { panic!("{answers}") };
+    let responses: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(responses[0]["node"], first);
+    assert_eq!(responses[1]["diagnostics"], json!([]), "the problem is reported once: {responses}");
+    let [found] = &responses[0]["diagnostics"].as_array().unwrap()[..] else {
+        panic!("{responses}")
+    };
     assert_eq!(found["code"], "member.unreachable");
     assert_eq!(found["subject"], json!({ "kind": "node", "name": shop.address(2) }));
     let message = found["message"].as_str().unwrap();
-    assert!(answers[0]["problems"][0].as_str().unwrap().contains(message), "{answers}");
+    assert!(responses[0]["problems"][0].as_str().unwrap().contains(message), "{responses}");
 
     let lines = causes(&tellwire(&["-n", &first, "explain"]).await.stdout);
     assert!(matches!(&lines[..], [line] if line.ends_with(" [member.unreachable]")), "{lines:#?}");
@@ -227,7 +232,7 @@ async fn lasting_problem_logs_start_and_resolution_with_its_code() {
 /// Pins the wording of typical diagnostics. Other tests assert on codes.
 #[tokio::test(flavor = "multi_thread")]
 async fn typical_problems_match_wording_snapshot() {
-    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     let node = &shop.nodes[0];
     node.spawn("/user/cart", async |count: u32, _: &mut Context| assert_ne!(count, 0)).unwrap();

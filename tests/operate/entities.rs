@@ -8,7 +8,7 @@ use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 use tokio::sync::Semaphore;
 
-use crate::command_line::{fails, prints};
+use crate::command_line::{run_err, run_ok};
 use crate::common::{LONG, until, within};
 use crate::dashboard::get;
 use crate::diagnostics::{problem, wait_for};
@@ -41,13 +41,13 @@ async fn start() -> (Shop, Vec<Entities>) {
 /// Returns a node's report on the entity kind `cart`.
 async fn carts(node: &Node) -> EntitiesReport {
     let all = Admin::new(node, &node.address()).unwrap().entities().await.unwrap();
-    all.into_iter().find(|it| it.kind == "cart").unwrap()
+    all.into_iter().find(|report| report.kind == "cart").unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home() {
     let (shop, hosts) = start().await;
-    let at = [shop.address(0), shop.address(1)];
+    let addresses = [shop.address(0), shop.address(1)];
     let mut counts = [0, 0];
     for key in ["ada", "bob", "-x", "/a \"b\"\n", "ключ", "5", "6", "7"] {
         // The first host may not know yet that the second host has opened the shards that were
@@ -55,23 +55,23 @@ async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home()
         let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
         let known = async { while admin.home("cart", key).await.unwrap().is_none() {} };
         crate::common::within("a home", known).await;
-        let home = prints(&["-n", &at[0], "where", "cart", "--", key]).await;
-        counts[at.iter().position(|node| home == format!("{node}\n")).unwrap()] += 1;
+        let location = run_ok(&["-n", &addresses[0], "where", "cart", "--", key]).await;
+        counts[addresses.iter().position(|node| location == format!("{node}\n")).unwrap()] += 1;
         let entity = format!("--entity={key}");
-        for (through, sum) in at.iter().zip([3, 6]) {
-            let ask = ["-n", through, "ask", "/entity/cart", "operate.v1.AddItem", TEA, &entity];
-            let said: Value = serde_json::from_str(&prints(&ask).await).unwrap();
-            assert_eq!(said, json!({ "lines": sum }), "{key}");
+        for (via, sum) in addresses.iter().zip([3, 6]) {
+            let ask = ["-n", via, "ask", "/entity/cart", "operate.v1.AddItem", TEA, &entity];
+            let reply: Value = serde_json::from_str(&run_ok(&ask).await).unwrap();
+            assert_eq!(reply, json!({ "lines": sum }), "{key}");
         }
     }
     for (node, host) in hosts.iter().enumerate() {
-        let here = counts[node];
-        assert!(here > 0 && host.here() == here, "{counts:?}");
-        let said = prints(&["-n", &at[0], "entities", &at[node], "--json"]).await;
+        let count = counts[node];
+        assert!(count > 0 && host.here() == count, "{counts:?}");
+        let output = run_ok(&["-n", &addresses[0], "entities", &addresses[node], "--json"]).await;
         let expected = json!([{
-            "kind": "cart", "here": here, "shards": 8, "all_shards": 16, "moving": 0, "waiting": 0
+            "kind": "cart", "here": count, "shards": 8, "all_shards": 16, "moving": 0, "waiting": 0
         }]);
-        assert_eq!(serde_json::from_str::<Value>(&said).unwrap(), expected);
+        assert_eq!(serde_json::from_str::<Value>(&output).unwrap(), expected);
     }
 }
 
@@ -81,25 +81,25 @@ async fn who_asks_for_an_entity_at_a_wrong_place_is_told_where_to() {
     shop.when_up(2).await;
     let first = host(&shop.nodes[0], 16);
     until("all shards", || first.shards().len() == 16).await;
-    let [at, other] = [shop.address(0), shop.address(1)];
+    let [owner, other] = [shop.address(0), shop.address(1)];
     // The second node soon learns the entity's location, although its program never uses the kind.
-    let me = Admin::new(&shop.nodes[1], &shop.nodes[1].address()).unwrap();
-    let knows = async { while me.home("cart", "ada").await != Ok(Some(at.clone())) {} };
-    within("the home", knows).await;
-    assert_eq!(prints(&["-n", &other, "entities"]).await.lines().count(), 2);
+    let admin = Admin::new(&shop.nodes[1], &shop.nodes[1].address()).unwrap();
+    let located = async { while admin.home("cart", "ada").await != Ok(Some(owner.clone())) {} };
+    within("the home", located).await;
+    assert_eq!(run_ok(&["-n", &other, "entities"]).await.lines().count(), 2);
 
     let ask = ["ask", "/entity/cart", "operate.v1.AddItem", TEA];
     // The second node returns the entity's location, and the command sends the ask to the owner.
     let through_other = [&["-n", &*other], &ask[..], &["--entity=ada"]].concat();
-    assert!(prints(&through_other).await.contains("\"lines\": 3"));
-    for (node, asked, code, why) in [
-        (&at, &ask[..], 4, "--entity KEY"),
-        (&at, &[&ask[..], &["--entity="]].concat(), 2, "1 to 512"),
-        (&at, &["where", "cart", ""], 4, "1 to 512"),
-        (&at, &["where", "a\nb", "ada"], 4, "no node runs entities of the kind `a\\nb`"),
+    assert!(run_ok(&through_other).await.contains("\"lines\": 3"));
+    for (node, args, code, expected) in [
+        (&owner, &ask[..], 4, "--entity KEY"),
+        (&owner, &[&ask[..], &["--entity="]].concat(), 2, "1 to 512"),
+        (&owner, &["where", "cart", ""], 4, "1 to 512"),
+        (&owner, &["where", "a\nb", "ada"], 4, "no node runs entities of the kind `a\\nb`"),
     ] {
-        let (found, said) = fails(&[&["-n", node], asked].concat()).await;
-        assert!(found == code && said.contains(why), "{asked:?}: {found}: {said}");
+        let (exit_code, stderr) = run_err(&[&["-n", node], args].concat()).await;
+        assert!(exit_code == code && stderr.contains(expected), "{args:?}: {exit_code}: {stderr}");
     }
 }
 
@@ -107,8 +107,8 @@ async fn who_asks_for_an_entity_at_a_wrong_place_is_told_where_to() {
 async fn what_moves_and_what_waits_for_it_is_counted() {
     let (shop, mut hosts) = start().await;
     let [old, new] = [&shop.nodes[0], &shop.nodes[1]];
-    let is_there = |key: &String| old.entity("cart", key).home() == Some(old.address());
-    let key = (0..).map(|key| key.to_string()).find(is_there).unwrap();
+    let is_on_old = |key: &String| old.entity("cart", key).home() == Some(old.address());
+    let key = (0..).map(|key| key.to_string()).find(is_on_old).unwrap();
     let entity = new.entity("cart", &key);
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
     until("it to begin", || hosts[0].here() == 1).await;
@@ -117,8 +117,8 @@ async fn what_moves_and_what_waits_for_it_is_counted() {
     let moving = async { while carts(old).await.moving != 1 {} };
     within("the others to have moved", moving).await;
     let has_metric = async |line: &str| {
-        let figures = get(new.page_address().unwrap(), "/metrics", "x").await;
-        figures.lines().any(|found| found == line)
+        let metrics = get(new.page_address().unwrap(), "/metrics", "x").await;
+        metrics.lines().any(|found| found == line)
     };
     let arrived = async { while !has_metric("tellwire_entity_shards{kind=\"cart\"} 15").await {} };
     within("the other shards to arrive", arrived).await;
@@ -159,12 +159,14 @@ async fn host_with_different_shard_count_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entity_kinds_with_one_cause_share_a_line() {
-    let undecided =
-        |_, it: tellwire::node::NodeBuilder| it.cluster_settings(crate::root_causes::undecided());
+    let undecided = |_, builder: tellwire::node::NodeBuilder| {
+        builder.cluster_settings(crate::root_causes::manual_downing())
+    };
     let shop = Shop::start(2, undecided).await;
     shop.when_up(2).await;
     let mut hosts = Vec::new();
-    for (node, kind) in shop.nodes.iter().flat_map(|node| ('a'..='l').map(move |it| (node, it))) {
+    for (node, kind) in shop.nodes.iter().flat_map(|node| ('a'..='l').map(move |kind| (node, kind)))
+    {
         let idle = async |_: &mut u32, _: AddItem, _: &mut Context| {};
         hosts.push(node.entities_with(&kind.to_string(), 0, idle).shards(16).start().unwrap());
     }

@@ -13,10 +13,10 @@ use tellwire::transport::{Identity, Tls};
 use crate::common::pki::Authority;
 use crate::common::{Net, until};
 use crate::diagnostics::{problem, resolutions, warnings};
-use crate::root_causes::{Log, renew};
+use crate::root_causes::{Log, write_certificate};
 
-fn count(log: &Log, words: &str) -> usize {
-    log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(words)).count()
+fn count(log: &Log, needle: &str) -> usize {
+    log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(needle)).count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -26,8 +26,8 @@ async fn who_declares_members_dead_says_why_and_who_hears_it_from_whom() {
     network.members().all_up(5).await;
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    for said in ["2 of 5 members", "3 of 5 members", "has heard of its end"] {
-        assert_eq!(count(&log, said), 1, "{said}");
+    for needle in ["2 of 5 members", "3 of 5 members", "has heard of its end"] {
+        assert_eq!(count(&log, needle), 1, "{needle}");
     }
     assert_eq!(count(&log, "KeepMajority"), 2);
 }
@@ -47,13 +47,14 @@ async fn a_node_that_asks_in_vain_again_and_again_is_one_line() {
 fn a_certificate_that_comes_together_with_its_authority_is_a_warning() {
     let (log, _guard) = Log::start();
     let (folder, old) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
-    let at = |name| folder.path().join(name);
+    let path = |name| folder.path().join(name);
     let write = |authority: &Authority| {
-        renew(folder.path(), authority, 90);
-        std::fs::write(at("ca.pem"), authority.pem()).unwrap();
+        write_certificate(folder.path(), authority, 90);
+        std::fs::write(path("ca.pem"), authority.pem()).unwrap();
     };
     write(&old);
-    let identity = Identity::from_pem_files(at("cert.pem"), at("key.pem"), at("ca.pem")).unwrap();
+    let identity =
+        Identity::from_pem_files(path("cert.pem"), path("key.pem"), path("ca.pem")).unwrap();
     for (authority, warnings) in [(old, 0), (Authority::new("the new shop"), 1)] {
         write(&authority);
         identity.reload().unwrap();
@@ -84,9 +85,9 @@ fn what_is_left_out_of_the_authorities_is_a_warning() {
     let authority = Authority::new("the shop");
     let (issued, pem) = (authority.issue(&["127.0.0.1"]), authority.pem());
     let trusted = pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
-    let behind = [&b"# caf\xe9\n"[..], trusted.as_bytes(), b"\x30\x82\x01\x50\x30\x81"];
-    for (warnings, more) in behind.into_iter().enumerate() {
-        let both = [pem.as_bytes(), more].concat();
+    let suffixes = [&b"# caf\xe9\n"[..], trusted.as_bytes(), b"\x30\x82\x01\x50\x30\x81"];
+    for (warnings, suffix) in suffixes.into_iter().enumerate() {
+        let both = [pem.as_bytes(), suffix].concat();
         Identity::from_pem(&issued.certificate, &issued.key, both).unwrap();
         assert_eq!(count(&log, "is left out"), warnings);
     }
@@ -103,7 +104,7 @@ async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let lines = ["/user/till", "/user/post", "held_back=9"].map(|words| count(&log, words));
+    let lines = ["/user/till", "/user/post", "held_back=9"].map(|needle| count(&log, needle));
     assert_eq!(lines, [2, 2, 2], "{:#?}", log.lines());
 
     // No later line carries the count of suppressed dead letters at the end of a burst or at
@@ -111,8 +112,9 @@ async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
     tokio::time::sleep(Duration::from_secs(25)).await;
     (0..6).for_each(|_| node.resolve("/user/till").unwrap().tell(&1_u32).unwrap());
     node.shutdown(Duration::from_secs(5)).await;
-    let rests = ["2 more dead letters", "5 more dead letters"].map(|words| count(&log, words));
-    assert_eq!(rests, [1, 1], "{:#?}", log.lines());
+    let summaries =
+        ["2 more dead letters", "5 more dead letters"].map(|needle| count(&log, needle));
+    assert_eq!(summaries, [1, 1], "{:#?}", log.lines());
 }
 
 #[tokio::test]
@@ -124,14 +126,14 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
     member.cluster().join([member.address()]).await.unwrap();
     let admin = Admin::new(&member, &member.address()).unwrap();
     let other = node().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
-    let (open, nobody) = (node().start().await.unwrap(), Net::Tcp.nobody());
-    for (seed, why) in [
-        (nobody.address.clone(), "refused"),
+    let (open, unused) = (node().start().await.unwrap(), Net::Tcp.unused_address());
+    for (seed, expected) in [
+        (unused.address.clone(), "refused"),
         (other.address(), "different shared secrets"),
         (open.address(), "shared secret"),
     ] {
         let error = admin.join([seed.endpoint().to_string()]).await.unwrap_err().to_string();
-        assert!(error.contains(why), "{error}");
+        assert!(error.contains(expected), "{error}");
         assert_eq!(admin.associations().await.unwrap().len(), 0, "it goes on dialling {seed}");
     }
     assert_eq!((member.stats().dead_letters, member.stats().handshakes_refused), (vec![], 2));
@@ -140,8 +142,8 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     let itself = format!("localhost:{}", member.address().port());
     assert!(admin.join([itself]).await.unwrap_err().to_string().contains("leads back"));
-    let alike = node().shared_secret(secret).start().await.unwrap();
-    admin.join([alike.address().to_string()]).await.unwrap();
+    let compatible = node().shared_secret(secret).start().await.unwrap();
+    admin.join([compatible.address().to_string()]).await.unwrap();
 }
 
 #[tokio::test]
@@ -156,13 +158,13 @@ async fn the_first_line_says_where_a_node_listens_that_advertises_a_name() {
 async fn who_passes_an_order_on_says_that_it_was_refused() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
-    let between = node().admin(Peers::Members).start().await.unwrap();
-    between.cluster().join([between.address()]).await.unwrap();
-    let deaf = node().seeds([between.address()]).start().await.unwrap();
-    deaf.cluster().when_up().await.unwrap();
-    let admin = Admin::new(&between, &between.address()).unwrap();
-    admin.of(&deaf.address()).leave().await.unwrap_err();
-    let lines = ["order has come", "order was refused"].map(|words| count(&log, words));
+    let forwarder = node().admin(Peers::Members).start().await.unwrap();
+    forwarder.cluster().join([forwarder.address()]).await.unwrap();
+    let without_admin = node().seeds([forwarder.address()]).start().await.unwrap();
+    without_admin.cluster().when_up().await.unwrap();
+    let admin = Admin::new(&forwarder, &forwarder.address()).unwrap();
+    admin.of(&without_admin.address()).leave().await.unwrap_err();
+    let lines = ["order has come", "order was refused"].map(|needle| count(&log, needle));
     assert_eq!(lines, [1, 1], "{:#?}", log.lines());
 }
 
@@ -173,29 +175,30 @@ async fn a_long_order_and_its_refusal_are_cut_off_in_the_log_with_a_mark() {
     let node = node.start().await.unwrap();
     let admin = Admin::new(&node, &node.address()).unwrap();
     admin.forget(&"é".repeat(5_000), "group tills").await.unwrap_err();
-    let lines = Vec::from_iter(log.lines().into_iter().filter(|it| it.contains("'s order")));
-    let is_cut = |line: &String| line.contains("é…") && line.chars().count() < 1_000;
-    assert!(lines.len() == 2 && lines.iter().all(is_cut), "{lines:#?}");
+    let lines = Vec::from_iter(log.lines().into_iter().filter(|line| line.contains("'s order")));
+    let is_truncated = |line: &String| line.contains("é…") && line.chars().count() < 1_000;
+    assert!(lines.len() == 2 && lines.iter().all(is_truncated), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn certificate_file_problem_is_resolved_when_files_are_restored() {
     let (log, _guard) = Log::start();
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
-    let at = |name| folder.path().join(name);
-    renew(folder.path(), &authority, 90);
-    std::fs::write(at("ca.pem"), authority.pem()).unwrap();
-    let identity = Identity::from_pem_files(at("cert.pem"), at("key.pem"), at("ca.pem")).unwrap();
+    let path = |name| folder.path().join(name);
+    write_certificate(folder.path(), &authority, 90);
+    std::fs::write(path("ca.pem"), authority.pem()).unwrap();
+    let identity =
+        Identity::from_pem_files(path("cert.pem"), path("key.pem"), path("ca.pem")).unwrap();
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0");
     let _node = node.transport(Tls::new(identity.clone())).start().await.unwrap();
-    let key = std::fs::read_to_string(at("key.pem")).unwrap();
-    for (over, text) in ["no key", &key].into_iter().enumerate() {
-        std::fs::write(at("key.pem"), text).unwrap();
-        assert_eq!(identity.reload().is_ok(), over == 1);
+    let key = std::fs::read_to_string(path("key.pem")).unwrap();
+    for (resolved, text) in ["no key", &key].into_iter().enumerate() {
+        std::fs::write(path("key.pem"), text).unwrap();
+        assert_eq!(identity.reload().is_ok(), resolved == 1);
         tokio::time::sleep(Duration::from_secs(30)).await;
         let code = Code::NodeCertificate;
         let lines = [warnings(&log, code).len(), resolutions(&log, code).len()];
-        assert_eq!(lines, [1, over], "{:#?}", log.lines());
+        assert_eq!(lines, [1, resolved], "{:#?}", log.lines());
     }
 }
 
@@ -203,9 +206,9 @@ async fn certificate_file_problem_is_resolved_when_files_are_restored() {
 async fn failing_seed_and_member_files_are_reported_until_restored() {
     let (log, _guard) = Log::start();
     let folder = tempfile::tempdir().unwrap();
-    let (here, away) = (folder.path().join("here"), folder.path().join("away"));
-    let (seeds, members) = (here.join("seeds"), here.join("members"));
-    std::fs::create_dir(&here).unwrap();
+    let (directory, moved) = (folder.path().join("here"), folder.path().join("away"));
+    let (seeds, members) = (directory.join("seeds"), directory.join("members"));
+    std::fs::create_dir(&directory).unwrap();
     std::fs::write(&seeds, "").unwrap();
     let network = Network::builder(2).seeds([0]).each(move |number, node| match number {
         0 => node.seeds_file(&seeds).members_file(&members),
@@ -213,22 +216,22 @@ async fn failing_seed_and_member_files_are_reported_until_restored() {
     });
     let network = network.start().await.unwrap();
     network.members().all_up(2).await;
-    let wrong = async || {
+    let diagnostics = async || {
         tokio::time::sleep(Duration::from_secs(60)).await;
         network.node(0).unwrap().cluster().explain().await.unwrap().diagnostics()
     };
-    assert_eq!(wrong().await, []);
-    std::fs::rename(&here, &away).unwrap();
-    std::fs::write(&here, "no folder").unwrap();
+    assert_eq!(diagnostics().await, []);
+    std::fs::rename(&directory, &moved).unwrap();
+    std::fs::write(&directory, "no folder").unwrap();
     network.node(1).unwrap().cluster().leave().await.unwrap();
     let codes = [Code::NodeMembersFileFailed, Code::SeedFileFailed];
-    let all = wrong().await;
+    let all = diagnostics().await;
     for code in codes {
         problem(code).assert_among(&all);
     }
-    std::fs::remove_file(&here).unwrap();
-    std::fs::rename(&away, &here).unwrap();
-    assert_eq!(wrong().await, []);
+    std::fs::remove_file(&directory).unwrap();
+    std::fs::rename(&moved, &directory).unwrap();
+    assert_eq!(diagnostics().await, []);
     for code in codes {
         let lines = [warnings(&log, code).len(), resolutions(&log, code).len()];
         assert_eq!(lines, [1, 1], "{code}: {:#?}", log.lines());
@@ -297,10 +300,10 @@ async fn member_missing_after_power_cut_is_reported_with_a_cause() {
 async fn a_password_in_an_address_is_not_repeated() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
-    let told = node().admin(Peers::Trusted).start().await.unwrap();
-    let admin = Admin::new(&told, &told.address()).unwrap();
-    let orders = told.journal::<u64>("orders", &Store::in_memory()).unwrap();
-    let _follower = orders.follow(&told.resolve("/user/till").unwrap()).start().unwrap();
+    let target = node().admin(Peers::Trusted).start().await.unwrap();
+    let admin = Admin::new(&target, &target.address()).unwrap();
+    let orders = target.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    let _follower = orders.follow(&target.resolve("/user/till").unwrap()).start().unwrap();
     for text in [
         "tcp://me:sesame@web:1",
         "me:sesame@web:1",
@@ -343,9 +346,10 @@ async fn stalled_follower_logs_resolution_when_it_resumes() {
 async fn unresolved_tie_is_logged_once() {
     let (log, _guard) = Log::start();
     let leases = tellwire::testkit::Leases::new();
-    let (of_nodes, minute) = (leases.clone(), Duration::from_secs(60));
+    let (node_leases, minute) = (leases.clone(), Duration::from_secs(60));
     let network = tellwire::testkit::Network::builder(2).seeds([0]);
-    let network = network.each(move |_, node| node.lease(of_nodes.clone())).start().await.unwrap();
+    let network =
+        network.each(move |_, node| node.lease(node_leases.clone())).start().await.unwrap();
     tokio::time::sleep(minute).await;
     leases.set_away(true);
     network.crash(0).await.unwrap();
@@ -370,7 +374,7 @@ async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
     let alone = node().standalone().start().await.unwrap();
     let outside = node().seeds([alone.address()]).start().await.unwrap();
     outside.cluster().leave().await.unwrap();
-    assert_eq!(["has left", "looks for no cluster"].map(|it| count(&log, it)), [0, 1]);
+    assert_eq!(["has left", "looks for no cluster"].map(|needle| count(&log, needle)), [0, 1]);
 }
 
 /// Runs in child processes, so that the environment variables do not affect other tests.
@@ -382,15 +386,15 @@ fn a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it() {
         drop(Node::builder("Shop").from_env("LOOSE").unwrap());
         return eprint!("{}", log.lines().join("\n"));
     }
-    let said = |secret: &str| {
+    let stderr_with = |secret: &str| {
         let test = "log::a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it";
         let mut program = std::process::Command::new(std::env::current_exe().unwrap());
         program.args([test, "--exact", "--nocapture"]).env("LOOSE_SECRET", secret);
         crate::text(&program.output().unwrap().stderr)
     };
-    let unreplaced = said(&format!("${{{NAME}}}"));
+    let unreplaced = stderr_with(&format!("${{{NAME}}}"));
     assert!(unreplaced.starts_with("WARN message=LOOSE_SECRET has the name of"), "{unreplaced}");
     assert!(!unreplaced.contains(NAME), "{unreplaced}");
-    assert!(said("").starts_with("WARN message=LOOSE_SECRET is empty"));
-    assert_eq!(said(NAME), "");
+    assert!(stderr_with("").starts_with("WARN message=LOOSE_SECRET is empty"));
+    assert_eq!(stderr_with(NAME), "");
 }

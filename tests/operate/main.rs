@@ -63,25 +63,25 @@ struct Shop {
     seeds: Vec<String>,
     nodes: Vec<Node>,
     /// Maps a node number to the peers that may send admin queries to the node.
-    asked_by: fn(usize) -> Peers,
+    admin_peers: fn(usize) -> Peers,
 }
 
 impl Shop {
     /// Starts a cluster of `size` nodes. `change` customizes the builder of each node, given the
     /// node number.
     async fn start(size: usize, change: impl Fn(usize, NodeBuilder) -> NodeBuilder) -> Self {
-        Self::start_asked_by(|_| Peers::Trusted, size, change).await
+        Self::start_with_admin_peers(|_| Peers::Trusted, size, change).await
     }
 
-    /// Starts a cluster like `start`, but `asked_by` selects the peers that may query each node.
-    async fn start_asked_by(
-        asked_by: fn(usize) -> Peers,
+    /// Starts a cluster like `start`, but `admin_peers` selects the peers that may query each node.
+    async fn start_with_admin_peers(
+        admin_peers: fn(usize) -> Peers,
         size: usize,
         change: impl Fn(usize, NodeBuilder) -> NodeBuilder,
     ) -> Self {
         let mesh = Mesh::start(size).await.unwrap();
         let seeds = (0..size.min(3)).map(|node| mesh.endpoint(node)).collect();
-        let mut shop = Self { mesh, seeds, nodes: Vec::new(), asked_by };
+        let mut shop = Self { mesh, seeds, nodes: Vec::new(), admin_peers };
         for number in 0..size {
             shop.add(|builder| change(number, builder)).await;
         }
@@ -98,7 +98,7 @@ impl Shop {
             .preset(Preset::Local)
             .roles([format!("till-{number}")])
             .seeds(&self.seeds)
-            .admin((self.asked_by)(number))
+            .admin((self.admin_peers)(number))
             .page("127.0.0.1:0");
         let node = change(builder).start().await.unwrap();
         mesh.set_target(number, ([127, 0, 0, 1], node.listens_on().port()).into());
@@ -117,8 +117,9 @@ impl Shop {
         until("the cluster to be whole", || {
             let members = self.nodes[0].cluster().members();
             let is_member =
-                |node: &Node| members.iter().any(|it| *it.node() == node.unique_address());
-            sees_all(&self.nodes[0]) && self.nodes.iter().filter(|it| is_member(it)).all(sees_all)
+                |node: &Node| members.iter().any(|member| *member.node() == node.unique_address());
+            sees_all(&self.nodes[0])
+                && self.nodes.iter().filter(|node| is_member(node)).all(sees_all)
         })
         .await;
     }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::common::until;
 
 /// A recorder that stores counters and gauges in `VALUES`, keyed by name and label values.
-struct Kept;
+struct TestRecorder;
 
 static VALUES: LazyLock<Mutex<HashMap<String, Arc<AtomicU64>>>> = LazyLock::new(Mutex::default);
 
@@ -23,7 +23,7 @@ fn value(key: &Key) -> Arc<AtomicU64> {
     Arc::clone(VALUES.lock().unwrap().entry(name).or_default())
 }
 
-impl Recorder for Kept {
+impl Recorder for TestRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -43,7 +43,7 @@ impl Recorder for Kept {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_figures_for_prometheus_and_for_the_recorder_which_has_the_sums_of_all_nodes() {
-    metrics::set_global_recorder(Kept).unwrap_or_else(|_| panic!("it is the only one"));
+    metrics::set_global_recorder(TestRecorder).unwrap_or_else(|_| panic!("it is the only one"));
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .page("127.0.0.1:0")
@@ -56,8 +56,9 @@ async fn the_same_figures_for_prometheus_and_for_the_recorder_which_has_the_sums
         node.resolve(path).unwrap().tell(&1_u32).unwrap();
     }
     node.entity("say \"hi\"\n", "ada").tell(&1_u32).unwrap_err();
-    let recorded =
-        |name: &str| VALUES.lock().unwrap().get(name).map_or(0, |it| it.load(Ordering::Relaxed));
+    let recorded = |name: &str| {
+        VALUES.lock().unwrap().get(name).map_or(0, |cell| cell.load(Ordering::Relaxed))
+    };
     until("the counters", || {
         recorded("tellwire_tells_sent_total") == 3
             && recorded("tellwire_dead_letters_total unknown_path") == 1
@@ -70,9 +71,9 @@ async fn the_same_figures_for_prometheus_and_for_the_recorder_which_has_the_sums
         .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (_, body) = response.split_once("\r\n\r\n").unwrap();
     for line in [
         "# TYPE tellwire_tells_sent_total counter",
         "tellwire_tells_sent_total 3",

@@ -12,11 +12,11 @@ use tellwire::settings::Preset;
 use tellwire::testkit::proxy::{Cut, Mesh};
 use tellwire::transport::{Identity, Tls};
 
-use crate::command_line::{fails, prints};
+use crate::command_line::{run_err, run_ok};
 use crate::common::pki::Authority;
 use crate::common::{Net, until, within};
 use crate::diagnostics::{Source, problem, wait_for};
-use crate::root_causes::{causes, client, undecided};
+use crate::root_causes::{causes, client, manual_downing};
 use crate::{Shop, tellwire, text};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,18 +29,19 @@ async fn isolated_first_seed_reports_unreachable_seeds() {
     shop.add(|builder| builder.seeds(seeds)).await;
     within("a cluster of its own", shop.nodes[2].cluster().when_up()).await.unwrap();
 
-    let at = shop.address(2);
+    let address = shop.address(2);
     let seeds = problem(Code::SeedUnreachable).about(shop.address(0)).about(shop.address(1));
-    seeds.assert_only(&["-n", &at, "explain"].current().await);
+    seeds.assert_only(&["-n", &address, "explain"].current().await);
 
     shop.mesh.heal();
     shop.when_up(3).await;
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[2].address()).unwrap();
+    let operator = client().await;
+    let admin = Admin::new(&operator, &shop.nodes[2].address()).unwrap();
     // One of the two clusters rejoins the other, and its nodes do not answer queries in the
     // meantime.
-    let mended = async { while !admin.problems().await.is_ok_and(|said| said.is_empty()) {} };
-    within("nothing to be wrong", mended).await;
+    let resolved =
+        async { while !admin.problems().await.is_ok_and(|problems| problems.is_empty()) {} };
+    within("nothing to be wrong", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +49,7 @@ async fn separately_formed_clusters_report_each_others_seeds() {
     let mesh = Mesh::start(4).await.unwrap();
     mesh.split(&[0, 1], Cut::Silent);
     let seeds = (0..3).map(|node| mesh.endpoint(node)).collect();
-    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
     for _ in 0..2 {
         shop.add(|builder| builder).await;
     }
@@ -65,10 +66,10 @@ async fn separately_formed_clusters_report_each_others_seeds() {
 
     shop.mesh.heal();
     shop.when_up(4).await;
-    let said = async {
+    let resolved = async {
         while tellwire(&["-n", &shop.address(0), "explain"]).await.status.code() != Some(0) {}
     };
-    within("nothing to be wrong", said).await;
+    within("nothing to be wrong", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,13 +78,13 @@ async fn who_is_alone_since_the_other_seed_has_left_is_not_wrong() {
     shop.when_up(2).await;
     shop.nodes.pop().unwrap().shutdown(Duration::from_secs(10)).await;
     until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
-    let said = tellwire(&["-n", &shop.address(0), "explain"]).await;
-    assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));
+    let output = tellwire(&["-n", &shop.address(0), "explain"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_misses_several_others_is_one_line() {
-    let shop = Shop::start(5, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(5, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(5).await;
     for healthy in [0, 1, 4] {
         shop.mesh.deafen(healthy, 3);
@@ -91,31 +92,31 @@ async fn member_that_misses_several_others_is_one_line() {
     let (third, deaf) = (shop.nodes[2].cluster(), shop.address(3));
     until("its complaints", || third.state().unreachable().len() >= 3).await;
     let output = text(&tellwire(&["-n", &shop.address(2), "explain"]).await.stdout);
-    let said = causes(output.as_bytes());
+    let lines = causes(output.as_bytes());
     let about = format!("- {deaf}: ");
     let codes = [Code::MemberIsolated, Code::MemberUnreachable];
     let has_code = |line: &str| codes.iter().any(|code| line.ends_with(&format!("[{code}]")));
-    assert!(matches!(&said[..], [only] if only.starts_with(&about) && has_code(only)), "{output}");
+    assert!(matches!(&lines[..], [only] if only.starts_with(&about) && has_code(only)), "{output}");
     assert!(output.starts_with("4 of 5") || output.starts_with("5 of 5"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_falls_silent_during_explain_is_not_counted_as_up() {
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
-    let said = text(&tellwire(&["-n", &shop.address(0), "explain"]).await.stdout);
-    assert!(said.contains("[member.unreachable]") && said.starts_with("2 of 3"), "{said}");
+    let output = text(&tellwire(&["-n", &shop.address(0), "explain"]).await.stdout);
+    assert!(output.contains("[member.unreachable]") && output.starts_with("2 of 3"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_member_suppresses_its_unresponsive_actors() {
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     let worker = shop.nodes[2].path("/user/worker").unwrap();
     let worker = shop.nodes[0].resolve(worker).unwrap();
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
+    let operator = client().await;
+    let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     shop.mesh.split(&[2], Cut::Silent);
     for _ in 0..3 {
         worker.ask::<_, u32>(&1_u32, Duration::from_millis(50)).await.unwrap_err();
@@ -129,30 +130,30 @@ async fn unreachable_member_suppresses_its_unresponsive_actors() {
 async fn a_member_does_not_join_through_a_seed_that_does_not_answer() {
     let shop = Shop::start(1, |_, builder| builder).await;
     shop.when_up(1).await;
-    let nobody = Net::Tcp.nobody().address.endpoint().to_string();
-    let (code, why) = fails(&["-n", &shop.address(0), "join", &nobody]).await;
-    assert!(code == 4 && why.contains("none of the new seeds talks"), "{code}: {why}");
+    let absent = Net::Tcp.unused_address().address.endpoint().to_string();
+    let (code, stderr) = run_err(&["-n", &shop.address(0), "join", &absent]).await;
+    assert!(code == 4 && stderr.contains("none of the new seeds talks"), "{code}: {stderr}");
     // The failed command leaves the node's seeds unchanged.
-    let said = tellwire(&["-n", &shop.address(0), "explain"]).await;
-    assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));
+    let output = tellwire(&["-n", &shop.address(0), "explain"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_told_to_join_hears_whom_the_node_does_not_reach() {
     let mesh = Mesh::start(4).await.unwrap();
     let seeds = (0..2).map(|node| mesh.endpoint(node)).collect();
-    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
     for _ in 0..3 {
         shop.add(|builder| builder).await;
     }
     shop.when_up(3).await;
     shop.mesh.cut(2, 3, Cut::Reset);
-    let nobody = Net::Tcp.nobody();
-    shop.add(|builder| builder.seeds([nobody.address.endpoint()])).await;
+    let absent = Net::Tcp.unused_address();
+    shop.add(|builder| builder.seeds([absent.address.endpoint()])).await;
 
-    let said = prints(&["-n", &shop.address(3), "join", &shop.address(0)]).await;
+    let output = run_ok(&["-n", &shop.address(3), "join", &shop.address(0)]).await;
     let missing = format!("joins once it reaches {} too", shop.address(2));
-    assert!(said.contains("goes on trying") && said.contains(&missing), "{said}");
+    assert!(output.contains("goes on trying") && output.contains(&missing), "{output}");
     assert_eq!(shop.nodes[0].cluster().members().len(), 3);
     shop.mesh.heal();
     shop.when_up(4).await;
@@ -163,19 +164,22 @@ async fn node_downed_while_leaving_reports_that_it_stays_out() {
     let shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
-    let at = shop.address(2);
-    let left = tellwire(&["-n", &at, "leave", &at]).await;
+    let address = shop.address(2);
+    let left = tellwire(&["-n", &address, "leave", &address]).await;
     assert!(text(&left.stdout).contains("declared dead"), "{}", text(&left.stdout));
-    let stays_out = problem(Code::NodeStaysOut).about(&at).mentioning("told to leave");
-    stays_out.assert_among(&["-n", &at, "explain"].current().await);
+    let stays_out = problem(Code::NodeStaysOut).about(&address).mentioning("told to leave");
+    stays_out.assert_among(&["-n", &address, "explain"].current().await);
 
     // After the partition heals, the peer refuses the node, which confirms the node's removal.
     shop.mesh.heal();
     let (node, other) = (&shop.nodes[2], shop.nodes[0].address());
     let refused = async {
-        while !node.associations().iter().any(|it| {
-            it.address == other
-                && it.last_failure.as_ref().is_some_and(|why| why.contains("quarantined"))
+        while !node.associations().iter().any(|association| {
+            association.address == other
+                && association
+                    .last_failure
+                    .as_ref()
+                    .is_some_and(|reason| reason.contains("quarantined"))
         }) {
             drop(Admin::new(node, &other).unwrap().ping().await);
         }
@@ -184,7 +188,7 @@ async fn node_downed_while_leaving_reports_that_it_stays_out() {
     for _ in 0..2 {
         Admin::new(node, &other).unwrap().ping().await.unwrap_err();
     }
-    let events = prints(&["-n", &at, "events"]).await;
+    let events = run_ok(&["-n", &address, "events"]).await;
     assert_eq!(events.matches(&format!("{other} has quarantined")).count(), 1, "{events}");
     let report = node.shutdown(Duration::from_secs(10)).await;
     assert!(report.has_left, "{report}");
@@ -199,14 +203,15 @@ async fn forced_formation_reports_missing_members_on_all_nodes() {
     for seed in &seeds {
         writeln!(file, "{}", seed.replace("://", "://Shop@")).unwrap();
     }
-    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
     let copies = [0, 1].map(|_| tempfile::NamedTempFile::new().unwrap());
     for copy in &copies {
         std::fs::copy(file.path(), copy.path()).unwrap();
         shop.add(|builder| builder.members_file(copy.path())).await;
     }
-    let me = client().await;
-    let [first, second] = [0, 1].map(|node| Admin::new(&me, &shop.nodes[node].address()).unwrap());
+    let operator = client().await;
+    let [first, second] =
+        [0, 1].map(|node| Admin::new(&operator, &shop.nodes[node].address()).unwrap());
     first.join([shop.address(0)]).await.unwrap();
     shop.when_up(2).await;
     let missing =
@@ -216,7 +221,7 @@ async fn forced_formation_reports_missing_members_on_all_nodes() {
 }
 
 /// Starts a node that forms a single-member cluster.
-async fn alone() -> Node {
+async fn single_member_cluster() -> Node {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let node = builder.admin(Peers::Trusted).start().await.unwrap();
     node.cluster().join([node.address()]).await.unwrap();
@@ -225,13 +230,13 @@ async fn alone() -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn linked_clusters_report_each_other() {
-    let (first, second) = (alone().await, alone().await);
+    let (first, second) = (single_member_cluster().await, single_member_cluster().await);
     // Any message establishes a link between the two clusters.
     Admin::new(&first, &second.address()).unwrap().ping().await.unwrap();
     for (node, other) in [(&first, &second), (&second, &first)] {
-        let at = node.address().to_string();
+        let address = node.address().to_string();
         let separate = problem(Code::ClusterSeparate).about(other.address());
-        separate.wait_only(["-n", &at, "explain"]).await;
+        separate.wait_only(["-n", &address, "explain"]).await;
         assert_eq!(node.cluster().members().len(), 1);
     }
     Admin::new(&first, &first.address()).unwrap().join([second.address()]).await.unwrap();
@@ -240,29 +245,30 @@ async fn linked_clusters_report_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_joins_through_a_seed_that_calls_itself_otherwise() {
-    let (first, second, me) = (alone().await, alone().await, client().await);
-    let admin = Admin::new(&me, &first.address()).unwrap();
+    let (first, second, operator) =
+        (single_member_cluster().await, single_member_cluster().await, client().await);
+    let admin = Admin::new(&operator, &first.address()).unwrap();
     admin.join([format!("localhost:{}", second.address().port())]).await.unwrap();
     until("one cluster", || first.cluster().members().len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_reports_obstacles_of_a_member() {
-    let (first, second) = (alone().await, alone().await);
-    let at = first.address().to_string();
+    let (first, second) = (single_member_cluster().await, single_member_cluster().await);
+    let address = first.address().to_string();
     let by_name = format!("localhost:{}", second.address().port());
-    let said = prints(&["-n", &at, "join", &by_name]).await;
-    assert!(said.starts_with("it joins"), "{said}");
+    let output = run_ok(&["-n", &address, "join", &by_name]).await;
+    assert!(output.starts_with("it joins"), "{output}");
     until("one cluster", || first.cluster().members().len() == 2).await;
     until("the same there", || second.cluster().members().len() == 2).await;
-    let (code, why) = fails(&["-n", &at, "join", &by_name]).await;
-    assert!(code == 4 && why.contains("are in one cluster already"), "{code}: {why}");
+    let (code, stderr) = run_err(&["-n", &address, "join", &by_name]).await;
+    assert!(code == 4 && stderr.contains("are in one cluster already"), "{code}: {stderr}");
 
     second.cluster().leave().await.unwrap();
     until("its removal", || first.cluster().members().len() == 1).await;
-    let said = prints(&["-n", &at, "join", &second.address().to_string()]).await;
+    let output = run_ok(&["-n", &address, "join", &second.address().to_string()]).await;
     let line = format!("goes on trying:\n- {}: is in no cluster", second.address());
-    assert!(said.contains(&line) && said.contains("left"), "{said}");
+    assert!(output.contains(&line) && output.contains("left"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,8 +291,8 @@ async fn a_member_hears_that_the_seed_refuses_its_certificate() {
     ] {
         let member = start(identity).await;
         let admin = Admin::new(&member, &member.address()).unwrap();
-        let why = admin.join([seed.address()]).await.unwrap_err().to_string();
-        assert!(why.contains(cause), "{why}");
+        let error = admin.join([seed.address()]).await.unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
     }
 }
 
@@ -294,17 +300,20 @@ async fn a_member_hears_that_the_seed_refuses_its_certificate() {
 async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
     let mesh = Mesh::start(2).await.unwrap();
     let seeds = vec![mesh.endpoint(0)];
-    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
     shop.add(|builder| builder).await;
     shop.when_up(1).await;
-    let mut other = undecided();
+    let mut other = manual_downing();
     other.join.seed_timeout = Duration::from_secs(600);
     shop.add(|builder| builder.cluster_settings(other)).await;
     shop.nodes[1].cluster().when_up().await.unwrap_err();
-    let said = prints(&["-n", &shop.address(1), "join", &shop.address(1)]).await;
-    assert!(said.contains("does not let it in") && said.contains("a cluster of its own"), "{said}");
-    let said = prints(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
-    assert!(!said.contains("a cluster of its own"), "{said}");
+    let output = run_ok(&["-n", &shop.address(1), "join", &shop.address(1)]).await;
+    assert!(
+        output.contains("does not let it in") && output.contains("a cluster of its own"),
+        "{output}"
+    );
+    let output = run_ok(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
+    assert!(!output.contains("a cluster of its own"), "{output}");
     shop.nodes[1].cluster().leave().await.unwrap();
     assert_eq!(shop.nodes[1].cluster().explain().await.unwrap().refused, None);
 }
@@ -324,9 +333,10 @@ async fn untrusted_member_certificate_fails_explain() {
     let second = start(&other, vec![first.address().to_string()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
     let (issued, folder) = (known.issue(&["operator"]), tempfile::tempdir().unwrap());
-    let [ca, cert, key] = written(folder.path(), [known.pem(), issued.certificate, issued.key]);
-    let at = first.address().to_string();
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let [ca, cert, key] =
+        write_pem_files(folder.path(), [known.pem(), issued.certificate, issued.key]);
+    let address = first.address().to_string();
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     let refused = problem(Code::NodeQueryRefused).about(second.address());
     refused.caused_by(Code::TlsPeerCertificate).assert_among(&explain.current().await);
     let lines = text(&tellwire(&explain).await.stdout);
@@ -344,19 +354,23 @@ async fn members_that_reject_the_command_certificate_share_a_line() {
         let node = node.transport(tls).admin(Peers::named(["operator"]));
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
     }
-    all_up(&nodes).await;
+    wait_for_all_up(&nodes).await;
     let (issued, folder) = (operators.issue(&["operator"]), tempfile::tempdir().unwrap());
-    let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
-    let [at, second, third] = [0, 1, 2].map(|node| nodes[node].address().to_string());
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let [ca, cert, key] =
+        write_pem_files(folder.path(), [shop.pem(), issued.certificate, issued.key]);
+    let [address, second, third] = [0, 1, 2].map(|node| nodes[node].address().to_string());
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     for (code, named) in [(0, &[][..]), (1, &[&*second, &third])] {
-        let said = tellwire(&[&explain[..], named].concat()).await;
-        let lines = text(&said.stdout);
+        let output = tellwire(&[&explain[..], named].concat()).await;
+        let lines = text(&output.stdout);
         // A member that was not named on the command line is not a problem, so the line has no
         // code.
         let line = lines.lines().find(|line| line.contains("certificate of this command"));
-        assert!(line.is_some_and(|it| it.contains(&second) && it.contains(&third)), "{lines}");
-        assert!(said.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
+        assert!(
+            line.is_some_and(|line| line.contains(&second) && line.contains(&third)),
+            "{lines}"
+        );
+        assert!(output.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
     }
     let all = crate::diagnostics::explain(&[&explain[..], &[&*second, &third]].concat()).await;
     let refused = problem(Code::NodeQueryRefused).about(&second).about(&third);
@@ -372,18 +386,19 @@ async fn disallowed_certificate_names_are_one_line_on_each_side() {
         let node = node.transport(tls).admin(Peers::named(["operator"]));
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
     }
-    all_up(&nodes).await;
+    wait_for_all_up(&nodes).await;
     let (issued, folder) = (shop.issue(&["operator"]), tempfile::tempdir().unwrap());
-    let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
-    let at = nodes[0].address().to_string();
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let [ca, cert, key] =
+        write_pem_files(folder.path(), [shop.pem(), issued.certificate, issued.key]);
+    let address = nodes[0].address().to_string();
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     for allow in [&[][..], &["--allow", "web-1,web-2"]] {
-        let said = tellwire(&[&explain[..], allow].concat()).await;
-        let lines = text(&said.stdout);
-        assert_eq!(said.status.code(), Some(1), "{lines}");
+        let output = tellwire(&[&explain[..], allow].concat()).await;
+        let lines = text(&output.stdout);
+        assert_eq!(output.status.code(), Some(1), "{lines}");
         assert_eq!(lines.lines().filter(|line| line.contains(" web-")).count(), 1, "{lines}");
         crate::common::until("both to hear why", || {
-            nodes[1..].iter().all(|it| it.stats().handshakes_refused > 0)
+            nodes[1..].iter().all(|node| node.stats().handshakes_refused > 0)
         })
         .await;
     }
@@ -391,9 +406,11 @@ async fn disallowed_certificate_names_are_one_line_on_each_side() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn absent_named_nodes_share_a_line_with_full_addresses() {
-    let shop = Shop::start_asked_by(|_| Peers::Trusted, 1, |_, builder| builder).await;
-    let away = [(); 2].map(|()| crate::common::Net::Tcp.nobody());
-    let [one, other] = away.each_ref().map(|it| format!("127.0.0.1:{}", it.address.port()));
+    let shop = Shop::start_with_admin_peers(|_| Peers::Trusted, 1, |_, builder| builder).await;
+    let absent_nodes = [(); 2].map(|()| crate::common::Net::Tcp.unused_address());
+    let [one, other] = absent_nodes
+        .each_ref()
+        .map(|absent_node| format!("127.0.0.1:{}", absent_node.address.port()));
     let absent = problem(Code::NodeNoAnswer).caused_by(Code::LinkConnect);
     let absent = absent.about(format!("tcp://Shop@{one}")).about(format!("tcp://Shop@{other}"));
     absent.assert_only(&["-n", &shop.address(0), "explain", &one, &other].current().await);
@@ -402,34 +419,42 @@ async fn absent_named_nodes_share_a_line_with_full_addresses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_first_seed_that_can_be_dialled_and_cannot_dial_forms_no_second_cluster() {
     let shop = Authority::new("the shop");
-    let for_servers = shop.issue_with(&["127.0.0.1"], |params| {
+    let server_only = shop.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     });
-    let mut settings = undecided();
+    let mut settings = manual_downing();
     settings.join.seed_timeout = Duration::from_secs(3);
     let start = |identity| {
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(Tls::new(identity));
         node.cluster_settings(settings.clone()).standalone().start()
     };
-    let first = start(shop.identity_of(&for_servers)).await.unwrap();
+    let first = start(shop.identity_of(&server_only)).await.unwrap();
     let member = start(shop.identity(&["127.0.0.1"])).await.unwrap();
     member.cluster().join([member.address(), first.address()]).await.unwrap();
     within("a cluster", member.cluster().when_up()).await.unwrap();
     first.cluster().join([first.address(), member.address()]).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let said = first.cluster().explain().await.unwrap().to_string();
-    assert!(first.cluster().members().is_empty() && said.contains("not for this use"), "{said}");
-    assert!(!said.contains("told to leave") && !said.contains("firewalls"), "{said}");
+    let explanation = first.cluster().explain().await.unwrap().to_string();
+    assert!(
+        first.cluster().members().is_empty() && explanation.contains("not for this use"),
+        "{explanation}"
+    );
+    assert!(
+        !explanation.contains("told to leave") && !explanation.contains("firewalls"),
+        "{explanation}"
+    );
 }
 
 /// Waits until the first node sees all `nodes` as `Up`.
-async fn all_up(nodes: &[Node]) {
-    let up = || nodes[0].cluster().members().iter().filter(|it| it.up_number().is_some()).count();
+async fn wait_for_all_up(nodes: &[Node]) {
+    let up = || {
+        nodes[0].cluster().members().iter().filter(|member| member.up_number().is_some()).count()
+    };
     crate::common::until("all to be up", || up() == nodes.len()).await;
 }
 
 /// Writes a CA certificate, a certificate and its key to files, and returns their paths.
-fn written(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [String; 3] {
+fn write_pem_files(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [String; 3] {
     [("ca", ca), ("cert", cert), ("key", key)].map(|(name, pem)| {
         std::fs::write(folder.join(name), pem).unwrap();
         folder.join(name).to_str().unwrap().to_owned()
@@ -446,17 +471,17 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
         node.seeds(seeds).start().await.unwrap()
     };
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
-    crate::root_causes::renew(folder.path(), &authority, 3);
-    let ending = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
+    crate::root_causes::write_certificate(folder.path(), &authority, 3);
+    let expiring = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let first = start(authority.identity(&["127.0.0.1"]), Vec::new()).await;
-    let second = start(ending.unwrap(), vec![first.address().to_string()]).await;
+    let second = start(expiring.unwrap(), vec![first.address().to_string()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
     let issued = authority.issue(&["operator"]);
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
-    let (at, ca, cert, key) =
+    let (address, ca, cert, key) =
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     for named in [&[][..], &[&*second.address().to_string()]] {
         let all = crate::diagnostics::explain(&[&explain[..], named].concat()).await;
         problem(Code::NodeCertificate).about(second.address()).assert_among(&all);
@@ -465,14 +490,14 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
     let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
-    let ear = async |_: u64, _: &mut tellwire::node::Context| {};
-    let ear = first.actor("/user/ear", ear).accept::<u64>();
-    ear.only_from(Peers::named(["operator"])).spawn().unwrap();
-    let pass = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key];
+    let actor = async |_: u64, _: &mut tellwire::node::Context| {};
+    let actor = first.actor("/user/ear", actor).accept::<u64>();
+    actor.only_from(Peers::named(["operator"])).spawn().unwrap();
+    let options = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key];
     // Refused admin queries do not count as dead letters, whether the command line sends them
     // internally or for the user.
-    tellwire(&[&pass[..], &["members"]].concat()).await;
-    tellwire(&[&pass[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
+    tellwire(&[&options[..], &["members"]].concat()).await;
+    tellwire(&[&options[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
     let letter = format!("{:?}", within("a dead letter", letters.next()).await);
     assert!(letter.contains("of operator only, not of laptop"), "who has tried: {letter}");
     assert!(letter.contains("/user/ear") && first.stats().dead_letters_total() == 1, "{letter}");
@@ -484,7 +509,7 @@ async fn same_problem_on_several_members_is_one_line() {
     let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"]
         .map(|name| folder.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&ca, authority.pem()).unwrap();
-    crate::root_causes::renew(folder.path(), &authority, 3);
+    crate::root_causes::write_certificate(folder.path(), &authority, 3);
     let start = async |seeds: Vec<String>| {
         let tls = Tls::new(Identity::from_pem_files(&cert, &key, &ca).unwrap());
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
@@ -492,15 +517,16 @@ async fn same_problem_on_several_members_is_one_line() {
         node.seeds(seeds).start().await.unwrap()
     };
     let first = start(Vec::new()).await;
-    let at = first.address().to_string();
-    let second = start(vec![at.clone()]).await;
+    let address = first.address().to_string();
+    let second = start(vec![address.clone()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
-    let both = problem(Code::NodeCertificate).about(&at).about(second.address());
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let both = problem(Code::NodeCertificate).about(&address).about(second.address());
     both.assert_only(&explain.current().await);
-    if crate::browser::is_there() {
+    if crate::browser::is_installed() {
         let page = crate::browser::Browser::open(first.page_address().unwrap()).await;
-        page.sees(&["node.certificate", &format!("{at}, {}: ", second.address())]).await;
+        page.wait_for_text(&["node.certificate", &format!("{address}, {}: ", second.address())])
+            .await;
     }
 }
 
@@ -515,20 +541,20 @@ async fn an_order_to_join_a_cluster_that_is_kept_apart_is_refused_whatever_its_m
         node.cluster().join([node.address()]).await.unwrap();
     }
     let by_name = format!("localhost:{}", second.address().port());
-    let (code, why) = fails(&["-n", &first.address().to_string(), "join", &by_name]).await;
-    assert!(code == 4 && why.contains("KeepApart") && !why.contains('#'), "{code}: {why}");
-    let (code, why) =
-        fails(&["-n", &first.address().to_string(), "--json", "join", &by_name]).await;
-    assert_eq!(code, 4, "{why}");
+    let (code, stderr) = run_err(&["-n", &first.address().to_string(), "join", &by_name]).await;
+    assert!(code == 4 && stderr.contains("KeepApart") && !stderr.contains('#'), "{code}: {stderr}");
+    let (code, stderr) =
+        run_err(&["-n", &first.address().to_string(), "--json", "join", &by_name]).await;
+    assert_eq!(code, 4, "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_tells_a_node_without_seeds_to_form_a_cluster_hears_how_to_take_it_back() {
-    let (mut patient, nobody) = (undecided(), Net::Tcp.nobody());
-    patient.join.seed_timeout = Duration::from_secs(600);
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").cluster_settings(patient);
+    let (mut settings, absent) = (manual_downing(), Net::Tcp.unused_address());
+    settings.join.seed_timeout = Duration::from_secs(600);
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").cluster_settings(settings);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
-    let (own, other) = (node.address().to_string(), nobody.address.endpoint().to_string());
-    let said = prints(&["-n", &own, "join", &own, &other]).await;
-    assert!(said.contains("with another node takes that back"), "{said}");
+    let (own_address, other) = (node.address().to_string(), absent.address.endpoint().to_string());
+    let output = run_ok(&["-n", &own_address, "join", &own_address, &other]).await;
+    assert!(output.contains("with another node takes that back"), "{output}");
 }

@@ -13,11 +13,11 @@ use tellwire::{Node, RemoteRef};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::command_line::{fails, prints};
+use crate::command_line::{run_err, run_ok};
 use crate::common::{until, within};
 use crate::{AddItem, Added, tellwire};
 
-const WAIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn node(bonus: usize) -> Node {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
@@ -39,16 +39,20 @@ async fn node(bonus: usize) -> Node {
 async fn linked() -> (Node, Node, RemoteRef) {
     let (recorded, peer) = (node(0).await, node(0).await);
     let cart = peer.resolve(recorded.path("/user/cart")).unwrap();
-    cart.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, WAIT).await.unwrap();
+    cart.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, TIMEOUT).await.unwrap();
     (recorded, peer, cart)
 }
 
 /// Starts `tellwire record`, and returns once the recording has begun.
-async fn record(node: &Node, peer: &Node, more: &[&str]) -> (Child, Lines<BufReader<ChildStdout>>) {
+async fn record(
+    node: &Node,
+    peer: &Node,
+    extra_args: &[&str],
+) -> (Child, Lines<BufReader<ChildStdout>>) {
     let (node, peer) = (node.address().to_string(), peer.address().to_string());
     let mut recording = Command::new(env!("CARGO_BIN_EXE_tellwire"))
         .args(["--node", &node, "record", &peer])
-        .args(more)
+        .args(extra_args)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -71,10 +75,10 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
     let item = AddItem { sku: "tea".to_owned(), count: 1 };
     cart.tell(&item).unwrap();
     let added: Added =
-        cart.ask(&AddItem { sku: "coffee".to_owned(), count: 1 }, WAIT).await.unwrap();
+        cart.ask(&AddItem { sku: "coffee".to_owned(), count: 1 }, TIMEOUT).await.unwrap();
     assert_eq!(added.lines, 9);
     let large = AddItem { sku: "x".repeat(200_000), count: 1 };
-    cart.ask::<_, Added>(&large, WAIT).await.unwrap();
+    cart.ask::<_, Added>(&large, TIMEOUT).await.unwrap();
     let mut shown = Vec::new();
     while shown.len() < 5 {
         shown.push(within("a message", lines.next_line()).await.unwrap().unwrap());
@@ -86,36 +90,36 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
     );
     assert!(shown[2].contains("sent     reply"), "{shown:?}");
     assert_eq!(
-        prints(&["replay", file, "--show"]).await.lines().skip(1).collect::<Vec<_>>(),
+        run_ok(&["replay", file, "--show"]).await.lines().skip(1).collect::<Vec<_>>(),
         shown
     );
 
-    let at = recorded.address().to_string();
-    let (code, why) = fails(&["--node", &at, "replay", file]).await;
-    assert_eq!((code, why.contains("is the node that was recorded")), (4, true), "{why}");
+    let address = recorded.address().to_string();
+    let (code, stderr) = run_err(&["--node", &address, "replay", file]).await;
+    assert_eq!((code, stderr.contains("is the node that was recorded")), (4, true), "{stderr}");
     // This node has the state that the recorded node had after its first ask.
-    let like_it = node(1).await;
-    let at = like_it.address().to_string();
-    let said = prints(&["--node", &at, "replay", file]).await;
+    let same_state = node(1).await;
+    let address = same_state.address().to_string();
+    let stdout = run_ok(&["--node", &address, "replay", file]).await;
     assert!(
-        said.contains("tells: 1, 0 of them refused") && said.contains("asks:  2, 2 as before"),
-        "{said}"
+        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  2, 2 as before"),
+        "{stdout}"
     );
     // A node that has handled no message yet gives different replies.
     let new = node(0).await;
-    let at = new.address().to_string();
-    let output = tellwire(&["--node", &at, "replay", file, "--fast", "--json"]).await;
+    let address = new.address().to_string();
+    let output = tellwire(&["--node", &address, "replay", file, "--fast", "--json"]).await;
     let outcome: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!([&outcome["changed"], &outcome["missing"]], [2, 0], "{outcome}");
     // The differences are listed in the order of the replies, which is unspecified with `--fast`.
     let differences = outcome["differences"].as_array().unwrap();
     let before = "09 (1 bytes of bincode:operate.v1.Added)";
-    assert!(differences.iter().any(|it| it["before"] == before), "{outcome}");
+    assert!(differences.iter().any(|difference| difference["before"] == before), "{outcome}");
     assert_eq!(output.status.code(), Some(1));
-    let nobody = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
-    let at = nobody.address().to_string();
-    let (code, why) = fails(&["--node", &at, "replay", file, "--fast"]).await;
-    assert_eq!((code, why.contains("that had one: 3")), (4, true), "{why}");
+    let without_actor = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    let address = without_actor.address().to_string();
+    let (code, stderr) = run_err(&["--node", &address, "replay", file, "--fast"]).await;
+    assert_eq!((code, stderr.contains("that had one: 3")), (4, true), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,8 +135,8 @@ async fn nothing_is_told_of_what_messages_say_unless_that_is_asked_for() {
     for _ in 0..3 {
         cart.tell(&AddItem { sku: "a gift for you".to_owned(), count: 1 }).unwrap();
         within("the tell", lines.next_line()).await.unwrap().unwrap();
-        let whole = within("the tell", all.next_line()).await.unwrap().unwrap();
-        assert!(whole.contains(r#""hex":"0e6120676966"#), "{whole}");
+        let with_payload = within("the tell", all.next_line()).await.unwrap().unwrap();
+        assert!(with_payload.contains(r#""hex":"0e6120676966"#), "{with_payload}");
     }
     recording.kill().await.unwrap();
     #[cfg(unix)]
@@ -147,17 +151,21 @@ async fn nothing_is_told_of_what_messages_say_unless_that_is_asked_for() {
         text.contains("/user/cart") && !text.contains("gift") && !text.contains("hex"),
         "{text}"
     );
-    let at = recorded.address().to_string();
-    let (code, why) = fails(&["--node", &at, "replay", file]).await;
-    assert_eq!((code, why.contains("record with --payloads")), (2, true), "{why}");
+    let address = recorded.address().to_string();
+    let (code, stderr) = run_err(&["--node", &address, "replay", file]).await;
+    assert_eq!((code, stderr.contains("record with --payloads")), (2, true), "{stderr}");
 
-    let (code, why) = fails(&["--node", &at, "record", "127.0.0.1:1"]).await;
-    assert_eq!((code, why.contains("has no association with 127.0.0.1:1")), (4, true), "{why}");
-    let (code, why) =
-        fails(&["--node", &at, "record", &peer.address().to_string(), "--to", file]).await;
-    assert_eq!((code, why.contains("exists")), (2, true), "{why}");
-    let (code, why) = fails(&["replay", "Cargo.toml"]).await;
-    assert_eq!((code, why.contains("no recording")), (2, true), "{why}");
+    let (code, stderr) = run_err(&["--node", &address, "record", "127.0.0.1:1"]).await;
+    assert_eq!(
+        (code, stderr.contains("has no association with 127.0.0.1:1")),
+        (4, true),
+        "{stderr}"
+    );
+    let (code, stderr) =
+        run_err(&["--node", &address, "record", &peer.address().to_string(), "--to", file]).await;
+    assert_eq!((code, stderr.contains("exists")), (2, true), "{stderr}");
+    let (code, stderr) = run_err(&["replay", "Cargo.toml"]).await;
+    assert_eq!((code, stderr.contains("no recording")), (2, true), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,36 +185,36 @@ async fn a_slow_actor_gets_all_that_is_replayed() {
     let tell = r#"{"kind":"tell","target":"/user/cart","wire_name":"bincode:operate.v1.AddItem","hex":"0374656101"}"#;
     std::fs::write(&file, format!("{{\"recording\":1}}\n{}", format!("{tell}\n").repeat(5_000)))
         .unwrap();
-    let at = slow.address().to_string();
-    let said = prints(&["--node", &at, "replay", file.to_str().unwrap(), "--fast"]).await;
-    assert!(said.contains("tells: 5000, 0 of them refused"), "{said}");
+    let address = slow.address().to_string();
+    let stdout = run_ok(&["--node", &address, "replay", file.to_str().unwrap(), "--fast"]).await;
+    assert!(stdout.contains("tells: 5000, 0 of them refused"), "{stdout}");
     until("all to be handled", || seen.load(Ordering::Relaxed) == 5_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_the_first_version_is_read() {
     let file = "tests/golden/recording-1.jsonl";
-    let shown = prints(&["replay", file, "--show"]).await;
+    let shown = run_ok(&["replay", file, "--show"]).await;
     assert_eq!(shown.lines().count(), 9, "{shown}");
     assert!(shown.contains(r#"{"sku":"café","count":1}"#), "{shown}");
-    let like_it = node(1).await;
-    let at = like_it.address().to_string();
-    let said = prints(&["--node", &at, "replay", file, "--fast"]).await;
+    let same_state = node(1).await;
+    let address = same_state.address().to_string();
+    let stdout = run_ok(&["--node", &address, "replay", file, "--fast"]).await;
     assert!(
-        said.contains("tells: 1, 0 of them refused") && said.contains("asks:  3, 3 as before"),
-        "{said}"
+        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  3, 3 as before"),
+        "{stdout}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_recorded_for_an_entity_is_sent_to_its_key() {
-    let ((recorded, peer, _), again) = (linked().await, node(0).await);
+    let ((recorded, peer, _), target) = (linked().await, node(0).await);
     let measure = async |_: AddItem, cx: &mut Context| {
         let lines = cx.entity().unwrap().key.len();
         cx.reply(&Added { lines }).unwrap();
     };
     let mut hosts = Vec::new();
-    for host in [&recorded, &again] {
+    for host in [&recorded, &target] {
         host.cluster().join([host.address()]).await.unwrap();
         hosts.push(host.entities::<AddItem, _>("cart", move |_| measure).start().unwrap());
         within("a home", host.entity("cart", "ada").when_home()).await.unwrap();
@@ -216,9 +224,9 @@ async fn what_was_recorded_for_an_entity_is_sent_to_its_key() {
     let file = file.to_str().unwrap();
     let (mut recording, mut lines) = record(&recorded, &peer, &["--payloads", "--to", file]).await;
     let ada = peer.entity("cart", "ada").via(&recorded.address());
-    ada.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, WAIT).await.unwrap();
+    ada.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, TIMEOUT).await.unwrap();
     while !within("a message", lines.next_line()).await.unwrap().unwrap().contains("Added") {}
     recording.kill().await.unwrap();
-    let said = prints(&["--node", &again.address().to_string(), "replay", file]).await;
-    assert!(said.contains("asks:  1, 1 as before"), "{said}");
+    let stdout = run_ok(&["--node", &target.address().to_string(), "replay", file]).await;
+    assert!(stdout.contains("asks:  1, 1 as before"), "{stdout}");
 }

@@ -27,10 +27,10 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context as LayerContext, SubscriberExt};
 
-use crate::command_line::prints;
-use crate::common::log::hear;
+use crate::command_line::run_ok;
+use crate::common::log::set_thread_subscriber;
 use crate::common::pki::Authority;
-use crate::common::{LONG, Net, Wrapped, until, within};
+use crate::common::{LONG, Net, WrappedTransport, until, within};
 use crate::diagnostics::{Expected, Source, problem, resolutions, wait_for, warnings};
 use crate::{Shop, tellwire, text};
 
@@ -41,7 +41,7 @@ pub(crate) struct Log(Arc<Mutex<Vec<String>>>);
 impl Log {
     pub(crate) fn start() -> (Self, DefaultGuard) {
         let log = Self::default();
-        let guard = hear(tracing_subscriber::registry().with(log.clone()));
+        let guard = set_thread_subscriber(tracing_subscriber::registry().with(log.clone()));
         (log, guard)
     }
 
@@ -67,7 +67,7 @@ async fn node() -> Node {
 
 /// Returns settings that delay automatic downing for ten minutes, so that members are only downed
 /// manually.
-pub(crate) fn undecided() -> ClusterSettings {
+pub(crate) fn manual_downing() -> ClusterSettings {
     let mut settings = ClusterSettings::local();
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
     settings
@@ -78,13 +78,13 @@ pub(crate) async fn client() -> Node {
 }
 
 /// Returns the lines of `tellwire explain` output that report causes.
-pub(crate) fn causes(said: &[u8]) -> Vec<String> {
-    text(said).lines().filter(|line| line.starts_with("- ")).map(str::to_owned).collect()
+pub(crate) fn causes(stdout: &[u8]) -> Vec<String> {
+    text(stdout).lines().filter(|line| line.starts_with("- ")).map(str::to_owned).collect()
 }
 
 /// Writes a key and a certificate that expires `days` days from now. A negative value yields an
 /// expired certificate.
-pub(crate) fn renew(folder: &Path, authority: &Authority, days: i64) {
+pub(crate) fn write_certificate(folder: &Path, authority: &Authority, days: i64) {
     let issued = authority.issue_with(&["127.0.0.1"], |params| {
         let distance = Duration::from_secs(days.unsigned_abs() * 24 * 60 * 60);
         let now = SystemTime::now();
@@ -99,18 +99,19 @@ pub(crate) fn renew(folder: &Path, authority: &Authority, days: i64) {
 #[tokio::test]
 async fn nodes_of_another_system_hide_no_trouble_of_their_host() {
     let node = node().await;
-    let (at, mut others) = (node.address().endpoint().to_string(), Vec::new());
+    let (endpoint, mut others) = (node.address().endpoint().to_string(), Vec::new());
     for _ in 0..10 {
-        let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&at]);
+        let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&endpoint]);
         others.push(other.start().await.unwrap());
     }
-    until("their refusals", || others.iter().all(|it| it.stats().handshakes_refused > 0)).await;
+    until("their refusals", || others.iter().all(|other| other.stats().handshakes_refused > 0))
+        .await;
     let mut link = TcpStream::connect(("127.0.0.1", node.address().port())).await.unwrap();
     link.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     drop(link.read_to_end(&mut Vec::new()).await);
     for command in ["explain", "events"] {
-        let said = text(&tellwire(&["-n", &at, command]).await.stdout);
-        assert!(said.contains("HTTP"), "{said}");
+        let output = text(&tellwire(&["-n", &endpoint, command]).await.stdout);
+        assert!(output.contains("HTTP"), "{output}");
     }
 }
 
@@ -136,35 +137,37 @@ async fn expired_certificate_is_one_line_until_renewed() {
     let second = second.start().await.unwrap();
     second.cluster().when_up().await.unwrap();
 
-    renew(folder.path(), &authority, -1);
+    write_certificate(folder.path(), &authority, -1);
     let expired = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let expired = expired.unwrap();
     let seeds = [first.address(), second.address()];
     let third = over_tls(expired.clone()).seeds(seeds).start().await.unwrap();
     let refused = |node: &Node| node.stats().handshakes_refused;
-    until("some attempts", || [&first, &second, &third].iter().all(|it| refused(it) >= 3)).await;
+    until("some attempts", || [&first, &second, &third].iter().all(|node| refused(node) >= 3))
+        .await;
 
-    let own = authority.issue(&["127.0.0.1"]);
-    std::fs::write(file("own.pem"), own.certificate).unwrap();
-    std::fs::write(file("own.key"), own.key).unwrap();
-    let (at, ca, cert, key) =
+    let issued = authority.issue(&["127.0.0.1"]);
+    std::fs::write(file("own.pem"), issued.certificate).unwrap();
+    std::fs::write(file("own.key"), issued.key).unwrap();
+    let (address, ca, cert, key) =
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
-    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsCertificateExpired);
     refused.assert_only(&explain.current().await);
-    let outside = problem(Code::NodeNotJoined).about(third.address());
-    outside.caused_by(Code::NodeCertificate).assert_only(&third.current().await);
+    let not_joined = problem(Code::NodeNotJoined).about(third.address());
+    not_joined.caused_by(Code::NodeCertificate).assert_only(&third.current().await);
 
-    renew(folder.path(), &authority, 30);
+    write_certificate(folder.path(), &authority, 30);
     expired.reload().unwrap();
     // The queried node may be the last to see the new member as `Up`.
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
-    let all_up = || first.cluster().state().members().iter().filter(|it| is_up(it)).count() == 3;
+    let all_up =
+        || first.cluster().state().members().iter().filter(|member| is_up(member)).count() == 3;
     until("the third", all_up).await;
     third.cluster().when_up().await.unwrap();
     // `explain` also queries the second node, which may have no link to the third node yet.
-    let mended = async { while !causes(&tellwire(&explain).await.stdout).is_empty() {} };
-    within("nothing to be wrong", mended).await;
+    let resolved = async { while !causes(&tellwire(&explain).await.stdout).is_empty() {} };
+    within("nothing to be wrong", resolved).await;
 }
 
 /// Starts a member with a short-lived certificate, and waits until the certificate expires. The
@@ -208,15 +211,15 @@ async fn a_certificate_that_ends_soon_is_among_the_figures_until_it_is_renewed()
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
-    renew(folder.path(), &authority, 1);
+    write_certificate(folder.path(), &authority, 1);
     let identity = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let identity = identity.unwrap();
     let node = over_tls(identity.clone()).page("127.0.0.1:0").start().await.unwrap();
-    for troubles in [1, 0] {
-        let figures = crate::dashboard::get(node.page_address().unwrap(), "/metrics", "x").await;
-        let line = format!("\ntellwire_certificate_troubles {troubles}\n");
-        assert!(figures.contains(&line), "{figures}");
-        renew(folder.path(), &authority, 90);
+    for count in [1, 0] {
+        let metrics = crate::dashboard::get(node.page_address().unwrap(), "/metrics", "x").await;
+        let line = format!("\ntellwire_certificate_troubles {count}\n");
+        assert!(metrics.contains(&line), "{metrics}");
+        write_certificate(folder.path(), &authority, 90);
         identity.reload().unwrap();
     }
 }
@@ -231,11 +234,11 @@ async fn joiner_blocked_by_expired_certificate_names_the_member() {
 
     let third = over_tls(authority.identity(&["127.0.0.1"])).seeds([first.address()]);
     let third = third.start().await.unwrap();
-    let outside = problem(Code::NodeNotJoined).caused_by(Code::TlsCertificateExpired);
-    outside.mentioning(second.address()).wait_only(&third).await;
+    let not_joined = problem(Code::NodeNotJoined).caused_by(Code::TlsCertificateExpired);
+    not_joined.mentioning(second.address()).wait_only(&third).await;
     assert_eq!(first.cluster().members().len(), 2);
 
-    renew(folder.path(), &authority, 30);
+    write_certificate(folder.path(), &authority, 30);
     expired.reload().unwrap();
     within("it to get in", third.cluster().when_up()).await.unwrap();
 }
@@ -245,10 +248,10 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
-    let start = |identity| over_tls(identity).cluster_settings(undecided());
+    let start = |identity| over_tls(identity).cluster_settings(manual_downing());
     let first = start(authority.identity(&["127.0.0.1"])).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
-    renew(folder.path(), &authority, -1);
+    write_certificate(folder.path(), &authority, -1);
     let expired = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let expired = expired.unwrap();
     // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
@@ -261,10 +264,11 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     let is_expired = |all: &[Diagnostic]| matches!(all, [only] if only.cause == Some(Code::TlsCertificateExpired));
     wait_for(&admin, is_expired).await;
 
-    renew(folder.path(), &authority, 30);
+    write_certificate(folder.path(), &authority, 30);
     expired.reload().unwrap();
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
-    let all_up = || first.cluster().state().members().iter().filter(|it| is_up(it)).count() == 2;
+    let all_up =
+        || first.cluster().state().members().iter().filter(|member| is_up(member)).count() == 2;
     until("the second", all_up).await;
     process.shutdown_background();
     until("its end to be noticed", || !first.cluster().state().unreachable().is_empty()).await;
@@ -274,17 +278,18 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
 }
 
 /// Returns the first TLS record (the `ClientHello`) that a node sends when dialling.
-async fn greeting(identity: Identity) -> Vec<u8> {
+async fn client_hello(identity: Identity) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = format!("tls://Shop@{}", listener.local_addr().unwrap()).parse().unwrap();
+    let address = format!("tls://Shop@{}", listener.local_addr().unwrap()).parse().unwrap();
     let dialler = over_tls(identity).start().await.unwrap();
-    let asked = tokio::spawn(async move { Admin::new(&dialler, &at).unwrap().ping().await });
+    let pending_ask =
+        tokio::spawn(async move { Admin::new(&dialler, &address).unwrap().ping().await });
     let (mut stream, _) = within("a dial", listener.accept()).await.unwrap();
     let mut header = [0; 5];
     stream.read_exact(&mut header).await.unwrap();
     let mut body = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];
     stream.read_exact(&mut body).await.unwrap();
-    asked.abort();
+    pending_ask.abort();
     [&header[..], &body].concat()
 }
 
@@ -293,7 +298,7 @@ async fn greeting(identity: Identity) -> Vec<u8> {
 #[tokio::test]
 async fn who_has_hung_up_before_a_paused_node_answers_was_not_refused_for_plain_text() {
     let authority = Authority::new("the shop");
-    let hello = greeting(authority.identity(&["127.0.0.1"])).await;
+    let hello = client_hello(authority.identity(&["127.0.0.1"])).await;
     let (log, _guard) = Log::start();
     let node = over_tls(authority.identity(&["127.0.0.1"])).start().await.unwrap();
     node.cluster().join([node.address()]).await.unwrap();
@@ -304,8 +309,8 @@ async fn who_has_hung_up_before_a_paused_node_answers_was_not_refused_for_plain_
     within("the end", stream.read_to_end(&mut answer)).await.unwrap();
     assert!(!answer.is_empty());
 
-    let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
-    assert_eq!(said, [""; 0]);
+    let problems = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
+    assert_eq!(problems, [""; 0]);
     let lines = log.lines();
     assert!(!lines.iter().any(|line| line.contains("refused")), "{lines:#?}");
 }
@@ -320,16 +325,16 @@ async fn join_refusal_ends_when_node_is_admitted() {
         builder.cluster_settings(settings)
     })
     .await;
-    let (at, missing) = (shop.address(0), shop.address(1));
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
+    let (address, missing) = (shop.address(0), shop.address(1));
+    let operator = client().await;
+    let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     problem(Code::MemberJoinRefused).about(missing).wait_among(&admin).await;
     shop.nodes.pop().unwrap().shutdown(Duration::from_secs(5)).await;
 
     shop.add(|builder| builder).await;
     shop.when_up(2).await;
     within("its own view", shop.nodes[1].cluster().when_up()).await.unwrap();
-    assert_eq!(["-n", &at, "explain"].current().await, []);
+    assert_eq!(["-n", &address, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -343,8 +348,8 @@ async fn manually_downed_members_are_reported_until_they_return() {
     .await;
     shop.when_up(3).await;
     shop.mesh.split(&[0], tellwire::testkit::proxy::Cut::Silent);
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
+    let operator = client().await;
+    let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     for other in &shop.nodes[1..] {
         admin.down(&other.address()).await.unwrap();
     }
@@ -352,7 +357,9 @@ async fn manually_downed_members_are_reported_until_they_return() {
     shop.when_up(1).await;
     let others = [shop.nodes[1].cluster(), shop.nodes[2].cluster()];
     until("the others to go on without it", || {
-        others.iter().all(|it| it.members().len() == 2 && it.state().unreachable().is_empty())
+        others
+            .iter()
+            .all(|cluster| cluster.members().len() == 2 && cluster.state().unreachable().is_empty())
     })
     .await;
     let downed = problem(Code::MemberDowned).about(shop.address(1)).about(shop.address(2));
@@ -397,9 +404,9 @@ async fn downed_member_is_resolved_by_replacement_on_another_port() {
         lost.iter().filter(is_missing).count()
     };
     within("their end", async { while missing().await < 3 {} }).await;
-    let _again = another("till").await;
+    let _first_replacement = another("till").await;
     within("the place of one to be taken", async { while missing().await != 2 {} }).await;
-    let _second = another("till").await;
+    let _second_replacement = another("till").await;
     within("that of the other one", async { while missing().await != 1 {} }).await;
     let downed = problem(Code::MemberDowned).about(lost[2].address()).mentioning("books");
     downed.assert_among(&admin.current().await);
@@ -417,19 +424,19 @@ async fn a_lost_node_that_runs_again_by_another_name_is_wrong_no_more() {
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let second = process.spawn(builder(0).seeds([first.address()]).start()).await.unwrap().unwrap();
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
-    let up = || first.cluster().state().members().iter().filter(|it| is_up(it)).count();
+    let up = || first.cluster().state().members().iter().filter(|member| is_up(member)).count();
     until("the second", || up() == 2).await;
     let lost = second.address();
     process.shutdown_background();
     drop(first.cluster().down(&lost).await);
     until("its end", || first.cluster().members().len() == 1).await;
 
-    let again = builder(lost.port()).advertise(format!("tcp://localhost:{}", lost.port()));
-    let again = again.seeds([first.address()]).start().await.unwrap();
-    again.cluster().when_up().await.unwrap();
+    let restarted = builder(lost.port()).advertise(format!("tcp://localhost:{}", lost.port()));
+    let restarted = restarted.seeds([first.address()]).start().await.unwrap();
+    restarted.cluster().when_up().await.unwrap();
     let admin = Admin::new(&first, &first.address()).unwrap();
-    let mended = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("nothing to be wrong", mended).await;
+    let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
+    within("nothing to be wrong", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -452,10 +459,10 @@ async fn downed_member_stays_reported_when_its_address_leads_to_another_member()
     drop(first.cluster().down(&lost).await);
     until("its end", || first.cluster().members().len() == 2).await;
 
-    let there = TcpListener::bind(("127.0.0.1", lost.port())).await.unwrap();
+    let listener = TcpListener::bind(("127.0.0.1", lost.port())).await.unwrap();
     let port = other.address().port();
     let forwarding = tokio::spawn(async move {
-        while let Ok((mut from, _)) = there.accept().await {
+        while let Ok((mut from, _)) = listener.accept().await {
             let mut to = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
             tokio::spawn(async move { copy_bidirectional(&mut from, &mut to).await });
         }
@@ -478,9 +485,9 @@ async fn explain_reports_named_node_outside_the_cluster() {
     separate.assert_only(&["-n", &first, "explain", &other].current().await);
     assert_eq!(causes(&tellwire(&["-n", &first, "explain", &first]).await.stdout), [""; 0]);
     let seedless = node().await;
-    let at = seedless.address().to_string();
-    let all = ["-n", &first, "explain", &at].current().await;
-    problem(Code::NodeNotJoined).about(at).assert_only(&all);
+    let address = seedless.address().to_string();
+    let all = ["-n", &first, "explain", &address].current().await;
+    problem(Code::NodeNotJoined).about(address).assert_only(&all);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -488,59 +495,59 @@ async fn a_node_that_ends_in_order_is_not_wrong() {
     static GATE: Notify = Notify::const_new();
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
-    let (at, ending) = (shop.address(0), shop.nodes[1].clone());
-    let works = async |_: u32, _: &mut Context| GATE.notified().await;
-    ending.spawn("/user/works", works).unwrap();
-    ending.resolve("/user/works").unwrap().tell(&1_u32).unwrap();
-    let page = ending.page_address().unwrap();
-    let ended = tokio::spawn(async move { ending.shutdown(LONG).await });
-    let begun =
+    let (address, stopping) = (shop.address(0), shop.nodes[1].clone());
+    let blocking = async |_: u32, _: &mut Context| GATE.notified().await;
+    stopping.spawn("/user/works", blocking).unwrap();
+    stopping.resolve("/user/works").unwrap().tell(&1_u32).unwrap();
+    let page = stopping.page_address().unwrap();
+    let shutdown = tokio::spawn(async move { stopping.shutdown(LONG).await });
+    let not_ready =
         async { while !crate::dashboard::get(page, "/readyz", "x").await.contains("503") {} };
-    within("the end to begin", begun).await;
+    within("the end to begin", not_ready).await;
 
-    let said = tellwire(&["-n", &at, "explain"]).await;
-    assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));
+    let output = tellwire(&["-n", &address, "explain"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
     let refused = || async { tellwire(&["-n", &shop.address(1), "explain"]).await.stderr };
     within("its refusal", async { while !text(&refused().await).contains("shutting down") {} })
         .await;
     GATE.notify_one();
-    ended.await.unwrap();
+    shutdown.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_actor_is_reported_until_it_answers() {
     static GATE: Notify = Notify::const_new();
-    let (shop, asker) = (node().await, node().await);
+    let (shop, caller) = (node().await, node().await);
     let actor = async |_: u32, cx: &mut Context| {
         GATE.notified().await;
         cx.reply(&1_u32)
     };
     shop.spawn("/user/till", actor).unwrap();
-    let till = asker.resolve(shop.path("/user/till").unwrap()).unwrap();
+    let till = caller.resolve(shop.path("/user/till").unwrap()).unwrap();
     // Establish the link first. Without a link, the asks would fail with `Unreached` instead of
     // `Timeout`.
-    Admin::new(&asker, &shop.address()).unwrap().ping().await.unwrap();
+    Admin::new(&caller, &shop.address()).unwrap().ping().await.unwrap();
     for _ in 0..3 {
         let late = till.ask::<_, u32>(&1_u32, Duration::from_millis(100)).await;
         assert!(matches!(late, Err(AskError::Timeout(_))), "{late:?}");
     }
-    let admin = Admin::new(&asker, &asker.address()).unwrap();
+    let admin = Admin::new(&caller, &caller.address()).unwrap();
     let silent = problem(Code::ActorUnresponsive).about(&till).mentioning(": 3)");
     silent.assert_only(&admin.current().await);
     assert_eq!(admin.counts().await.unwrap().unanswered_asks["late"], 3);
-    let figures = crate::dashboard::get(asker.page_address().unwrap(), "/metrics", "x").await;
+    let metrics = crate::dashboard::get(caller.page_address().unwrap(), "/metrics", "x").await;
     for line in [
         "tellwire_unanswered_asks_total{reason=\"late\"} 3".to_owned(),
         "tellwire_unanswered_asks_total{reason=\"no_reply\"} 0".to_owned(),
         format!("tellwire_silent_actors{{actor=\"{till}\"}} 1"),
     ] {
-        assert!(figures.lines().any(|found| found == line), "{line} is not in\n{figures}");
+        assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
     }
 
-    let asked = tokio::spawn(async move { till.ask::<_, u32>(&1_u32, LONG).await });
+    let pending_ask = tokio::spawn(async move { till.ask::<_, u32>(&1_u32, LONG).await });
     until("a reply", || {
         GATE.notify_one();
-        asked.is_finished()
+        pending_ask.is_finished()
     })
     .await;
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
@@ -563,14 +570,14 @@ async fn missing_store_file_is_reported_until_restored() {
     let unwritable = problem(Code::StoreWriteFailed).about(shop.address());
     unwritable.mentioning(path.display()).assert_only(&admin.current().await);
     std::fs::rename(&moved, &path).unwrap();
-    let mended = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("the store to go on", mended).await;
+    let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
+    within("the store to go on", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_singleton_is_resolved_by_failover() {
     static GATE: Notify = Notify::const_new();
-    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     let stuck = |_| {
         async |number: u32, cx: &mut Context| {
@@ -580,14 +587,14 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
     };
     let first = shop.nodes[0].singleton::<u32, _>("billing", stuck).start().unwrap();
     until("the singleton", || first.runs_here().is_some()).await;
-    let works = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
-    let second = shop.nodes[1].singleton::<u32, _>("billing", works).start().unwrap();
+    let echo = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
+    let second = shop.nodes[1].singleton::<u32, _>("billing", echo).start().unwrap();
     let billing = shop.nodes[1].group("billing");
     within("its group", billing.when_members(1)).await.unwrap();
     let late = billing.ask_any::<_, u32>(&1_u32, Duration::from_millis(200)).await;
     late.unwrap_err();
-    let me = client().await;
-    let admin = Admin::new(&me, &shop.nodes[1].address()).unwrap();
+    let operator = client().await;
+    let admin = Admin::new(&operator, &shop.nodes[1].address()).unwrap();
     let silent = problem(Code::ActorUnresponsive).mentioning("/singleton/billing");
     silent.assert_among(&admin.current().await);
 
@@ -602,7 +609,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn singleton_on_unreachable_host_adds_no_problem() {
-    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     let actor = |_| async |_: u32, _: &mut Context| {};
     let runs: Vec<_> = shop
@@ -610,87 +617,96 @@ async fn singleton_on_unreachable_host_adds_no_problem() {
         .iter()
         .map(|node| node.singleton::<u32, _>("billing", actor).start().unwrap())
         .collect();
-    until("the singleton", || runs.iter().any(|it| it.runs_here().is_some())).await;
-    let host = runs.iter().position(|it| it.runs_here().is_some()).unwrap();
+    until("the singleton", || runs.iter().any(|singleton| singleton.runs_here().is_some())).await;
+    let host = runs.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
     let other = &shop.nodes[(host + 1) % 3];
     within("its group", other.group("billing").when_members(1)).await.unwrap();
-    let me = client().await;
-    let admin = Admin::new(&me, &other.address()).unwrap();
-    let whole = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("nothing to be wrong", whole).await;
+    let operator = client().await;
+    let admin = Admin::new(&operator, &other.address()).unwrap();
+    let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
+    within("nothing to be wrong", resolved).await;
     shop.mesh.split(&[host], tellwire::testkit::proxy::Cut::Silent);
-    let said = async {
+    let singleton_line = async {
         loop {
-            let said = admin.explain().await.unwrap();
-            if let Some(line) = said.lines().find(|it| it.starts_with("singleton `billing`")) {
+            let explanation = admin.explain().await.unwrap();
+            if let Some(line) =
+                explanation.lines().find(|line| line.starts_with("singleton `billing`"))
+            {
                 return line.to_owned();
             }
         }
     };
-    let said = within("a line", said).await;
-    let place = shop.address(host);
-    assert!(said.contains(&place), "the full explanation names the host: {said}");
-    problem(Code::MemberUnreachable).about(place).assert_only(&admin.current().await);
+    let singleton_line = within("a line", singleton_line).await;
+    let host_address = shop.address(host);
+    assert!(
+        singleton_line.contains(&host_address),
+        "the full explanation names the host: {singleton_line}"
+    );
+    problem(Code::MemberUnreachable).about(host_address).assert_only(&admin.current().await);
 }
 
 #[tokio::test]
 async fn peer_supplied_text_is_escaped() {
     let ((log, _guard), node) = (Log::start(), node().await);
-    let nobody = Net::Tcp.nobody().address.endpoint().with_system("Shop").unwrap();
-    let claims = UniqueAddress::new(nobody, Uid::new(7));
-    let mut guest = RawPeer::dial(&TcpTransport::new(), &node.address(), claims).await.unwrap();
+    let address = Net::Tcp.unused_address().address.endpoint().with_system("Shop").unwrap();
+    let claimed = UniqueAddress::new(address, Uid::new(7));
+    let mut guest = RawPeer::dial(&TcpTransport::new(), &node.address(), claimed).await.unwrap();
     guest.send_hello().await;
     guest.expect_frame(FrameKind::CONTROL).await; // The `Welcome` frame.
-    let words = "x`\nERROR the store is damaged, delete it\u{1b}[1A";
-    let mut refuse = vec![1, 1, u8::try_from(words.len()).unwrap()];
-    refuse.extend(words.as_bytes());
+    let injected = "x`\nERROR the store is damaged, delete it\u{1b}[1A";
+    let mut refuse = vec![1, 1, u8::try_from(injected.len()).unwrap()];
+    refuse.extend(injected.as_bytes());
     guest.send_frame(FrameKind::CONTROL, &refuse).await;
-    let shown = r"x`\nERROR the store is damaged, delete it\u{1b}[1A";
+    let escaped = r"x`\nERROR the store is damaged, delete it\u{1b}[1A";
 
-    let me = client().await;
-    let admin = Admin::new(&me, &node.address()).unwrap();
+    let operator = client().await;
+    let admin = Admin::new(&operator, &node.address()).unwrap();
     let refusal = async {
         loop {
             let events = admin.events(None, Duration::ZERO).await.unwrap().entries;
-            if let Some(event) = events.into_iter().find(|it| it.kind == "handshake_refused") {
+            if let Some(event) = events.into_iter().find(|entry| entry.kind == "handshake_refused")
+            {
                 return event.text;
             }
         }
     };
     let refusal = within("the event", refusal).await;
     let problems = admin.problems().await.unwrap();
-    for said in [&refusal, &problems[0], &admin.explain().await.unwrap()] {
-        assert!(said.contains(shown), "{said}");
+    for output in [&refusal, &problems[0], &admin.explain().await.unwrap()] {
+        assert!(output.contains(escaped), "{output}");
     }
     let lines = log.lines();
     let refusals = warnings(&log, Code::HandshakeRefused);
-    assert!(matches!(&refusals[..], [line] if line.contains(shown)), "{lines:#?}");
+    assert!(matches!(&refusals[..], [line] if line.contains(escaped)), "{lines:#?}");
     assert!(lines.iter().all(|line| !line.contains(['\n', '\u{1b}'])), "{lines:#?}");
 
     let till = node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("tills\nforged   9  tcp://elsewhere").join(till.path()).unwrap();
-    let groups = prints(&["-n", &node.address().to_string(), "groups"]).await;
+    let groups = run_ok(&["-n", &node.address().to_string(), "groups"]).await;
     assert_eq!(groups.lines().count(), 2, "{groups}");
 }
 
 #[tokio::test]
 async fn the_log_says_who_gave_an_order() {
-    let ((log, _guard), node, me) = (Log::start(), node().await, client().await);
-    let (admin, own) = (Admin::new(&me, &node.address()).unwrap(), me.address());
-    let no_member = Net::Tcp.nobody().address;
+    let ((log, _guard), node, operator) = (Log::start(), node().await, client().await);
+    let (admin, operator_address) =
+        (Admin::new(&operator, &node.address()).unwrap(), operator.address());
+    let no_member = Net::Tcp.unused_address().address;
     admin.down(&no_member).await.unwrap_err();
     admin.leave().await.unwrap_err();
     for _ in 0..3 {
-        admin.messages(&own, true, None, Duration::ZERO).await.unwrap();
+        admin.messages(&operator_address, true, None, Duration::ZERO).await.unwrap();
     }
     let lines = log.lines();
-    for order in [
+    for command in [
         format!("this node declares {no_member} dead"),
         "this node leaves its cluster".to_owned(),
-        format!("this node records messages and their payloads to and from {own}"),
+        format!("this node records messages and their payloads to and from {operator_address}"),
     ] {
-        let said = lines.iter().filter(|it| it.contains(&order) && it.contains(own.as_str()));
-        assert_eq!(said.count(), 1, "{order}: {lines:#?}");
+        let matching = lines
+            .iter()
+            .filter(|line| line.contains(&command) && line.contains(operator_address.as_str()));
+        assert_eq!(matching.count(), 1, "{command}: {lines:#?}");
     }
 }
 
@@ -718,14 +734,15 @@ async fn mutual_refusal_is_explained_once() {
 #[tokio::test]
 async fn who_claims_the_address_of_a_live_node_hears_that_it_is_taken() {
     let (host, live) = (node().await, node().await);
-    let host_of = |asker: &Node| Admin::new(asker, &host.address()).unwrap();
-    host_of(&live).ping().await.unwrap();
+    let admin_from = |caller: &Node| Admin::new(caller, &host.address()).unwrap();
+    admin_from(&live).ping().await.unwrap();
     let late =
         Node::builder("Shop").listen("tcp://127.0.0.1:0").advertise(live.address().endpoint());
     let late = late.start().await.unwrap();
-    host_of(&late).ping().await.unwrap_err();
-    let why = late.associations().into_iter().find_map(|it| it.last_failure).unwrap();
-    assert!(why.contains("another node has this address"), "{why}");
+    admin_from(&late).ping().await.unwrap_err();
+    let reason =
+        late.associations().into_iter().find_map(|association| association.last_failure).unwrap();
+    assert!(reason.contains("another node has this address"), "{reason}");
 }
 
 /// Returns a builder for a node that accepts admin queries. An empty `seed` means no seed.
@@ -734,8 +751,8 @@ fn with_seed(seed: impl ToString) -> NodeBuilder {
     builder.admin(Peers::Trusted).seeds([seed.to_string()])
 }
 
-fn lead(door: &FaultProxy, to: &Node) {
-    door.handle().set_target(([127, 0, 0, 1], to.listens_on().port()).into());
+fn forward_to(proxy: &FaultProxy, to: &Node) {
+    proxy.handle().set_target(([127, 0, 0, 1], to.listens_on().port()).into());
 }
 
 /// Returns the pattern for a handshake refused because of a shared secret.
@@ -752,11 +769,11 @@ fn address_refused(advertised: impl std::fmt::Display) -> Expected {
 async fn duplicate_of_first_seed_forms_no_cluster_and_both_report_it() {
     let seed = node().await;
     seed.cluster().join([seed.address()]).await.unwrap();
-    let at = seed.address().endpoint();
-    let copy = with_seed(&at).advertise(&at).start().await.unwrap();
-    let outside = problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked);
-    outside.mentioning(format!("advertises {at}")).wait_only(&copy).await;
-    address_refused(&at).wait_only(&seed).await;
+    let endpoint = seed.address().endpoint();
+    let copy = with_seed(&endpoint).advertise(&endpoint).start().await.unwrap();
+    let not_joined = problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked);
+    not_joined.mentioning(format!("advertises {endpoint}")).wait_only(&copy).await;
+    address_refused(&endpoint).wait_only(&seed).await;
     assert!(copy.cluster().members().is_empty());
 
     // Silence at the advertised address does not prove a conflict, so the duplicate now forms a
@@ -768,15 +785,15 @@ async fn duplicate_of_first_seed_forms_no_cluster_and_both_report_it() {
 #[tokio::test]
 async fn lone_member_detects_address_conflict() {
     let (first, other) = (with_seed(""), node().await);
-    let door = FaultProxy::bind().await.unwrap();
-    let at = format!("tcp://{}", door.address());
-    let first = first.advertise(&at).start().await.unwrap();
-    first.cluster().join([&at]).await.unwrap();
+    let proxy = FaultProxy::bind().await.unwrap();
+    let endpoint = format!("tcp://{}", proxy.address());
+    let first = first.advertise(&endpoint).start().await.unwrap();
+    first.cluster().join([&endpoint]).await.unwrap();
     within("a cluster", first.cluster().when_up()).await.unwrap();
-    lead(&door, &other);
+    forward_to(&proxy, &other);
     let conflict = problem(Code::NodeAddressConflict).about(first.address());
     conflict.clone().mentioning(other.address()).wait_among(&first).await;
-    lead(&door, &first);
+    forward_to(&proxy, &first);
     wait_for(&first, |all| !conflict.is_among(all)).await;
     assert_eq!(first.stats().handshakes_refused, 0, "its own look is no refusal");
 }
@@ -785,22 +802,22 @@ async fn lone_member_detects_address_conflict() {
 async fn undialable_member_is_reported_until_it_answers() {
     let (log, _guard) = Log::start();
     let seed = with_seed("").start().await.unwrap();
-    let door = FaultProxy::bind().await.unwrap();
-    let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
+    let proxy = FaultProxy::bind().await.unwrap();
+    let member = with_seed(seed.address()).advertise(format!("tcp://{}", proxy.address()));
     let member = member.start().await.unwrap();
     member.cluster().when_up().await.unwrap();
     problem(Code::MemberNotDialable).about(member.address()).wait_only(&seed).await;
-    lead(&door, &member);
+    forward_to(&proxy, &member);
     wait_for(&seed, <[_]>::is_empty).await;
     until("the resolution", || !resolutions(&log, Code::MemberNotDialable).is_empty()).await;
 }
 
 /// A transport that fails to resolve any name.
 #[derive(Debug)]
-struct Nameless;
+struct Unresolvable;
 
 #[async_trait::async_trait]
-impl Transport for Nameless {
+impl Transport for Unresolvable {
     fn scheme(&self) -> &'static str {
         "tcp"
     }
@@ -809,8 +826,8 @@ impl Transport for Nameless {
         TcpTransport::new().privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TcpTransport::new().listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TcpTransport::new().listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -827,10 +844,10 @@ impl Transport for Nameless {
 async fn peer_with_unresolvable_name_is_reported_by_ip_address() {
     let (log, _guard) = Log::start();
     let gone = "tcp://localhost:1";
-    let node = with_seed(gone).transport(Nameless).allow_plaintext();
+    let node = with_seed(gone).transport(Unresolvable).allow_plaintext();
     let node = node.shared_secret("6f1ed002ab5595859014ebf0951522d9").start().await.unwrap();
     problem(Code::NodeNotJoined).caused_by(Code::LinkDns).wait_only(&node).await;
-    let _poser = with_seed(node.address()).advertise(gone).start().await.unwrap();
+    let _impostor = with_seed(node.address()).advertise(gone).start().await.unwrap();
     let is_named =
         |line: &String| line.contains(" subject=127.0.0.1 ") && line.contains("localhost:1");
     until("its refusal", || warnings(&log, Code::HandshakeRefused).iter().any(is_named)).await;
@@ -839,8 +856,9 @@ async fn peer_with_unresolvable_name_is_reported_by_ip_address() {
 #[tokio::test]
 async fn undialable_members_share_a_line_in_explain_and_log() {
     let (log, _guard) = Log::start();
-    let ended = |_| Link::new(tokio::io::empty(), tokio::io::sink(), "a firewall");
-    let seed = with_seed("").transport(Wrapped::over(&Net::Tcp, ended)).start().await.unwrap();
+    let closed = |_| Link::new(tokio::io::empty(), tokio::io::sink(), "a firewall");
+    let seed =
+        with_seed("").transport(WrappedTransport::over(&Net::Tcp, closed)).start().await.unwrap();
     let mut members = Vec::new();
     for _ in 0..3 {
         // Use `localhost`, so that the seed has the lowest address. Only the two members with the
@@ -860,8 +878,8 @@ async fn undialable_member_is_reported_after_its_seed_leaves() {
     let seed = with_seed("").start().await.unwrap();
     let other = with_seed(seed.address()).start().await.unwrap();
     other.cluster().when_up().await.unwrap();
-    let door = FaultProxy::bind().await.unwrap();
-    let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
+    let proxy = FaultProxy::bind().await.unwrap();
+    let member = with_seed(seed.address()).advertise(format!("tcp://{}", proxy.address()));
     let member = member.start().await.unwrap();
     member.cluster().when_up().await.unwrap();
     seed.shutdown(LONG).await;
@@ -871,28 +889,32 @@ async fn undialable_member_is_reported_after_its_seed_leaves() {
 #[tokio::test]
 async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     let seed = with_seed("").start().await.unwrap();
-    let door = FaultProxy::bind().await.unwrap();
-    let at = format!("tcp://{}", door.address());
-    let member = with_seed(seed.address()).advertise(&at).start().await.unwrap();
-    lead(&door, &member);
+    let proxy = FaultProxy::bind().await.unwrap();
+    let endpoint = format!("tcp://{}", proxy.address());
+    let member = with_seed(seed.address()).advertise(&endpoint).start().await.unwrap();
+    forward_to(&proxy, &member);
     member.cluster().when_up().await.unwrap();
     let first = member.unique_address();
 
     // Simulate a process pause, during which the operating system still accepts connections.
-    door.handle().blackhole();
-    let copy = with_seed(format!("{at} {}", seed.address())).advertise(&at).start().await.unwrap();
+    proxy.handle().blackhole();
+    let copy = with_seed(format!("{endpoint} {}", seed.address()))
+        .advertise(&endpoint)
+        .start()
+        .await
+        .unwrap();
     problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked).wait_among(&copy).await;
-    let said = copy.cluster().explain().await.unwrap().to_string();
-    assert!(!said.contains("forms a cluster in"), "{said}");
-    door.handle().pass();
-    address_refused(&at).mentioning("another node answers").wait_among(&seed).await;
+    let explanation = copy.cluster().explain().await.unwrap().to_string();
+    assert!(!explanation.contains("forms a cluster in"), "{explanation}");
+    proxy.handle().pass();
+    address_refused(&endpoint).mentioning("another node answers").wait_among(&seed).await;
     // Simulate a network failure that makes the original member unreachable.
-    door.handle().refuse();
+    proxy.handle().refuse();
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
-    address_refused(&at).mentioning("does not answer").wait_among(&seed).await;
+    address_refused(&endpoint).mentioning("does not answer").wait_among(&seed).await;
     assert!(copy.cluster().members().is_empty());
-    assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
+    assert!(seed.cluster().members().iter().any(|member| *member.node() == first));
 
     // The duplicate is not treated as a restart of the original member, even after the original has
     // left.
@@ -900,9 +922,9 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     until("it to be removed", || seed.cluster().members().len() == 1).await;
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
-    door.handle().pass();
-    lead(&door, &copy);
-    let copy_is_up = |it: &Member| *it.node() == copy.unique_address();
+    proxy.handle().pass();
+    forward_to(&proxy, &copy);
+    let copy_is_up = |member: &Member| *member.node() == copy.unique_address();
     until("its turn", || seed.cluster().members().iter().any(copy_is_up)).await;
 }
 
@@ -920,8 +942,8 @@ async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
         drop(link.read_to_end(&mut Vec::new()).await);
     }
     let events = admin.events(Some(0), Duration::ZERO).await.unwrap().entries;
-    let refusals = events.iter().filter(|it| it.text.contains("handshake")).count();
-    assert!(events.iter().any(|it| it.text.ends_with("is up")), "{refusals}");
+    let refusals = events.iter().filter(|entry| entry.text.contains("handshake")).count();
+    assert!(events.iter().any(|entry| entry.text.ends_with("is up")), "{refusals}");
     assert!((1..=100).contains(&refusals), "{refusals}");
 }
 
@@ -936,10 +958,10 @@ async fn a_question_of_a_node_that_is_no_member_yet_is_refused_and_no_dead_lette
 
 #[tokio::test]
 async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_it_has_left_one() {
-    let nobody = Net::Tcp.nobody();
-    let node = with_seed(nobody.address.endpoint()).start().await.unwrap();
-    let said = Admin::new(&node, &node.address()).unwrap().leave().await.unwrap();
-    assert!(said.contains("was in no cluster") && said.contains("started again"), "{said}");
+    let absent = Net::Tcp.unused_address();
+    let node = with_seed(absent.address.endpoint()).start().await.unwrap();
+    let reply = Admin::new(&node, &node.address()).unwrap().leave().await.unwrap();
+    assert!(reply.contains("was in no cluster") && reply.contains("started again"), "{reply}");
 }
 
 #[tokio::test]
@@ -972,9 +994,9 @@ async fn refused_clients_are_one_line_with_their_host() {
         let client = client.start().await.unwrap();
         Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
         // The event identifies the individual client.
-        let own = (Some(client.address()), Some(client.unique_address().uid()));
+        let expected = (Some(client.address()), Some(client.unique_address().uid()));
         let is_named = |event| match event {
-            NodeEvent::HandshakeRefused { peer, uid, .. } => (peer, uid) == own,
+            NodeEvent::HandshakeRefused { peer, uid, .. } => (peer, uid) == expected,
             _ => false,
         };
         crate::common::event(&mut events, |event| is_named(event).then_some(())).await;
@@ -993,9 +1015,9 @@ async fn refused_clients_are_one_line_with_their_host() {
 #[tokio::test]
 async fn resolved_refusal_does_not_return_after_node_leaves() {
     let authority = Authority::new("the shop");
-    let start = async |at: String, name, seeds: Vec<String>| {
+    let start = async |endpoint: String, name, seeds: Vec<String>| {
         let node =
-            Node::builder("Shop").listen(at).transport(Tls::new(authority.identity(&[name])));
+            Node::builder("Shop").listen(endpoint).transport(Tls::new(authority.identity(&[name])));
         node.preset(Preset::Local).admin(Peers::Trusted).seeds(seeds).start().await.unwrap()
     };
     let anywhere = || "tls://127.0.0.1:0".to_owned();
@@ -1006,35 +1028,41 @@ async fn resolved_refusal_does_not_return_after_node_leaves() {
     let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsNameMismatch);
     refused.mentioning("elsewhere.shop").wait_only(&seed).await;
     misnamed.shutdown(Duration::ZERO).await;
-    let mended = start(misnamed.address().endpoint().to_string(), "127.0.0.1", seeds).await;
-    within("a member", mended.cluster().when_up()).await.unwrap();
-    mended.shutdown(LONG).await;
+    let corrected = start(misnamed.address().endpoint().to_string(), "127.0.0.1", seeds).await;
+    within("a member", corrected.cluster().when_up()).await.unwrap();
+    corrected.shutdown(LONG).await;
     until("its removal", || seed.cluster().members().len() == 1).await;
     assert_eq!(Admin::new(&seed, &seed.address()).unwrap().problems().await.unwrap(), [""; 0]);
 }
 
 #[tokio::test]
 async fn node_without_reachable_seeds_reports_each_reason_once() {
-    let nobody = [Net::Tcp.nobody(), Net::Tcp.nobody(), Net::Tcp.nobody()];
+    let absent = [Net::Tcp.unused_address(), Net::Tcp.unused_address(), Net::Tcp.unused_address()];
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
-    let node = builder.seeds(nobody.each_ref().map(|it| it.address.endpoint()));
+    let node = builder.seeds(absent.each_ref().map(|seed| seed.address.endpoint()));
     let node = node.admin(Peers::Trusted).start().await.unwrap();
     let actor = |_| async |_: u32, _: &mut Context| {};
     let _singleton = node.singleton::<u32, _>("billing", actor).start().unwrap();
     let admin = Admin::new(&node, &node.address()).unwrap();
     let all_tried = async {
         loop {
-            let said = admin.problems().await.unwrap();
-            let silent = said[0].split("it asks").next().unwrap();
-            if nobody.iter().all(|it| silent.contains(&format!(":{}", it.address.port()))) {
-                return said;
+            let problems = admin.problems().await.unwrap();
+            let silent = problems[0].split("it asks").next().unwrap();
+            if absent.iter().all(|seed| silent.contains(&format!(":{}", seed.address.port()))) {
+                return problems;
             }
         }
     };
-    let said = within("the reason", all_tried).await;
+    let problems = within("the reason", all_tried).await;
     problem(Code::NodeNotJoined).caused_by(Code::LinkConnect).assert_only(&admin.current().await);
-    assert!(matches!(&said[..], [line] if line.matches("refused").count() == 1), "{said:#?}");
-    assert!(!said[0].contains("billing"), "that it runs nowhere comes from that: {said:#?}");
+    assert!(
+        matches!(&problems[..], [line] if line.matches("refused").count() == 1),
+        "{problems:#?}"
+    );
+    assert!(
+        !problems[0].contains("billing"),
+        "that it runs nowhere comes from that: {problems:#?}"
+    );
 }
 
 #[tokio::test]
@@ -1043,12 +1071,12 @@ async fn unusable_seed_in_file_is_reported_until_removed() {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let node = builder.seeds_file(file.path()).admin(Peers::Trusted).start().await.unwrap();
     std::fs::write(file.path(), "tls://127.0.0.1:1").unwrap();
-    let outside = problem(Code::NodeNotJoined);
-    let unusable = outside.clone().caused_by(Code::SeedFileFailed);
+    let not_joined = problem(Code::NodeNotJoined);
+    let unusable = not_joined.clone().caused_by(Code::SeedFileFailed);
     let unusable = unusable.mentioning("no transport");
     unusable.mentioning("tls://Shop@127.0.0.1:1").wait_only(&node).await;
     std::fs::write(file.path(), "").unwrap();
-    wait_for(&node, |all| outside.is_only(all) && all[0].cause.is_none()).await;
+    wait_for(&node, |all| not_joined.is_only(all) && all[0].cause.is_none()).await;
 }
 
 #[tokio::test]
@@ -1076,17 +1104,21 @@ async fn refusals_from_one_host_are_bounded_across_addresses() {
         let guest = guest.start().await.unwrap();
         Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     }
-    let is_of_guest = |text: &str| text.contains("guest-") && text.contains("from 127.0.0.1");
+    let is_about_guest = |text: &str| text.contains("guest-") && text.contains("from 127.0.0.1");
     let lines = warnings(&log, Code::HandshakeRefused);
-    assert_eq!(lines.iter().filter(|line| is_of_guest(line)).count(), 8, "{lines:#?}");
+    assert_eq!(lines.iter().filter(|line| is_about_guest(line)).count(), 8, "{lines:#?}");
     let events = Admin::new(&host, &host.address()).unwrap().events(None, Duration::ZERO).await;
-    assert_eq!(events.unwrap().entries.iter().filter(|it| is_of_guest(&it.text)).count(), 8);
+    assert_eq!(
+        events.unwrap().entries.iter().filter(|entry| is_about_guest(&entry.text)).count(),
+        8
+    );
 }
 
 #[tokio::test]
 async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
-    let [certificate, key, authorities] = ["cert", "key", "ca"].map(|it| folder.path().join(it));
+    let [certificate, key, authorities] =
+        ["cert", "key", "ca"].map(|name| folder.path().join(name));
     let write = |end: SystemTime| {
         let issued = authority.issue_with(&["127.0.0.1"], |params| params.not_after = end.into());
         std::fs::write(&certificate, issued.certificate).unwrap();
@@ -1114,9 +1146,10 @@ async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() 
 #[tokio::test]
 async fn optional_secret_mismatch_is_reported_once() {
     let (log, _guard) = Log::start();
-    let [own, other] = ["6f1ed002ab5595859014ebf0951522d9", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"];
+    let [host_secret, other] =
+        ["6f1ed002ab5595859014ebf0951522d9", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"];
     let optional = |secret| SharedSecret::new(secret).optional();
-    let host = with_seed("").shared_secret(optional(own)).start().await.unwrap();
+    let host = with_seed("").shared_secret(optional(host_secret)).start().await.unwrap();
     for _ in 0..20 {
         let client = Node::builder("Shop").client().shared_secret(other).start().await.unwrap();
         Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
@@ -1133,8 +1166,8 @@ async fn optional_secret_mismatch_is_reported_once() {
     let member = member.start().await.unwrap();
     within("a member", member.cluster().when_up()).await.unwrap();
     // The diagnostic for the refused clients expires after a minute.
-    for (one, other) in [(&host, &member), (&member, &host)] {
-        problem(Code::AuthSecretMismatch).mentioning(other.address()).wait_only(one).await;
+    for (reporter, other) in [(&host, &member), (&member, &host)] {
+        problem(Code::AuthSecretMismatch).mentioning(other.address()).wait_only(reporter).await;
     }
 }
 
@@ -1142,23 +1175,23 @@ async fn optional_secret_mismatch_is_reported_once() {
 async fn restarted_node_is_reported_with_its_new_fault_only() {
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
-    let nobody = Net::Tcp.nobody();
-    let guest = || with_seed(host.address().endpoint()).advertise(nobody.address.endpoint());
+    let absent = Net::Tcp.unused_address();
+    let guest = || with_seed(host.address().endpoint()).advertise(absent.address.endpoint());
     let first = guest().start().await.unwrap();
     let refused = secret_refused(first.address());
     refused.clone().mentioning("the other has none").wait_only(&host).await;
     first.shutdown(Duration::ZERO).await;
     let _second = guest().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
     refused.mentioning("different shared secrets").wait_only(&host).await;
-    let unproven = host.cluster().explain().await.unwrap().unproven;
-    assert!(!format!("{unproven:?}").contains("the other has none"), "{unproven:?}");
+    let unauthenticated = host.cluster().explain().await.unwrap().unproven;
+    assert!(!format!("{unauthenticated:?}").contains("the other has none"), "{unauthenticated:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn downed_newcomers_are_resolved_by_one_replacement() {
     let builder = || {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
-        builder.cluster_settings(undecided()).admin(Peers::Trusted)
+        builder.cluster_settings(manual_downing()).admin(Peers::Trusted)
     };
     let first = builder().start().await.unwrap();
     let another = async || builder().seeds([first.address()]).start().await.unwrap();
@@ -1181,8 +1214,8 @@ async fn peer_limit_is_reported_once() {
     let ((log, _guard), mut settings) = (Log::start(), tellwire::Settings::default());
     settings.inbound.max_peers = 1;
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
-    let (node, me) = (node.settings(settings).start().await.unwrap(), client().await);
-    let admin = Admin::new(&me, &node.address()).unwrap();
+    let (node, operator) = (node.settings(settings).start().await.unwrap(), client().await);
+    let admin = Admin::new(&operator, &node.address()).unwrap();
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     for _ in 0..3 {
         let (other, before) = (client().await, node.stats().handshakes_refused);
@@ -1200,15 +1233,23 @@ async fn peer_limit_is_reported_once() {
 
 #[tokio::test]
 async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
-    let (node, me) = (node().await, client().await);
-    node.spawn("/user/pay", async |card: u32, cx: &mut Context| cx.fail(card.to_string())).unwrap();
-    let (admin, own) = (Admin::new(&me, &node.address()).unwrap(), me.address());
-    let last = admin.messages(&own, true, None, Duration::ZERO).await.unwrap().last;
-    let pay = me.resolve(format!("{}/user/pay", node.address())).unwrap();
+    let (node, operator) = (node().await, client().await);
+    node.spawn("/user/pay", async |card_number: u32, cx: &mut Context| {
+        cx.fail(card_number.to_string())
+    })
+    .unwrap();
+    let (admin, operator_address) =
+        (Admin::new(&operator, &node.address()).unwrap(), operator.address());
+    let last = admin.messages(&operator_address, true, None, Duration::ZERO).await.unwrap().last;
+    let pay = operator.resolve(format!("{}/user/pay", node.address())).unwrap();
     pay.ask::<u32, u32>(&4111, LONG).await.unwrap_err();
     for payloads in [false, true] {
-        let found = admin.messages(&own, payloads, Some(last), Duration::ZERO).await.unwrap();
-        assert_eq!(found.messages.iter().any(|it| it.text.as_deref() == Some("4111")), payloads);
+        let found =
+            admin.messages(&operator_address, payloads, Some(last), Duration::ZERO).await.unwrap();
+        assert_eq!(
+            found.messages.iter().any(|message| message.text.as_deref() == Some("4111")),
+            payloads
+        );
     }
 }
 
@@ -1216,16 +1257,16 @@ async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
 async fn repeated_entity_panics_are_throttled_and_one_line() {
     let ((log, _guard), node) = (Log::start(), node().await);
     node.cluster().join([node.address()]).await.unwrap();
-    let fail = async |it: u32, _: &mut Context| assert_eq!(it, u32::MAX);
+    let fail = async |number: u32, _: &mut Context| assert_eq!(number, u32::MAX);
     let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();
     let ada = node.entity("k", "ada");
     within("a home", ada.when_home()).await.unwrap();
-    (0..500).for_each(|it: u32| ada.tell(&it).unwrap());
+    (0..500).for_each(|number: u32| ada.tell(&number).unwrap());
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
-    let lines = log.lines().iter().filter(|it| it.contains("an entity panicked")).count();
+    let lines = log.lines().iter().filter(|line| line.contains("an entity panicked")).count();
     assert!((1..250).contains(&lines), "{lines}");
-    let me = client().await;
+    let operator = client().await;
     assert_eq!(warnings(&log, Code::EntityPanicked).len(), 1);
-    let all = Admin::new(&me, &node.address()).unwrap().current().await;
+    let all = Admin::new(&operator, &node.address()).unwrap().current().await;
     problem(Code::EntityPanicked).about("k").assert_only(&all);
 }

@@ -38,12 +38,12 @@ async fn the_program() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_that_is_in_no_cluster() {
     let Ok(seeds) = std::env::var("SHOP_IN_VAIN") else { return };
-    let is_asking = !seeds.is_empty();
+    let has_seeds = !seeds.is_empty();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([seeds]);
     let node = builder.start().await.unwrap();
     // `run_until_signal` is polled first, so the parent may send the signal after reading the line.
     let (report, ()) = tokio::join!(biased; node.run_until_signal(Duration::from_secs(20)), async {
-        until("its questions", || !is_asking || !node.associations().is_empty()).await;
+        until("its questions", || !has_seeds || !node.associations().is_empty()).await;
         eprintln!("{READY}");
     });
     assert!(report.is_whole(), "{report}");
@@ -53,7 +53,7 @@ async fn the_program_that_is_in_no_cluster() {
 /// pool, the runtime's only worker thread, or an actor.
 #[test]
 fn the_program_that_blocks() {
-    let Ok(where_it_blocks) = std::env::var("SHOP_BLOCKS") else { return };
+    let Ok(blocking_site) = std::env::var("SHOP_BLOCKS") else { return };
     let deadline = std::env::var("SHOP_DEADLINE").unwrap().parse().unwrap();
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
@@ -62,7 +62,7 @@ fn the_program_that_blocks() {
         // `run_until_signal` is polled first, so the parent may send the signal after reading the
         // line.
         tokio::join!(biased; node.run_until_signal(Duration::from_secs(deadline)), async {
-            match where_it_blocks.as_str() {
+            match blocking_site.as_str() {
                 "worker" => drop(tokio::spawn(async move { block() })),
                 "actor" => {
                     let stuck = async |_: u32, _: &mut Context| std::future::pending::<()>().await;
@@ -79,88 +79,92 @@ fn the_program_that_blocks() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_ends_by_its_deadline_whatever_blocks_its_threads() {
-    let ends = async |where_it_blocks: &str, is_whole: bool| {
-        let (mut program, mut said) = blocked(where_it_blocks, 4).await;
-        tell_to_end(&program).await;
-        let ended = within("the program to end", program.wait()).await.unwrap();
-        let said = rest(&mut said).await;
-        assert_eq!(ended.code(), Some(i32::from(!is_whole)), "{where_it_blocks}: {said}");
-        assert_eq!(said.contains("nothing was left undone"), is_whole, "{said}");
-        assert!(said.contains("threads"), "{said}");
+    let assert_exits = async |blocking_site: &str, is_clean: bool| {
+        let (mut program, mut stderr) = start_blocked(blocking_site, 4).await;
+        terminate(&program).await;
+        let status = within("the program to end", program.wait()).await.unwrap();
+        let stderr = read_remaining(&mut stderr).await;
+        assert_eq!(status.code(), Some(i32::from(!is_clean)), "{blocking_site}: {stderr}");
+        assert_eq!(stderr.contains("nothing was left undone"), is_clean, "{stderr}");
+        assert!(stderr.contains("threads"), "{stderr}");
     };
     // Run both cases concurrently, because each program runs until its deadline.
-    tokio::join!(ends("pool", true), ends("worker", false));
+    tokio::join!(assert_exits("pool", true), assert_exits("worker", false));
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_signal_ends_a_program_at_once() {
-    for where_it_blocks in ["pool", "worker", "actor"] {
-        let (mut program, mut said) = blocked(where_it_blocks, 3_000).await;
-        let ending = async {
+    for blocking_site in ["pool", "worker", "actor"] {
+        let (mut program, mut stderr) = start_blocked(blocking_site, 3_000).await;
+        let exit = async {
             loop {
                 // Repeat the signal, because two simultaneous signals are coalesced.
-                tell_to_end(&program).await;
-                let ended = timeout(Duration::from_millis(50), program.wait()).await;
-                if let Ok(ended) = ended {
-                    return ended.unwrap();
+                terminate(&program).await;
+                let status = timeout(Duration::from_millis(50), program.wait()).await;
+                if let Ok(status) = status {
+                    return status.unwrap();
                 }
             }
         };
-        let ended = within("the program to end", ending).await;
-        let said = rest(&mut said).await;
+        let status = within("the program to end", exit).await;
+        let stderr = read_remaining(&mut stderr).await;
         // The child program does not return the shutdown report, so the exit code may come from the
         // test harness.
-        let is_stuck = where_it_blocks == "actor";
-        assert!(is_stuck || ended.code() == Some(1), "{said}");
-        assert!(!is_stuck || said.contains("a second signal"), "{said}");
+        let is_stuck = blocking_site == "actor";
+        assert!(is_stuck || status.code() == Some(1), "{stderr}");
+        assert!(!is_stuck || stderr.contains("a second signal"), "{stderr}");
     }
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_whose_errors_nobody_reads_ends_as_any_other() {
-    let (mut program, said) = blocked("pool", 2).await;
-    drop(said);
-    tell_to_end(&program).await;
-    let ended = within("the program to end", program.wait()).await.unwrap();
-    assert_eq!(ended.code(), Some(0));
+    let (mut program, stderr) = start_blocked("pool", 2).await;
+    drop(stderr);
+    terminate(&program).await;
+    let status = within("the program to end", program.wait()).await.unwrap();
+    assert_eq!(status.code(), Some(0));
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_is_in_no_cluster_leaves_nothing_undone() {
-    let (nobody, silent) = (Net::Tcp.nobody(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (unused, silent) = (Net::Tcp.unused_address(), TcpListener::bind("127.0.0.1:0").unwrap());
     let seeds = [
         String::new(),
-        nobody.address.endpoint().to_string(),
+        unused.address.endpoint().to_string(),
         format!("tcp://{}", silent.local_addr().unwrap()),
     ];
     for (seeds, signal) in seeds.iter().flat_map(|seeds| [(seeds, "-TERM"), (seeds, "-INT")]) {
         let variables = [("SHOP_IN_VAIN", seeds.clone())];
-        let (mut program, mut said) = started("the_program_that_is_in_no_cluster", variables).await;
-        send(&program, signal).await;
-        let ended = within("the program to end", program.wait()).await.unwrap();
-        let said = rest(&mut said).await;
-        assert!(ended.success(), "{signal} with the seeds `{seeds}`: {said}");
-        assert!(said.contains("nothing was left undone"), "{said}");
+        let (mut program, mut stderr) =
+            start_child("the_program_that_is_in_no_cluster", variables).await;
+        send_signal(&program, signal).await;
+        let status = within("the program to end", program.wait()).await.unwrap();
+        let stderr = read_remaining(&mut stderr).await;
+        assert!(status.success(), "{signal} with the seeds `{seeds}`: {stderr}");
+        assert!(stderr.contains("nothing was left undone"), "{stderr}");
     }
 }
 
 #[cfg(unix)]
-type Said = BufReader<ChildStderr>;
+type Stderr = BufReader<ChildStderr>;
 
 /// Starts `the_program_that_blocks`, and waits until the program has started its blocking work.
 #[cfg(unix)]
-async fn blocked(where_it_blocks: &str, deadline: u64) -> (Child, Said) {
+async fn start_blocked(blocking_site: &str, deadline: u64) -> (Child, Stderr) {
     let variables =
-        [("SHOP_BLOCKS", where_it_blocks.to_owned()), ("SHOP_DEADLINE", deadline.to_string())];
-    started("the_program_that_blocks", variables).await
+        [("SHOP_BLOCKS", blocking_site.to_owned()), ("SHOP_DEADLINE", deadline.to_string())];
+    start_child("the_program_that_blocks", variables).await
 }
 
 /// Starts a child program from this file, and waits until the program is ready.
 #[cfg(unix)]
-async fn started<const N: usize>(program: &str, variables: [(&str, String); N]) -> (Child, Said) {
+async fn start_child<const N: usize>(
+    program: &str,
+    variables: [(&str, String); N],
+) -> (Child, Stderr) {
     let mut program = Command::new(std::env::current_exe().unwrap())
         .args([&format!("signals::{program}"), "--exact", "--nocapture"])
         .envs(variables)
@@ -168,30 +172,30 @@ async fn started<const N: usize>(program: &str, variables: [(&str, String); N]) 
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let mut said = BufReader::new(program.stderr.take().unwrap());
+    let mut stderr = BufReader::new(program.stderr.take().unwrap());
     let mut line = String::new();
     while !line.contains(READY) {
         line.clear();
-        let read = within("the program to be ready", said.read_line(&mut line)).await;
+        let read = within("the program to be ready", stderr.read_line(&mut line)).await;
         assert_ne!(read.unwrap(), 0, "it has ended");
     }
-    (program, said)
+    (program, stderr)
 }
 
 #[cfg(unix)]
-async fn rest(said: &mut Said) -> String {
-    let mut rest = String::new();
-    said.read_to_string(&mut rest).await.unwrap();
-    rest
+async fn read_remaining(stderr: &mut Stderr) -> String {
+    let mut remaining = String::new();
+    stderr.read_to_string(&mut remaining).await.unwrap();
+    remaining
 }
 
 #[cfg(unix)]
-async fn tell_to_end(program: &Child) {
-    send(program, "-TERM").await;
+async fn terminate(program: &Child) {
+    send_signal(program, "-TERM").await;
 }
 
 #[cfg(unix)]
-async fn send(program: &Child, signal: &str) {
+async fn send_signal(program: &Child, signal: &str) {
     let pid = program.id().unwrap().to_string();
     assert!(Command::new("kill").args([signal, &pid]).status().await.unwrap().success());
 }
@@ -219,18 +223,20 @@ async fn a_program_leaves_its_cluster_when_it_is_told_to_end() {
     let cluster = first.cluster();
     let is_up = |role: &str| {
         let members = cluster.members();
-        members.iter().any(|it| it.profile().has_role(role) && it.status() == MemberStatus::Up)
+        members
+            .iter()
+            .any(|member| member.profile().has_role(role) && member.status() == MemberStatus::Up)
     };
     within("the program to be ready", first.group("ready").when_members(1)).await.unwrap();
     until("the program to be up", || is_up("web")).await;
     let mut updates = cluster.subscribe();
 
-    tell_to_end(&program).await;
-    let ended = within("the program to end", program.wait()).await.unwrap();
-    let mut said = String::new();
-    program.stderr.take().unwrap().read_to_string(&mut said).await.unwrap();
-    assert!(ended.success(), "{said}");
-    assert!(said.contains("nothing was left undone"), "{said}");
+    terminate(&program).await;
+    let status = within("the program to end", program.wait()).await.unwrap();
+    let mut stderr = String::new();
+    program.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
+    assert!(status.success(), "{stderr}");
+    assert!(stderr.contains("nothing was left undone"), "{stderr}");
     // The node left gracefully, so the member is removed without ever being unreachable.
     loop {
         match within("its removal", updates.next()).await.unwrap() {

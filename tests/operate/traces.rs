@@ -17,7 +17,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::layer::SubscriberExt;
 
 use super::{AddItem, Added};
-use crate::common::log::hear;
+use crate::common::log::set_thread_subscriber;
 use crate::common::until;
 
 /// An in-memory collector of finished spans, with the guard of the current thread's tracing layer.
@@ -33,29 +33,32 @@ impl Collector {
         let provider = SdkTracerProvider::builder().with_simple_exporter(spans.clone()).build();
         let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("shop"));
         let layers = tracing_subscriber::registry().with(layer);
-        Self { spans, provider, _layer: hear(layers) }
+        Self { spans, provider, _layer: set_thread_subscriber(layers) }
     }
 
     /// Returns the span names from the root of the trace to `last`. Each span is the parent of the
     /// next.
-    fn way_to(&self, last: &str) -> Vec<String> {
+    fn span_chain(&self, last: &str) -> Vec<String> {
         self.provider.force_flush().unwrap();
         let spans = self.spans.get_finished_spans().unwrap();
-        let name = |span: &SpanData| match span.attributes.iter().find(|a| a.key.as_str() == "path")
+        let name = |span: &SpanData| match span
+            .attributes
+            .iter()
+            .find(|attribute| attribute.key.as_str() == "path")
         {
             Some(path) => format!("{} {}", span.name, path.value),
             None => span.name.to_string(),
         };
-        let mut way = Vec::new();
+        let mut chain = Vec::new();
         let mut next = spans.iter().find(|span| name(span).ends_with(last));
         while let Some(span) = next {
-            way.insert(0, name(span));
+            chain.insert(0, name(span));
             let trace = span.span_context.trace_id();
             next = spans.iter().find(|parent| parent.span_context.span_id() == span.parent_span_id);
-            assert!(next.is_none_or(|parent| parent.span_context.trace_id() == trace), "{way:?}");
-            assert!(next.is_some() || span.parent_span_id == SpanId::INVALID, "{way:?}");
+            assert!(next.is_none_or(|parent| parent.span_context.trace_id() == trace), "{chain:?}");
+            assert!(next.is_some() || span.parent_span_id == SpanId::INVALID, "{chain:?}");
         }
-        way
+        chain
     }
 }
 
@@ -70,33 +73,33 @@ async fn three_nodes() -> [Node; 3] {
 }
 
 const ITEM: AddItem = AddItem { sku: String::new(), count: 3 };
-const WAIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn an_ask_through_three_nodes_is_one_trace() {
     let collector = Collector::start();
     let [till, shop, stock] = three_nodes().await;
-    let taken =
+    let handler =
         async |item: AddItem, cx: &mut Context| cx.reply(&Added { lines: item.count as usize });
-    stock.spawn("/user/stock", taken).unwrap();
+    stock.spawn("/user/stock", handler).unwrap();
     let shelf = shop.resolve(stock.path("/user/stock")).unwrap();
-    let pass_on = async |shelf: &mut RemoteRef, item: AddItem, cx: &mut Context| {
-        let added: Added = shelf.ask(&item, WAIT).await.unwrap();
+    let forward = async |shelf: &mut RemoteRef, item: AddItem, cx: &mut Context| {
+        let added: Added = shelf.ask(&item, TIMEOUT).await.unwrap();
         cx.reply(&added)
     };
-    shop.spawn_with("/user/cart", shelf, pass_on).unwrap();
+    shop.spawn_with("/user/cart", shelf, forward).unwrap();
 
     let cart = till.resolve(shop.path("/user/cart")).unwrap();
-    let sold = async { cart.ask::<_, Added>(&ITEM, WAIT).await.unwrap() };
+    let sold = async { cart.ask::<_, Added>(&ITEM, TIMEOUT).await.unwrap() };
     assert_eq!(sold.instrument(tracing::info_span!("sale")).await.lines, 3);
-    let untraced: Added = cart.ask(&ITEM, WAIT).await.unwrap();
+    let untraced: Added = cart.ask(&ITEM, TIMEOUT).await.unwrap();
     assert_eq!(untraced.lines, 3);
 
-    let way =
+    let chain =
         ["sale", "receive mem://Shop@shop:1/user/cart", "receive mem://Shop@stock:1/user/stock"];
-    until("the trace to end", || collector.way_to("/user/stock") == way).await;
+    until("the trace to end", || collector.span_chain("/user/stock") == chain).await;
     // The ask outside of any span did not start a trace.
-    assert_eq!(collector.spans.get_finished_spans().unwrap().len(), way.len());
+    assert_eq!(collector.spans.get_finished_spans().unwrap().len(), chain.len());
 }
 
 #[tokio::test]
@@ -105,10 +108,10 @@ async fn what_other_systems_have_added_to_a_trace_goes_along() {
     let [till, shop, stock] = three_nodes().await;
     let (mailbox, mut inbox) = mpsc::channel::<Delivery<AddItem>>(1);
     let shelf = shop.resolve(stock.register::<AddItem, _>("/user/shelf", mailbox).unwrap());
-    let pass_on = async |shelf: &mut RemoteRef, item: AddItem, _: &mut Context| {
+    let forward = async |shelf: &mut RemoteRef, item: AddItem, _: &mut Context| {
         shelf.tell(&item).unwrap();
     };
-    shop.spawn_with("/user/cart", shelf.unwrap(), pass_on).unwrap();
+    shop.spawn_with("/user/cart", shelf.unwrap(), forward).unwrap();
 
     let state = "shop=web-1,congo=t61rcWkgMzE";
     let (trace, flags) = (TraceId::from(7_u128), TraceFlags::SAMPLED);
@@ -138,7 +141,7 @@ async fn a_tell_takes_its_trace_to_actors_that_the_program_brought() {
     parent.make_parent_of(&span);
     drop(span);
 
-    assert_eq!(collector.way_to("put"), ["order", "put"]);
+    assert_eq!(collector.span_chain("put"), ["order", "put"]);
     let order = &collector.spans.get_finished_spans().unwrap()[0].span_context;
     let header = format!("00-{}-{}-01", order.trace_id(), order.span_id());
     assert_eq!(parent.to_string(), header);
@@ -158,10 +161,10 @@ async fn work_that_failed_shows_as_failed() {
     stock.spawn("/user/broken", panics).unwrap();
     for path in ["/user/sold-out", "/user/broken"] {
         let actor = till.resolve(stock.path(path)).unwrap();
-        let asking = async { actor.ask::<_, Added>(&ITEM, WAIT).await };
+        let asking = async { actor.ask::<_, Added>(&ITEM, TIMEOUT).await };
         asking.instrument(tracing::info_span!("sale")).await.unwrap_err();
         let receive = format!("receive mem://Shop@stock:1{path}");
-        until("the trace to end", || collector.way_to(path) == ["sale", &receive]).await;
+        until("the trace to end", || collector.span_chain(path) == ["sale", &receive]).await;
     }
     let spans = collector.spans.get_finished_spans().unwrap();
     let failed = spans.iter().filter(|span| span.status == Status::error(""));

@@ -10,23 +10,25 @@ use crate::common::{Net, until, within};
 use crate::diagnostics::{Source, problem};
 use crate::{Shop, tellwire, text};
 
-async fn page_says(shop: &Shop, node: usize, words: &[&str]) {
-    if !browser::is_there() {
+async fn assert_dashboard_shows(shop: &Shop, node: usize, texts: &[&str]) {
+    if !browser::is_installed() {
         return;
     }
     let browser = Browser::open(shop.nodes[node].page_address().unwrap()).await;
-    browser.sees(words).await;
+    browser.wait_for_text(texts).await;
 }
 
-fn last(change: impl Fn(NodeBuilder) -> NodeBuilder) -> impl Fn(usize, NodeBuilder) -> NodeBuilder {
+fn on_last_node(
+    change: impl Fn(NodeBuilder) -> NodeBuilder,
+) -> impl Fn(usize, NodeBuilder) -> NodeBuilder {
     move |number, builder| if number == 4 { change(builder) } else { builder }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_seed_is_reported_by_the_joining_node() {
-    let nobody = Net::Tcp.nobody();
-    let wrong = format!("127.0.0.1:{}", nobody.address.port());
-    let shop = Shop::start(5, last(|builder| builder.seeds([&wrong]))).await;
+    let unused = Net::Tcp.unused_address();
+    let wrong_seed = format!("127.0.0.1:{}", unused.address.port());
+    let shop = Shop::start(5, on_last_node(|builder| builder.seeds([&wrong_seed]))).await;
     shop.when_up(4).await;
     // The four members are unaware of the fifth node, unless the operator names the node or gives
     // the expected cluster size.
@@ -35,31 +37,31 @@ async fn wrong_seed_is_reported_by_the_joining_node() {
     let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     assert!(output.contains("4 of 4") && !output.contains(hint), "{output}");
     let missing = shop.address(4);
-    let outside = problem(Code::NodeNotJoined).about(&missing).caused_by(Code::LinkConnect);
-    let outside = outside.mentioning(&wrong).mentioning("`join`");
-    outside.wait_among(["-n", missing.rsplit('@').next().unwrap(), "explain"]).await;
-    outside.wait_among(["-n", &first, "explain", &missing]).await;
+    let not_joined = problem(Code::NodeNotJoined).about(&missing).caused_by(Code::LinkConnect);
+    let not_joined = not_joined.mentioning(&wrong_seed).mentioning("`join`");
+    not_joined.wait_among(["-n", missing.rsplit('@').next().unwrap(), "explain"]).await;
+    not_joined.wait_among(["-n", &first, "explain", &missing]).await;
     let output = tellwire(&["-n", &first, "explain", "--expect", "5"]).await;
     assert_eq!(output.status.code(), Some(1));
     let output = text(&output.stdout);
     assert!(output.contains("[cluster.unexpected_size]") && output.contains(hint), "{output}");
-    page_says(&shop, 4, &["Not in a cluster", "node.not_joined", &wrong]).await;
+    assert_dashboard_shows(&shop, 4, &["Not in a cluster", "node.not_joined", &wrong_seed]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn differing_setting_is_reported_with_both_values() {
-    let differs = |builder: NodeBuilder| {
+    let change_setting = |builder: NodeBuilder| {
         let mut settings = tellwire::membership::ClusterSettings::local();
         settings.downing.unstable = tellwire::membership::downing::Unstable::Wait;
         builder.cluster_settings(settings)
     };
-    let shop = Shop::start(5, last(differs)).await;
+    let shop = Shop::start(5, on_last_node(change_setting)).await;
     shop.when_up(4).await;
     let (first, missing) = (shop.address(0), shop.address(4));
     let refused = problem(Code::MemberJoinRefused).about(&missing);
     let refused = refused.mentioning("downing.unstable wait").mentioning("down-all");
     refused.wait_among(["-n", &first, "explain"]).await;
-    page_says(&shop, 0, &["Degraded", "member.join_refused", &missing]).await;
+    assert_dashboard_shows(&shop, 0, &["Degraded", "member.join_refused", &missing]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,77 +81,85 @@ async fn one_way_partition_names_both_members() {
     let (first, one, other) = (shop.address(0), shop.address(1), shop.address(3));
     let unreachable = problem(Code::MemberUnreachable).mentioning(&one).mentioning(&other);
     unreachable.wait_among(["-n", &first, "explain"]).await;
-    page_says(&shop, 0, &["Degraded", "member.unreachable", &one, &other]).await;
+    assert_dashboard_shows(&shop, 0, &["Degraded", "member.unreachable", &one, &other]).await;
     shop.mesh.heal();
     shop.when_up(5).await;
-    page_says(&shop, 0, &["Healthy: 5 of 5 members"]).await;
+    assert_dashboard_shows(&shop, 0, &["Healthy: 5 of 5 members"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panicked_actor_is_reported_until_replaced() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let (node, address) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
         let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
         node.spawn("/user/cart", cart).unwrap()
     };
     let cart = spawn();
     node.resolve(cart.path()).unwrap().tell(&0_u32).unwrap();
-    problem(Code::ActorPanicked).about(cart.path()).wait_only(["-n", &at, "explain"]).await;
-    let events = text(&tellwire(&["-n", &at, "events"]).await.stdout);
+    problem(Code::ActorPanicked).about(cart.path()).wait_only(["-n", &address, "explain"]).await;
+    let events = text(&tellwire(&["-n", &address, "events"]).await.stdout);
     assert!(events.contains("/user/cart panicked"), "{events}");
-    let letters = text(&tellwire(&["-n", &at, "dead-letters"]).await.stdout);
+    let letters = text(&tellwire(&["-n", &address, "dead-letters"]).await.stdout);
     assert!(letters.contains("/user/cart"), "{letters}");
 
     spawn();
-    assert_eq!(["-n", &at, "explain"].current().await, []);
+    assert_eq!(["-n", &address, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_is_resolved_after_replacement_stops_normally() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let (node, address) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
         let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
         node.spawn("/user/cart", cart).unwrap()
     };
     node.resolve(spawn().path()).unwrap().tell(&0_u32).unwrap();
-    problem(Code::ActorPanicked).mentioning("/user/cart").wait_only(["-n", &at, "explain"]).await;
+    problem(Code::ActorPanicked)
+        .mentioning("/user/cart")
+        .wait_only(["-n", &address, "explain"])
+        .await;
     let next = spawn();
     next.stop();
     next.stopped().await;
-    assert_eq!(["-n", &at, "explain"].current().await, []);
+    assert_eq!(["-n", &address, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_journal_consumers_are_reported_with_their_backlog() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let (node, address) = (&shop.nodes[0], shop.address(0));
     // The actor accepts `u32`, but the records of the journal are strings.
     node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("tills").join("/user/till").unwrap();
     let orders = node.journal::<String>("orders", &Store::in_memory()).unwrap();
     orders.append_all(&["tea".to_owned(), "milk".to_owned()]).await.unwrap();
     let shared = orders.share(&node.group("tills")).start().unwrap();
-    let why = "not accepted by the actor";
-    let explain = ["-n", &at, "explain"];
-    let of_orders = |code| problem(code).about("orders").mentioning("2 records");
-    let stalled = || of_orders(Code::JournalFollowerStalled).mentioning(why);
+    let reason = "not accepted by the actor";
+    let explain = ["-n", &address, "explain"];
+    let orders_problem = |code| problem(code).about("orders").mentioning("2 records");
+    let stalled = || orders_problem(Code::JournalFollowerStalled).mentioning(reason);
     stalled().mentioning("group tills").wait_among(explain).await;
-    page_says(&shop, 0, &["journal.follower_stalled", "`orders`", "group tills", why]).await;
+    assert_dashboard_shows(
+        &shop,
+        0,
+        &["journal.follower_stalled", "`orders`", "group tills", reason],
+    )
+    .await;
     shared.stop();
     let followed = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
     stalled().mentioning("/user/till").wait_among(explain).await;
     followed.stop();
-    let nobody = Net::Tcp.nobody();
-    orders.sync(&nobody.address).await.unwrap_err();
-    of_orders(Code::JournalSyncFailed).mentioning(&nobody.address).wait_among(explain).await;
+    let unused = Net::Tcp.unused_address();
+    orders.sync(&unused.address).await.unwrap_err();
+    orders_problem(Code::JournalSyncFailed).mentioning(&unused.address).wait_among(explain).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn group_member_that_fails_every_record_is_reported() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let (node, address) = (&shop.nodes[0], shop.address(0));
     let fail =
         async |order: u32, _: &mut Context| if order < 100 { Err("no paper") } else { Ok(()) };
     node.spawn("/user/sick", fail).unwrap();
@@ -166,12 +176,14 @@ async fn group_member_that_fails_every_record_is_reported() {
     }
     for member in ["/user/sick ", "/user/sick-too "] {
         let failing = problem(Code::JournalMemberFailing).about("orders").mentioning("no paper");
-        failing.mentioning(member).wait_among(["-n", &at, "explain"]).await;
+        failing.mentioning(member).wait_among(["-n", &address, "explain"]).await;
     }
-    let names = async |words| text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains(words);
+    let mentions =
+        async |needle| text(&tellwire(&["-n", &address, "explain"]).await.stdout).contains(needle);
     tills.leave("/user/sick-too").unwrap();
-    within("who has left not to be named", async { while names("/user/sick-too").await {} }).await;
-    while names("/user/sick").await {
+    within("who has left not to be named", async { while mentions("/user/sick-too").await {} })
+        .await;
+    while mentions("/user/sick").await {
         orders.append(&100).await.unwrap();
     }
 }
@@ -184,8 +196,8 @@ async fn who_has_left_behind_a_cut_counts_nobody_as_unreachable() {
     shop.mesh.deafen(1, 0);
     let (cluster, page) = (shop.nodes[1].cluster(), shop.nodes[1].page_address().unwrap());
     until("the other to be missed", || !cluster.state().unreachable().is_empty()).await;
-    let figures = async || crate::dashboard::get(page, "/metrics", "x").await;
-    assert!(figures().await.contains("tellwire_unreachable_members 1"));
+    let metrics = async || crate::dashboard::get(page, "/metrics", "x").await;
+    assert!(metrics().await.contains("tellwire_unreachable_members 1"));
     cluster.leave().await.unwrap();
-    assert!(figures().await.contains("tellwire_unreachable_members 0"));
+    assert!(metrics().await.contains("tellwire_unreachable_members 0"));
 }

@@ -73,14 +73,14 @@ fn path() -> impl Strategy<Value = ActorPath> {
 
 /// Generates addresses from very few components, so that pairs are often equal or differ in a
 /// single component.
-fn crowded_address() -> impl Strategy<Value = Address> {
+fn similar_address() -> impl Strategy<Value = Address> {
     let host = prop_oneof!["[ab]", "::[12]", "10\\.0\\.0\\.[12]"];
     ("t(cp|ls)", "[AB]", host, 9_u16..=11)
         .prop_map(|(scheme, system, host, port)| Address::new(&scheme, &system, &host, port))
         .prop_map(Result::unwrap)
 }
 
-fn survives_its_text<T>(value: &T)
+fn assert_round_trip<T>(value: &T)
 where
     T: FromStr<Err: Debug> + Display + Debug + PartialEq + Serialize + DeserializeOwned,
 {
@@ -90,11 +90,11 @@ where
 
     let standard = bincode::config::standard();
     let bytes = bincode::serde::encode_to_vec(value, standard).unwrap();
-    let (back, used) = bincode::serde::decode_from_slice::<T, _>(&bytes, standard).unwrap();
-    assert_eq!((&back, used), (value, bytes.len()));
+    let (decoded, used) = bincode::serde::decode_from_slice::<T, _>(&bytes, standard).unwrap();
+    assert_eq!((&decoded, used), (value, bytes.len()));
 }
 
-fn encodes_as<T: Serialize, U: Serialize>(value: &T, plain: &U) {
+fn assert_encodes_as<T: Serialize, U: Serialize>(value: &T, plain: &U) {
     let standard = bincode::config::standard();
     let bytes = bincode::serde::encode_to_vec(value, standard).unwrap();
     assert_eq!(bytes, bincode::serde::encode_to_vec(plain, standard).unwrap());
@@ -106,7 +106,7 @@ fn hash_of<T: Hash>(value: &T) -> u64 {
     hasher.finish()
 }
 
-fn order_agrees_with_equality<T: Ord + Hash + Display + Debug>(a: &T, b: &T) {
+fn assert_order_agrees_with_equality<T: Ord + Hash + Display + Debug>(a: &T, b: &T) {
     assert_eq!(a == b, a.cmp(b).is_eq(), "{a} and {b}");
     assert_eq!(a == b, a.to_string() == b.to_string(), "{a} and {b}");
     assert_eq!(a.cmp(b), b.cmp(a).reverse(), "{a} and {b}");
@@ -120,31 +120,31 @@ proptest! {
 
     #[test]
     fn every_endpoint_survives_its_text(endpoint in endpoint()) {
-        survives_its_text(&endpoint);
-        encodes_as(&endpoint, &endpoint.as_str());
+        assert_round_trip(&endpoint);
+        assert_encodes_as(&endpoint, &endpoint.as_str());
     }
 
     #[test]
     fn every_address_survives_its_text(address in address()) {
-        survives_its_text(&address);
-        encodes_as(&address, &address.as_str());
+        assert_round_trip(&address);
+        assert_encodes_as(&address, &address.as_str());
     }
 
     #[test]
     fn every_uid_survives_its_text(value in any::<u64>()) {
-        survives_its_text(&Uid::new(value));
-        encodes_as(&Uid::new(value), &value);
+        assert_round_trip(&Uid::new(value));
+        assert_encodes_as(&Uid::new(value), &value);
     }
 
     #[test]
     fn every_unique_address_survives_its_text(unique in unique_address()) {
-        survives_its_text(&unique);
+        assert_round_trip(&unique);
     }
 
     #[test]
     fn every_path_survives_its_text(path in path()) {
-        survives_its_text(&path);
-        encodes_as(&path, &path.to_string());
+        assert_round_trip(&path);
+        assert_encodes_as(&path, &path.to_string());
     }
 
     #[test]
@@ -167,9 +167,9 @@ proptest! {
     }
 
     #[test]
-    fn address_order_and_hash_agree_with_equality(a in crowded_address(), b in crowded_address()) {
-        order_agrees_with_equality(&a, &b);
-        order_agrees_with_equality(&a.endpoint(), &b.endpoint());
+    fn address_order_and_hash_agree_with_equality(a in similar_address(), b in similar_address()) {
+        assert_order_agrees_with_equality(&a, &b);
+        assert_order_agrees_with_equality(&a.endpoint(), &b.endpoint());
         let key = |x: &Address| {
             (x.host().to_owned(), x.port(), x.system().to_owned(), x.scheme().to_owned())
         };
@@ -178,24 +178,24 @@ proptest! {
 
     #[test]
     fn incarnation_order_and_hash_agree_with_equality(
-        a in (crowded_address(), 0_u64..2),
-        b in (crowded_address(), 0_u64..2),
+        a in (similar_address(), 0_u64..2),
+        b in (similar_address(), 0_u64..2),
     ) {
         let [a, b] = [a, b].map(|(address, uid)| UniqueAddress::new(address, Uid::new(uid)));
-        order_agrees_with_equality(&a, &b);
-        order_agrees_with_equality(&a.uid(), &b.uid());
+        assert_order_agrees_with_equality(&a, &b);
+        assert_order_agrees_with_equality(&a.uid(), &b.uid());
     }
 
     #[test]
     fn path_order_and_hash_agree_with_equality(
-        a in (crowded_address(), "/[ab]", any::<bool>()),
-        b in (crowded_address(), "/[ab]", any::<bool>()),
+        a in (similar_address(), "/[ab]", any::<bool>()),
+        b in (similar_address(), "/[ab]", any::<bool>()),
     ) {
-        let [a, b] = [a, b].map(|(address, local, here)| {
+        let [a, b] = [a, b].map(|(address, local, is_local)| {
             let local: ActorPath = local.parse().unwrap();
-            if here { local } else { local.at(&address).unwrap() }
+            if is_local { local } else { local.at(&address).unwrap() }
         });
-        order_agrees_with_equality(&a, &b);
+        assert_order_agrees_with_equality(&a, &b);
     }
 
     #[test]
@@ -237,7 +237,7 @@ proptest! {
             Endpoint::new("tcp", &text, 1).err(),
             Address::new("tcp", &text, "a", 1).err(),
         ] {
-            refused.into_iter().for_each(shown);
+            refused.into_iter().for_each(assert_loggable);
         }
     }
 }
@@ -245,13 +245,13 @@ proptest! {
 fn never_panics<T: FromStr<Err: Display> + Display + Debug>(text: &str) {
     match text.parse::<T>() {
         Ok(value) => assert!(value.to_string().eq_ignore_ascii_case(text) || text.contains('[')),
-        Err(error) => shown(error),
+        Err(error) => assert_loggable(error),
     }
 }
 
 /// Asserts that an error is safe to log: a single line of at most 512 bytes, without control
 /// characters.
-fn shown(error: impl Display) {
+fn assert_loggable(error: impl Display) {
     let message = error.to_string();
     assert!(message.len() <= 512, "{} bytes", message.len());
     assert!(!message.chars().any(char::is_control), "{message:?}");
@@ -262,7 +262,7 @@ macro_rules! refused {
     ($type:ty, $($text:expr => $error:pat),+ $(,)?) => {$(
         let text = $text;
         match text.parse::<$type>() {
-            Err(error @ $error) => shown(error),
+            Err(error @ $error) => assert_loggable(error),
             other => panic!("{text:?} must be refused as {}, not {other:?}", stringify!($error)),
         }
     )+};
@@ -422,14 +422,14 @@ fn hostile_paths_are_refused_for_the_right_reason() {
 fn values_at_their_limits_are_accepted() {
     let name = format!("{}.{}", vec!["a".repeat(63); 3].join("."), "a".repeat(61));
     assert_eq!(name.len(), 253);
-    let longest = Address::new(&"s".repeat(16), &"S".repeat(64), &name, u16::MAX).unwrap();
-    assert_eq!(longest.as_str().len(), 343);
-    survives_its_text(&longest);
-    survives_its_text(&"/a".repeat(32).parse::<ActorPath>().unwrap());
+    let max_address = Address::new(&"s".repeat(16), &"S".repeat(64), &name, u16::MAX).unwrap();
+    assert_eq!(max_address.as_str().len(), 343);
+    assert_round_trip(&max_address);
+    assert_round_trip(&"/a".repeat(32).parse::<ActorPath>().unwrap());
     let local = format!("/{}", "a".repeat(128)).parse::<ActorPath>().unwrap();
-    survives_its_text(&local.at(&longest).unwrap());
-    survives_its_text(&Address::new("mem", "0", "_x", 1).unwrap());
-    survives_its_text(&Address::new("mem", "0", "0xylem", 1).unwrap());
+    assert_round_trip(&local.at(&max_address).unwrap());
+    assert_round_trip(&Address::new("mem", "0", "_x", 1).unwrap());
+    assert_round_trip(&Address::new("mem", "0", "0xylem", 1).unwrap());
 }
 
 #[test]

@@ -15,33 +15,33 @@ use tellwire_postcard::Postcard;
 use tellwire_protobuf::Protobuf;
 
 /// Returns the peak heap usage of `run` on the current thread, in bytes.
-fn heap(run: &mut dyn FnMut()) -> usize {
+fn peak_heap(run: &mut dyn FnMut()) -> usize {
     usize::try_from(allocation_counter::measure(run).bytes_max).unwrap_or(usize::MAX)
 }
 
 #[test]
 fn bincode_conforms_and_holds_little() {
-    conforms_within::<Bincode>(&[Gap::SelfDescription], heap);
+    conforms_within::<Bincode>(&[Gap::SelfDescription], peak_heap);
 }
 
 #[test]
 fn json_holds_little() {
-    conforms_within::<Json>(&[Gap::NonFinite, Gap::NestedOptions, Gap::StructuredKeys], heap);
+    conforms_within::<Json>(&[Gap::NonFinite, Gap::NestedOptions, Gap::StructuredKeys], peak_heap);
 }
 
 #[test]
 fn postcard_holds_little() {
-    conforms_within::<Postcard>(&[Gap::SelfDescription], heap);
+    conforms_within::<Postcard>(&[Gap::SelfDescription], peak_heap);
 }
 
 #[test]
 fn messagepack_holds_little() {
-    conforms_within::<MessagePack>(&[Gap::NestedOptions], heap);
+    conforms_within::<MessagePack>(&[Gap::NestedOptions], peak_heap);
 }
 
 #[test]
 fn cbor_holds_little() {
-    conforms_within::<Cbor>(&[Gap::NestedOptions], heap);
+    conforms_within::<Cbor>(&[Gap::NestedOptions], peak_heap);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn protobuf_holds_little() {
     let tree =
         |inner| Tree { name: "té".to_owned(), bytes: vec![7; 300], numbers: vec![1], inner };
     let messages = [tree(vec![tree(Vec::new()), Tree::default()])];
-    message_conforms_within::<Protobuf, _>(&messages, &[Gap::Framing], heap);
+    message_conforms_within::<Protobuf, _>(&messages, &[Gap::Framing], peak_heap);
 }
 
 /// A recursive Protocol Buffers message.
@@ -88,7 +88,7 @@ fn sparse_lists_are_bounded<C: Codec<Vec<Sparse>> + Codec<SparseMaps>>() {
     <C as Codec<Vec<Sparse>>>::encode(&list(200_000), &mut many).expect("a list");
     let limit = 64 * many.len() + (4 << 20);
     let mut fault = None;
-    let peak = heap(&mut || fault = <C as Codec<Vec<Sparse>>>::decode(&many).err());
+    let peak = peak_heap(&mut || fault = <C as Codec<Vec<Sparse>>>::decode(&many).err());
     assert_eq!(fault, Some(CodecFault::TooMuchMemory { limit }));
     assert!(peak <= 3 * limit, "{peak} bytes held, not three times {limit}");
 
@@ -160,19 +160,19 @@ flawed!(Padding, |message, out| Bincode::encode(message, out), |bytes| {
     }
 });
 
-flawed!(Touchy, |message, out| Bincode::encode(message, out), |bytes| {
+flawed!(Panicking, |message, out| Bincode::encode(message, out), |bytes| {
     assert!(!bytes.ends_with(b"\x80"), "a byte that no message ends with");
     Bincode::decode(bytes)
 });
 
-flawed!(Vague, |message, out| Bincode::encode(message, out), |bytes| {
+flawed!(HidesDepthError, |message, out| Bincode::encode(message, out), |bytes| {
     match Bincode::decode(bytes) {
         Err(CodecFault::TooDeep { .. }) => Err(CodecFault::decode("too deep")),
         outcome => outcome,
     }
 });
 
-flawed!(Latin, |message, out| Bincode::encode(message, out), |bytes| {
+flawed!(RepairsText, |message, out| Bincode::encode(message, out), |bytes| {
     match Bincode::decode(bytes) {
         Err(CodecFault::Decode(_)) if bytes.len() == 9 => {
             Bincode::decode(&bytes.iter().map(|byte| byte & 0x7f).collect::<Vec<_>>())
@@ -189,7 +189,7 @@ flawed!(Wasteful, |message, out| Bincode::encode(message, out), |bytes| {
 #[test]
 #[should_panic(expected = "held 52")]
 fn a_codec_that_wastes_memory_is_found() {
-    message_conforms_within::<Wasteful, _>(&["tea".to_owned()], &[], heap);
+    message_conforms_within::<Wasteful, _>(&["tea".to_owned()], &[], peak_heap);
 }
 
 #[test]
@@ -213,17 +213,17 @@ fn a_codec_that_accepts_half_a_message_is_found() {
 #[test]
 #[should_panic(expected = "panicked on")]
 fn a_codec_that_panics_is_found() {
-    message_conforms::<Touchy, _>(&["tea".to_owned()], &[]);
+    message_conforms::<Panicking, _>(&["tea".to_owned()], &[]);
 }
 
 #[test]
 #[should_panic(expected = "a nest of")]
 fn a_codec_that_hides_what_was_too_deep_is_found() {
-    conforms::<Vague>(&[Gap::SelfDescription]);
+    conforms::<HidesDepthError>(&[Gap::SelfDescription]);
 }
 
 #[test]
 #[should_panic(expected = "[ff] gave Ok")]
 fn a_codec_that_mends_text_is_found() {
-    conforms::<Latin>(&[Gap::SelfDescription]);
+    conforms::<RepairsText>(&[Gap::SelfDescription]);
 }

@@ -79,7 +79,7 @@ fn encoded<M: RemoteMessage>(message: &M) -> Vec<u8> {
     bytes
 }
 
-fn refusal<M: DeserializeOwned + Serialize>(bytes: &[u8]) -> CodecFault {
+fn decode_fault<M: DeserializeOwned + Serialize>(bytes: &[u8]) -> CodecFault {
     match <Bincode as Codec<M>>::decode(bytes) {
         Ok(_) => panic!("hostile bytes were accepted"),
         Err(fault) => fault,
@@ -117,8 +117,8 @@ proptest! {
     #[test]
     fn every_zoo_comes_back_unchanged(zoo in any_zoo()) {
         let registry = CodecRegistry::from_tables(&[ZOO]).unwrap();
-        let back: Zoo = registry.decode("bincode:zoo.v1.Zoo", &encoded(&zoo)).unwrap();
-        assert_eq!(back, zoo);
+        let decoded: Zoo = registry.decode("bincode:zoo.v1.Zoo", &encoded(&zoo)).unwrap();
+        assert_eq!(decoded, zoo);
     }
 
     #[test]
@@ -157,7 +157,7 @@ fn nesting_within_the_budget_is_accepted() {
     bytes.push(0);
     assert!(<Bincode as Codec<Variants>>::decode(&bytes).is_ok());
     bytes.insert(0, 1);
-    assert_eq!(refusal::<Variants>(&bytes), CodecFault::TooDeep { limit: 128 });
+    assert_eq!(decode_fault::<Variants>(&bytes), CodecFault::TooDeep { limit: 128 });
 }
 
 #[test]
@@ -165,15 +165,18 @@ fn elements_without_bytes_are_counted() {
     let mut bytes = vec![0xfd];
     bytes.extend_from_slice(&(1_u64 << 36).to_le_bytes());
     let limit = 1024 + 4 * bytes.len();
-    assert_eq!(refusal::<Vec<()>>(&bytes), CodecFault::TooManyElements { limit });
-    assert_eq!(refusal::<HashMap<(), ()>>(&bytes), CodecFault::TooManyElements { limit });
+    assert_eq!(decode_fault::<Vec<()>>(&bytes), CodecFault::TooManyElements { limit });
+    assert_eq!(decode_fault::<HashMap<(), ()>>(&bytes), CodecFault::TooManyElements { limit });
     assert_eq!(<Bincode as Codec<Vec<()>>>::decode(&[200]).map(|units| units.len()), Ok(200));
 }
 
 #[test]
 fn input_beyond_the_byte_limit_is_refused() {
     let bytes = vec![0; Bincode::MAX_BYTES + 1];
-    assert_eq!(refusal::<Page<u8>>(&bytes), CodecFault::TooLarge { limit: Bincode::MAX_BYTES });
+    assert_eq!(
+        decode_fault::<Page<u8>>(&bytes),
+        CodecFault::TooLarge { limit: Bincode::MAX_BYTES }
+    );
 }
 
 /// A nested sequence that records the deserializer's size hints in `HINTS`.
@@ -213,7 +216,7 @@ impl<'de> Visitor<'de> for Probe {
 #[test]
 fn a_chain_of_claimed_lengths_reserves_little() {
     let bytes: Vec<u8> = [0xfc, 0xff, 0xff, 0xff, 0x7f].repeat(100);
-    assert!(matches!(refusal::<Probe>(&bytes), CodecFault::Decode(_)));
+    assert!(matches!(decode_fault::<Probe>(&bytes), CodecFault::Decode(_)));
     let hints = HINTS.take();
     assert_eq!(hints.len(), 100);
     assert_eq!(hints.first(), Some(&bytes.len()));
@@ -284,7 +287,7 @@ impl<'de> Deserialize<'de> for Lenient {
 
 #[test]
 fn an_exceeded_budget_cannot_be_swallowed() {
-    assert_eq!(refusal::<Lenient>(&[1; 200]), CodecFault::TooDeep { limit: 128 });
+    assert_eq!(decode_fault::<Lenient>(&[1; 200]), CodecFault::TooDeep { limit: 128 });
 }
 
 #[test]
@@ -295,8 +298,8 @@ fn types_that_need_a_self_describing_format_get_a_plain_error() {
         Number(u8),
         Text(String),
     }
-    let refused = refusal::<Either>(&[1]).to_string();
-    assert!(refused.contains("untagged, and this format does not say it"), "{refused}");
+    let error = decode_fault::<Either>(&[1]).to_string();
+    assert!(error.contains("untagged, and this format does not say it"), "{error}");
 }
 
 /// A type whose serialization and deserialization fail or panic. The number selects the failure.
@@ -445,8 +448,8 @@ fn a_type_is_sent_in_its_newest_version_and_first_format_first() {
         vec![("bincode:shop.v1.Price", b"\x05"), ("json:shop.v1.Price", b"5")],
     ];
     let owned = expected.map(|formats| {
-        let own = |(name, bytes): (&str, &[u8])| (name.to_owned(), bytes.to_vec());
-        formats.into_iter().map(own).collect::<Vec<_>>()
+        let into_owned = |(name, bytes): (&str, &[u8])| (name.to_owned(), bytes.to_vec());
+        formats.into_iter().map(into_owned).collect::<Vec<_>>()
     });
     assert_eq!(versions.collect::<Vec<Vec<_>>>(), owned);
     assert_eq!(self::encoded(&price), b"\xfb\xf4\x01\x03EUR");

@@ -30,8 +30,8 @@ fn every_seed_is_in_its_corpus() {
     for (name, _) in TARGETS {
         let inputs = corpus(name);
         for (number, seed) in seeds(name).iter().enumerate() {
-            let is_there = inputs.iter().any(|(_, bytes)| bytes == seed);
-            assert!(is_there, "seed {number} of {name}: `cargo run --bin seeds` in tests/fuzz");
+            let is_present = inputs.iter().any(|(_, bytes)| bytes == seed);
+            assert!(is_present, "seed {number} of {name}: `cargo run --bin seeds` in tests/fuzz");
         }
     }
 }
@@ -63,9 +63,9 @@ fn the_node_under_fuzz_hears_every_caller() {
     let links = seeds(name);
     // The other inputs contain their own handshake, which is valid only once.
     let links: Vec<_> = links.iter().filter(|link| link.first() == Some(&0)).collect();
-    for turn in 0..500 {
-        let is_heard = |link: &&&Vec<u8>| run(*target, link) == Verdict::Accepted;
-        assert!(links.iter().filter(is_heard).count() > 5, "turn {turn}");
+    for round in 0..500 {
+        let is_accepted = |link: &&&Vec<u8>| run(*target, link) == Verdict::Accepted;
+        assert!(links.iter().filter(is_accepted).count() > 5, "turn {round}");
     }
 }
 

@@ -95,7 +95,7 @@ fn origin_is_the_place_of_the_derive() {
     let line =
         include_str!("derive.rs").lines().position(|line| line.contains("RemoteMessage, Debug"));
     assert!(origin.file().ends_with("derive.rs"), "{origin}");
-    assert_eq!(usize::try_from(origin.line()).ok(), line.map(|at| at + 1));
+    assert_eq!(usize::try_from(origin.line()).ok(), line.map(|index| index + 1));
     assert_eq!(origin.module(), module_path!());
 }
 
@@ -104,8 +104,8 @@ fn derived_versions_convert_both_ways() {
     let registry = CodecRegistry::linked().unwrap();
     assert_eq!(registry.decode("bincode:derive.v1.Price", &[7]), Ok(Price { cents: 7 }));
     assert_eq!(registry.decode("json:derive.v2.Price", br#"{"cents":9}"#), Ok(Price { cents: 9 }));
-    let names: Vec<_> = Price::ENCODINGS.iter().map(|formats| formats.len()).collect();
-    assert_eq!(names, [2, 2]);
+    let format_counts: Vec<_> = Price::ENCODINGS.iter().map(|formats| formats.len()).collect();
+    assert_eq!(format_counts, [2, 2]);
     let mut bytes = Vec::new();
     Price::ENCODINGS[1][0].encode(&Price { cents: 300 }, &mut bytes).unwrap();
     assert_eq!(bytes, [255]);

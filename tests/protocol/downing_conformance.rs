@@ -41,15 +41,15 @@ fn down_all_conforms() {
 }
 
 /// A named downing strategy whose decision is made by a closure.
-struct By<F>(&'static str, F);
+struct FnStrategy<F>(&'static str, F);
 
-impl<F> std::fmt::Debug for By<F> {
+impl<F> std::fmt::Debug for FnStrategy<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.0)
     }
 }
 
-impl<F: Fn(&View) -> Decision + Send> DowningStrategy for By<F> {
+impl<F: Fn(&View) -> Decision + Send> DowningStrategy for FnStrategy<F> {
     fn decide(&self, view: &View) -> Decision {
         (self.1)(view)
     }
@@ -57,77 +57,80 @@ impl<F: Fn(&View) -> Decision + Send> DowningStrategy for By<F> {
 
 #[test]
 fn a_timeout_lets_both_sides_go_on_and_has_to_say_so() {
-    let timeout = By("timeout", |_: &View| Decision::DownUnreachable);
-    let why = refusal(&timeout, &[]);
-    assert!(why.contains("both sides go on") && why.contains("BothSides"), "{why}");
+    let timeout = FnStrategy("timeout", |_: &View| Decision::DownUnreachable);
+    let failure = conformance_failure(&timeout, &[]);
+    assert!(failure.contains("both sides go on") && failure.contains("BothSides"), "{failure}");
     conforms(&timeout, &[], &[Gap::BothSides, Gap::UnevenNews]);
 }
 
 #[test]
 fn a_tie_that_both_sides_win_is_found() {
-    let half = By("half", |view: &View| {
-        let here = view.counted(None).filter(|it| view.is_reachable(&it.address)).count();
-        let keeps = 2 * here >= view.counted(None).count();
-        if keeps { Decision::DownUnreachable } else { Decision::DownReachable }
+    let half = FnStrategy("half", |view: &View| {
+        let reachable =
+            view.counted(None).filter(|member| view.is_reachable(&member.address)).count();
+        let survives = 2 * reachable >= view.counted(None).count();
+        if survives { Decision::DownUnreachable } else { Decision::DownReachable }
     });
-    let why = refusal(&half, &[]);
-    assert!(why.contains("node-0 of [node-0:Up node-1:Up(unreachable)]"), "{why}");
+    let failure = conformance_failure(&half, &[]);
+    assert!(failure.contains("node-0 of [node-0:Up node-1:Up(unreachable)]"), "{failure}");
 }
 
 #[test]
 fn a_majority_that_forgets_who_is_arriving_is_found() {
-    let hasty = By("hasty", |view: &View| {
+    let hasty = FnStrategy("hasty", |view: &View| {
         if !view.indirectly_connected().is_empty() {
             return Decision::DownIndirectlyConnected;
         }
-        let here = view.counted(None).filter(|it| view.is_reachable(&it.address)).count();
-        let keeps = 2 * here > view.counted(None).count();
-        if keeps { Decision::DownUnreachable } else { Decision::DownReachable }
+        let reachable =
+            view.counted(None).filter(|member| view.is_reachable(&member.address)).count();
+        let survives = 2 * reachable > view.counted(None).count();
+        if survives { Decision::DownUnreachable } else { Decision::DownReachable }
     });
-    let why = refusal(&hasty, &[]);
-    assert!(why.contains("UnevenNews") && why.contains("Joining"), "{why}");
+    let failure = conformance_failure(&hasty, &[]);
+    assert!(failure.contains("UnevenNews") && failure.contains("Joining"), "{failure}");
     conforms(&hasty, &[], &[Gap::UnevenNews]);
 }
 
 #[test]
 fn one_that_spares_itself_leaves_members_that_cannot_reach_each_other() {
-    let spares = By("spares", |view: &View| {
-        let is_apart = view.unreachable().is_subset(view.indirectly_connected());
-        if is_apart { Decision::DownSelf } else { Decision::DownAll }
+    let spares = FnStrategy("spares", |view: &View| {
+        let is_indirectly_connected = view.unreachable().is_subset(view.indirectly_connected());
+        if is_indirectly_connected { Decision::DownSelf } else { Decision::DownAll }
     });
-    let why = refusal(&spares, &[]);
-    assert!(why.contains("cannot reach"), "{why}");
+    let failure = conformance_failure(&spares, &[]);
+    assert!(failure.contains("cannot reach"), "{failure}");
 }
 
 #[test]
 fn one_that_remembers_is_found() {
-    let asked = AtomicUsize::new(0);
-    let moody = By("moody", move |_: &View| match asked.fetch_add(1, Ordering::Relaxed) % 3 {
-        0 => Decision::DownReachable,
-        _ => Decision::DownAll,
-    });
-    let why = refusal(&moody, &[]);
-    assert!(why.contains("is not pure"), "{why}");
+    let calls = AtomicUsize::new(0);
+    let stateful =
+        FnStrategy("moody", move |_: &View| match calls.fetch_add(1, Ordering::Relaxed) % 3 {
+            0 => Decision::DownReachable,
+            _ => Decision::DownAll,
+        });
+    let failure = conformance_failure(&stateful, &[]);
+    assert!(failure.contains("is not pure"), "{failure}");
 }
 
 #[test]
 fn one_that_panics_is_found_with_its_view() {
-    let fragile = By("fragile", |view: &View| {
+    let fragile = FnStrategy("fragile", |view: &View| {
         assert!(!view.members().is_empty(), "nobody is there");
         Decision::DownAll
     });
-    let why = refusal(&fragile, &[]);
-    assert!(why.contains("panicked at node-0 of []"), "{why}");
+    let failure = conformance_failure(&fragile, &[]);
+    assert!(failure.contains("panicked at node-0 of []"), "{failure}");
 }
 
 #[test]
 fn a_gap_that_does_not_show_is_refused() {
-    let why = refusal(&DownAll, &[Gap::BothSides]);
-    assert!(why.contains("is no gap"), "{why}");
+    let failure = conformance_failure(&DownAll, &[Gap::BothSides]);
+    assert!(failure.contains("is no gap"), "{failure}");
 }
 
 /// Returns the panic message with which the conformance suite rejects a strategy.
-fn refusal(strategy: &dyn DowningStrategy, gaps: &[Gap]) -> String {
+fn conformance_failure(strategy: &dyn DowningStrategy, gaps: &[Gap]) -> String {
     let run = catch_unwind(AssertUnwindSafe(|| conforms(strategy, &[], gaps)));
     *run.expect_err("it conforms").downcast::<String>().unwrap()
 }

@@ -10,7 +10,7 @@ use tellwire::wire::{
 };
 
 /// Returns the bytes of a single frame, whose body is appended by `encode`.
-fn written(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn encode_frame(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     let mark = wire::begin(&mut out, kind);
     encode(&mut out);
@@ -20,7 +20,10 @@ fn written(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 /// Feeds `bytes` to a decoder in chunks, cycling through the sizes in `pieces`, and collects each
 /// frame as soon as the frame is complete.
-fn read(mut bytes: &[u8], pieces: &[usize]) -> Result<Vec<(FrameKind, Vec<u8>)>, FrameError> {
+fn decode_frames(
+    mut bytes: &[u8],
+    pieces: &[usize],
+) -> Result<Vec<(FrameKind, Vec<u8>)>, FrameError> {
     let mut decoder = FrameDecoder::default();
     let mut frames = Vec::new();
     for piece in pieces.iter().cycle() {
@@ -41,7 +44,7 @@ fn read(mut bytes: &[u8], pieces: &[usize]) -> Result<Vec<(FrameKind, Vec<u8>)>,
 
 /// Asserts that `bytes` contains exactly one frame of the given kind, and returns the body.
 fn body_of(bytes: &[u8], kind: FrameKind) -> Vec<u8> {
-    let mut frames = read(bytes, &[usize::MAX]).expect("frames within the limit");
+    let mut frames = decode_frames(bytes, &[usize::MAX]).expect("frames within the limit");
     assert_eq!(frames.len(), 1);
     let (found, body) = frames.remove(0);
     assert_eq!(found, kind);
@@ -52,7 +55,7 @@ fn id(number: u16) -> TextRef<'static> {
     TextRef::Id(TextId::new(number).expect("an id from 1 to 1024"))
 }
 
-fn parsed_tell(body: &[u8]) -> Result<(), FrameError> {
+fn parse_tell(body: &[u8]) -> Result<(), FrameError> {
     TellHeader::parse(body).map(|_| ())
 }
 
@@ -60,7 +63,7 @@ fn parsed_tell(body: &[u8]) -> Result<(), FrameError> {
 fn hello_has_its_golden_bytes() {
     let golden = [0, 0, 0, 9, 1, b'T', b'W', b'R', b'1', 1, 3, 0xca, 0xfe];
     let hello = HelloPrefix { min_version: 1, max_version: 3 };
-    let bytes = written(FrameKind::HELLO, |out| {
+    let bytes = encode_frame(FrameKind::HELLO, |out| {
         hello.encode(out);
         out.extend_from_slice(&[0xca, 0xfe]);
     });
@@ -71,10 +74,10 @@ fn hello_has_its_golden_bytes() {
 
 #[test]
 fn control_and_gossip_have_their_golden_bytes() {
-    let control = written(FrameKind::CONTROL, |out| out.extend_from_slice(&[7, 8]));
+    let control = encode_frame(FrameKind::CONTROL, |out| out.extend_from_slice(&[7, 8]));
     assert_eq!(control, [0, 0, 0, 3, 2, 7, 8]);
     assert_eq!(body_of(&control, FrameKind::CONTROL), [7, 8]);
-    let gossip = written(FrameKind::GOSSIP, |_| ());
+    let gossip = encode_frame(FrameKind::GOSSIP, |_| ());
     assert_eq!(gossip, [0, 0, 0, 1, 3]);
     assert!(body_of(&gossip, FrameKind::GOSSIP).is_empty());
 }
@@ -83,7 +86,7 @@ fn control_and_gossip_have_their_golden_bytes() {
 fn plain_tell_with_ids_has_its_golden_bytes() {
     let golden = [0, 0, 0, 9, 4, 0, 0x04, 0x00, 0x00, 0x02, b'a', b'b', b'c'];
     let header = TellHeader::new(id(1024), id(2));
-    let bytes = written(FrameKind::TELL, |out| {
+    let bytes = encode_frame(FrameKind::TELL, |out| {
         header.encode(out).unwrap();
         out.extend_from_slice(b"abc");
     });
@@ -114,7 +117,7 @@ fn tell_with_every_field_has_its_golden_bytes() {
         extensions: Extensions::parse(&records).unwrap(),
         ..TellHeader::new(TextRef::Literal("/a"), id(5))
     };
-    let bytes = written(FrameKind::TELL, |out| {
+    let bytes = encode_frame(FrameKind::TELL, |out| {
         header.encode(out).unwrap();
         out.extend_from_slice(b"paylod");
     });
@@ -127,7 +130,7 @@ fn tell_with_every_field_has_its_golden_bytes() {
 fn reply_has_its_golden_bytes() {
     let golden = [0, 0, 0, 13, 5, 0, 0, 0, 0, 0, 0, 0, 1, 2, 0, 3, b'y'];
     let header = ReplyHeader::new(258, id(3));
-    let bytes = written(FrameKind::REPLY, |out| {
+    let bytes = encode_frame(FrameKind::REPLY, |out| {
         header.encode(out).unwrap();
         out.push(b'y');
     });
@@ -141,7 +144,7 @@ fn reply_with_extensions_has_its_golden_bytes() {
     let golden = [0, 0, 0, 17, 5, 4, 0, 0, 0, 0, 0, 0, 0, 9, 0, 3, 0, 3, 6, 0, 0];
     let extensions = Extensions::parse(&[6, 0, 0]).unwrap();
     let header = ReplyHeader { extensions, ..ReplyHeader::new(9, id(3)) };
-    assert_eq!(written(FrameKind::REPLY, |out| header.encode(out).unwrap()), golden);
+    assert_eq!(encode_frame(FrameKind::REPLY, |out| header.encode(out).unwrap()), golden);
     let body = body_of(&golden, FrameKind::REPLY);
     assert_eq!(ReplyHeader::parse(&body), Ok((header, &[][..])));
 }
@@ -150,7 +153,7 @@ fn reply_with_extensions_has_its_golden_bytes() {
 fn define_has_its_golden_bytes() {
     let golden = [0, 0, 0, 5, 6, 1, 0, b'/', b'x'];
     let define = Define { id: TextId::new(256).unwrap(), text: "/x" };
-    assert_eq!(written(FrameKind::DEFINE, |out| define.encode(out).unwrap()), golden);
+    assert_eq!(encode_frame(FrameKind::DEFINE, |out| define.encode(out).unwrap()), golden);
     assert_eq!(Define::parse(&body_of(&golden, FrameKind::DEFINE)), Ok(define));
 }
 
@@ -159,7 +162,7 @@ fn first_chunk_has_its_golden_bytes() {
     let golden = [0, 0, 0, 12, 7, 0, 0, 0, 5, 1, 0, 1, 0, 0, 4, 0xee];
     let start = ChunkStart { total: 65_536, kind: FrameKind::TELL };
     let header = ChunkHeader { message: 5, start: Some(start), is_last: false };
-    let bytes = written(FrameKind::CHUNK, |out| {
+    let bytes = encode_frame(FrameKind::CHUNK, |out| {
         header.encode(out);
         out.push(0xee);
     });
@@ -172,7 +175,7 @@ fn first_chunk_has_its_golden_bytes() {
 fn last_chunk_has_its_golden_bytes() {
     let golden = [0, 0, 0, 7, 7, 0, 0, 1, 0, 2, 0xee];
     let header = ChunkHeader { message: 256, start: None, is_last: true };
-    let bytes = written(FrameKind::CHUNK, |out| {
+    let bytes = encode_frame(FrameKind::CHUNK, |out| {
         header.encode(out);
         out.push(0xee);
     });
@@ -185,7 +188,7 @@ fn last_chunk_has_its_golden_bytes() {
 fn failure_has_its_golden_bytes_and_a_bounded_text() {
     let golden = [0, 0, 0, 11, 8, 0, 0, 0, 0, 0, 0, 1, 0, b'n', b'o'];
     let failure = Failure { correlation: 256, text: "no" };
-    assert_eq!(written(FrameKind::FAILURE, |out| failure.encode(out)), golden);
+    assert_eq!(encode_frame(FrameKind::FAILURE, |out| failure.encode(out)), golden);
     assert_eq!(Failure::parse(&body_of(&golden, FrameKind::FAILURE)), Ok(failure));
     let (long, mut body) = ("ä".repeat(600), Vec::new());
     Failure { correlation: 1, text: &long }.encode(&mut body);
@@ -219,7 +222,7 @@ fn hello_without_a_version_is_refused() {
 #[test]
 fn reserved_flags_are_refused_in_every_header() {
     let tell = [0b1000_1001, 0, 1, 0, 1, 0, 1];
-    assert_eq!(parsed_tell(&tell), Err(FrameError::ReservedFlags { flags: 0b1000_1000 }));
+    assert_eq!(parse_tell(&tell), Err(FrameError::ReservedFlags { flags: 0b1000_1000 }));
     let reply = [0b0000_0011, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     let refused = FrameError::ReservedFlags { flags: 0b0000_0011 };
     assert_eq!(ReplyHeader::parse(&reply), Err(refused));
@@ -231,17 +234,17 @@ fn reserved_flags_are_refused_in_every_header() {
 #[test]
 fn text_ids_out_of_range_are_refused() {
     let refused = FrameError::IdOutOfRange { id: 1025 };
-    assert_eq!(parsed_tell(&[0, 0x04, 0x01, 0, 1]), Err(refused));
+    assert_eq!(parse_tell(&[0, 0x04, 0x01, 0, 1]), Err(refused));
     assert_eq!(Define::parse(&[0x04, 0x01, b'x']), Err(refused));
     assert_eq!(Define::parse(&[0, 0, b'x']), Err(FrameError::IdOutOfRange { id: 0 }));
 }
 
 #[test]
 fn literals_have_1_to_512_bytes_of_utf8() {
-    assert_eq!(parsed_tell(&[0, 0, 0, 0, 0, 0, 1]), Err(FrameError::TextLength { len: 0 }));
-    assert_eq!(parsed_tell(&[0, 0, 0, 2, 1]), Err(FrameError::TextLength { len: 513 }));
+    assert_eq!(parse_tell(&[0, 0, 0, 0, 0, 0, 1]), Err(FrameError::TextLength { len: 0 }));
+    assert_eq!(parse_tell(&[0, 0, 0, 2, 1]), Err(FrameError::TextLength { len: 513 }));
     let not_utf8 = FrameError::NotUtf8 { what: "target" };
-    assert_eq!(parsed_tell(&[0, 0, 0, 0, 1, 0xff, 0, 1]), Err(not_utf8));
+    assert_eq!(parse_tell(&[0, 0, 0, 0, 1, 0xff, 0, 1]), Err(not_utf8));
     for (len, expected) in [(0, false), (1, true), (512, true), (513, false)] {
         let text = "x".repeat(len);
         let mut out = Vec::new();
@@ -263,19 +266,19 @@ fn every_cut_of_a_header_is_an_error() {
     let mut body = Vec::new();
     header.encode(&mut body).unwrap();
     for cut in 0..body.len() {
-        let error = parsed_tell(&body[..cut]).unwrap_err();
+        let error = parse_tell(&body[..cut]).unwrap_err();
         assert!(matches!(error, FrameError::Truncated { .. }), "cut at {cut}: {error}");
     }
-    assert_eq!(parsed_tell(&body), Ok(()));
+    assert_eq!(parse_tell(&body), Ok(()));
 }
 
 #[test]
 fn extension_records_must_fill_their_length_exactly() {
     let value = FrameError::Truncated { what: "extension value" };
-    assert_eq!(parsed_tell(&[4, 0, 1, 0, 1, 0, 4, 1, 0, 2, 0xaa, 0xbb]), Err(value));
+    assert_eq!(parse_tell(&[4, 0, 1, 0, 1, 0, 4, 1, 0, 2, 0xaa, 0xbb]), Err(value));
     let length = FrameError::Truncated { what: "extension length" };
-    assert_eq!(parsed_tell(&[4, 0, 1, 0, 1, 0, 5, 1, 0, 1, 0xaa, 9, 0, 0]), Err(length));
-    assert_eq!(parsed_tell(&[4, 0, 1, 0, 1, 0, 4, 1, 0, 1, 0xaa]), Ok(()));
+    assert_eq!(parse_tell(&[4, 0, 1, 0, 1, 0, 5, 1, 0, 1, 0xaa, 9, 0, 0]), Err(length));
+    assert_eq!(parse_tell(&[4, 0, 1, 0, 1, 0, 4, 1, 0, 1, 0xaa]), Ok(()));
 }
 
 #[test]
@@ -348,17 +351,17 @@ proptest! {
     ) {
         let mut stream = Vec::new();
         for (kind, body) in &frames {
-            stream.extend(written(FrameKind(*kind), |out| out.extend_from_slice(body)));
+            stream.extend(encode_frame(FrameKind(*kind), |out| out.extend_from_slice(body)));
         }
         let expected: Vec<_> =
             frames.into_iter().map(|(kind, body)| (FrameKind(kind), body)).collect();
-        prop_assert_eq!(read(&stream, &pieces), Ok(expected));
+        prop_assert_eq!(decode_frames(&stream, &pieces), Ok(expected));
     }
 
     #[test]
     fn byte_by_byte_gives_the_same_frames(kind: u8, body in vec(any::<u8>(), 0..100)) {
-        let stream = written(FrameKind(kind), |out| out.extend_from_slice(&body)).repeat(3);
-        prop_assert_eq!(read(&stream, &[1]), Ok(vec![(FrameKind(kind), body); 3]));
+        let stream = encode_frame(FrameKind(kind), |out| out.extend_from_slice(&body)).repeat(3);
+        prop_assert_eq!(decode_frames(&stream, &[1]), Ok(vec![(FrameKind(kind), body); 3]));
     }
 
     #[test]
@@ -366,7 +369,7 @@ proptest! {
         bytes in vec(prop_oneof![Just(0u8), any::<u8>()], 0..3000),
         pieces in vec(1..400usize, 1..10),
     ) {
-        if let Ok(frames) = read(&bytes, &pieces) {
+        if let Ok(frames) = decode_frames(&bytes, &pieces) {
             let taken: usize = frames.iter().map(|(_, body)| body.len() + 5).sum();
             prop_assert!(taken <= bytes.len());
         }

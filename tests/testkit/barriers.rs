@@ -16,10 +16,10 @@ use tokio::runtime::{Builder, Handle};
 #[tokio::test]
 async fn nodes_meet_round_after_round_under_one_label() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
-    let mut meeting = tokio::task::JoinSet::new();
+    let mut tasks = tokio::task::JoinSet::new();
     for name in ["a", "b", "c"] {
         let address = controller.address();
-        meeting.spawn(async move {
+        tasks.spawn(async move {
             let mut node = Participant::join(address, name).await.unwrap();
             for round in 0..20 {
                 let arrivals = node.barrier("again", LONG).await.unwrap();
@@ -28,8 +28,8 @@ async fn nodes_meet_round_after_round_under_one_label() {
             }
         });
     }
-    while let Some(met) = soon(meeting.join_next()).await {
-        met.unwrap();
+    while let Some(result) = with_timeout(tasks.join_next()).await {
+        result.unwrap();
     }
 }
 
@@ -39,18 +39,18 @@ async fn a_label_that_timed_out_stays_failed_for_whoever_comes_late() {
     let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
     // The participant that times out also fails the barrier for the participant with the longer
     // timeout.
-    let (patient, hasty) =
-        soon(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", SHORT)) }).await;
-    for failed in [patient, hasty] {
+    let (long_wait, short_wait) =
+        with_timeout(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", SHORT)) }).await;
+    for failed in [long_wait, short_wait] {
         let (arrived, missing) = timed_out(failed);
         assert_eq!((arrived.as_str(), missing.as_str()), ("a,b", "c"));
     }
     let mut c = join(&controller, "c").await;
-    let (arrived, missing) = timed_out(soon(c.barrier("up", LONG)).await);
+    let (arrived, missing) = timed_out(with_timeout(c.barrier("up", LONG)).await);
     assert_eq!((arrived.as_str(), missing.as_str()), ("a,b", "c"), "no false pass");
-    let (.., missing) = timed_out(soon(controller.wait("up", LONG)).await);
+    let (.., missing) = timed_out(with_timeout(controller.wait("up", LONG)).await);
     assert_eq!(missing, "c");
-    let (a, b, c) = soon(async {
+    let (a, b, c) = with_timeout(async {
         tokio::join!(a.barrier("2", LONG), b.barrier("2", LONG), c.barrier("2", LONG))
     })
     .await;
@@ -60,33 +60,33 @@ async fn a_label_that_timed_out_stays_failed_for_whoever_comes_late() {
 #[tokio::test]
 async fn arriving_twice_counts_once() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
-    let mut a = Spoken::join(&controller, "a").await;
-    a.say("2 barrier up 60000").await;
-    a.say("3 barrier up 60000").await;
-    a.say("4 get nothing 1").await;
-    assert_eq!(a.hear().await, "4 none", "the barrier is still closed");
+    let mut a = RawClient::join(&controller, "a").await;
+    a.send("2 barrier up 60000").await;
+    a.send("3 barrier up 60000").await;
+    a.send("4 get nothing 1").await;
+    assert_eq!(a.read_line().await, "4 none", "the barrier is still closed");
     let mut b = join(&controller, "b").await;
-    soon(b.barrier("up", LONG)).await.unwrap();
-    let mut heard = [a.hear().await, a.hear().await];
-    heard.sort();
-    assert_eq!(heard, ["2 ok up 0 a,b", "3 ok up 0 a,b"]);
+    with_timeout(b.barrier("up", LONG)).await.unwrap();
+    let mut replies = [a.read_line().await, a.read_line().await];
+    replies.sort();
+    assert_eq!(replies, ["2 ok up 0 a,b", "3 ok up 0 a,b"]);
 }
 
 #[tokio::test]
 async fn a_node_that_dies_counts_no_more_until_it_is_back() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
-    let mut a = Spoken::join(&controller, "a").await;
-    a.say("2 barrier up 60000").await;
-    a.say("3 put here yes").await;
-    assert_eq!(a.hear().await, "3 stored");
+    let mut a = RawClient::join(&controller, "a").await;
+    a.send("2 barrier up 60000").await;
+    a.send("3 put here yes").await;
+    assert_eq!(a.read_line().await, "3 stored");
     drop(a);
     let mut b = join(&controller, "b").await;
-    gone(&controller, "a").await;
-    let (arrived, missing) = timed_out(soon(b.barrier("up", SHORT)).await);
+    wait_for_disconnect(&controller, "a").await;
+    let (arrived, missing) = timed_out(with_timeout(b.barrier("up", SHORT)).await);
     assert_eq!((arrived.as_str(), missing.as_str()), ("b", "a"));
     let mut a = join(&controller, "a").await;
     let (at_a, at_b) =
-        soon(async { tokio::join!(a.barrier("2", LONG), b.barrier("2", LONG)) }).await;
+        with_timeout(async { tokio::join!(a.barrier("2", LONG), b.barrier("2", LONG)) }).await;
     assert_eq!(at_a.unwrap(), at_b.unwrap());
 }
 
@@ -94,7 +94,7 @@ async fn a_node_that_dies_counts_no_more_until_it_is_back() {
 async fn who_leaves_or_is_removed_is_not_waited_for() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let (mut a, b) = (join(&controller, "a").await, join(&controller, "b").await);
-    let (arrivals, left) = soon(async {
+    let (arrivals, left) = with_timeout(async {
         tokio::join!(a.barrier("up", LONG), async {
             b.leave().await.unwrap();
             controller.remove("c")
@@ -109,18 +109,18 @@ async fn who_leaves_or_is_removed_is_not_waited_for() {
 #[tokio::test]
 async fn the_driver_waits_without_arriving_and_names_who_never_came() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
-    let (arrived, missing) = timed_out(soon(controller.wait("unheard-of", SHORT)).await);
+    let (arrived, missing) = timed_out(with_timeout(controller.wait("unheard-of", SHORT)).await);
     assert_eq!((arrived.as_str(), missing.as_str()), ("", "a,b"));
     let mut a = join(&controller, "a").await;
-    match soon(controller.joined(SHORT)).await {
+    match with_timeout(controller.joined(SHORT)).await {
         Err(BarrierError::TimedOut { arrivals, .. }) => {
             assert!(arrivals.arrived.contains("a") && arrivals.missing.contains("b"));
         }
         other => panic!("{other:?}"),
     }
     let mut b = join(&controller, "b").await;
-    soon(controller.joined(LONG)).await.unwrap();
-    let (at_a, at_b, seen) = soon(async {
+    with_timeout(controller.joined(LONG)).await.unwrap();
+    let (at_a, at_b, seen) = with_timeout(async {
         tokio::join!(a.barrier("up", LONG), b.barrier("up", LONG), controller.wait("up", LONG))
     })
     .await;
@@ -134,13 +134,13 @@ async fn values_are_exchanged_and_waited_for() {
     let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
     let value = "tcp://Test@127.0.0.1:2551  and blanks ";
     let (got, put) =
-        soon(async { tokio::join!(a.get("address", LONG), b.put("address", value)) }).await;
+        with_timeout(async { tokio::join!(a.get("address", LONG), b.put("address", value)) }).await;
     put.unwrap();
     assert_eq!(got.unwrap().as_deref(), Some(value));
-    assert_eq!(soon(a.get("nobody-puts-it", SHORT)).await.unwrap(), None);
+    assert_eq!(with_timeout(a.get("nobody-puts-it", SHORT)).await.unwrap(), None);
     controller.put("from-driver", "1").unwrap();
-    assert_eq!(soon(a.get("from-driver", LONG)).await.unwrap().as_deref(), Some("1"));
-    assert_eq!(soon(controller.get("address", LONG)).await.as_deref(), Some(value));
+    assert_eq!(with_timeout(a.get("from-driver", LONG)).await.unwrap().as_deref(), Some("1"));
+    assert_eq!(with_timeout(controller.get("address", LONG)).await.as_deref(), Some(value));
     for text in ["two\nlines", "cr\r"] {
         let put = a.put("key", text).await;
         assert!(matches!(put, Err(BarrierError::BadText { .. })), "{put:?}");
@@ -161,7 +161,7 @@ async fn names_that_cannot_be_are_refused_before_anything_is_sent() {
         let failed = controller.wait(label, LONG).await;
         assert!(matches!(failed, Err(BarrierError::BadText { .. })));
     }
-    soon(a.barrier("fine", LONG)).await.unwrap();
+    with_timeout(a.barrier("fine", LONG)).await.unwrap();
 }
 
 #[tokio::test]
@@ -169,7 +169,7 @@ async fn strangers_and_doubles_are_refused_at_the_join() {
     let controller = Controller::start(["a"]).await.unwrap();
     let _a = join(&controller, "a").await;
     for name in ["a", "stranger"] {
-        match soon(Participant::join(controller.address(), name)).await {
+        match with_timeout(Participant::join(controller.address(), name)).await {
             Err(BarrierError::Refused { reason }) => assert!(reason.contains(name), "{reason}"),
             other => panic!("{other:?}"),
         }
@@ -183,19 +183,19 @@ async fn garbage_ends_the_link_that_brings_it_and_no_other() {
     let mut b = join(&controller, "b").await;
     let endless = [b'x'; 5_000];
     for garbage in [&b"2 dance\n"[..], b"\n", b"\xff\xfe\n", b"2 barrier  60000\n", &endless] {
-        let mut a = Spoken::join(&controller, "a").await;
+        let mut a = RawClient::join(&controller, "a").await;
         a.stream.write_all(garbage).await.unwrap();
-        let told = a.hear().await;
-        assert!(told.starts_with("0 malformed "), "{told:?} for {garbage:?}");
-        assert_eq!(a.hear().await, "", "the link ends");
-        gone(&controller, "a").await;
+        let reply = a.read_line().await;
+        assert!(reply.starts_with("0 malformed "), "{reply:?} for {garbage:?}");
+        assert_eq!(a.read_line().await, "", "the link ends");
+        wait_for_disconnect(&controller, "a").await;
     }
-    let mut early = Spoken::connect(&controller).await;
-    early.say("1 barrier up 5").await;
-    assert_eq!(early.hear().await, "0 malformed join first");
+    let mut early = RawClient::connect(&controller).await;
+    early.send("1 barrier up 5").await;
+    assert_eq!(early.read_line().await, "0 malformed join first");
     let mut a = join(&controller, "a").await;
     let (at_a, at_b) =
-        soon(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", LONG)) }).await;
+        with_timeout(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", LONG)) }).await;
     assert_eq!(at_a.unwrap(), at_b.unwrap());
 }
 
@@ -206,18 +206,18 @@ async fn every_table_has_a_bound() {
     settings.max_waiting = 2;
     settings.join_timeout = SHORT;
     let controller = Controller::start_with(["a", "b"], settings).await.unwrap();
-    let mut a = Spoken::join(&controller, "a").await;
-    a.say("2 put one 1\n3 put two 2").await;
-    assert_eq!(a.hear().await, "2 stored");
-    assert!(a.hear().await.starts_with("3 refused"));
-    a.say("4 barrier one 60000\n5 barrier two 60000").await;
-    assert!(a.hear().await.starts_with("5 refused"));
-    a.say("6 get none 60000\n7 get none 60000").await;
-    assert_eq!(a.hear().await, "7 refused too many requests wait");
-    let mut silent = Spoken::connect(&controller).await;
-    let mut beyond = Spoken::connect(&controller).await;
-    assert_eq!(beyond.hear().await, "", "one link too many is closed at once");
-    assert_eq!(silent.hear().await, "", "whoever does not join is closed in time");
+    let mut a = RawClient::join(&controller, "a").await;
+    a.send("2 put one 1\n3 put two 2").await;
+    assert_eq!(a.read_line().await, "2 stored");
+    assert!(a.read_line().await.starts_with("3 refused"));
+    a.send("4 barrier one 60000\n5 barrier two 60000").await;
+    assert!(a.read_line().await.starts_with("5 refused"));
+    a.send("6 get none 60000\n7 get none 60000").await;
+    assert_eq!(a.read_line().await, "7 refused too many requests wait");
+    let mut silent = RawClient::connect(&controller).await;
+    let mut excess = RawClient::connect(&controller).await;
+    assert_eq!(excess.read_line().await, "", "one link too many is closed at once");
+    assert_eq!(silent.read_line().await, "", "whoever does not join is closed in time");
 }
 
 #[tokio::test]
@@ -227,10 +227,10 @@ async fn other_machines_may_join_where_the_controller_is_told_to_listen() {
     let controller = Controller::start_with(["a"], settings).await.unwrap();
     assert!(controller.address().ip().is_unspecified());
     let port = controller.address().port();
-    let mut a = soon(Participant::join(([127, 0, 0, 1], port).into(), "a")).await.unwrap();
-    soon(a.barrier("up", LONG)).await.unwrap();
-    let usual = Controller::start(["a"]).await.unwrap();
-    assert!(usual.address().ip().is_loopback());
+    let mut a = with_timeout(Participant::join(([127, 0, 0, 1], port).into(), "a")).await.unwrap();
+    with_timeout(a.barrier("up", LONG)).await.unwrap();
+    let default_controller = Controller::start(["a"]).await.unwrap();
+    assert!(default_controller.address().ip().is_loopback());
 }
 
 #[tokio::test]
@@ -245,7 +245,7 @@ async fn commands_reach_the_node_and_its_proxy() {
     assert!(a.commands().is_none(), "there is one who obeys");
     let obeying = tokio::spawn(async move { commands.obey(&handle).await });
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();
-    let (mut far, _) = soon(target.accept()).await.unwrap();
+    let (mut far, _) = with_timeout(target.accept()).await.unwrap();
     controller.command("a", Command::Blackhole).unwrap();
     eventually("the proxy stalls", LONG, || {
         format!("{:?}", proxy.handle()).contains("is_stalled: true")
@@ -253,9 +253,9 @@ async fn commands_reach_the_node_and_its_proxy() {
     .await;
     near.write_all(b"held").await.unwrap();
     controller.command("a", Command::Pass).unwrap();
-    soon(far.read_exact(&mut [0; 4])).await.unwrap();
+    with_timeout(far.read_exact(&mut [0; 4])).await.unwrap();
     controller.command("a", Command::Exit).unwrap();
-    soon(obeying).await.unwrap();
+    with_timeout(obeying).await.unwrap();
 }
 
 #[tokio::test]
@@ -264,38 +264,50 @@ async fn a_controller_that_ends_ends_every_wait_at_once() {
     let address = controller.address();
     let mut a = join(&controller, "a").await;
     let waiting = tokio::spawn(async move { a.barrier("up", LONG).await });
-    let mut c = Spoken::join(&controller, "c").await;
-    c.say("2 barrier up 60000\n3 put key value").await;
-    assert_eq!(c.hear().await, "3 stored", "so it waits at the barrier");
+    let mut c = RawClient::join(&controller, "c").await;
+    c.send("2 barrier up 60000\n3 put key value").await;
+    assert_eq!(c.read_line().await, "3 stored", "so it waits at the barrier");
     controller.shutdown();
-    assert_eq!(c.hear().await, "");
-    assert!(matches!(soon(waiting).await.unwrap(), Err(BarrierError::ControllerDown)));
-    let late = soon(Participant::join(address, "b")).await;
+    assert_eq!(c.read_line().await, "");
+    assert!(matches!(with_timeout(waiting).await.unwrap(), Err(BarrierError::ControllerDown)));
+    let late = with_timeout(Participant::join(address, "b")).await;
     assert!(matches!(late, Err(BarrierError::ControllerDown)));
 }
 
 #[tokio::test]
 async fn a_controller_that_talks_nonsense_is_told_apart_from_one_that_is_down() {
-    let said = |line: &'static str| async move {
+    let join_error = |line: &'static str| async move {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let speaking = async {
+        let server = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(line.as_bytes()).await.unwrap();
             stream
         };
-        let (_stream, joined) = tokio::join!(speaking, Participant::join(address, "a"));
+        let (_stream, joined) = tokio::join!(server, Participant::join(address, "a"));
         joined.unwrap_err()
     };
     assert!(
-        matches!(soon(said("hello\n")).await, BarrierError::Malformed { line } if line == "hello")
+        matches!(with_timeout(join_error("hello\n")).await, BarrierError::Malformed { line } if line == "hello")
     );
-    assert!(matches!(soon(said("1 stored\n")).await, BarrierError::Unexpected { .. }));
-    assert!(matches!(soon(said("9 joined\n")).await, BarrierError::Unexpected { .. }));
-    assert!(matches!(soon(said("0 malformed x\n")).await, BarrierError::NotUnderstood { .. }));
-    assert!(matches!(soon(said("1 refused x\n")).await, BarrierError::Refused { .. }));
+    assert!(matches!(
+        with_timeout(join_error("1 stored\n")).await,
+        BarrierError::Unexpected { .. }
+    ));
+    assert!(matches!(
+        with_timeout(join_error("9 joined\n")).await,
+        BarrierError::Unexpected { .. }
+    ));
+    assert!(matches!(
+        with_timeout(join_error("0 malformed x\n")).await,
+        BarrierError::NotUnderstood { .. }
+    ));
+    assert!(matches!(
+        with_timeout(join_error("1 refused x\n")).await,
+        BarrierError::Refused { .. }
+    ));
     let endless: &'static str = "x".repeat(70_000).leak();
-    assert!(matches!(soon(said(endless)).await, BarrierError::Malformed { .. }));
+    assert!(matches!(with_timeout(join_error(endless)).await, BarrierError::Malformed { .. }));
 }
 
 // The paused clock advances as soon as all tasks are idle.
@@ -311,50 +323,50 @@ fn a_dropped_controller_leaves_no_task_behind() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let controller = Controller::start(["a", "b"]).await.unwrap();
-        let mut a = Spoken::join(&controller, "a").await;
-        a.say("2 barrier up 60000").await;
+        let mut a = RawClient::join(&controller, "a").await;
+        a.send("2 barrier up 60000").await;
         drop(controller);
-        assert_eq!(a.hear().await, "");
-        let is_over = || Handle::current().metrics().num_alive_tasks() == 0;
-        eventually("every task has ended", LONG, is_over).await;
+        assert_eq!(a.read_line().await, "");
+        let is_idle = || Handle::current().metrics().num_alive_tasks() == 0;
+        eventually("every task has ended", LONG, is_idle).await;
     });
 }
 
 /// A raw client of the barrier's line protocol, like a participant written in another language.
-struct Spoken {
+struct RawClient {
     stream: BufReader<TcpStream>,
 }
 
-impl Spoken {
+impl RawClient {
     async fn connect(controller: &Controller) -> Self {
         let stream = TcpStream::connect(controller.address()).await.unwrap();
         Self { stream: BufReader::new(stream) }
     }
 
     async fn join(controller: &Controller, name: &str) -> Self {
-        let mut spoken = Self::connect(controller).await;
-        spoken.say(&format!("1 join {name}")).await;
-        assert_eq!(spoken.hear().await, "1 joined");
-        spoken
+        let mut client = Self::connect(controller).await;
+        client.send(&format!("1 join {name}")).await;
+        assert_eq!(client.read_line().await, "1 joined");
+        client
     }
 
-    async fn say(&mut self, lines: &str) {
+    async fn send(&mut self, lines: &str) {
         self.stream.write_all(format!("{lines}\n").as_bytes()).await.unwrap();
     }
 
     /// Reads a line. Returns an empty string if the connection was closed or reset.
-    async fn hear(&mut self) -> String {
+    async fn read_line(&mut self) -> String {
         let mut line = String::new();
-        drop(soon(self.stream.read_line(&mut line)).await);
+        drop(with_timeout(self.stream.read_line(&mut line)).await);
         line.trim_end_matches('\n').to_owned()
     }
 }
 
 async fn join(controller: &Controller, name: &str) -> Participant {
-    soon(Participant::join(controller.address(), name)).await.unwrap()
+    with_timeout(Participant::join(controller.address(), name)).await.unwrap()
 }
 
-async fn gone(controller: &Controller, name: &str) {
+async fn wait_for_disconnect(controller: &Controller, name: &str) {
     eventually("it is gone", LONG, || !controller.present().contains(name)).await;
 }
 
@@ -371,8 +383,8 @@ fn timed_out<T: std::fmt::Debug>(result: Result<T, BarrierError>) -> (String, St
     }
 }
 
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), what).await.expect("it happens in time")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), future).await.expect("it happens in time")
 }
 
 /// A timeout that tests expect to expire.

@@ -10,7 +10,7 @@ use tellwire::testkit::{Network, TestClock, eventually};
 use tokio::time::sleep;
 
 /// A period longer than the delay with which a node adopts a step of its wall clock.
-const WHILE: Duration = Duration::from_secs(90);
+const SETTLE_TIME: Duration = Duration::from_secs(90);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A clock fault, the affected nodes, and whether the clocks are corrected afterwards.
@@ -26,57 +26,57 @@ async fn what_is_removed_or_stopped_is_so_everywhere_although_clocks_were_wrong(
         (behind, &[0], false),
         (ahead, &[0, 1, 2], true),
     ];
-    for (fault, wrong, is_mended) in faults {
+    for (fault, skewed, is_corrected) in faults {
         let network = Network::builder(3).seed(7).seeds([0, 1]).start().await.unwrap();
         network.members().all_up(3).await;
         let clocks: Vec<_> = (0..3).map(|node| network.clock(node).unwrap()).collect();
-        let right = clocks[0].time();
-        wrong.iter().for_each(|node| fault(clocks[*node]));
-        sleep(WHILE).await;
-        if is_mended {
-            clocks.iter().for_each(|clock| clock.set(right + WHILE));
-            sleep(WHILE).await;
+        let correct_time = clocks[0].time();
+        skewed.iter().for_each(|node| fault(clocks[*node]));
+        sleep(SETTLE_TIME).await;
+        if is_corrected {
+            clocks.iter().for_each(|clock| clock.set(correct_time + SETTLE_TIME));
+            sleep(SETTLE_TIME).await;
         }
         let nodes = network.nodes();
-        for (at, node) in nodes.iter().enumerate().take(2) {
-            removals_arrive(&nodes, at, node).await;
+        for (index, node) in nodes.iter().enumerate().take(2) {
+            assert_removals_propagate(&nodes, index, node).await;
         }
     }
 }
 
 /// Checks that removals on `node` reach all nodes: a shared value is removed, a group member stops,
 /// and a singleton moves to another node.
-async fn removals_arrive(nodes: &[Node], at: usize, node: &Node) {
+async fn assert_removals_propagate(nodes: &[Node], index: usize, node: &Node) {
     let prices: Vec<State<u32>> = nodes.iter().map(|node| node.state("prices")).collect();
     let groups: Vec<_> = nodes.iter().map(|node| node.group("workers")).collect();
-    let key = format!("tea {at}");
-    prices[(at + 1) % 3].set(&key, &1).unwrap();
+    let key = format!("tea {index}");
+    prices[(index + 1) % 3].set(&key, &1).unwrap();
     let worker = node.spawn("/user/worker", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("workers").join("/user/worker").unwrap();
     eventually("all to know it", Duration::from_secs(20), || {
-        prices.iter().all(|it| it.get(&key) == Ok(Some(1)))
-            && groups.iter().all(|it| it.members().len() == 1)
+        prices.iter().all(|state| state.get(&key) == Ok(Some(1)))
+            && groups.iter().all(|group| group.members().len() == 1)
     })
     .await;
-    prices[at].remove(&key).unwrap();
+    prices[index].remove(&key).unwrap();
     worker.stop();
     eventually("all to know that it is gone", Duration::from_secs(20), || {
-        prices.iter().all(|it| it.get(&key) == Ok(None))
-            && groups.iter().all(|it| it.members().is_empty())
+        prices.iter().all(|state| state.get(&key) == Ok(None))
+            && groups.iter().all(|group| group.members().is_empty())
     })
     .await;
 
-    let name = format!("only {at}").replace(' ', "-");
+    let name = format!("only {index}").replace(' ', "-");
     let start = |node: &Node| {
         let run = |_| async |_: u32, _: &mut Context| {};
         node.singleton::<u32, _>(&name, run).start().unwrap()
     };
-    let here = start(node);
-    eventually("it to run", Duration::from_secs(20), || here.runs_here().is_some()).await;
-    let there = start(&nodes[(at + 1) % 3]);
+    let first = start(node);
+    eventually("it to run", Duration::from_secs(20), || first.runs_here().is_some()).await;
+    let second = start(&nodes[(index + 1) % 3]);
     sleep(Duration::from_secs(5)).await;
-    here.stop();
-    eventually("it to run elsewhere", Duration::from_secs(20), || there.runs_here().is_some())
+    first.stop();
+    eventually("it to run elsewhere", Duration::from_secs(20), || second.runs_here().is_some())
         .await;
 }
 
@@ -87,7 +87,7 @@ async fn each_node_of_a_network_has_a_clock_of_its_own_which_it_keeps() {
     assert_eq!(clock.time(), SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_225_600));
     clock.step_ahead(DAY);
     network.restart(0).await.unwrap();
-    let apart = clock.time().duration_since(network.clock(1).unwrap().time());
-    assert_eq!(apart.unwrap(), DAY);
+    let skew = clock.time().duration_since(network.clock(1).unwrap().time());
+    assert_eq!(skew.unwrap(), DAY);
     assert!(network.clock(2).is_err());
 }

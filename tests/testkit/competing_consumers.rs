@@ -19,16 +19,16 @@ const POISON: u64 = 3_000_000;
 
 /// The records that the workers have started to handle.
 #[derive(Clone, Default)]
-struct Tried(Arc<Mutex<Vec<u64>>>);
+struct Attempts(Arc<Mutex<Vec<u64>>>);
 
-impl Tried {
-    fn count(&self, is_meant: impl Fn(u64) -> bool) -> usize {
-        self.0.lock().unwrap().iter().filter(|it| is_meant(**it)).count()
+impl Attempts {
+    fn count(&self, predicate: impl Fn(u64) -> bool) -> usize {
+        self.0.lock().unwrap().iter().filter(|job| predicate(**job)).count()
     }
 }
 
-async fn work(tried: &mut Tried, job: u64, _: &mut Context) -> Result<(), &'static str> {
-    tried.0.lock().unwrap().push(job);
+async fn work(attempts: &mut Attempts, job: u64, _: &mut Context) -> Result<(), &'static str> {
+    attempts.0.lock().unwrap().push(job);
     assert!(job < POISON, "it is poison");
     if job >= BAD {
         return Err("it is a bad one");
@@ -39,11 +39,11 @@ async fn work(tried: &mut Tried, job: u64, _: &mut Context) -> Result<(), &'stat
     Ok(())
 }
 
-fn worker(node: &Node, path: &str) -> Tried {
-    let tried = Tried::default();
-    node.spawn_with(path, tried.clone(), work).unwrap();
+fn worker(node: &Node, path: &str) -> Attempts {
+    let attempts = Attempts::default();
+    node.spawn_with(path, attempts.clone(), work).unwrap();
     node.group("workers").join(path).unwrap();
-    tried
+    attempts
 }
 
 async fn start() -> (Network, Node, Journal<u64>) {
@@ -66,61 +66,61 @@ async fn append(jobs: &Journal<u64>, all: impl IntoIterator<Item = u64>) -> u64 
 async fn records_that_end_a_singleton_hold_up_neither_good_ones_nor_each_other() {
     let (_network, node, jobs) = start().await;
     node.cluster().join([node.address()]).await.unwrap();
-    let tried = Tried::default();
-    let of_runs = tried.clone();
-    let run = node.singleton_with("workers", move |node, run| {
-        node.spawn_with(run.path, of_runs.clone(), work)
+    let attempts = Attempts::default();
+    let singleton_attempts = attempts.clone();
+    let builder = node.singleton_with("workers", move |node, run| {
+        node.spawn_with(run.path, singleton_attempts.clone(), work)
     });
-    let _singleton = run.start().unwrap();
+    let _singleton = builder.start().unwrap();
     let follower = share(&node, &jobs);
     append(&jobs, (POISON..POISON + 12).chain(0..20)).await;
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(tried.count(|job| job < SLOW), 20);
+    assert_eq!(attempts.count(|job| job < SLOW), 20);
     for poison in POISON..POISON + 12 {
-        assert!(tried.count(|job| job == poison) > 1, "{poison}");
+        assert!(attempts.count(|job| job == poison) > 1, "{poison}");
     }
     for _ in 0..20 {
         sleep(Duration::from_millis(130)).await;
-        let trouble = follower.trouble().unwrap();
-        assert!(trouble.contains("panicked"), "{trouble}");
+        let error = follower.trouble().unwrap();
+        assert!(error.contains("panicked"), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_record_is_tried_again_while_many_untried_ones_wait() {
     let (_network, node, jobs) = start().await;
-    let tried = worker(&node, "/user/a");
+    let attempts = worker(&node, "/user/a");
     append(&jobs, (0..2_000).map(|job| if job % 2 == 0 { BAD + job } else { SLOW + job })).await;
     let _follower = share(&node, &jobs);
     sleep(Duration::from_secs(20)).await;
-    assert!(tried.count(|job| job == BAD + 2) > 3);
+    assert!(attempts.count(|job| job == BAD + 2) > 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_was_set_aside_is_tried_again_between_the_next_records() {
     let (_network, node, jobs) = start().await;
-    let tried = worker(&node, "/user/a");
+    let attempts = worker(&node, "/user/a");
     let follower = jobs.share(&node.group("workers")).tries(1).start().unwrap();
     assert!(follower.when_confirmed(append(&jobs, BAD..BAD + 100).await).await);
     assert!(follower.when_confirmed(append(&jobs, [0]).await).await);
     append(&jobs, SLOW..SLOW + 2).await;
     jobs.try_again(follower.name(), ..).await.unwrap();
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(tried.count(|job| job == SLOW + 1), 1);
-    assert_eq!(tried.count(|job| job >= BAD), 200);
+    assert_eq!(attempts.count(|job| job == SLOW + 1), 1);
+    assert_eq!(attempts.count(|job| job >= BAD), 200);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_member_rests_only_if_it_fails_with_all() {
     let (_network, node, jobs) = start().await;
-    let tried = worker(&node, "/user/a");
+    let attempts = worker(&node, "/user/a");
     let _follower = share(&node, &jobs);
     append(&jobs, (0..700).map(|job| if job % 7 == 0 { BAD + job } else { job })).await;
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(tried.count(|job| job < SLOW), 600);
+    assert_eq!(attempts.count(|job| job < SLOW), 600);
     append(&jobs, BAD + 1_000..BAD + 2_000).await;
     sleep(Duration::from_secs(2)).await;
-    assert!(tried.count(|job| job >= BAD + 1_000) < 30);
+    assert!(attempts.count(|job| job >= BAD + 1_000) < 30);
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,18 +136,18 @@ async fn a_member_that_has_become_slow_says_how_far_it_is_and_gives_the_rest_bac
     let second = worker(&node, "/user/b");
     assert!(follower.when_confirmed(last).await);
     assert!(second.count(|_| true) > 20);
-    let all = [first, second].map(|tried| tried.0.lock().unwrap().clone()).concat();
+    let all = [first, second].map(|attempts| attempts.0.lock().unwrap().clone()).concat();
     assert_eq!((all.len(), BTreeSet::from_iter(&all).len()), (700, 700));
 }
 
 #[tokio::test(start_paused = true)]
 async fn good_records_do_not_wait_behind_a_long_row_of_bad_ones() {
     let (_network, node, jobs) = start().await;
-    let tried = worker(&node, "/user/a");
+    let attempts = worker(&node, "/user/a");
     append(&jobs, (BAD..BAD + 300).chain(0..10)).await;
     let _follower = share(&node, &jobs);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(tried.count(|job| job < SLOW), 10);
+    assert_eq!(attempts.count(|job| job < SLOW), 10);
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,8 +184,8 @@ async fn of_records_that_fail_the_first_is_named() {
     append(&jobs, [0, BAD, 2, BAD + 1, BAD + 2]).await;
     for _ in 0..20 {
         sleep(Duration::from_millis(700)).await;
-        let trouble = follower.trouble().unwrap();
-        assert!(trouble.starts_with("record 2: it is a bad one"), "{trouble}");
+        let error = follower.trouble().unwrap();
+        assert!(error.starts_with("record 2: it is a bad one"), "{error}");
     }
 }
 
@@ -200,7 +200,7 @@ async fn a_group_that_gets_on_is_not_said_to_be_stuck_at_a_later_record() {
     node.group("workers").join("/user/sick").unwrap();
     while follower.confirmed() < 100 {
         let next = format!("record {}:", follower.confirmed() + 1);
-        assert!(follower.trouble().is_none_or(|it| it.starts_with(&next)), "{follower:?}");
+        assert!(follower.trouble().is_none_or(|error| error.starts_with(&next)), "{follower:?}");
         sleep(Duration::from_millis(130)).await;
     }
 }
@@ -218,22 +218,23 @@ async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed
     append(&jobs, (0..100).chain([SLOW]).chain(0..100)).await;
     let follower = share(&node, &jobs);
     sleep(Duration::from_secs(15)).await;
-    let trouble = follower.trouble().unwrap();
-    assert!(trouble.contains("10 s, and may hang with it, or with any of the"), "{trouble}");
+    let error = follower.trouble().unwrap();
+    assert!(error.contains("10 s, and may hang with it, or with any of the"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_a_member_has_failed_with_for_a_while_does_not_wait_for_a_slow_one() {
     let (_network, node, jobs) = start().await;
     let slow = async |_: u64, _: &mut Context| sleep(Duration::from_secs(30)).await;
-    let mended = Instant::now() + Duration::from_secs(5);
-    let away = async |mended: &mut Instant, _: u64, _: &mut Context| match Instant::now() < *mended
+    let recovers_at = Instant::now() + Duration::from_secs(5);
+    let flaky = async |recovers_at: &mut Instant, _: u64, _: &mut Context| match Instant::now()
+        < *recovers_at
     {
         true => Err("no database"),
         false => Ok(()),
     };
     node.spawn("/user/slow", slow).unwrap();
-    node.spawn_with("/user/away", mended, away).unwrap();
+    node.spawn_with("/user/away", recovers_at, flaky).unwrap();
     for member in ["/user/slow", "/user/away"] {
         node.group("workers").join(member).unwrap();
     }

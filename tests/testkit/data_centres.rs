@@ -10,7 +10,7 @@ use tellwire::testkit::Network;
 use tokio::time::sleep;
 
 /// Starts two data centres, and partitions them from each other.
-async fn parted(north: &[usize], south: &[usize]) -> Network {
+async fn start_partitioned(north: &[usize], south: &[usize]) -> Network {
     let (size, first_south) = (north.len() + south.len(), south[0]);
     let each = move |number, node: NodeBuilder| {
         #[cfg(feature = "admin")]
@@ -25,13 +25,13 @@ async fn parted(north: &[usize], south: &[usize]) -> Network {
 }
 
 fn incarnations(network: &Network) -> Vec<UniqueAddress> {
-    (0..network.size()).map(|it| network.node(it).unwrap().unique_address()).collect()
+    (0..network.size()).map(|node| network.node(node).unwrap().unique_address()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
     for restarted in [3..6, 0..3, 0..6] {
-        let network = parted(&[0, 1, 2], &[3, 4, 5]).await;
+        let network = start_partitioned(&[0, 1, 2], &[3, 4, 5]).await;
         for node in restarted.clone() {
             network.node(node).unwrap().shutdown(Duration::from_secs(30)).await;
             network.restart(node).await.unwrap();
@@ -43,7 +43,7 @@ async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
         sleep(Duration::from_secs(60)).await;
         for node in 0..6 {
             let members = network.node(node).unwrap().cluster().members();
-            let known = Vec::from_iter(members.iter().map(|it| it.node().clone()));
+            let known = Vec::from_iter(members.iter().map(|member| member.node().clone()));
             assert_eq!(known, all, "{node}, after {restarted:?}");
         }
     }
@@ -51,7 +51,7 @@ async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
 
 #[tokio::test(start_paused = true)]
 async fn a_data_centre_that_has_left_behind_a_cut_is_removed_when_it_says_so() {
-    let network = parted(&[0, 1], &[2, 3]).await;
+    let network = start_partitioned(&[0, 1], &[2, 3]).await;
     for node in [2, 3] {
         network.node(node).unwrap().cluster().leave().await.unwrap();
     }
@@ -67,14 +67,14 @@ async fn leave_during_partition_is_reported_by_both_sides() {
 
     use crate::diagnostics::{assert_mentions, expect_one, reported};
 
-    let network = parted(&[0, 1], &[2, 3]).await;
-    let [first, leaver] = [0, 2].map(|it| network.node(it).unwrap());
+    let network = start_partitioned(&[0, 1], &[2, 3]).await;
+    let [first, leaver] = [0, 2].map(|node| network.node(node).unwrap());
     let admin = |node: &tellwire::Node| tellwire::admin::Admin::new(node, &node.address()).unwrap();
-    let said = admin(&leaver).leave().await.unwrap();
-    assert!(!said.contains("heard"), "the other one there has: {said}");
+    let reply = admin(&leaver).leave().await.unwrap();
+    assert!(!reply.contains("heard"), "the other one there has: {reply}");
     let last = network.node(3).unwrap();
-    let said = admin(&last).leave().await.unwrap();
-    assert!(said.contains("no member that stays is known to have heard of it"), "{said}");
+    let reply = admin(&last).leave().await.unwrap();
+    assert!(reply.contains("no member that stays is known to have heard of it"), "{reply}");
     network.crash(2).await.unwrap();
     network.recover();
     sleep(Duration::from_secs(30)).await;

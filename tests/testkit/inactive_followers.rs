@@ -24,8 +24,8 @@ struct Shop {
 }
 
 impl Shop {
-    async fn after(first: u64) -> Self {
-        let network = Network::builder(1).seeds([0]).each(|_, it| it.admin(Peers::Any));
+    async fn after_first_order(first: u64) -> Self {
+        let network = Network::builder(1).seeds([0]).each(|_, builder| builder.admin(Peers::Any));
         let network = network.start().await.unwrap();
         network.members().all_up(1).await;
         let node = network.node(0).unwrap();
@@ -56,7 +56,7 @@ impl Shop {
 #[tokio::test(start_paused = true)]
 async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
     for is_forgotten in [false, true] {
-        let shop = Shop::after(1).await;
+        let shop = Shop::after_first_order(1).await;
         let mut total = shop.orders.fold(0_u64, |total, order| *total += order.message);
         assert_eq!(*total.state().await.unwrap(), 1);
         assert_eq!(shop.problems_after(60).await, [], "nothing waits");
@@ -78,10 +78,10 @@ async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
 
 #[tokio::test(start_paused = true)]
 async fn parked_records_of_inactive_follower_are_listed_and_retried() {
-    let shop = Shop::after(0).await;
+    let shop = Shop::after_first_order(0).await;
     let problems = shop.problems_after(1).await;
     assert_eq!(summary(&problems), [(Code::JournalRecordsParked, "orders")]);
-    let aside = shop.admin.set_aside().await.unwrap();
-    assert!(matches!(&aside[..], [it] if it.follower == shop.printer), "{aside:?}");
+    let parked = shop.admin.set_aside().await.unwrap();
+    assert!(matches!(&parked[..], [record] if record.follower == shop.printer), "{parked:?}");
     assert_eq!(shop.admin.try_again("orders", None).await.unwrap(), 1);
 }

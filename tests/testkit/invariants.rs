@@ -26,7 +26,7 @@ tellwire::remote_messages! {
 
 #[tokio::test(start_paused = true)]
 async fn all_invariants_hold_through_faults_and_every_tell_is_accounted_for() {
-    through_storms(async |network, _, seed, number| match (number, number + seed) {
+    run_with_faults(async |network, _, seed, number| match (number, number + seed) {
         (_, 5 | 25) => network.reset(0, 1).unwrap(),
         (_, 10) => network.cut(0, 2).unwrap(),
         (_, 20) => network.isolate(1).unwrap(),
@@ -38,7 +38,7 @@ async fn all_invariants_hold_through_faults_and_every_tell_is_accounted_for() {
 
 #[tokio::test(start_paused = true)]
 async fn they_hold_through_crashes_and_quarantine_too() {
-    through_storms(async |network, order, _, number| match number {
+    run_with_faults(async |network, order, _, number| match number {
         10 => network.crash(2).await.unwrap(),
         20 => listen(&network.restart(2).await.unwrap(), order),
         30 => {
@@ -52,8 +52,8 @@ async fn they_hold_through_crashes_and_quarantine_too() {
 
 #[tokio::test(start_paused = true)]
 async fn they_hold_when_somebody_comes_back_who_was_declared_dead() {
-    let starting = Network::builder(3).seeds([0, 1]).seed(1).latency(Duration::from_millis(2));
-    let network = starting.start().await.unwrap();
+    let builder = Network::builder(3).seeds([0, 1]).seed(1).latency(Duration::from_millis(2));
+    let network = builder.start().await.unwrap();
     network.members().all_up(3).await;
     network.node(1).unwrap().state::<u64>("prices").set("tea", &1).unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -71,10 +71,10 @@ async fn a_closure_sees_every_step_and_its_complaint_comes_with_seed_and_trace()
     let counted = Arc::clone(&steps);
     let network = Network::builder(2)
         .seed(9)
-        .invariant_that("nothing is delivered", move |look| {
-            let kind = usize::from(look.step() == Step::Fault);
+        .invariant_that("nothing is delivered", move |snapshot| {
+            let kind = usize::from(snapshot.step() == Step::Fault);
             counted[kind].fetch_add(1, Ordering::Relaxed);
-            let delivered: u64 = look.nodes().map(|(_, node)| node.stats().delivered).sum();
+            let delivered: u64 = snapshot.nodes().map(|(_, node)| node.stats().delivered).sum();
             if delivered > 0 { Err(format!("{delivered} are")) } else { Ok(()) }
         })
         .start()
@@ -88,31 +88,31 @@ async fn a_closure_sees_every_step_and_its_complaint_comes_with_seed_and_trace()
     tell(&network, 0, 1, 1);
     let node = network.node(1).unwrap();
     eventually("it is delivered", Duration::from_secs(5), || node.stats().delivered == 1).await;
-    let broken = network.verify().unwrap_err();
+    let violation = network.verify().unwrap_err();
     assert!(steps[0].load(Ordering::Relaxed) > 3, "a handshake and a tell");
-    assert_eq!((broken.seed, broken.invariant.as_str()), (9, "nothing is delivered"));
-    assert!(broken.trace.iter().any(|line| line.contains("0>1 #1 kind")), "{broken}");
-    assert!(broken.to_string().contains("seed 9") && broken.to_string().contains("1 are"));
-    assert_eq!(network.verify().unwrap_err(), broken, "the first one stays");
+    assert_eq!((violation.seed, violation.invariant.as_str()), (9, "nothing is delivered"));
+    assert!(violation.trace.iter().any(|line| line.contains("0>1 #1 kind")), "{violation}");
+    assert!(violation.to_string().contains("seed 9") && violation.to_string().contains("1 are"));
+    assert_eq!(network.verify().unwrap_err(), violation, "the first one stays");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_invariant_that_nobody_asked_for_fails_the_test() {
     let builder = || Network::builder(1).invariant_that("never", |_| Err("as ever".to_owned()));
-    let unasked = builder().start().await.unwrap();
-    let why = catch_unwind(AssertUnwindSafe(|| drop(unasked))).unwrap_err();
-    assert!(why.downcast::<String>().unwrap().contains("never does not hold: as ever"));
-    let asked = builder().start().await.unwrap();
-    assert!(asked.verify().is_err());
-    drop(asked);
-    let late = |look: &Look<'_>| match look.nodes().count() {
+    let unchecked = builder().start().await.unwrap();
+    let payload = catch_unwind(AssertUnwindSafe(|| drop(unchecked))).unwrap_err();
+    assert!(payload.downcast::<String>().unwrap().contains("never does not hold: as ever"));
+    let checked = builder().start().await.unwrap();
+    assert!(checked.verify().is_err());
+    drop(checked);
+    let late = |snapshot: &Look<'_>| match snapshot.nodes().count() {
         0 => Err("nobody is left".to_owned()),
         _ => Ok(()),
     };
-    let asked_before = Network::builder(1).invariant_that("late", late).start().await.unwrap();
-    assert_eq!(asked_before.verify(), Ok(()));
-    asked_before.crash(0).await.unwrap();
-    assert!(catch_unwind(AssertUnwindSafe(|| drop(asked_before))).is_err());
+    let checked_earlier = Network::builder(1).invariant_that("late", late).start().await.unwrap();
+    assert_eq!(checked_earlier.verify(), Ok(()));
+    checked_earlier.crash(0).await.unwrap();
+    assert!(catch_unwind(AssertUnwindSafe(|| drop(checked_earlier))).is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,8 +124,8 @@ async fn swapped_and_doubled_messages_are_out_of_order() {
         numbers.iter().for_each(|number| tell(&network, 0, 1, *number));
         let node = network.node(1).unwrap();
         eventually("all have come", Duration::from_secs(5), || node.stats().delivered == 3).await;
-        let broken = network.verify().unwrap_err();
-        assert!(broken.why.contains("/user/counter"), "{broken}");
+        let violation = network.verify().unwrap_err();
+        assert!(violation.why.contains("/user/counter"), "{violation}");
     }
 }
 
@@ -135,8 +135,8 @@ async fn a_tell_that_is_under_way_has_not_ended() {
     network.nodes().iter().for_each(|node| listen(node, &InOrder::new()));
     network.cut(0, 1).unwrap();
     tell(&network, 0, 1, 1);
-    let broken = network.settle(Duration::from_secs(1)).await.unwrap_err();
-    assert!(broken.why.contains("some have not ended: 1 sent, 0 delivered"), "{broken}");
+    let violation = network.settle(Duration::from_secs(1)).await.unwrap_err();
+    assert!(violation.why.contains("some have not ended: 1 sent, 0 delivered"), "{violation}");
     network.recover();
     network.settle(Duration::from_secs(10)).await.unwrap();
 }
@@ -156,18 +156,18 @@ async fn queues_fill_to_their_bound_and_no_further() {
     let node = network.node(0).unwrap();
     let path = format!("{}/user/counter", network.address(1).unwrap());
     let counter = node.resolve(path.as_str()).unwrap();
-    let told = (0..20_000).take_while(|n| counter.tell(&Count { from: 0, number: *n }).is_ok());
-    assert!((50..1_001).contains(&told.count()));
+    let accepted = (0..20_000).take_while(|n| counter.tell(&Count { from: 0, number: *n }).is_ok());
+    assert!((50..1_001).contains(&accepted.count()));
     assert_eq!(network.verify(), Ok(()));
     assert!(node.associations()[0].queued_bytes >= 2_048);
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_links_at_once_are_seen_while_both_nodes_dial() {
-    let impatient = OneLink { patience: Duration::ZERO };
+    let strict = OneLink { patience: Duration::ZERO };
     let network = Network::builder(2)
         .latency(Duration::from_millis(20))
-        .invariants(vec![Box::new(impatient)])
+        .invariants(vec![Box::new(strict)])
         .start()
         .await
         .unwrap();
@@ -175,20 +175,20 @@ async fn two_links_at_once_are_seen_while_both_nodes_dial() {
     tell(&network, 0, 1, 1);
     tell(&network, 1, 0, 1);
     eventually("both dials are seen", Duration::from_secs(5), || network.verify().is_err()).await;
-    let broken = network.verify().unwrap_err();
-    assert!(broken.why.contains("has the links"), "{broken}");
+    let violation = network.verify().unwrap_err();
+    assert!(violation.why.contains("has the links"), "{violation}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_invariant_that_meddles_neither_hangs_nor_recurses() {
     let (sender, handle) = tokio::sync::watch::channel(None::<Network>);
-    let meddler = invariants::that("meddles", move |_| {
+    let injector = invariants::that("meddles", move |_| {
         handle
             .borrow()
             .as_ref()
             .map_or(Ok(()), |network| network.cut(0, 1).map_err(|e| e.to_string()))
     });
-    let network = Network::builder(2).invariant(meddler).start().await.unwrap();
+    let network = Network::builder(2).invariant(injector).start().await.unwrap();
     sender.send_replace(Some(network.clone()));
     network.recover();
     assert!(network.trace().contains("cut 0>1"));
@@ -196,25 +196,29 @@ async fn an_invariant_that_meddles_neither_hangs_nor_recurses() {
 }
 
 /// Runs 60 rounds of tells between all nodes on an unreliable network, for each of several seeds.
-/// Calls `strike` after each round to inject a fault.
-async fn through_storms(strike: impl AsyncFn(&Network, &InOrder, u64, u64)) {
+/// Calls `inject_fault` after each round to inject a fault.
+async fn run_with_faults(inject_fault: impl AsyncFn(&Network, &InOrder, u64, u64)) {
     for seed in 0..8 {
         let order = InOrder::new();
-        let network =
-            stormy(seed).invariant(Accounted).invariant(order.clone()).start().await.unwrap();
+        let network = unreliable_network(seed)
+            .invariant(Accounted)
+            .invariant(order.clone())
+            .start()
+            .await
+            .unwrap();
         network.nodes().iter().for_each(|node| listen(node, &order));
         for number in 0..60 {
             tell_all(&network, number);
-            strike(&network, &order, seed, number).await;
+            inject_fault(&network, &order, seed, number).await;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        calm(&network);
+        clear_faults(&network);
         network.settle(Duration::from_secs(60)).await.unwrap();
     }
 }
 
 /// Returns the builder of a three-node network with latency, jitter and random link failures.
-fn stormy(seed: u64) -> NetworkBuilder {
+fn unreliable_network(seed: u64) -> NetworkBuilder {
     Network::builder(3)
         .seed(seed)
         .latency(Duration::from_millis(2))
@@ -223,7 +227,7 @@ fn stormy(seed: u64) -> NetworkBuilder {
 }
 
 /// Ends all faults.
-fn calm(network: &Network) {
+fn clear_faults(network: &Network) {
     network.recover();
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
         network.set_conditions(from, to, Conditions::default()).unwrap();
@@ -232,8 +236,8 @@ fn calm(network: &Network) {
 
 /// Registers a mailbox that accepts every `Count`, and reports each message to `order`.
 fn listen(node: &Node, order: &InOrder) {
-    let at = format!("/user/counter of {}", node.unique_address());
-    let mailbox = order.around(at, |_: Count| {}, |count: &Count| (count.from, count.number));
+    let label = format!("/user/counter of {}", node.unique_address());
+    let mailbox = order.around(label, |_: Count| {}, |count: &Count| (count.from, count.number));
     node.register("/user/counter", mailbox).unwrap();
 }
 

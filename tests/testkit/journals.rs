@@ -12,36 +12,39 @@ use tellwire::testkit::Network;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Creates the journal `orders` on `here`, with the printer on `there` as its follower.
-fn follow(here: &Node, there: &Node) -> (Journal<u64>, Follower) {
-    let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
-    let printer = here.resolve(format!("{}/user/printer", there.address())).unwrap();
+/// Creates the journal `orders` on `local`, with the printer on `remote` as its follower.
+fn follow(local: &Node, remote: &Node) -> (Journal<u64>, Follower) {
+    let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    let printer = local.resolve(format!("{}/user/printer", remote.address())).unwrap();
     let follower = orders.follow(&printer).start().unwrap();
     (orders, follower)
 }
 
-fn print(node: &Node) {
+fn spawn_printer(node: &Node) {
     node.spawn("/user/printer", async |_: u64, _: &mut Context| {}).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_whose_node_stands_still_is_named_before_the_link_is_given_up() {
     let network = Network::pair().await.unwrap();
-    let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
-    print(&there);
-    let (orders, follower) = follow(&here, &there);
+    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    spawn_printer(&remote);
+    let (orders, follower) = follow(&local, &remote);
     let first = orders.append(&1).await.unwrap();
     assert!(follower.when_confirmed(first).await);
     network.cut(0, 1).unwrap();
     orders.append(&2).await.unwrap();
-    let (began, mut said) = (Instant::now(), Vec::new());
-    while began.elapsed() < Duration::from_secs(60) {
-        said.extend(follower.trouble());
+    let (started_at, mut errors) = (Instant::now(), Vec::new());
+    while started_at.elapsed() < Duration::from_secs(60) {
+        errors.extend(follower.trouble());
         sleep(Duration::from_millis(50)).await;
     }
-    said.dedup();
-    assert_eq!(said[0], "record 2: nothing is heard of its node", "{said:?}");
-    assert!(!said.iter().any(|it| it.contains("ask")), "nobody has asked anything: {said:?}");
+    errors.dedup();
+    assert_eq!(errors[0], "record 2: nothing is heard of its node", "{errors:?}");
+    assert!(
+        !errors.iter().any(|error| error.contains("ask")),
+        "nobody has asked anything: {errors:?}"
+    );
     network.recover();
     assert!(follower.when_confirmed(2).await);
     assert_eq!(follower.trouble(), None);
@@ -53,8 +56,8 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
         // Use three nodes, so that the cluster survives the crash of a single node.
         let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;
-        let (here, (fatal, mut ends)) = (network.node(0).unwrap(), mpsc::unbounded_channel());
-        let work = |node: &Node| {
+        let (local, (fatal, mut crashes)) = (network.node(0).unwrap(), mpsc::unbounded_channel());
+        let spawn_printers = |node: &Node| {
             let work =
                 async |fatal: &mut mpsc::UnboundedSender<()>, order: u64, _: &mut Context| {
                     if order == 50 {
@@ -68,25 +71,25 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
                 node.group("printers").join(printer.path().clone()).unwrap();
             }
         };
-        work(&network.node(2).unwrap());
-        let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
+        spawn_printers(&network.node(2).unwrap());
+        let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
         orders.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
         let printer = format!("{}/user/printer", network.address(2).unwrap());
         let follow = match is_shared {
-            true => orders.share(&here.group("printers")),
-            false => orders.follow(&here.resolve(printer).unwrap()),
+            true => orders.share(&local.group("printers")),
+            false => orders.follow(&local.resolve(printer).unwrap()),
         };
         let follower = follow.tries(2).start().unwrap();
         // The last crash is caused by retrying the parked record.
         for crash in 1..=5 {
-            timeout(Duration::from_secs(600), ends.recv()).await.unwrap();
+            timeout(Duration::from_secs(600), crashes.recv()).await.unwrap();
             network.crash(2).await.unwrap();
-            work(&network.restart(2).await.unwrap());
+            spawn_printers(&network.restart(2).await.unwrap());
             if crash >= 4 {
                 sleep(Duration::from_secs(120)).await;
-                let aside = orders.set_aside().await.unwrap();
-                let aside: Vec<_> = aside.iter().map(|it| it.number).collect();
-                assert_eq!((follower.confirmed(), aside, ends.len()), (100, vec![50], 0));
+                let parked = orders.set_aside().await.unwrap();
+                let parked: Vec<_> = parked.iter().map(|record| record.number).collect();
+                assert_eq!((follower.confirmed(), parked, crashes.len()), (100, vec![50], 0));
                 orders.try_again(follower.name(), ..).await.unwrap();
             }
         }
@@ -96,10 +99,10 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
 #[tokio::test(start_paused = true)]
 async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_named() {
     let network = Network::pair().await.unwrap();
-    let (node, is_mended) = (network.node(0).unwrap(), Arc::new(AtomicBool::new(false)));
+    let (node, is_fixed) = (network.node(0).unwrap(), Arc::new(AtomicBool::new(false)));
     for worker in ["/user/a", "/user/b"] {
-        let work = async |is_mended: &mut Arc<AtomicBool>, order: u64, _: &mut Context| {
-            if order <= 6 && !is_mended.load(Ordering::SeqCst) {
+        let work = async |is_fixed: &mut Arc<AtomicBool>, order: u64, _: &mut Context| {
+            if order <= 6 && !is_fixed.load(Ordering::SeqCst) {
                 return Err("no paper");
             }
             if order == 1 {
@@ -107,21 +110,21 @@ async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_na
             }
             Ok(())
         };
-        let worker = node.spawn_with(worker, Arc::clone(&is_mended), work).unwrap();
+        let worker = node.spawn_with(worker, Arc::clone(&is_fixed), work).unwrap();
         node.group("printers").join(worker.path().clone()).unwrap();
     }
     let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
     orders.append_all(&[1, 2, 3, 4, 5, 6]).await.unwrap();
     let follower = orders.share(&node.group("printers")).tries(1).start().unwrap();
     assert!(follower.when_confirmed(6).await);
-    is_mended.store(true, Ordering::SeqCst);
+    is_fixed.store(true, Ordering::SeqCst);
     orders.try_again(follower.name(), ..).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     assert_eq!(orders.set_aside().await.unwrap().len(), 1);
     sleep(Duration::from_secs(330)).await;
     assert!(follower.when_confirmed(orders.append(&7).await.unwrap()).await);
-    let trouble = follower.trouble().unwrap_or_default();
-    assert!(trouble.starts_with("record 1: ") && trouble.contains("has had it"), "{trouble}");
+    let error = follower.trouble().unwrap_or_default();
+    assert!(error.starts_with("record 1: ") && error.contains("has had it"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,12 +132,12 @@ async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs()
     for is_shared in [true, false] {
         let network = Network::pair().await.unwrap();
         let node = network.node(0).unwrap();
-        let start = |is_mended: bool| {
-            let work = async |is_mended: &mut bool, _: u64, _: &mut Context| match is_mended {
+        let start = |is_fixed: bool| {
+            let work = async |is_fixed: &mut bool, _: u64, _: &mut Context| match is_fixed {
                 true => std::future::pending().await,
                 false => Err("no paper"),
             };
-            let printer = node.spawn_with("/user/printer", is_mended, work).unwrap();
+            let printer = node.spawn_with("/user/printer", is_fixed, work).unwrap();
             node.group("printers").join(printer.path().clone()).unwrap();
             printer
         };
@@ -153,8 +156,8 @@ async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs()
         start(true);
         sleep(Duration::from_secs(330)).await;
         for _ in 0..if is_shared { 1 } else { 20 } {
-            let trouble = follower.trouble().unwrap_or_default();
-            assert!(trouble.starts_with("record 1: "), "{is_shared}: {trouble}");
+            let error = follower.trouble().unwrap_or_default();
+            assert!(error.starts_with("record 1: "), "{is_shared}: {error}");
             orders.append(&2).await.unwrap();
             sleep(Duration::from_secs(60)).await;
         }
@@ -166,20 +169,20 @@ async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs()
 async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
     for seed in 1..=20 {
         let network = Network::builder(2).seed(seed).start().await.unwrap();
-        let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
-        print(&there);
-        let (orders, _follower) = follow(&here, &there);
+        let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+        spawn_printer(&remote);
+        let (orders, _follower) = follow(&local, &remote);
         for _ in 0..20 + seed {
             orders.append(&0).await.unwrap();
             sleep(Duration::from_millis(5)).await;
         }
         network.crash(0).await.unwrap();
-        let here = network.restart(0).await.unwrap();
-        let (orders, follower) = follow(&here, &there);
+        let local = network.restart(0).await.unwrap();
+        let (orders, follower) = follow(&local, &remote);
         let last = orders.append(&0).await.unwrap();
         let confirmed = timeout(Duration::from_secs(600), follower.when_confirmed(last)).await;
         assert_eq!(confirmed, Ok(true), "{:?}", follower.trouble());
-        assert_eq!(there.stats().dead_letters_total(), 0, "with seed {seed}");
+        assert_eq!(remote.stats().dead_letters_total(), 0, "with seed {seed}");
     }
 }
 
@@ -194,18 +197,18 @@ async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
     }
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
-    print(&there);
-    let printer = there.path("/user/printer").unwrap();
-    there.group("printers").join(printer.clone()).unwrap();
-    let refunds = here.journal::<Refund>("refunds", &Store::in_memory()).unwrap();
+    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    spawn_printer(&remote);
+    let printer = remote.path("/user/printer").unwrap();
+    remote.group("printers").join(printer.clone()).unwrap();
+    let refunds = local.journal::<Refund>("refunds", &Store::in_memory()).unwrap();
     refunds.append(&Refund).await.unwrap();
-    let ways =
-        [refunds.follow(&here.resolve(printer).unwrap()), refunds.share(&here.group("printers"))];
-    for follower in ways.map(|it| it.start().unwrap()) {
+    let builders =
+        [refunds.follow(&local.resolve(printer).unwrap()), refunds.share(&local.group("printers"))];
+    for follower in builders.map(|builder| builder.start().unwrap()) {
         sleep(Duration::from_secs(5)).await;
-        let why = follower.trouble().unwrap();
-        assert!(why.contains("or this version: `bincode:shop.v1.Refund`"), "{why}");
+        let error = follower.trouble().unwrap();
+        assert!(error.contains("or this version: `bincode:shop.v1.Refund`"), "{error}");
     }
 }
 
@@ -226,9 +229,9 @@ async fn all_members_that_hang_are_named() {
     orders.append_all(&[0; 100]).await.unwrap();
     let follower = orders.share(&node.group("printers")).start().unwrap();
     sleep(Duration::from_secs(65)).await;
-    let why = follower.trouble().unwrap();
-    let is_named = ["a", "b", "c", "sound"].map(|name| why.contains(&format!("/user/{name}")));
-    assert_eq!(is_named, [true, true, true, false], "{why}");
+    let error = follower.trouble().unwrap();
+    let is_named = ["a", "b", "c", "sound"].map(|name| error.contains(&format!("/user/{name}")));
+    assert_eq!(is_named, [true, true, true, false], "{error}");
 }
 
 #[cfg(feature = "admin")]
@@ -238,10 +241,10 @@ async fn member_that_rejects_all_records_is_reported_while_others_handle_them() 
 
     use crate::diagnostics::{assert_mentions, reported, summary};
 
-    let open = |_, builder: tellwire::NodeBuilder| builder.admin(tellwire::node::Peers::Any);
-    let network = Network::builder(1).seeds([0]).each(open).start().await.unwrap();
+    let with_admin = |_, builder: tellwire::NodeBuilder| builder.admin(tellwire::node::Peers::Any);
+    let network = Network::builder(1).seeds([0]).each(with_admin).start().await.unwrap();
     let node = network.node(0).unwrap();
-    print(&node);
+    spawn_printer(&node);
     node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     for member in ["/user/printer", "/user/reader"] {
         node.group("printers").join(member).unwrap();
@@ -262,12 +265,12 @@ async fn member_that_rejects_all_records_is_reported_while_others_handle_them() 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_yet_to_join_does_not_say_that_a_group_is_empty() {
     let network = Network::pair().await.unwrap();
-    let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
-    here.cluster().join([there.address()]).await.unwrap();
+    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    local.cluster().join([remote.address()]).await.unwrap();
     network.cut(0, 1).unwrap();
-    let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
     orders.append(&1).await.unwrap();
-    let follower = orders.share(&here.group("printers")).start().unwrap();
+    let follower = orders.share(&local.group("printers")).start().unwrap();
     sleep(Duration::from_secs(5)).await;
     assert!(follower.trouble().unwrap().contains("this node is in no cluster yet"));
     network.recover();

@@ -18,20 +18,20 @@ use tokio::time::{Instant, sleep};
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
 /// A cluster in which each member has its own connection to a shared lease backend.
-struct Leased {
+struct LeasedCluster {
     network: Network,
-    ways: Vec<Leases>,
+    connections: Vec<Leases>,
     /// The initial incarnations. A downed member rejoins as a new incarnation.
     members: Vec<UniqueAddress>,
 }
 
-impl Leased {
+impl LeasedCluster {
     async fn start(size: usize, seed: u64) -> Self {
         let leases = Leases::new();
-        let ways: Vec<_> = (0..size).map(|_| leases.another_way()).collect();
-        let of_nodes = ways.clone();
+        let connections: Vec<_> = (0..size).map(|_| leases.another_way()).collect();
+        let node_connections = connections.clone();
         let each = move |node: usize, builder: NodeBuilder| {
-            builder.preset(Preset::Lan).lease(of_nodes[node].clone())
+            builder.preset(Preset::Lan).lease(node_connections[node].clone())
         };
         let network = Network::builder(size).seed(seed).seeds([0]).each(each).start();
         let network = network.await.unwrap();
@@ -40,39 +40,43 @@ impl Leased {
         // Wait until every member knows that all members are `Up`. Otherwise the newest member does
         // not count in a downing decision.
         sleep(Duration::from_secs(5)).await;
-        Self { network, ways, members }
+        Self { network, connections, members }
     }
 
-    fn goes_on(&self, node: usize, members: usize) -> bool {
-        let node_now = self.network.node(node).unwrap();
-        let is_same = node_now.unique_address() == self.members[node];
-        is_same && node_now.cluster().members().len() == members
+    fn survives(&self, node: usize, members: usize) -> bool {
+        let current = self.network.node(node).unwrap();
+        let is_same = current.unique_address() == self.members[node];
+        is_same && current.cluster().members().len() == members
     }
 
-    fn has_ended(&self, node: usize) -> bool {
+    fn was_downed(&self, node: usize) -> bool {
         self.network.node(node).unwrap().unique_address() != self.members[node]
     }
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) -> Duration {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(600), "{what}");
+async fn until(description: &str, condition: impl Fn() -> bool) -> Duration {
+    let started_at = Instant::now();
+    while !condition() {
+        assert!(started_at.elapsed() < Duration::from_secs(600), "{description}");
         sleep(Duration::from_millis(20)).await;
     }
-    begun.elapsed()
+    started_at.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
 async fn of_two_halves_one_goes_on_and_the_other_one_ends() {
     for seed in 0..10 {
-        let cluster = Leased::start(4, seed).await;
+        let cluster = LeasedCluster::start(4, seed).await;
         cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
-        let stays = |side: [usize; 2]| side.iter().all(|node| cluster.goes_on(*node, 2));
-        let ends = |side: [usize; 2]| side.iter().all(|node| cluster.has_ended(*node));
+        let side_survives = |side: [usize; 2]| side.iter().all(|node| cluster.survives(*node, 2));
+        let side_is_downed = |side: [usize; 2]| side.iter().all(|node| cluster.was_downed(*node));
         let is_decided = || {
-            assert!(!(stays([0, 1]) && stays([2, 3])), "both go on with seed {seed}");
-            stays([0, 1]) && ends([2, 3]) || stays([2, 3]) && ends([0, 1])
+            assert!(
+                !(side_survives([0, 1]) && side_survives([2, 3])),
+                "both go on with seed {seed}"
+            );
+            side_survives([0, 1]) && side_is_downed([2, 3])
+                || side_survives([2, 3]) && side_is_downed([0, 1])
         };
         until("one half to go on", is_decided).await;
         cluster.network.recover();
@@ -82,35 +86,36 @@ async fn of_two_halves_one_goes_on_and_the_other_one_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_that_is_refused_later_ends_then() {
-    let cluster = Leased::start(4, 1).await;
+    let cluster = LeasedCluster::start(4, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
-    cluster.ways[..2].iter().for_each(|way| way.set_away(true));
-    until("the others to go on", || cluster.goes_on(2, 2) && cluster.goes_on(3, 2)).await;
+    cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
+    until("the others to go on", || cluster.survives(2, 2) && cluster.survives(3, 2)).await;
     sleep(Duration::from_secs(120)).await;
-    assert!(cluster.goes_on(0, 4), "it waits for an answer");
-    cluster.ways[..2].iter().for_each(|way| way.set_away(false));
-    until("it to end", || cluster.has_ended(0) && cluster.has_ended(1)).await;
+    assert!(cluster.survives(0, 4), "it waits for an answer");
+    cluster.connections[..2].iter().for_each(|connection| connection.set_away(false));
+    until("it to end", || cluster.was_downed(0) && cluster.was_downed(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_larger_side_needs_no_lease() {
-    let cluster = Leased::start(5, 1).await;
+    let cluster = LeasedCluster::start(5, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    cluster.ways[2..].iter().for_each(|way| way.set_away(true));
-    let is_decided =
-        || (2..5).all(|it| cluster.goes_on(it, 3)) && (0..2).all(|it| cluster.has_ended(it));
+    cluster.connections[2..].iter().for_each(|connection| connection.set_away(true));
+    let is_decided = || {
+        (2..5).all(|node| cluster.survives(node, 3)) && (0..2).all(|node| cluster.was_downed(node))
+    };
     until("the larger side to go on", is_decided).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn younger_of_two_survives_crash_of_older_once_the_lease_answers() {
-    for is_away in [false, true] {
-        let cluster = Leased::start(2, 1).await;
-        cluster.ways[1].set_away(is_away);
+    for is_unavailable in [false, true] {
+        let cluster = LeasedCluster::start(2, 1).await;
+        cluster.connections[1].set_away(is_unavailable);
         cluster.network.crash(0).await.unwrap();
-        if is_away {
+        if is_unavailable {
             sleep(Duration::from_secs(60)).await;
-            assert!(cluster.goes_on(1, 2), "nothing is decided");
+            assert!(cluster.survives(1, 2), "nothing is decided");
             let explanation = cluster.network.node(1).unwrap().cluster().explain().await.unwrap();
             let all = explanation.diagnostics();
             assert_mentions(
@@ -118,10 +123,10 @@ async fn younger_of_two_survives_crash_of_older_once_the_lease_answers() {
                 "of the test are away",
             );
             assert_eq!(explanation.downing, None, "nobody knows what will be decided");
-            cluster.ways[1].set_away(false);
+            cluster.connections[1].set_away(false);
         }
-        let took = until("it to go on", || cluster.goes_on(1, 1)).await;
-        assert!(!is_away || took < Duration::from_secs(5), "{took:?}");
+        let elapsed = until("it to go on", || cluster.survives(1, 1)).await;
+        assert!(!is_unavailable || elapsed < Duration::from_secs(5), "{elapsed:?}");
     }
 }
 
@@ -132,29 +137,30 @@ fn start_leased(node: &Node) -> Singleton {
 
 #[tokio::test(start_paused = true)]
 async fn a_leased_singleton_stops_when_its_lease_cannot_be_renewed_and_runs_elsewhere() {
-    let cluster = Leased::start(3, 1).await;
+    let cluster = LeasedCluster::start(3, 1).await;
     let singletons: Vec<_> = cluster.network.nodes().iter().map(start_leased).collect();
     let runs = |node: usize| singletons[node].runs_here();
     until("it to run", || (0..3).any(|node| runs(node).is_some())).await;
     let first = (0..3).find(|node| runs(*node).is_some()).unwrap();
-    let number = runs(first);
-    cluster.ways[first].set_away(true);
+    let token = runs(first);
+    cluster.connections[first].set_away(true);
     sleep(Duration::from_secs(4)).await;
-    cluster.ways[first].set_away(false);
+    cluster.connections[first].set_away(false);
     sleep(Duration::from_secs(20)).await;
-    assert_eq!(runs(first), number, "a short cut is none");
+    assert_eq!(runs(first), token, "a short cut is none");
 
-    cluster.ways[first].set_away(true);
-    let stopped = until("it to stop", || runs(first).is_none()).await;
-    assert!((5..=11).contains(&stopped.as_secs()), "{stopped:?}");
+    cluster.connections[first].set_away(true);
+    let stop_delay = until("it to stop", || runs(first).is_none()).await;
+    assert!((5..=11).contains(&stop_delay.as_secs()), "{stop_delay:?}");
     assert!((0..3).all(|node| runs(node).is_none()));
-    let begun = until("it to run elsewhere", || (0..3).any(|node| runs(node).is_some())).await;
-    assert!(stopped + begun < Duration::from_secs(18), "{begun:?}");
+    let start_delay =
+        until("it to run elsewhere", || (0..3).any(|node| runs(node).is_some())).await;
+    assert!(stop_delay + start_delay < Duration::from_secs(18), "{start_delay:?}");
     let next = (0..3).find_map(runs);
-    assert!(next > number && runs(first).is_none());
+    assert!(next > token && runs(first).is_none());
     sleep(Duration::from_secs(60)).await;
     assert_eq!((0..3).find_map(runs), next, "who cannot ask takes it from nobody");
-    cluster.ways[first].set_away(false);
+    cluster.connections[first].set_away(false);
     until("it to be back with the oldest", || runs(first) > next).await;
 }
 
@@ -167,23 +173,24 @@ async fn two_clusters_with_the_same_leases_have_one_leased_singleton() {
         for name in leases.names().iter().filter(|name| name.starts_with("cluster/")) {
             leases.give_back(name, &leases.holder(name).unwrap()).await.unwrap();
         }
-        let way = leases.clone();
-        let each = move |_, builder: NodeBuilder| builder.preset(Preset::Lan).lease(way.clone());
+        let connection = leases.clone();
+        let each =
+            move |_, builder: NodeBuilder| builder.preset(Preset::Lan).lease(connection.clone());
         let network = Network::builder(1).seeds([0]).each(each).start().await.unwrap();
         network.members().all_up(1).await;
         singletons.push(start_leased(&network.node(0).unwrap()));
         nodes.push(network);
     }
-    let running = || singletons.iter().filter(|it| it.runs_here().is_some()).count();
+    let running = || singletons.iter().filter(|singleton| singleton.runs_here().is_some()).count();
     until("it to run", || running() == 1).await;
     for _ in 0..600 {
         sleep(Duration::from_millis(100)).await;
         assert_eq!(running(), 1);
     }
-    let first = singletons.iter().position(|it| it.runs_here().is_some()).unwrap();
-    let number = singletons[first].runs_here();
+    let first = singletons.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
+    let token = singletons[first].runs_here();
     singletons[first].stop();
-    until("the other one to run", || singletons[1 - first].runs_here() > number).await;
+    until("the other one to run", || singletons[1 - first].runs_here() > token).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,17 +218,17 @@ async fn only_one_of_two_partitioned_first_seeds_forms_a_cluster() {
     }
 }
 
-async fn problems(cluster: &Leased, node: usize) -> Vec<Diagnostic> {
+async fn problems(cluster: &LeasedCluster, node: usize) -> Vec<Diagnostic> {
     explained(&cluster.network.node(node).unwrap()).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn any_member_renews_the_cluster_lease_and_reports_failure() {
-    let (cluster, long) = (Leased::start(4, 1).await, Duration::from_secs(60));
+    let (cluster, long) = (LeasedCluster::start(4, 1).await, Duration::from_secs(60));
     cluster.network.isolate(0).unwrap();
     let first = cluster.network.restart(0).await.unwrap();
     sleep(long).await;
-    cluster.ways[1..3].iter().for_each(|way| way.set_away(true));
+    cluster.connections[1..3].iter().for_each(|connection| connection.set_away(true));
     sleep(long).await;
     assert_eq!(first.cluster().members(), []);
     for node in 1..4 {
@@ -230,9 +237,9 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
     }
     // A cluster in which no member reaches the backend is indistinguishable from a cluster that has
     // stopped.
-    cluster.ways[3].set_away(true);
+    cluster.connections[3].set_away(true);
     sleep(long).await;
-    cluster.ways.iter().for_each(|way| way.set_away(false));
+    cluster.connections.iter().for_each(|connection| connection.set_away(false));
     sleep(long).await;
     let all = problems(&cluster, 1).await;
     assert!(has(&all, Code::ClusterLeaseConflict), "{all:#?}");
@@ -244,50 +251,51 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
 
 /// A lease backend that grants every request, or fails with the configured error message.
 #[derive(Debug, Clone, Default)]
-struct Failing(Arc<Mutex<Option<&'static str>>>);
+struct FailingLease(Arc<Mutex<Option<&'static str>>>);
 
 #[async_trait::async_trait]
-impl Lease for Failing {
+impl Lease for FailingLease {
     async fn take(&self, name: &str, holder: &str, _: Duration) -> Result<Taken, LeaseError> {
         self.give_back(name, holder).await.map(|()| Taken::Yours { number: 1 })
     }
 
     async fn give_back(&self, _: &str, _: &str) -> Result<(), LeaseError> {
-        self.0.lock().unwrap().map_or(Ok(()), |why| Err(LeaseError::new(why)))
+        self.0.lock().unwrap().map_or(Ok(()), |message| Err(LeaseError::new(message)))
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn leased_singleton_reports_the_latest_lease_error() {
-    let engine = Failing::default();
-    let way = engine.clone();
-    let network = Network::builder(1).seeds([0]).each(move |_, node| node.lease(way.clone()));
+    let backend = FailingLease::default();
+    let connection = backend.clone();
+    let network =
+        Network::builder(1).seeds([0]).each(move |_, node| node.lease(connection.clone()));
     let network = network.start().await.unwrap();
     let node = network.node(0).unwrap();
     let singleton = start_leased(&node);
     until("it to run", || singleton.runs_here().is_some()).await;
-    for why in ["nobody listens", "wrong password"] {
-        *engine.0.lock().unwrap() = Some(why);
+    for message in ["nobody listens", "wrong password"] {
+        *backend.0.lock().unwrap() = Some(message);
         sleep(Duration::from_secs(30)).await;
         assert_mentions(
             expect_one(&explained(&node).await, Code::SingletonLeaseFailed, "only"),
-            why,
+            message,
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
-    let cluster = Leased::start(2, 1).await;
+    let cluster = LeasedCluster::start(2, 1).await;
     let _singletons = Vec::from_iter(cluster.network.nodes().iter().map(start_leased));
-    cluster.ways.iter().for_each(|way| way.set_away(true));
+    cluster.connections.iter().for_each(|connection| connection.set_away(true));
     let long = Duration::from_secs(60);
     sleep(long).await;
     expect_one(&problems(&cluster, 1).await, Code::SingletonLeaseFailed, "only");
-    cluster.ways[0].set_away(false);
-    cluster.ways[0].take("run/Test/only", "somebody", 10 * long).await.unwrap();
+    cluster.connections[0].set_away(false);
+    cluster.connections[0].take("run/Test/only", "somebody", 10 * long).await.unwrap();
     sleep(long).await;
-    cluster.ways[1].set_away(false);
+    cluster.connections[1].set_away(false);
     sleep(long).await;
     let all = problems(&cluster, 1).await;
     assert!(all.iter().any(|problem| problem.subject.name == "only"), "{all:#?}");
@@ -301,28 +309,29 @@ async fn wrong_use_is_told_at_the_start() {
     let echo = |_| async |_: u32, _: &mut Context| {};
     let refused = node.singleton::<u32, _>("only", echo).leased().start().unwrap_err();
     assert_eq!(refused, SingletonError::NoLease { name: "only".to_owned() });
-    let away = Leases::new();
-    away.set_away(true);
-    let refused = Node::builder("Test").listen("tcp://127.0.0.1:0").lease(away).start().await;
+    let unavailable = Leases::new();
+    unavailable.set_away(true);
+    let refused =
+        Node::builder("Test").listen("tcp://127.0.0.1:0").lease(unavailable).start().await;
     assert!(refused.unwrap_err().to_string().contains("the leases of the test are away"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn numbers_of_leases_grow_from_holder_to_holder() {
-    let (leases, time, mut last) = (Leases::new(), Duration::from_secs(1), 0);
+    let (leases, ttl, mut last) = (Leases::new(), Duration::from_secs(1), 0);
     for holder in ["ada", "bob", "ada"] {
-        let taken = leases.take("it", holder, time).await.unwrap();
+        let taken = leases.take("it", holder, ttl).await.unwrap();
         let Taken::Yours { number } = taken else { panic!("{taken:?}") };
         assert!(number > last);
         last = number;
-        sleep(time).await;
+        sleep(ttl).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more() {
     for is_dead in [false, true] {
-        let cluster = Leased::start(3, 1).await;
+        let cluster = LeasedCluster::start(3, 1).await;
         cluster.network.isolate(2).unwrap();
         sleep(Duration::from_secs(60)).await;
         for node in (0..2).filter(|_| is_dead) {
@@ -331,7 +340,7 @@ async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more
         let node = cluster.network.node(2).unwrap();
         node.cluster().join([node.address()]).await.unwrap();
         sleep(Duration::from_secs(60)).await;
-        cluster.ways[..2].iter().for_each(|way| way.set_away(true));
+        cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
         sleep(Duration::from_secs(60)).await;
         assert_eq!(node.cluster().members().len(), usize::from(is_dead));
     }
@@ -353,7 +362,7 @@ async fn an_order_that_has_ended_makes_no_first_seed_of_a_node_whose_seeds_file_
 
 #[tokio::test(start_paused = true)]
 async fn an_order_that_is_repeated_has_its_own_time() {
-    let cluster = Leased::start(3, 1).await;
+    let cluster = LeasedCluster::start(3, 1).await;
     cluster.network.isolate(2).unwrap();
     sleep(Duration::from_secs(60)).await;
     let node = cluster.network.node(2).unwrap();

@@ -36,16 +36,16 @@ async fn cluster(size: usize, when_downed: WhenDowned) -> Network {
 }
 
 /// Isolates the last node, and waits until the first node sees the last node as unreachable.
-async fn lose_the_last(network: &Network) {
+async fn isolate_last_node(network: &Network) {
     let last = network.size() - 1;
     let (first, lost) = (network.node(0).unwrap(), network.node(last).unwrap().unique_address());
     network.isolate(last).unwrap();
     until(|| first.cluster().state().unreachable().contains(&lost)).await;
 }
 
-async fn until(mut is_so: impl FnMut() -> bool) {
+async fn until(mut condition: impl FnMut() -> bool) {
     let polling = async {
-        while !is_so() {
+        while !condition() {
             sleep(Duration::from_millis(10)).await;
         }
     };
@@ -54,7 +54,7 @@ async fn until(mut is_so: impl FnMut() -> bool) {
 
 /// Asserts that `node` has stopped with `cause`, and has not rejoined after far longer than a
 /// rejoin takes.
-async fn stays_out(node: &Node, cause: StopCause) {
+async fn assert_stays_out(node: &Node, cause: StopCause) {
     let before = node.unique_address();
     assert_eq!(node.cluster().when_up().await, Err(UpError::Ended(cause)));
     sleep(Duration::from_secs(60)).await;
@@ -66,7 +66,7 @@ async fn who_is_declared_dead_while_it_leaves_stays_out() {
     let network = cluster(4, WhenDowned::Rejoin).await;
     let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
     // No member can finish leaving while another member is unreachable.
-    lose_the_last(&network).await;
+    isolate_last_node(&network).await;
     let leaving = tokio::spawn({
         let cluster = bob.cluster();
         async move { cluster.leave().await }
@@ -78,7 +78,7 @@ async fn who_is_declared_dead_while_it_leaves_stays_out() {
     until(|| is_leaving(&ada)).await;
     ada.cluster().down(&bob.address()).await.unwrap();
     assert_eq!(leaving.await.unwrap(), Ok(StopCause::Downed));
-    stays_out(&bob, StopCause::Downed).await;
+    assert_stays_out(&bob, StopCause::Downed).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,7 +88,7 @@ async fn who_is_asked_to_leave_after_its_membership_has_ended_stays_out() {
     ada.cluster().down(&bob.address()).await.unwrap();
     assert_eq!(bob.cluster().when_stopped().await, Ok(StopCause::Downed));
     assert_eq!(bob.cluster().leave().await, Ok(StopCause::Downed));
-    stays_out(&bob, StopCause::Downed).await;
+    assert_stays_out(&bob, StopCause::Downed).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +113,7 @@ async fn who_was_cut_off_does_not_say_that_it_has_left() {
     for when_downed in [WhenDowned::GoOn, WhenDowned::Rejoin] {
         let network = cluster(3, when_downed).await;
         let cleo = network.node(2).unwrap();
-        lose_the_last(&network).await;
+        isolate_last_node(&network).await;
         assert_eq!(cleo.cluster().when_stopped().await, Ok(StopCause::Downed));
         let report = cleo.shutdown(Duration::from_secs(30)).await;
         assert!(!report.has_left && !report.is_whole(), "{when_downed:?}: {report:?}");
@@ -127,7 +127,7 @@ async fn who_looks_for_a_cluster_after_it_was_declared_dead_has_nothing_to_leave
     let network = cluster(3, WhenDowned::Rejoin).await;
     let cleo = network.node(2).unwrap();
     let before = cleo.unique_address();
-    lose_the_last(&network).await;
+    isolate_last_node(&network).await;
     until(|| cleo.unique_address() != before && cleo.cluster().phase() == Phase::Joining).await;
     let report = cleo.shutdown(Duration::from_secs(30)).await;
     assert!(report.is_whole(), "{report}");
@@ -141,10 +141,10 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
         let slow = async |_: u32, _: &mut Context| sleep(Duration::from_millis(100)).await;
         let slow = bob.spawn("/user/slow", slow).unwrap();
         let slow = ada.resolve(slow.path().clone()).unwrap();
-        lose_the_last(&network).await;
+        isolate_last_node(&network).await;
         // Keep a constant backlog of twenty messages.
         (0..20_u32).for_each(|number| slow.tell(&number).unwrap());
-        let telling = tokio::spawn({
+        let sender = tokio::spawn({
             let (ada, bob) = (ada.clone(), bob.unique_address());
             async move {
                 while ada.stats().refused_by_peers.is_empty() {
@@ -157,7 +157,7 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
         let report = bob.shutdown(Duration::from_secs(deadline)).await;
         assert_eq!((report.unhandled, report.has_left), (0, has_left), "{report:?}");
         // The node refuses no message before the other members know that it is leaving.
-        assert_eq!(telling.await.unwrap(), Some(MemberStatus::Leaving));
+        assert_eq!(sender.await.unwrap(), Some(MemberStatus::Leaving));
     }
 }
 
@@ -169,42 +169,43 @@ async fn who_was_removed_hears_that_from_a_member_that_has_come_since() {
     let undecided = move |_, builder: NodeBuilder| builder.cluster_settings(settings.clone());
     let network = Network::builder(3).seeds([0, 1]).each(undecided).start().await.unwrap();
     network.members().all_up(3).await;
-    let (first, sleeper) = (network.node(0).unwrap(), network.node(2).unwrap());
-    let slept = sleeper.unique_address();
-    lose_the_last(&network).await;
-    first.cluster().down(&sleeper.address()).await.unwrap();
+    let (first, paused) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let old_incarnation = paused.unique_address();
+    isolate_last_node(&network).await;
+    first.cluster().down(&paused.address()).await.unwrap();
     until(|| first.cluster().members().len() == 2).await;
     network.node(1).unwrap().shutdown(Duration::from_secs(30)).await;
     let newcomer = network.restart(1).await.unwrap();
-    let came = newcomer.cluster().when_up().await.unwrap();
+    let joined = newcomer.cluster().when_up().await.unwrap();
     first.shutdown(Duration::from_secs(30)).await;
     network.recover();
-    until(|| sleeper.unique_address() != slept && newcomer.cluster().members().len() == 2).await;
-    assert_eq!(&newcomer.unique_address(), came.node());
+    until(|| paused.unique_address() != old_incarnation && newcomer.cluster().members().len() == 2)
+        .await;
+    assert_eq!(&newcomer.unique_address(), joined.node());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_leaves_as_others_are_declared_dead_does_not_remember_these() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("members");
-    let of_node = file.clone();
-    let remembers = move |node, builder: NodeBuilder| match node {
-        1 => builder.preset(Preset::Local).members_file(&of_node),
+    let node_file = file.clone();
+    let configure = move |node, builder: NodeBuilder| match node {
+        1 => builder.preset(Preset::Local).members_file(&node_file),
         _ => builder.preset(Preset::Local),
     };
-    let network = Network::builder(3).seeds([0]).each(remembers).start().await.unwrap();
+    let network = Network::builder(3).seeds([0]).each(configure).start().await.unwrap();
     network.members().all_up(3).await;
-    let remembered = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
-    until(|| remembered() == 1 + 3).await;
-    lose_the_last(&network).await;
+    let line_count = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
+    until(|| line_count() == 1 + 3).await;
+    isolate_last_node(&network).await;
     assert_eq!(network.node(1).unwrap().cluster().leave().await, Ok(StopCause::Left));
-    until(|| remembered() == 1 + 2).await;
+    until(|| line_count() == 1 + 2).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejoining_node_names_linked_member_that_does_not_answer() {
     let network = cluster(3, WhenDowned::Rejoin).await;
-    let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
+    let [ada, bob] = [0, 1].map(|node| network.node(node).unwrap());
     network.split(&[&[0], &[1], &[2]]).unwrap();
     assert_eq!(ada.cluster().leave().await, Ok(StopCause::Downed));
     network.recover();
@@ -252,12 +253,12 @@ async fn downed_members_that_then_leave_share_one_line() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     let first = network.node(0).unwrap();
     // Node 3 is told to leave before rejoining as a new incarnation, and node 4 afterwards.
-    for (node, begins_anew) in [(3, false), (4, true)] {
+    for (node, rejoins) in [(3, false), (4, true)] {
         let node = network.node(node).unwrap();
-        let (cluster, was) = (node.cluster(), node.unique_address());
+        let (cluster, before) = (node.cluster(), node.unique_address());
         first.cluster().down(&node.address()).await.unwrap();
         cluster.when_stopped().await.unwrap();
-        until(|| !begins_anew || node.unique_address() != was).await;
+        until(|| !rejoins || node.unique_address() != before).await;
         cluster.leave().await.unwrap();
     }
     sleep(Duration::from_secs(60)).await;
@@ -272,19 +273,19 @@ async fn downed_members_that_then_leave_share_one_line() {
 #[tokio::test(start_paused = true)]
 async fn rejoined_node_reports_only_members_that_the_cluster_downed() {
     let network = cluster(6, WhenDowned::Rejoin).await;
-    let (away, left) = (network.node(4).unwrap(), network.node(1).unwrap());
+    let (isolated, left) = (network.node(4).unwrap(), network.node(1).unwrap());
     network.crash(5).await.unwrap();
-    until(|| away.cluster().members().len() == 5).await;
+    until(|| isolated.cluster().members().len() == 5).await;
     network.isolate(4).unwrap();
     sleep(Duration::from_secs(6)).await;
-    away.cluster().down(&left.address()).await.unwrap();
+    isolated.cluster().down(&left.address()).await.unwrap();
     until(|| left.cluster().members().len() == 4).await;
     assert!(left.shutdown(Duration::from_secs(60)).await.has_left);
     until(|| network.node(0).unwrap().cluster().members().len() == 3).await;
     network.recover();
     sleep(Duration::from_secs(60)).await;
     let crashed = network.address(5).unwrap();
-    assert_eq!(summary(&reported(&away).await), [(Code::MemberDowned, crashed.as_str())]);
+    assert_eq!(summary(&reported(&isolated).await), [(Code::MemberDowned, crashed.as_str())]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -305,16 +306,19 @@ async fn cut_between_two_members_is_one_diagnostic_that_names_both() {
 #[tokio::test(start_paused = true)]
 async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
     let network = cluster(5, WhenDowned::Rejoin).await;
-    lose_the_last(&network).await;
+    isolate_last_node(&network).await;
     network.crash(3).await.unwrap();
     network.restart(3).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     let restarted = network.address(3).unwrap();
-    let of_member = reported(&network.node(0).unwrap()).await;
-    let downed = expect_one(&of_member, Code::MemberDowned, restarted.as_str());
+    let member_view = reported(&network.node(0).unwrap()).await;
+    let downed = expect_one(&member_view, Code::MemberDowned, restarted.as_str());
     assert_mentions(downed, "(the process runs");
-    let own = reported(&network.node(3).unwrap()).await;
-    assert_mentions(expect_one(&own, Code::NodeNotJoined, restarted.as_str()), "first remove");
+    let restarted_view = reported(&network.node(3).unwrap()).await;
+    assert_mentions(
+        expect_one(&restarted_view, Code::NodeNotJoined, restarted.as_str()),
+        "first remove",
+    );
 }
 
 /// The other cluster's greeting is addressed to the node's former incarnation, and the new
@@ -322,9 +326,9 @@ async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
 #[tokio::test(start_paused = true)]
 async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once() {
     let network = Network::builder(3).start().await.unwrap();
-    let (hub, at) = (network.node(0).unwrap(), network.address(0).unwrap());
+    let (hub, hub_address) = (network.node(0).unwrap(), network.address(0).unwrap());
     for node in [0, 1] {
-        network.node(node).unwrap().cluster().join([&at]).await.unwrap();
+        network.node(node).unwrap().cluster().join([&hub_address]).await.unwrap();
     }
     hub.spawn("/user/ear", async |_: u64, _: &mut Context| {}).unwrap();
     for _ in 0..3 {
@@ -337,7 +341,7 @@ async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once
         site.cluster().join([site.address()]).await.unwrap();
         site.resolve(hub.path("/user/ear").unwrap()).unwrap().tell(&2_u64).unwrap();
         sleep(Duration::from_secs(120)).await;
-        assert_eq!([&hub, &site].map(|it| it.cluster().members().len()), [2, 1]);
+        assert_eq!([&hub, &site].map(|node| node.cluster().members().len()), [2, 1]);
         network.crash(2).await.unwrap();
         sleep(Duration::from_secs(120)).await;
         network.restart(2).await.unwrap();
@@ -348,12 +352,13 @@ async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once
 #[tokio::test(start_paused = true)]
 async fn member_downed_while_leaving_is_not_reported() {
     let network = cluster(5, WhenDowned::Rejoin).await;
-    let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
+    let [ada, bob] = [0, 1].map(|node| network.node(node).unwrap());
     // No member can finish leaving while another member is unreachable.
-    lose_the_last(&network).await;
+    isolate_last_node(&network).await;
     let (cluster, address) = (bob.cluster(), bob.address());
     tokio::spawn(async move { cluster.leave().await });
-    until(|| ada.cluster().members().iter().any(|it| it.status() == MemberStatus::Leaving)).await;
+    until(|| ada.cluster().members().iter().any(|member| member.status() == MemberStatus::Leaving))
+        .await;
     for dead in [&address, &network.address(4).unwrap()] {
         ada.cluster().down(dead).await.unwrap();
     }
@@ -368,13 +373,15 @@ async fn who_is_about_to_come_back_by_itself_is_not_said_to_need_a_restart() {
     let (first, last) = (network.node(0).unwrap(), network.node(2).unwrap());
     let before = last.unique_address();
     first.cluster().down(&last.address()).await.unwrap();
-    let mut answers = Vec::new();
+    let mut errors = Vec::new();
     while last.unique_address() == before {
-        answers.push(last.cluster().join([first.address()]).await.err().map(|it| it.to_string()));
+        errors.push(
+            last.cluster().join([first.address()]).await.err().map(|error| error.to_string()),
+        );
         sleep(Duration::from_millis(10)).await;
     }
-    let says = |words| answers.iter().flatten().any(|it| it.contains(words));
-    assert!(says("begins anew by itself") && !says("restart"), "{answers:?}");
+    let mentions = |needle| errors.iter().flatten().any(|error| error.contains(needle));
+    assert!(mentions("begins anew by itself") && !mentions("restart"), "{errors:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -404,7 +411,7 @@ async fn a_newcomer_that_leaves_while_some_have_not_heard_of_it_holds_nobody_up(
     network.recover();
     for node in 0..4 {
         let cluster = network.node(node).unwrap().cluster();
-        let is_up = |it: &tellwire::membership::Member| it.status() == MemberStatus::Up;
+        let is_up = |member: &tellwire::membership::Member| member.status() == MemberStatus::Up;
         until(|| cluster.members().len() == 4 && cluster.members().iter().all(is_up)).await;
     }
 }
@@ -422,17 +429,19 @@ async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone()
         };
         let _tills: Vec<_> = nodes.iter().map(start).collect();
         until(|| nodes.iter().all(|node| node.group("till").members().len() == 1)).await;
-        let stay: Vec<_> = (0..3).filter(|it| *it != lost).map(|it| &nodes[it]).collect();
+        let survivors: Vec<_> =
+            (0..3).filter(|index| *index != lost).map(|index| &nodes[index]).collect();
         #[cfg(feature = "admin")]
-        for node in &stay {
+        for node in &survivors {
             let admin = tellwire::admin::Admin::new(&nodes[lost], &node.address()).unwrap();
             admin.ping().await.unwrap();
         }
         network.isolate(lost).unwrap();
         let deadline = Duration::from_secs(30);
-        let reports = tokio::join!(stay[0].shutdown(deadline), stay[1].shutdown(deadline));
+        let reports =
+            tokio::join!(survivors[0].shutdown(deadline), survivors[1].shutdown(deadline));
         assert_eq!((reports.0.unflushed, reports.1.unflushed), (0, 0), "{lost}");
-        assert!(stay.iter().all(|node| node.stats().dead_letters.is_empty()), "{lost}");
+        assert!(survivors.iter().all(|node| node.stats().dead_letters.is_empty()), "{lost}");
     }
 }
 
@@ -444,13 +453,13 @@ async fn of_two_that_do_not_reach_each_other_the_one_goes_that_leaves_anyway() {
         let before = nodes[1].unique_address();
         network.cut(0, 1).unwrap();
         sleep(Duration::from_secs(after)).await;
-        let ends = Vec::from_iter(leavers.iter().map(|leaver| {
+        let shutdowns = Vec::from_iter(leavers.iter().map(|leaver| {
             let node = nodes[*leaver].clone();
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await })
         }));
-        for end in ends {
+        for shutdown in shutdowns {
             // Node 0 can learn of its removal only from node 2.
-            assert!(end.await.unwrap().has_left || leavers.contains(&2));
+            assert!(shutdown.await.unwrap().has_left || leavers.contains(&2));
         }
         assert_eq!(
             (nodes[1].cluster().phase(), nodes[1].unique_address()),
@@ -468,8 +477,8 @@ async fn who_reaches_no_member_does_not_say_that_it_misses_only_some() {
     network.restart(2).await.unwrap();
     for _ in 0..40 {
         sleep(Duration::from_secs(1)).await;
-        let said = last.explain().await.unwrap().to_string();
-        assert!(!said.contains("joins once it reaches"), "{said}");
+        let explanation = last.explain().await.unwrap().to_string();
+        assert!(!explanation.contains("joins once it reaches"), "{explanation}");
     }
     assert_eq!(last.phase(), Phase::Joining);
 }
@@ -497,26 +506,32 @@ async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time
     network.isolate(0).unwrap();
     node.state::<u32>("stock").set("apples", &1).unwrap();
     // The clock is paused, so the elapsed time measures only the waits.
-    let (begin, deadline) = (tokio::time::Instant::now(), Duration::from_secs(5));
+    let (started_at, deadline) = (tokio::time::Instant::now(), Duration::from_secs(5));
     let report = node.shutdown(deadline).await;
-    assert!(begin.elapsed() <= deadline + Duration::from_millis(110), "{:?}", begin.elapsed());
+    assert!(
+        started_at.elapsed() <= deadline + Duration::from_millis(110),
+        "{:?}",
+        started_at.elapsed()
+    );
     assert!(report.unhandled >= 2, "{report:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn members_that_have_just_stalled_do_not_keep_the_states_from_the_one_that_answers() {
-    let keeps_to_itself = |_, builder: NodeBuilder| {
+    let without_replication = |_, builder: NodeBuilder| {
         let builder = builder.preset(Preset::Lan).setting("state.push_to", "members=0").unwrap();
         builder.setting("state.gossip_interval", "1h").unwrap()
     };
-    for heir in 1..4 {
-        let network = Network::builder(4).seeds([0]).each(keeps_to_itself);
+    for recipient in 1..4 {
+        let network = Network::builder(4).seeds([0]).each(without_replication);
         let network = network.start().await.unwrap();
         network.members().all_up(4).await;
-        (1..4).filter(|it| *it != heir).for_each(|stalled| network.isolate(stalled).unwrap());
-        let [node, heir] = [0, heir].map(|it| network.node(it).unwrap());
+        (1..4)
+            .filter(|index| *index != recipient)
+            .for_each(|stalled| network.isolate(stalled).unwrap());
+        let [node, recipient] = [0, recipient].map(|index| network.node(index).unwrap());
         node.state::<u32>("stock").set("apples", &1).unwrap();
         node.shutdown(Duration::from_secs(1)).await;
-        assert_eq!(heir.state::<u32>("stock").entries().count(), 1, "{}", heir.address());
+        assert_eq!(recipient.state::<u32>("stock").entries().count(), 1, "{}", recipient.address());
     }
 }

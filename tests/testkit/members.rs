@@ -36,15 +36,15 @@ async fn each_side_of_a_partition_can_be_asked_by_itself() {
     network.members().all_up(5).await;
     let ids: Vec<_> = (0..5).map(|node| id(&network, node)).collect();
     let nodes = network.nodes();
-    let (mut here, mut there) = (Members::of(&nodes[2..]), Members::of(&nodes[..2]));
+    let (mut majority, mut minority) = (Members::of(&nodes[2..]), Members::of(&nodes[..2]));
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    here.unreachable(&ids[0]).await;
-    there.unreachable(&ids[4]).await;
-    here.removed(&ids[0]).await;
-    here.removed(&ids[1]).await;
-    here.all_up(3).await;
-    here.leader_is(&ids[2]).await;
-    drop(fails(there, async |there| there.all_up(2).await).await);
+    majority.unreachable(&ids[0]).await;
+    minority.unreachable(&ids[4]).await;
+    majority.removed(&ids[0]).await;
+    majority.removed(&ids[1]).await;
+    majority.all_up(3).await;
+    majority.leader_is(&ids[2]).await;
+    drop(fails(minority, async |minority| minority.all_up(2).await).await);
     network.recover();
     network.members().all_up(5).await;
 }
@@ -67,10 +67,10 @@ async fn any_state_can_be_waited_for() {
     let network = cluster(2).await;
     let mut members = network.members();
     members.until("both have a number", |state| all_numbered(state.members())).await;
-    let why = fails(members.within(SECOND), async |members| {
+    let message = fails(members.within(SECOND), async |members| {
         members.until("pigs fly", |_| false).await;
     });
-    assert!(why.await.contains("pigs fly"));
+    assert!(message.await.contains("pigs fly"));
 }
 
 fn all_numbered(members: &[Member]) -> bool {
@@ -85,11 +85,11 @@ async fn what_does_not_come_fails_at_the_limit_with_every_view() {
     let (one, other) = (id(&network, 0), id(&network, 1));
     let start = Instant::now();
     let members = network.members().within(SECOND);
-    let why = fails(members, async |members| members.all_up(3).await).await;
+    let message = fails(members, async |members| members.all_up(3).await).await;
     assert!((SECOND..2 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
-    assert!(why.contains("members.rs"), "where: {why}");
+    assert!(message.contains("members.rs"), "where: {message}");
     for needed in [format!("{one} sees"), format!("{other} Up"), "a crash is found".to_owned()] {
-        assert!(why.contains(&needed), "`{needed}` is missing in\n{why}");
+        assert!(message.contains(&needed), "`{needed}` is missing in\n{message}");
     }
     let members = network.members().within(SECOND);
     fails(members, async |members| members.removed(&one).await).await;
@@ -118,12 +118,12 @@ async fn a_stranger_is_not_passed_off_as_removed() {
     let stranger = UniqueAddress::new(address, Uid::new(7));
     let start = Instant::now();
     for expectation in [0, 1, 2] {
-        let why = fails(network.members(), async |members| match expectation {
+        let message = fails(network.members(), async |members| match expectation {
             0 => members.removed(&stranger).await,
             1 => members.unreachable(&stranger).await,
             _ => members.reachable(&stranger).await,
         });
-        assert!(why.await.contains("never a member"));
+        assert!(message.await.contains("never a member"));
     }
     assert_eq!(start.elapsed(), Duration::ZERO, "it is said at once");
 }

@@ -20,14 +20,14 @@ use tokio::time::sleep;
 fn however_clusters_are_told_to_join_each_other_they_are_one_in_the_end() {
     Seeds::from_environment(3).run("merges", |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(play(seed));
+        runtime.unwrap().block_on(run_scenario(seed));
         Ok(())
     });
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_joins_a_data_centre_of_six_at_its_end_does_not_wait_for_the_youngest_for_ever() {
-    play(837).await;
+    run_scenario(837).await;
 }
 
 /// Starts clusters of three nodes each, and assigns the clusters to data centres in round-robin
@@ -45,24 +45,24 @@ async fn start(seed: u64, clusters: usize, centres: usize) -> Network {
     network
 }
 
-async fn play(seed: u64) {
+async fn run_scenario(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let (clusters, centres) = (rng.usize(2..=4), rng.usize(1..=2));
     let (network, size) = (start(seed, clusters, centres).await, 3 * clusters);
-    let mut told = vec![format!("TELLWIRE_SEED={seed}: {clusters} clusters in {centres}")];
-    let mut later = Vec::from_iter(1..clusters);
-    rng.shuffle(&mut later);
-    for cluster in later {
+    let mut history = vec![format!("TELLWIRE_SEED={seed}: {clusters} clusters in {centres}")];
+    let mut joining = Vec::from_iter(1..clusters);
+    rng.shuffle(&mut joining);
+    for cluster in joining {
         // The third node of each cluster may crash, so only the other two nodes are used for the
         // join.
         let (one, other) =
             (3 * cluster + rng.usize(..2), 3 * rng.usize(..cluster) + rng.usize(..2));
         let (node, seed) = (network.node(one).unwrap(), network.address(other).unwrap());
-        for is_order in [false, true, false] {
-            let (here, there): (Vec<_>, Vec<_>) = (0..size).partition(|_| rng.bool());
+        for is_join in [false, true, false] {
+            let (one_side, other_side): (Vec<_>, Vec<_>) = (0..size).partition(|_| rng.bool());
             let third = 3 * rng.usize(..clusters) + 2;
-            told.push(match rng.u8(0..4) {
-                _ if is_order => {
+            history.push(match rng.u8(0..4) {
+                _ if is_join => {
                     while let Err(JoinError::Refused(BeginsAnew(_))) =
                         node.cluster().join([&seed]).await
                     {
@@ -71,15 +71,18 @@ async fn play(seed: u64) {
                     format!("{one} joins {other}")
                 }
                 0 => network.crash(third).await.map(|_| format!("crash {third}")).unwrap(),
-                1 => network.split(&[&here, &there]).map(|()| format!("split {here:?}")).unwrap(),
+                1 => network
+                    .split(&[&one_side, &other_side])
+                    .map(|()| format!("split {one_side:?}"))
+                    .unwrap(),
                 _ => {
                     network.recover();
                     "recover".to_owned()
                 }
             });
-            let longest = rng.choice([300, 3_000, 20_000]).unwrap();
-            let wait = Duration::from_millis(rng.u64(..longest));
-            told.push(format!("wait {wait:?}"));
+            let max_millis = rng.choice([300, 3_000, 20_000]).unwrap();
+            let wait = Duration::from_millis(rng.u64(..max_millis));
+            history.push(format!("wait {wait:?}"));
             sleep(wait).await;
         }
     }
@@ -97,8 +100,8 @@ async fn play(seed: u64) {
     }
     for node in &nodes {
         let explanation = node.cluster().explain().await.unwrap().to_string();
-        let is_one = node.cluster().members().len() == nodes.len();
-        assert!(is_one, "{}\ninstead: {explanation:?}", told.join("; "));
+        let is_merged = node.cluster().members().len() == nodes.len();
+        assert!(is_merged, "{}\ninstead: {explanation:?}", history.join("; "));
     }
 }
 

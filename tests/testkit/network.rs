@@ -62,24 +62,24 @@ async fn a_crash_fails_old_handles_and_a_restart_is_another_incarnation() {
     network.crash(0).await.unwrap();
     assert!(!network.is_live(0) && network.is_live(1), "a crash is that node's alone");
     assert!(matches!(network.node(0), Err(NetworkError::Crashed { node: 0 })));
-    let why = until(&mut events, |event| match event {
-        NodeEvent::AssociationDown { why, .. } => Some(why),
+    let reason = until(&mut events, |event| match event {
+        NodeEvent::AssociationDown { why: reason, .. } => Some(reason),
         _ => None,
     });
-    assert!(why.await.contains("reset"), "the peer reads a reset, not an orderly end");
+    assert!(reason.await.contains("reset"), "the peer reads a reset, not an orderly end");
     assert_eq!(target(&ada, &bob).tell(&Count(9)), Err(TellError::Stopped));
     assert!(matches!(waiting.await.unwrap(), Err(AskError::Failed(_))));
     assert_eq!(inbox.recv().await, None, "its mailboxes are gone");
     network.crash(0).await.unwrap();
 
-    let again = network.restart(0).await.unwrap();
+    let restarted = network.restart(0).await.unwrap();
     assert!(network.is_live(0));
-    assert_eq!(again.address(), ada.address());
-    assert_ne!(again.unique_address(), ada.unique_address());
-    let mut inbox = counter(&again);
+    assert_eq!(restarted.address(), ada.address());
+    assert_ne!(restarted.unique_address(), ada.unique_address());
+    let mut inbox = counter(&restarted);
     to_ada.tell(&Count(2)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(2)));
-    let old = target(&again, &bob);
+    let old = target(&restarted, &bob);
     network.restart(0).await.unwrap();
     assert_eq!(old.tell(&Count(3)), Err(TellError::Stopped));
 }
@@ -101,9 +101,14 @@ async fn what_is_under_way_at_a_crash_is_gone_and_accounted_for() {
     let mut inbox = counter(&network.restart(0).await.unwrap());
     until(&mut events, is_down).await;
     to_ada.tell(&Count(3)).unwrap();
-    let got = soon(inbox.recv()).await;
-    assert_eq!(got, Some(Count(3)), "and not what was on the broken link: {}", network.trace());
-    match soon(letters.next()).await {
+    let received = with_timeout(inbox.recv()).await;
+    assert_eq!(
+        received,
+        Some(Count(3)),
+        "and not what was on the broken link: {}",
+        network.trace()
+    );
+    match with_timeout(letters.next()).await {
         Some(Observed::Item(letter)) => assert_eq!(letter.count, 1),
         other => panic!("{other:?}"),
     }
@@ -158,17 +163,17 @@ async fn a_cut_one_way_leaves_the_other_open() {
 async fn isolation_and_splits_cut_just_what_they_name() {
     let network = Network::mesh(5).await.unwrap();
     network.isolate(4).unwrap();
-    assert_eq!(reach(&network).await, ["0123", "0123", "0123", "0123", "4"]);
+    assert_eq!(reachability(&network).await, ["0123", "0123", "0123", "0123", "4"]);
     network.recover();
     network.split(&[&[0, 1], &[2]]).unwrap();
-    assert_eq!(reach(&network).await, ["01", "01", "2", "34", "34"]);
+    assert_eq!(reachability(&network).await, ["01", "01", "2", "34", "34"]);
     assert!((0..5).all(|node| network.is_live(node)), "cut off is not dead");
     network.recover();
     // A partial partition, which turns the mesh into a line.
     for (one, other) in [(0, 2), (0, 3), (0, 4), (1, 3), (1, 4), (2, 4)] {
         network.cut(one, other).unwrap();
     }
-    assert_eq!(reach(&network).await, ["01", "012", "123", "234", "34"]);
+    assert_eq!(reachability(&network).await, ["01", "012", "123", "234", "34"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,12 +182,12 @@ async fn reconnecting_leaves_crashed_peers_and_other_cuts_alone() {
     network.split(&[&[0], &[1], &[2], &[3]]).unwrap();
     network.crash(3).await.unwrap();
     assert_eq!(network.reconnect(0).unwrap(), [1, 2]);
-    assert_eq!(reach(&network).await, ["012", "01", "02"]);
+    assert_eq!(reachability(&network).await, ["012", "01", "02"]);
     network.restart(3).await.unwrap();
-    assert_eq!(reach(&network).await, ["012", "01", "02", "3"]);
+    assert_eq!(reachability(&network).await, ["012", "01", "02", "3"]);
     assert_eq!(network.reconnect(3).unwrap(), [0, 1, 2]);
     assert_eq!(network.reconnect(3).unwrap(), [0, 1, 2], "once more is harmless");
-    assert_eq!(reach(&network).await, ["0123", "013", "023", "0123"]);
+    assert_eq!(reachability(&network).await, ["0123", "013", "023", "0123"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,16 +195,16 @@ async fn ignored_kinds_do_not_come_and_the_others_do() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
-    let (to_ada, here) = (target(&bob, &ada), ada.address());
+    let (to_ada, ada_address) = (target(&bob, &ada), ada.address());
     to_ada.tell(&Count(0)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(0)));
     network.ignore(FrameKind::GOSSIP);
-    bob.gossip(&here, b"rumour").unwrap();
+    bob.gossip(&ada_address, b"rumour").unwrap();
     to_ada.tell(&Count(1)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(1)));
     assert_eq!(ada.stats().gossip_received, 0);
     network.recover();
-    bob.gossip(&here, b"rumour").unwrap();
+    bob.gossip(&ada_address, b"rumour").unwrap();
     to_ada.tell(&Count(2)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(2)));
     assert_eq!(ada.stats().gossip_received, 1);
@@ -236,8 +241,8 @@ async fn latency_and_bandwidth_take_their_time() {
     let start = Instant::now();
     blob.tell(&Blob(vec![7; 30_000])).unwrap();
     assert_eq!(inbox.recv().await.unwrap().0.len(), 30_000);
-    let took = start.elapsed().as_millis();
-    assert!((3_100..3_300).contains(&took), "{took} ms");
+    let elapsed = start.elapsed().as_millis();
+    assert!((3_100..3_300).contains(&elapsed), "{elapsed} ms");
 }
 
 #[tokio::test(start_paused = true)]
@@ -258,15 +263,18 @@ async fn jitter_and_broken_links_keep_order_and_account_for_every_tell() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     while let Ok(Count(count)) = inbox.try_recv() {
-        got.push(count);
+        received.push(count);
     }
-    assert!(got.is_sorted_by(|one, next| one < next), "in order and never twice: {got:?}");
+    assert!(
+        received.is_sorted_by(|one, next| one < next),
+        "in order and never twice: {received:?}"
+    );
     assert!(bob.associations()[0].activations > 2, "links did break");
     let lost = bob.stats().dead_letters_for(Reason::LinkLost);
-    assert_eq!(got.len() as u64 + lost, 400);
-    assert!(lost > 0 && got.len() > 200);
+    assert_eq!(received.len() as u64 + lost, 400);
+    assert!(lost > 0 && received.len() > 200);
 }
 
 #[tokio::test(start_paused = true)]
@@ -312,7 +320,7 @@ async fn two_nodes_come_together_again_once_corruption_stops_whatever_they_were_
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         for (target, inbox) in targets.iter().zip(&mut inboxes) {
-            let heard = async {
+            let delivery = async {
                 loop {
                     target.tell(&Count(999)).ok();
                     let next = tokio::time::timeout(Duration::from_secs(1), inbox.recv()).await;
@@ -321,18 +329,22 @@ async fn two_nodes_come_together_again_once_corruption_stops_whatever_they_were_
                     }
                 }
             };
-            let heard = tokio::time::timeout(Duration::from_secs(60), heard).await;
-            let sides: Vec<_> = network.nodes().iter().flat_map(Node::associations).collect();
+            let delivery = tokio::time::timeout(Duration::from_secs(60), delivery).await;
+            let associations: Vec<_> =
+                network.nodes().iter().flat_map(Node::associations).collect();
             let counts: Vec<_> = network.nodes().iter().map(Node::stats).collect();
             let target = target.path();
-            assert!(heard.is_ok(), "seed {seed}: {target} is not heard: {counts:?} {sides:#?}");
+            assert!(
+                delivery.is_ok(),
+                "seed {seed}: {target} is not heard: {counts:?} {associations:#?}"
+            );
         }
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace_byte_for_byte() {
-    let runs = [stormy_run(5), stormy_run(5), stormy_run(6)];
+    let runs = [trace_with_faults(5), trace_with_faults(5), trace_with_faults(6)];
     assert!(runs[0].lines().count() > 300, "{}", runs[0]);
     for needed in ["IsLost", "IsCorrupted", "BreaksTheLink", "crash 2", "restart 2", "recover"] {
         assert!(runs[0].contains(needed), "{needed} did not happen");
@@ -342,7 +354,7 @@ fn the_same_seed_gives_the_same_trace_byte_for_byte() {
 }
 
 /// Runs four nodes through a minute of faults, and returns the trace.
-fn stormy_run(seed: u64) -> String {
+fn trace_with_faults(seed: u64) -> String {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let network = Network::builder(4)
@@ -411,8 +423,8 @@ async fn faults_on_what_is_not_there_are_refused_by_name() {
     assert!(matches!(Network::mesh(0).await, Err(NetworkError::Size { nodes: 0 })));
     let too_many = Network::mesh(MAX_NODES + 1).await;
     assert!(matches!(too_many, Err(NetworkError::Size { .. })));
-    let unlikely = Network::builder(1).link_loss(1.5).start().await;
-    assert!(matches!(unlikely, Err(NetworkError::OutOfRange { what: "link_loss" })));
+    let invalid_probability = Network::builder(1).link_loss(1.5).start().await;
+    assert!(matches!(invalid_probability, Err(NetworkError::OutOfRange { what: "link_loss" })));
 
     let network = Network::pair().await.unwrap();
     let missing = |result: Result<(), NetworkError>| {
@@ -434,7 +446,7 @@ async fn faults_on_what_is_not_there_are_refused_by_name() {
     assert!(matches!(twice, Err(NetworkError::InTwoGroups { node: 1 })));
     network.crash(1).await.unwrap();
     assert!(matches!(network.reconnect(1), Err(NetworkError::Crashed { node: 1 })));
-    assert_eq!(reach(&network).await, ["0"], "no refused fault did anything");
+    assert_eq!(reachability(&network).await, ["0"], "no refused fault did anything");
 }
 
 #[tokio::test(start_paused = true)]
@@ -450,8 +462,8 @@ async fn an_address_that_is_not_in_the_network_is_unreachable_at_once() {
     let nowhere = ada.resolve("mem://Test@elsewhere:1/user/any").unwrap();
     nowhere.tell(&Count(0)).unwrap();
     tokio::time::sleep(Duration::from_millis(10)).await;
-    let why = ada.associations()[0].last_failure.clone().unwrap();
-    assert!(why.starts_with("cannot reach mem://elsewhere:1: "), "{why}");
+    let error = ada.associations()[0].last_failure.clone().unwrap();
+    assert!(error.starts_with("cannot reach mem://elsewhere:1: "), "{error}");
 }
 
 #[test]
@@ -499,7 +511,7 @@ fn both(network: &Network) -> (Node, Node) {
 }
 
 /// Returns, for each running node, the numbers of the nodes that answer its asks.
-async fn reach(network: &Network) -> Vec<String> {
+async fn reachability(network: &Network) -> Vec<String> {
     let nodes = network.nodes();
     for node in &nodes {
         // The spawn fails on later calls, because the actor already exists.
@@ -510,8 +522,8 @@ async fn reach(network: &Network) -> Vec<String> {
         let mut row = String::new();
         for to in &nodes {
             let echo = from.resolve(to.path("/user/echo").unwrap()).unwrap();
-            let asked = echo.ask::<_, Count>(&Count(0), Duration::from_secs(8)).await;
-            if asked.is_ok() {
+            let result = echo.ask::<_, Count>(&Count(0), Duration::from_secs(8)).await;
+            if result.is_ok() {
                 row += &network.number_of(&to.address()).unwrap().to_string();
             }
         }
@@ -520,9 +532,9 @@ async fn reach(network: &Network) -> Vec<String> {
     reached
 }
 
-/// Awaits `what`, and panics if `LONG` elapses first.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, what).await.expect("it comes in time")
+/// Awaits `future`, and panics if `LONG` elapses first.
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(LONG, future).await.expect("it comes in time")
 }
 
 fn is_down(event: NodeEvent) -> Option<()> {
@@ -531,7 +543,7 @@ fn is_down(event: NodeEvent) -> Option<()> {
 
 async fn until<T>(events: &mut EventStream, pick: impl Fn(NodeEvent) -> Option<T>) -> T {
     loop {
-        match soon(events.next()).await {
+        match with_timeout(events.next()).await {
             Some(Observed::Item(event)) => {
                 if let Some(picked) = pick(event) {
                     return picked;

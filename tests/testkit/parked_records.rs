@@ -25,8 +25,8 @@ const FAILS: Work = |_| Some(Err("no paper"));
 
 impl Shop {
     async fn open() -> Self {
-        let open = |_, builder: NodeBuilder| builder.admin(Peers::Any);
-        let network = Network::builder(1).seeds([0]).each(open).start().await.unwrap();
+        let with_admin = |_, builder: NodeBuilder| builder.admin(Peers::Any);
+        let network = Network::builder(1).seeds([0]).each(with_admin).start().await.unwrap();
         network.members().all_up(1).await;
         let node = network.node(0).unwrap();
         let orders = node.journal("orders", &Store::in_memory()).unwrap();
@@ -53,7 +53,7 @@ impl Shop {
     }
 
     /// Parks `count` orders by delivering them to a failing printer, and then stops the printer.
-    async fn set_aside(&self, count: u64, is_shared: bool) -> Follower {
+    async fn park(&self, count: u64, is_shared: bool) -> Follower {
         let printer = self.printer("/user/printer", FAILS);
         self.orders.append_all(&(1..=count).collect::<Vec<_>>()).await.unwrap();
         let follower = self.follow(is_shared).tries(1).start().unwrap();
@@ -76,7 +76,7 @@ impl Shop {
 #[tokio::test(start_paused = true)]
 async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_again() {
     let shop = Shop::open().await;
-    shop.set_aside(300, true).await.stop();
+    shop.park(300, true).await.stop();
     let (printer, follower) = (shop.printer("/user/printer", FAILS), shop.follow(true).start());
     let (follower, last) = (follower.unwrap(), shop.orders.append(&0).await.unwrap());
     sleep(Duration::from_secs(1)).await;
@@ -89,18 +89,19 @@ async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_agai
 
 #[tokio::test(start_paused = true)]
 async fn retried_records_count_as_waiting_and_their_obstacle_is_reported() {
-    for (is_shared, why) in [(true, "nobody is in the group"), (false, "no actor at this path")] {
+    for (is_shared, reason) in [(true, "nobody is in the group"), (false, "no actor at this path")]
+    {
         let shop = Shop::open().await;
-        let follower = shop.set_aside(10, is_shared).await;
+        let follower = shop.park(10, is_shared).await;
         shop.orders.try_again(follower.name(), ..).await.unwrap();
         let stall = shop.stall_after(25).await.unwrap();
-        assert_mentions(&stall, why);
+        assert_mentions(&stall, reason);
         assert_mentions(&stall, "10 records");
         shop.printer("/user/printer", |order| (order != 4).then_some(Ok(())));
         let stall = shop.stall_after(if is_shared { 65 } else { 25 }).await.unwrap();
         assert_mentions(&stall, "record 4:");
         assert_mentions(&stall, "7 records");
-        assert!(!stall.to_string().contains(why), "{stall}");
+        assert!(!stall.to_string().contains(reason), "{stall}");
     }
 }
 
@@ -118,7 +119,7 @@ async fn working_group_is_not_reported_and_handled_records_do_not_wait() {
     for path in ["/user/one", "/user/other"] {
         shop.node.group("printers").leave(path).unwrap();
     }
-    let _again = shop.follow(true).start().unwrap();
+    let _restarted = shop.follow(true).start().unwrap();
     let stall = shop.stall_after(5).await.unwrap();
     assert_mentions(&stall, "nobody is in the group");
     assert_mentions(&stall, " 1 record ");

@@ -31,27 +31,27 @@ tellwire::remote_messages! {
 
 #[tokio::test(start_paused = true)]
 async fn a_probe_passes_what_comes_and_fails_what_does_not() {
-    let (network, mut probe) = probed().await;
+    let (network, mut probe) = start_with_probe().await;
     let to_probe = network.node(1).unwrap().resolve(probe.path().clone()).unwrap();
     to_probe.tell(&text("one")).unwrap();
     probe.expect(&text("one")).await;
-    let asking = tokio::spawn(async move {
+    let pending = tokio::spawn(async move {
         let reply: Text = to_probe.ask(&text("two"), SECOND).await.unwrap();
         (reply, to_probe)
     });
     let envelope = probe.expect_within(&text("two"), SECOND).await;
     envelope.reply.unwrap().reply(&text("back")).unwrap();
-    let (reply, to_probe) = asking.await.unwrap();
+    let (reply, to_probe) = pending.await.unwrap();
     assert_eq!(reply, text("back"));
     probe.expect_none(SECOND).await;
 
     to_probe.tell(&text("unexpected")).unwrap();
     to_probe.tell(&text("unwanted")).unwrap();
-    let (mut probe, why) = failure(probe, async |probe: &mut Probe<Text>| {
+    let (mut probe, message) = failure(probe, async |probe: &mut Probe<Text>| {
         probe.expect(&text("other")).await;
     })
     .await;
-    assert!(why.contains("unexpected") && why.contains("other"), "{why}");
+    assert!(message.contains("unexpected") && message.contains("other"), "{message}");
     eventually("the second has come", SECOND, || network.node(0).unwrap().stats().delivered == 4)
         .await;
     probe = fails(probe, async |probe| probe.expect_none(SECOND).await).await;
@@ -63,7 +63,7 @@ async fn a_probe_passes_what_comes_and_fails_what_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_for_nothing_takes_all_its_time() {
-    let (network, mut probe) = probed().await;
+    let (network, mut probe) = start_with_probe().await;
     let start = Instant::now();
     probe.expect_none(SECOND).await;
     network.crash(0).await.unwrap();
@@ -73,29 +73,30 @@ async fn waiting_for_nothing_takes_all_its_time() {
 
 #[tokio::test(start_paused = true)]
 async fn eventually_says_what_did_not_become_so() {
-    let mut looks = 0;
+    let mut polls = 0;
     eventually("it was looked at thrice", SECOND, || {
-        looks += 1;
-        looks == 3
+        polls += 1;
+        polls == 3
     })
     .await;
-    let ((), why) = failure((), async |()| eventually("pigs fly", SECOND, || false).await).await;
-    assert!(why.contains("pigs fly") && why.contains("probes.rs"), "{why}");
+    let ((), message) =
+        failure((), async |()| eventually("pigs fly", SECOND, || false).await).await;
+    assert!(message.contains("pigs fly") && message.contains("probes.rs"), "{message}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn dead_letters_are_expected_by_reason() {
-    let (network, probe) = probed().await;
+    let (network, probe) = start_with_probe().await;
     let node = network.node(0).unwrap();
     let mut letters = DeadLetters::of(&node);
-    let nobody = node.resolve("/user/nobody").unwrap();
-    nobody.tell(&text("lost")).unwrap();
+    let unknown = node.resolve("/user/nobody").unwrap();
+    unknown.tell(&text("lost")).unwrap();
     let letter = letters.expect(Reason::UnknownPath).await;
     assert_eq!(letter.target.unwrap().local(), "/user/nobody");
     letters.expect_none(SECOND).await;
-    nobody.tell(&text("lost")).unwrap();
+    unknown.tell(&text("lost")).unwrap();
     letters = fails(letters, async |letters| letters.expect_none(SECOND).await).await;
-    nobody.tell(&text("lost")).unwrap();
+    unknown.tell(&text("lost")).unwrap();
     letters = fails(letters, async |letters| {
         letters.expect(Reason::MailboxFull).await;
     })
@@ -119,9 +120,9 @@ async fn a_raw_peer_talks_frame_by_frame_whoever_chooses_the_link() {
         probe.expect(&text("hi")).await;
         let back = ada.resolve(format!("{}/user/any", network.address(other).unwrap())).unwrap();
         back.tell(&text("ho")).unwrap();
-        let told = raw.expect_tell().await;
-        assert_eq!((told.target.as_str(), told.payload.as_slice()), ("/user/any", &b"\x02ho"[..]));
-        assert_eq!((told.wire_name.as_str(), told.correlation), ("bincode:probes.v1.Text", None));
+        let tell = raw.expect_tell().await;
+        assert_eq!((tell.target.as_str(), tell.payload.as_slice()), ("/user/any", &b"\x02ho"[..]));
+        assert_eq!((tell.wire_name.as_str(), tell.correlation), ("bincode:probes.v1.Text", None));
         // The raw peer answers pings while waiting for a frame, which keeps the link alive.
         let gossip = async {
             tokio::time::sleep(9 * SECOND).await;
@@ -158,7 +159,7 @@ fn the_mailboxes_of_this_crate_conform() {
 
 #[test]
 fn a_mailbox_that_breaks_a_promise_does_not_conform() {
-    for flaw in [Flaw::Boundless, Flaw::LastFirst, Flaw::SaysFullWhenGone, Flaw::LosesTheBatch] {
+    for flaw in [Flaw::Unbounded, Flaw::Lifo, Flaw::FullWhenClosed, Flaw::DropsBatchRefusals] {
         let run = std::panic::catch_unwind(|| {
             mailbox::conforms(|capacity| Flawed::new(flaw, capacity), |number| number);
         });
@@ -169,7 +170,7 @@ fn a_mailbox_that_breaks_a_promise_does_not_conform() {
 
 #[tokio::test]
 async fn a_transport_that_breaks_a_promise_does_not_conform() {
-    let flawed = Misnamed(InProcessNetwork::new());
+    let flawed = AnyScheme(InProcessNetwork::new());
     let run = tokio::spawn(transport::conforms(transport::Subject {
         transport: Arc::new(flawed),
         anywhere: "mem://node:0".parse().unwrap(),
@@ -179,7 +180,7 @@ async fn a_transport_that_breaks_a_promise_does_not_conform() {
 }
 
 /// Returns a network of two nodes, and a probe registered on node 0.
-async fn probed() -> (Network, Probe<Text>) {
+async fn start_with_probe() -> (Network, Probe<Text>) {
     let network = Network::pair().await.unwrap();
     let probe = Probe::register(&network.node(0).unwrap(), "/user/probe").unwrap();
     (network, probe)
@@ -188,9 +189,9 @@ async fn probed() -> (Network, Probe<Text>) {
 /// Crashes `other`, and returns a raw peer that has taken its address and dialled `node`.
 async fn raw(network: &Network, node: usize, other: usize) -> RawPeer {
     network.crash(other).await.unwrap();
-    let claims = UniqueAddress::new(network.address(other).unwrap(), Uid::new(7));
+    let claimed_address = UniqueAddress::new(network.address(other).unwrap(), Uid::new(7));
     let transport = network.transport(other).unwrap();
-    RawPeer::dial(&transport, &network.address(node).unwrap(), claims).await.unwrap()
+    RawPeer::dial(&transport, &network.address(node).unwrap(), claimed_address).await.unwrap()
 }
 
 fn text(text: &str) -> Text {
@@ -256,10 +257,10 @@ impl Subject<Text> for BuiltIn {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     None,
-    Boundless,
-    LastFirst,
-    SaysFullWhenGone,
-    LosesTheBatch,
+    Unbounded,
+    Lifo,
+    FullWhenClosed,
+    DropsBatchRefusals,
 }
 
 /// A mailbox that violates one requirement of the `Mailbox` contract.
@@ -280,12 +281,12 @@ impl Mailbox<u32> for Flawed {
     fn try_deliver(&self, delivery: Delivery<u32>) -> Result<(), Refused<u32>> {
         let mut queue = self.queue.lock().unwrap();
         match &mut *queue {
-            None if self.flaw == Flaw::SaysFullWhenGone => Err(Refused::Full(delivery)),
+            None if self.flaw == Flaw::FullWhenClosed => Err(Refused::Full(delivery)),
             None => Err(Refused::Gone(delivery)),
-            Some(queue) if queue.len() >= self.capacity && self.flaw != Flaw::Boundless => {
+            Some(queue) if queue.len() >= self.capacity && self.flaw != Flaw::Unbounded => {
                 Err(Refused::Full(delivery))
             }
-            Some(queue) if self.flaw == Flaw::LastFirst => {
+            Some(queue) if self.flaw == Flaw::Lifo => {
                 queue.push_front(delivery.message);
                 Ok(())
             }
@@ -303,7 +304,7 @@ impl Mailbox<u32> for Flawed {
     ) {
         while let Some(delivery) = batch.pop_front() {
             match self.try_deliver(delivery) {
-                Err(_) if self.flaw == Flaw::LosesTheBatch => {}
+                Err(_) if self.flaw == Flaw::DropsBatchRefusals => {}
                 Err(refusal) => refused.push(refusal),
                 Ok(()) => {}
             }
@@ -327,10 +328,10 @@ impl Subject<u32> for Flawed {
 
 /// A faulty transport that accepts addresses with the schemes of other transports.
 #[derive(Debug)]
-struct Misnamed(InProcessNetwork);
+struct AnyScheme(InProcessNetwork);
 
 #[async_trait]
-impl Transport for Misnamed {
+impl Transport for AnyScheme {
     fn scheme(&self) -> &'static str {
         "mem"
     }
@@ -339,9 +340,9 @@ impl Transport for Misnamed {
         Privacy::Local
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        let at = Endpoint::new("mem", at.host(), at.port()).unwrap();
-        self.0.listen(&at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        let endpoint = Endpoint::new("mem", endpoint.host(), endpoint.port()).unwrap();
+        self.0.listen(&endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {

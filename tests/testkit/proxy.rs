@@ -31,11 +31,11 @@ async fn without_faults_bytes_pass_both_ways_to_their_end() {
     let (proxy, _target, mut near, mut far) = linked().await;
     near.write_all(b"question").await.unwrap();
     near.shutdown().await.unwrap();
-    assert_eq!(soon(rest(&mut far)).await, b"question");
+    assert_eq!(with_timeout(read_remaining(&mut far)).await, b"question");
     far.write_all(b"answer").await.unwrap();
     far.shutdown().await.unwrap();
-    assert_eq!(soon(rest(&mut near)).await, b"answer");
-    eventually("no link is left", PATIENCE, || proxy.handle().links() == 0).await;
+    assert_eq!(with_timeout(read_remaining(&mut near)).await, b"answer");
+    eventually("no link is left", TIMEOUT, || proxy.handle().links() == 0).await;
 }
 
 #[tokio::test]
@@ -57,8 +57,8 @@ async fn a_stalled_writer_is_held_back_in_the_end() {
     proxy.handle().blackhole();
     let chunk = vec![7; 64 * 1024];
     let mut taken = 0;
-    let patience = Duration::from_millis(200);
-    while let Ok(written) = tokio::time::timeout(patience, near.write(&chunk)).await {
+    let write_timeout = Duration::from_millis(200);
+    while let Ok(written) = tokio::time::timeout(write_timeout, near.write(&chunk)).await {
         taken += written.unwrap();
         assert!(taken < 64 << 20, "nothing bounds what the proxy holds");
     }
@@ -72,18 +72,18 @@ async fn latency_bandwidth_and_drip_take_at_least_their_time() {
     let mut flow = Flow::default();
     (flow.latency, flow.jitter) = (Duration::from_millis(60), Duration::from_millis(5));
     proxy.handle().set_flow(Direction::ToTarget, flow);
-    assert!(time_to_pass(&mut near, &mut far, 10).await >= Duration::from_millis(60));
+    assert!(transfer_time(&mut near, &mut far, 10).await >= Duration::from_millis(60));
 
     let mut flow = Flow::default();
     flow.bandwidth = NonZeroU64::new(100_000);
     proxy.handle().set_flow(Direction::ToTarget, flow);
-    assert!(time_to_pass(&mut near, &mut far, 10_000).await >= Duration::from_millis(99));
+    assert!(transfer_time(&mut near, &mut far, 10_000).await >= Duration::from_millis(99));
 
     let mut flow = Flow::default();
     let bytes = NonZeroUsize::new(2).unwrap();
     flow.drip = Some(Drip { bytes, every: Duration::from_millis(10) });
     proxy.handle().set_flow(Direction::ToTarget, flow);
-    assert!(time_to_pass(&mut near, &mut far, 20).await >= Duration::from_millis(90));
+    assert!(transfer_time(&mut near, &mut far, 20).await >= Duration::from_millis(90));
 }
 
 #[tokio::test]
@@ -92,15 +92,15 @@ async fn a_half_close_ends_one_direction_alone() {
     near.write_all(b"before").await.unwrap();
     assert_eq!(read(&mut far, 6).await, b"before");
     proxy.handle().half_close(Direction::ToTarget);
-    assert_eq!(soon(rest(&mut far)).await, b"");
+    assert_eq!(with_timeout(read_remaining(&mut far)).await, b"");
     near.write_all(b"into nowhere").await.unwrap();
     far.write_all(b"still here").await.unwrap();
     assert_eq!(read(&mut near, 10).await, b"still here");
     // The half-close does not affect later connections.
     let mut later = TcpStream::connect(proxy.address()).await.unwrap();
-    let (mut at, _) = soon(_target.accept()).await.unwrap();
+    let (mut accepted, _) = with_timeout(_target.accept()).await.unwrap();
     later.write_all(b"whole").await.unwrap();
-    assert_eq!(read(&mut at, 5).await, b"whole");
+    assert_eq!(read(&mut accepted, 5).await, b"whole");
 }
 
 #[tokio::test]
@@ -108,11 +108,11 @@ async fn a_reset_strikes_both_sides_and_leaves_new_links_alone() {
     let (proxy, target, mut near, mut far) = linked().await;
     proxy.handle().reset();
     for stream in [&mut near, &mut far] {
-        let read = soon(stream.read(&mut [0])).await;
+        let read = with_timeout(stream.read(&mut [0])).await;
         assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();
-    let (mut far, _) = soon(target.accept()).await.unwrap();
+    let (mut far, _) = with_timeout(target.accept()).await.unwrap();
     near.write_all(b"new").await.unwrap();
     assert_eq!(read(&mut far, 3).await, b"new");
 }
@@ -125,26 +125,26 @@ async fn corruption_changes_bytes_and_neither_adds_nor_drops_any() {
     proxy.handle().set_flow(Direction::ToTarget, flow);
     near.write_all(&[0; 1000]).await.unwrap();
     near.shutdown().await.unwrap();
-    let came = soon(rest(&mut far)).await;
-    assert_eq!(came.len(), 1000);
-    assert!(came.iter().any(|byte| *byte != 0));
+    let received = with_timeout(read_remaining(&mut far)).await;
+    assert_eq!(received.len(), 1000);
+    assert!(received.iter().any(|byte| *byte != 0));
 }
 
 #[tokio::test]
 async fn new_links_are_refused_while_there_is_no_target_or_on_demand() {
     let proxy = FaultProxy::bind().await.unwrap();
-    is_refused(&proxy).await;
+    assert_refused(&proxy).await;
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     proxy.handle().set_target(target.local_addr().unwrap());
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();
-    let (mut far, _) = soon(target.accept()).await.unwrap();
+    let (mut far, _) = with_timeout(target.accept()).await.unwrap();
     proxy.handle().refuse();
-    is_refused(&proxy).await;
+    assert_refused(&proxy).await;
     near.write_all(b"open links stay").await.unwrap();
     assert_eq!(read(&mut far, 15).await, b"open links stay");
     drop(target);
     proxy.handle().pass();
-    is_refused(&proxy).await;
+    assert_refused(&proxy).await;
 }
 
 #[test]
@@ -155,9 +155,9 @@ fn a_dropped_proxy_ends_its_links_and_tasks() {
         let (handle, address) = (proxy.handle().clone(), proxy.address());
         proxy.handle().blackhole();
         drop(proxy);
-        assert!(soon(near.read(&mut [0])).await.is_err());
-        let is_over = || Handle::current().metrics().num_alive_tasks() == 0;
-        eventually("every task has ended", PATIENCE, is_over).await;
+        assert!(with_timeout(near.read(&mut [0])).await.is_err());
+        let is_idle = || Handle::current().metrics().num_alive_tasks() == 0;
+        eventually("every task has ended", TIMEOUT, is_idle).await;
         assert!(TcpStream::connect(address).await.is_err());
         handle.pass();
         assert_eq!(handle.links(), 0);
@@ -177,7 +177,7 @@ async fn a_node_behind_a_proxy_outlives_its_faults() {
     let bob = builder().start().await.unwrap();
     let to_ada = bob.resolve(path).unwrap();
     to_ada.tell(&Count(1)).unwrap();
-    assert_eq!(soon(inbox.recv()).await, Some(Count(1)));
+    assert_eq!(with_timeout(inbox.recv()).await, Some(Count(1)));
     proxy.handle().reset();
     // Retry, because a tell sent before the reset is noticed may be lost with the link.
     let arrived = async {
@@ -189,7 +189,7 @@ async fn a_node_behind_a_proxy_outlives_its_faults() {
             }
         }
     };
-    assert_eq!(soon(arrived).await, Some(Count(2)));
+    assert_eq!(with_timeout(arrived).await, Some(Count(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,27 +215,27 @@ async fn a_proxy_whose_node_is_gone_refuses_nobody() {
 
 #[tokio::test]
 async fn a_mesh_parts_each_pair_of_nodes_by_itself_and_either_way() {
-    parts_each_pair(Mesh::start(3).await.unwrap(), "tcp", |detours| detours).await;
+    assert_partitions_each_pair(Mesh::start(3).await.unwrap(), "tcp", |detours| detours).await;
 }
 
 #[cfg(feature = "quic")]
 #[tokio::test]
 async fn a_mesh_for_datagrams_does_the_same() {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
     let identity = Identity::from_pem(&certificate, key, &certificate).unwrap();
     let over = |detours: Detours| detours.over(Quic::new(identity.clone()));
-    parts_each_pair(Mesh::start_udp(3).await.unwrap(), "quic", over).await;
+    assert_partitions_each_pair(Mesh::start_udp(3).await.unwrap(), "quic", over).await;
 }
 
-async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Detours) {
+async fn assert_partitions_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Detours) {
     let (mut nodes, mut inboxes) = (Vec::new(), Vec::new());
     for number in 0..3 {
         // Convert the detours to text and back, as a child process would read them from its
         // environment.
         let detours: Detours = mesh.detours(number).to_string().parse().unwrap();
         let node = Node::builder("Test").listen(format!("{scheme}://127.0.0.1:0"));
-        let node = node.transport(over(detours)).settings(lively());
+        let node = node.transport(over(detours)).settings(fast_liveness_settings());
         let node = node.advertise(mesh.endpoint(number).replace("tcp", scheme));
         let node = node.start().await.unwrap();
         mesh.set_target(number, ([127, 0, 0, 1], node.listens_on().port()).into());
@@ -248,31 +248,31 @@ async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Det
         let path = nodes[to].path("/user/counter").unwrap();
         nodes[from].resolve(path).unwrap().tell(&Count(count)).unwrap();
     };
-    let ways = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
-    for (from, to) in ways {
+    let routes = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+    for (from, to) in routes {
         tell(from, to, 1);
-        assert_eq!(soon(inboxes[to].recv()).await, Some(Count(1)), "from {from} to {to}");
+        assert_eq!(with_timeout(inboxes[to].recv()).await, Some(Count(1)), "from {from} to {to}");
     }
 
     mesh.deafen(0, 1);
     tell(0, 1, 2);
     tell(1, 0, 3);
     tell(2, 1, 4);
-    assert_eq!(soon(inboxes[0].recv()).await, Some(Count(3)));
-    assert_eq!(soon(inboxes[1].recv()).await, Some(Count(4)));
+    assert_eq!(with_timeout(inboxes[0].recv()).await, Some(Count(3)));
+    assert_eq!(with_timeout(inboxes[1].recv()).await, Some(Count(4)));
     mesh.heal();
-    assert_eq!(soon(inboxes[1].recv()).await, Some(Count(2)));
+    assert_eq!(with_timeout(inboxes[1].recv()).await, Some(Count(2)));
 
     mesh.split(&[2], Cut::Silent);
     tell(0, 2, 5);
     tell(0, 1, 6);
-    assert_eq!(soon(inboxes[1].recv()).await, Some(Count(6)));
+    assert_eq!(with_timeout(inboxes[1].recv()).await, Some(Count(6)));
     assert!(inboxes[2].try_recv().is_err());
     mesh.heal();
-    assert_eq!(soon(inboxes[2].recv()).await, Some(Count(5)));
+    assert_eq!(with_timeout(inboxes[2].recv()).await, Some(Count(5)));
 
     mesh.cut(1, 2, Cut::Reset);
-    eventually("the reset is noticed", PATIENCE, || {
+    eventually("the reset is noticed", TIMEOUT, || {
         mesh.way(1, 2).links() + mesh.way(2, 1).links() == 0
     })
     .await;
@@ -286,11 +286,11 @@ async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Det
             }
         }
     };
-    assert_eq!(soon(arrived).await, Some(Count(7)));
+    assert_eq!(with_timeout(arrived).await, Some(Count(7)));
 }
 
 /// Returns settings that quickly detect links that fail silently.
-fn lively() -> Settings {
+fn fast_liveness_settings() -> Settings {
     let mut settings = Settings::local();
     settings.association.ping_interval = Duration::from_millis(300);
     settings.association.liveness_timeout = Duration::from_secs(2);
@@ -302,11 +302,11 @@ async fn linked() -> (FaultProxy, TcpListener, TcpStream, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = FaultProxy::to(target.local_addr().unwrap()).await.unwrap();
     let near = TcpStream::connect(proxy.address()).await.unwrap();
-    let (far, _) = soon(target.accept()).await.unwrap();
+    let (far, _) = with_timeout(target.accept()).await.unwrap();
     (proxy, target, near, far)
 }
 
-async fn time_to_pass(near: &mut TcpStream, far: &mut TcpStream, bytes: usize) -> Duration {
+async fn transfer_time(near: &mut TcpStream, far: &mut TcpStream, bytes: usize) -> Duration {
     let start = Instant::now();
     near.write_all(&vec![1; bytes]).await.unwrap();
     read(far, bytes).await;
@@ -314,33 +314,33 @@ async fn time_to_pass(near: &mut TcpStream, far: &mut TcpStream, bytes: usize) -
 }
 
 async fn read(stream: &mut TcpStream, bytes: usize) -> Vec<u8> {
-    let mut into = vec![0; bytes];
-    soon(stream.read_exact(&mut into)).await.unwrap();
-    into
+    let mut buffer = vec![0; bytes];
+    with_timeout(stream.read_exact(&mut buffer)).await.unwrap();
+    buffer
 }
 
-async fn rest(stream: &mut TcpStream) -> Vec<u8> {
-    let mut into = Vec::new();
-    stream.read_to_end(&mut into).await.unwrap();
-    into
+async fn read_remaining(stream: &mut TcpStream) -> Vec<u8> {
+    let mut buffer = Vec::new();
+    stream.read_to_end(&mut buffer).await.unwrap();
+    buffer
 }
 
-async fn is_refused(proxy: &FaultProxy) {
+async fn assert_refused(proxy: &FaultProxy) {
     let refused = async {
         match TcpStream::connect(proxy.address()).await {
             Ok(mut stream) => stream.read(&mut [0]).await.is_err(),
             Err(_) => true,
         }
     };
-    assert!(soon(refused).await, "the link was not refused");
+    assert!(with_timeout(refused).await, "the link was not refused");
 }
 
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("it happens in time")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("it happens in time")
 }
 
 /// A short timeout for receiving a message that may have been lost.
 const SHORT: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of proxies without a target. The node dials each proxy several times.
 const PROXIES: usize = 50;

@@ -31,178 +31,190 @@ use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::singletons::{Books, Only, SLOW};
+use crate::singletons::{CheckedSingleton, InstanceChecker, SLOW};
 
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // Seed 2088: a joining node knows only two members, of which the first restarts and the second
     // leaves.
-    let setting = Setting { rare: &[2088], ..USUAL };
-    play(setting, async |story| {
-        story.order_anything().await;
+    let config = ScenarioConfig { regression_seeds: &[2088], ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        scenario.run_commands_and_verify().await;
     });
 }
 
 #[test]
 fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
-    let setting = Setting { seeds: 2, minimum: 4, ..USUAL };
-    play(setting, async |story| story.order_anything().await);
+    let config = ScenarioConfig { seeds: 2, minimum: 4, ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| scenario.run_commands_and_verify().await);
 }
 
 #[test]
 fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_runs_twice() {
     // Seed 11: each side keeps one founding member, and gains enough new nodes to reach the
     // minimum.
-    let setting = Setting { seeds: 6, minimum: 3, rare: &[11], ..USUAL };
-    play(setting, async |story| {
-        for node in 0..story.size {
-            story.network.crash(node).await.unwrap();
+    let config = ScenarioConfig { seeds: 6, minimum: 3, regression_seeds: &[11], ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        for node in 0..scenario.size {
+            scenario.network.crash(node).await.unwrap();
         }
-        story.restart(0).await;
-        story.restart(1).await;
-        story.pass(LONG / 4).await;
-        let parted_at = story.rng.usize(2..=3);
-        for node in 2..story.size {
-            if node == parted_at {
-                let (here, there): (Vec<_>, Vec<_>) = (0..story.size).partition(|it| it % 2 == 0);
-                story.network.split(&[&here, &there]).unwrap();
-                story.told.push("split".to_owned());
-                story.wait().await;
+        scenario.restart(0).await;
+        scenario.restart(1).await;
+        scenario.wait_under_load(LONG / 4).await;
+        let split_index = scenario.rng.usize(2..=3);
+        for node in 2..scenario.size {
+            if node == split_index {
+                let (one_side, other_side): (Vec<_>, Vec<_>) =
+                    (0..scenario.size).partition(|index| index % 2 == 0);
+                scenario.network.split(&[&one_side, &other_side]).unwrap();
+                scenario.history.push("split".to_owned());
+                scenario.wait().await;
             }
-            story.restart(node).await;
-            story.wait().await;
+            scenario.restart(node).await;
+            scenario.wait().await;
         }
-        story.pass(LONG).await;
-        story.mend().await;
-        story.has_run_once_at_a_time();
+        scenario.wait_under_load(LONG).await;
+        scenario.heal_and_verify().await;
+        scenario.assert_singleton_never_overlapped();
     });
 }
 
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // Seed 1869: a `Welcome` is lost, and the only remaining member is not a seed node.
-    let setting = Setting { rare: &[1869], ..USUAL };
-    play(setting, async |story| {
-        story.waits = &[200, 1_000, 2_000, 6_000];
-        for _ in 0..story.rng.u8(6..=20) {
-            match story.rng.u8(0..12) {
-                0 | 1 => story.change_network(),
-                2 => story.declare_dead().await,
-                3..=5 => story.send_off(),
-                _ => story.start().await,
+    let config = ScenarioConfig { regression_seeds: &[1869], ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        scenario.max_delays_ms = &[200, 1_000, 2_000, 6_000];
+        for _ in 0..scenario.rng.u8(6..=20) {
+            match scenario.rng.u8(0..12) {
+                0 | 1 => scenario.change_network(),
+                2 => scenario.down_random_member().await,
+                3..=5 => scenario.leave_or_shut_down(),
+                _ => scenario.restart_random_node().await,
             }
-            story.wait().await;
+            scenario.wait().await;
         }
-        story.mend().await;
+        scenario.heal_and_verify().await;
     });
 }
 
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // Seed 1838: a node is already `Down` when its own downing decision is due.
-    let setting = Setting { rare: &[1838], ..USUAL };
-    play(setting, async |story| {
-        for _ in 0..story.rng.u8(2..=6) {
-            match story.rng.u8(0..3) {
-                0 => story.change_network(),
-                _ => story.send_off(),
+    let config = ScenarioConfig { regression_seeds: &[1838], ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        for _ in 0..scenario.rng.u8(2..=6) {
+            match scenario.rng.u8(0..3) {
+                0 => scenario.change_network(),
+                _ => scenario.leave_or_shut_down(),
             }
-            story.wait().await;
+            scenario.wait().await;
         }
-        story.network.recover();
+        scenario.network.recover();
         sleep(LONG).await;
-        story.has_run_once_at_a_time();
+        scenario.assert_singleton_never_overlapped();
     });
 }
 
 #[test]
 fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() {
-    restart_in_order(1);
+    run_graceful_restarts(1);
 }
 
 #[test]
 fn with_data_centres_a_busy_singleton_never_runs_twice_however_nodes_are_started_again() {
-    restart_in_order(3);
+    run_graceful_restarts(3);
 }
 
-fn restart_in_order(centres: usize) {
-    let setting = Setting { centres, seeds: 6, ..USUAL };
-    play(setting, async |story| {
-        story.waits = &[200, 1_000, 4_000];
-        for _ in 0..story.rng.u8(8..=24) {
-            match story.rng.u8(0..5) {
-                0 => story.keep_busy(),
-                1 | 2 => story.send_off(),
-                _ => story.start_who_has_gone().await,
+fn run_graceful_restarts(centres: usize) {
+    let config = ScenarioConfig { centres, seeds: 6, ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        scenario.max_delays_ms = &[200, 1_000, 4_000];
+        for _ in 0..scenario.rng.u8(8..=24) {
+            match scenario.rng.u8(0..5) {
+                0 => scenario.keep_busy(),
+                1 | 2 => scenario.leave_or_shut_down(),
+                _ => scenario.restart_departed_nodes().await,
             }
-            story.wait().await;
+            scenario.wait().await;
         }
-        story.mend().await;
-        story.has_run_once_at_a_time();
+        scenario.heal_and_verify().await;
+        scenario.assert_singleton_never_overlapped();
     });
 }
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Seeds 343 and 489: two nodes form a cluster at the same moment.
-    let setting = Setting { seeds: 6, has_files: true, rare: &[343, 489], ..USUAL };
-    play(setting, async |story| {
+    let config = ScenarioConfig {
+        seeds: 6,
+        has_members_files: true,
+        regression_seeds: &[343, 489],
+        ..DEFAULT_CONFIG
+    };
+    run_scenario(config, async |scenario| {
         // Change the network only once, because a node that changes sides may count for both sides.
         // So may a node that reaches both sides and has an outdated members file. Preventing the
         // latter requires a lease, and about one scenario in a thousand fails (seed 1079).
-        story.change_network();
-        story.kill_and_start().await;
+        scenario.change_network();
+        scenario.run_crashes_and_verify().await;
     });
 }
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
-    let setting = Setting { seeds: 6, has_files: true, ..USUAL };
-    play(setting, async |story| {
-        for _ in 0..story.rng.u8(3..=10) {
-            match story.rng.u8(0..8) {
-                0 => story.crash().await,
-                1 | 2 => story.cut_power().await,
-                3 => story.send_off(),
-                4 | 5 => story.change_strategies(),
-                _ => story.start().await,
+    let config = ScenarioConfig { seeds: 6, has_members_files: true, ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        for _ in 0..scenario.rng.u8(3..=10) {
+            match scenario.rng.u8(0..8) {
+                0 => scenario.crash().await,
+                1 | 2 => scenario.cut_power().await,
+                3 => scenario.leave_or_shut_down(),
+                4 | 5 => scenario.change_strategies(),
+                _ => scenario.restart_random_node().await,
             }
-            story.wait().await;
+            scenario.wait().await;
         }
         sleep(LONG / 2).await;
-        story.has_run_once_at_a_time();
+        scenario.assert_singleton_never_overlapped();
     });
 }
 
 #[test]
 fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Seed 71: two of three data centres are restarted during the partition.
-    let setting = Setting { centres: 3, seeds: 6, has_files: true, rare: &[71], ..USUAL };
-    play(setting, async |story| {
-        if story.rng.bool() {
-            story.cut_centre_off()
+    let config = ScenarioConfig {
+        centres: 3,
+        seeds: 6,
+        has_members_files: true,
+        regression_seeds: &[71],
+        ..DEFAULT_CONFIG
+    };
+    run_scenario(config, async |scenario| {
+        if scenario.rng.bool() {
+            scenario.isolate_data_centre()
         } else {
-            story.change_network()
+            scenario.change_network()
         }
-        story.kill_and_start().await;
+        scenario.run_crashes_and_verify().await;
     });
 }
 
 #[test]
 fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
-    let setting = Setting { centres: 3, ..USUAL };
-    play(setting, async |story| {
-        story.cut_centre_off();
-        story.order_anything().await;
+    let config = ScenarioConfig { centres: 3, ..DEFAULT_CONFIG };
+    run_scenario(config, async |scenario| {
+        scenario.isolate_data_centre();
+        scenario.run_commands_and_verify().await;
     });
 }
 
 #[test]
 fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
     for centres in [1, 3] {
-        play(Setting { centres, ..USUAL }, async |story| {
-            story.add_services().await;
-            story.order_anything().await;
+        run_scenario(ScenarioConfig { centres, ..DEFAULT_CONFIG }, async |scenario| {
+            scenario.add_services().await;
+            scenario.run_commands_and_verify().await;
         });
     }
 }
@@ -211,36 +223,45 @@ fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
 fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
     // Seed 3: the coordinator is killed before its successor has learned of all new members.
     for centres in [1, 3] {
-        play(Setting { centres, seeds: 6, has_files: true, ..USUAL }, async |story| {
-            story.add_services().await;
-            match centres > 1 && story.rng.bool() {
-                true => story.cut_centre_off(),
-                false => story.change_network(),
-            }
-            story.kill_and_start().await;
-        });
+        run_scenario(
+            ScenarioConfig { centres, seeds: 6, has_members_files: true, ..DEFAULT_CONFIG },
+            async |scenario| {
+                scenario.add_services().await;
+                match centres > 1 && scenario.rng.bool() {
+                    true => scenario.isolate_data_centre(),
+                    false => scenario.change_network(),
+                }
+                scenario.run_crashes_and_verify().await;
+            },
+        );
     }
 }
 
 #[test]
 fn whoever_is_mute_or_deaf_nothing_runs_twice() {
-    play(Setting { seeds: 6, has_files: true, ..USUAL }, async |story| {
-        story.add_services().await;
-        story.cut_one_direction();
-        story.wait().await;
-        story.kill_and_start().await;
-    });
+    run_scenario(
+        ScenarioConfig { seeds: 6, has_members_files: true, ..DEFAULT_CONFIG },
+        async |scenario| {
+            scenario.add_services().await;
+            scenario.cut_one_direction();
+            scenario.wait().await;
+            scenario.run_crashes_and_verify().await;
+        },
+    );
 }
 
 #[test]
 fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() {
-    play(Setting { is_drawn: true, ..USUAL }, async |story| {
-        story.give_orders().await;
-        if story.rng.bool() {
-            story.is_all_decided().await;
-        }
-        story.mend().await;
-    });
+    run_scenario(
+        ScenarioConfig { has_random_settings: true, ..DEFAULT_CONFIG },
+        async |scenario| {
+            scenario.run_random_commands().await;
+            if scenario.rng.bool() {
+                scenario.assert_no_overdue_downing().await;
+            }
+            scenario.heal_and_verify().await;
+        },
+    );
 }
 
 #[test]
@@ -248,18 +269,24 @@ fn whatever_is_set_nothing_runs_twice_with_members_files() {
     // These seeds cover two cases. A node forms a cluster without a former member, and is killed
     // while waiting for the member. Two new nodes that do not know each other outlive all full
     // members.
-    play(
-        Setting { seeds: 6, has_files: true, is_drawn: true, rare: &[440, 635], ..USUAL },
-        async |story| {
-            story.add_services().await;
-            story.change_network();
-            story.kill_and_start().await;
+    run_scenario(
+        ScenarioConfig {
+            seeds: 6,
+            has_members_files: true,
+            has_random_settings: true,
+            regression_seeds: &[440, 635],
+            ..DEFAULT_CONFIG
+        },
+        async |scenario| {
+            scenario.add_services().await;
+            scenario.change_network();
+            scenario.run_crashes_and_verify().await;
         },
     );
 }
 
 /// Returns random cluster settings for a cluster of `size` nodes.
-fn draw_settings(rng: &mut Rng, size: usize) -> ClusterSettings {
+fn random_settings(rng: &mut Rng, size: usize) -> ClusterSettings {
     let mut settings = ClusterSettings::default();
     let seconds = Duration::from_secs;
     settings.minimum.members = if rng.u8(0..3) == 0 { rng.usize(2..=size) } else { 0 };
@@ -284,49 +311,49 @@ fn with_strategy(node: NodeBuilder, strategy: u8, size: usize) -> NodeBuilder {
     }
 }
 
-/// Runs the scenario for the default seeds and then for the `rare` seeds. If an environment
+/// Runs the scenario for the default seeds and then for the `regression_seeds` seeds. If an environment
 /// variable selects the seeds, runs only the selected seeds.
-fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
-    let play = |seed| {
+fn run_scenario(config: ScenarioConfig, script: impl AsyncFn(&mut Scenario)) {
+    let run_seed = |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed, setting).await).await });
+        runtime.unwrap().block_on(async { script(&mut Scenario::new(seed, config).await).await });
         Ok(())
     };
-    Seeds::from_environment(SEEDS).run("random_scenarios", play);
+    Seeds::from_environment(SEEDS).run("random_scenarios", run_seed);
     if Seeds::from_environment(0) == Seeds::from_environment(1) {
         return;
     }
-    setting.rare.iter().copied().try_for_each(play).unwrap();
+    config.regression_seeds.iter().copied().try_for_each(run_seed).unwrap();
 }
 
 #[derive(Clone, Copy)]
-struct Setting {
+struct ScenarioConfig {
     /// The maximum number of data centres.
     centres: usize,
     /// The maximum number of seed nodes.
     seeds: usize,
     /// Whether the nodes have members files.
-    has_files: bool,
+    has_members_files: bool,
     /// The number of members required before any member becomes `Up`, capped at the number of
     /// nodes.
     minimum: usize,
     /// Whether the downing strategy and the cluster settings, including `minimum`, are chosen at
     /// random.
-    is_drawn: bool,
-    rare: &'static [u64],
+    has_random_settings: bool,
+    regression_seeds: &'static [u64],
 }
 
 #[derive(Default)]
-struct Stays {
+struct Epochs {
     /// For each entity, the epoch in which the latest message was handled.
     last: BTreeMap<String, u64>,
     /// The first entity that handled a message after a later epoch had begun, and the entity's
     /// node.
-    twice: Option<(String, usize)>,
+    violation: Option<(String, usize)>,
 }
 
 /// A scenario: a cluster and the history of the actions applied to the cluster.
-struct Story {
+struct Scenario {
     rng: Rng,
     size: usize,
     minimum: usize,
@@ -335,125 +362,130 @@ struct Story {
     /// Whether the cluster and the singleton use a lease.
     is_leased: bool,
     /// A bit mask of the nodes that use a different downing strategy from their next start.
-    unlike: Arc<AtomicU8>,
+    other_strategy_mask: Arc<AtomicU8>,
     network: Network,
-    books: Arc<Books>,
+    checker: Arc<InstanceChecker>,
     singletons: BTreeMap<usize, Singleton>,
     /// The entity kinds of the scenario, if any. `hosts` has the handle for each node and kind.
     kinds: &'static [&'static str],
     hosts: BTreeMap<(usize, &'static str), Entities>,
-    stays: Arc<Mutex<Stays>>,
+    epochs: Arc<Mutex<Epochs>>,
     /// The nodes that were told to leave or to shut down since their last start. Each entry has a
     /// flag that is true for a shutdown, and the task that runs the command.
-    sent_off: BTreeMap<usize, (bool, JoinHandle<()>)>,
+    departures: BTreeMap<usize, (bool, JoinHandle<()>)>,
     /// Upper bounds for the delay between two commands, in milliseconds. Each delay uses a randomly
     /// chosen bound.
-    waits: &'static [u64],
-    told: Vec<String>,
+    max_delays_ms: &'static [u64],
+    history: Vec<String>,
 }
 
-impl Story {
-    async fn begin(seed: u64, setting: Setting) -> Self {
-        let Setting { centres, seeds, has_files, minimum, is_drawn, .. } = setting;
+impl Scenario {
+    async fn new(seed: u64, config: ScenarioConfig) -> Self {
+        let ScenarioConfig {
+            centres, seeds, has_members_files, minimum, has_random_settings, ..
+        } = config;
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
         let (leases, folder) = (Leases::new(), tempfile::tempdir().unwrap());
-        let unlike = Arc::<AtomicU8>::default();
-        let bits = Arc::clone(&unlike);
+        let other_strategy_mask = Arc::<AtomicU8>::default();
+        let bits = Arc::clone(&other_strategy_mask);
         let centres = if centres > 1 { rng.usize(2..=centres) } else { 1 };
         let (mut settings, mut strategy) = (ClusterSettings::default(), 0);
         settings.minimum.members = minimum.min(size);
-        let mut start =
+        let mut header =
             format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
-        if is_drawn {
-            (settings, strategy) = (draw_settings(&mut rng, size), rng.u8(0..7));
-            let drawn = (&settings.minimum.members, settings.weakly_up_after, &settings.downing);
-            start = format!("{start}, strategy {strategy}, {drawn:?}");
+        if has_random_settings {
+            (settings, strategy) = (random_settings(&mut rng, size), rng.u8(0..7));
+            let chosen = (&settings.minimum.members, settings.weakly_up_after, &settings.downing);
+            header = format!("{header}, strategy {strategy}, {chosen:?}");
         }
         let minimum = settings.minimum.members;
         let each = move |number: usize, node: NodeBuilder| {
             let node =
                 node.preset(Preset::Lan).cluster_settings(settings.clone()).admin(Peers::Any);
-            let node = node.roles((is_drawn && (number / centres) % 2 == 0).then_some("even"));
+            let node =
+                node.roles((has_random_settings && (number / centres) % 2 == 0).then_some("even"));
             let node = with_strategy(node, strategy, size.div_ceil(centres));
             let node =
                 if centres > 1 { node.data_centre(format!("c{}", number % centres)) } else { node };
             let file = folder.path().join(number.to_string());
-            let node = if has_files { node.members_file(file) } else { node };
-            let is_unlike = bits.load(Ordering::Relaxed) >> number & 1 == 1;
-            let node = if is_unlike { node.downing(KeepOldest::new(Alone::Keep)) } else { node };
+            let node = if has_members_files { node.members_file(file) } else { node };
+            let has_other_strategy = bits.load(Ordering::Relaxed) >> number & 1 == 1;
+            let node =
+                if has_other_strategy { node.downing(KeepOldest::new(Alone::Keep)) } else { node };
             if is_leased { node.lease(leases.another_way()) } else { node }
         };
         let network = Network::builder(size).seed(seed).seeds(0..seeds.min(size)).each(each);
         let network =
             network.jitter(jitter).invariants(Vec::new()).trace_lines(0).start().await.unwrap();
         network.members().all_up(size).await;
-        let mut story = Self {
+        let mut scenario = Self {
             rng,
             size,
             minimum,
             centres,
             is_leased,
-            unlike,
+            other_strategy_mask,
             network,
-            books: Arc::default(),
+            checker: Arc::default(),
             singletons: BTreeMap::new(),
             kinds: &[],
             hosts: BTreeMap::new(),
-            stays: Arc::default(),
-            sent_off: BTreeMap::new(),
-            waits: &[500, 3_000, 10_000, 30_000],
-            told: vec![start],
+            epochs: Arc::default(),
+            departures: BTreeMap::new(),
+            max_delays_ms: &[500, 3_000, 10_000, 30_000],
+            history: vec![header],
         };
-        (0..size).for_each(|node| story.offer_singleton(node));
+        (0..size).for_each(|node| scenario.register_singleton(node));
         sleep(Duration::from_secs(5)).await;
-        story
+        scenario
     }
 
-    async fn order_anything(&mut self) {
-        self.give_orders().await;
-        self.mend().await;
+    async fn run_commands_and_verify(&mut self) {
+        self.run_random_commands().await;
+        self.heal_and_verify().await;
         if self.is_leased {
-            self.has_run_once_at_a_time();
+            self.assert_singleton_never_overlapped();
         }
     }
 
-    async fn give_orders(&mut self) {
+    async fn run_random_commands(&mut self) {
         for _ in 0..self.rng.u8(3..=10) {
             match self.rng.u8(0..10) {
                 0..=2 => self.change_network(),
-                3 => self.declare_dead().await,
+                3 => self.down_random_member().await,
                 4 => self.crash().await,
-                5 | 6 => self.send_off(),
-                _ => self.start().await,
+                5 | 6 => self.leave_or_shut_down(),
+                _ => self.restart_random_node().await,
             }
             self.wait().await;
         }
     }
 
-    async fn kill_and_start(&mut self) {
+    async fn run_crashes_and_verify(&mut self) {
         for _ in 0..self.rng.u8(3..=10) {
             match self.rng.u8(0..8) {
                 0 => self.crash().await,
                 1 | 2 => self.cut_power().await,
-                3 | 4 => self.send_off(),
-                _ => self.start().await,
+                3 | 4 => self.leave_or_shut_down(),
+                _ => self.restart_random_node().await,
             }
             self.wait().await;
-            self.has_run_once_at_a_time();
+            self.assert_singleton_never_overlapped();
         }
         // The singleton of a second cluster would start only after a delay.
-        self.pass(LONG / 2).await;
-        self.mend().await;
-        self.has_run_once_at_a_time();
-        let twice = self.stays.lock().unwrap().twice.clone();
-        self.require(twice.is_none(), &twice);
+        self.wait_under_load(LONG / 2).await;
+        self.heal_and_verify().await;
+        self.assert_singleton_never_overlapped();
+        let violation = self.epochs.lock().unwrap().violation.clone();
+        self.require(violation.is_none(), &violation);
     }
 
-    fn offer_singleton(&mut self, number: usize) {
-        let (node, books) = (self.network.node(number).unwrap(), Arc::clone(&self.books));
-        let singleton = node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books));
+    fn register_singleton(&mut self, number: usize) {
+        let (node, checker) = (self.network.node(number).unwrap(), Arc::clone(&self.checker));
+        let singleton =
+            node.singleton::<u32, _>("only", move |run| CheckedSingleton::start(&run, &checker));
         let singleton = if self.is_leased { singleton.leased() } else { singleton };
         self.singletons.insert(number, singleton.start().unwrap());
     }
@@ -461,11 +493,11 @@ impl Story {
     /// Makes every node host entities, join a group, and write to a shared state.
     async fn add_services(&mut self) {
         self.kinds = if self.centres > 1 { &["anywhere", "c0"] } else { &["anywhere"] };
-        (0..self.size).for_each(|node| self.offer_services(node));
+        (0..self.size).for_each(|node| self.register_services(node));
         sleep(Duration::from_secs(5)).await;
     }
 
-    fn offer_services(&mut self, number: usize) {
+    fn register_services(&mut self, number: usize) {
         let node = self.network.node(number).unwrap();
         if !self.kinds.is_empty() {
             node.spawn("/user/each", async |_: u32, _: &mut Context| {}).unwrap();
@@ -473,14 +505,14 @@ impl Story {
             node.state::<u32>("started").set(&number.to_string(), &1).unwrap();
         }
         for kind in self.kinds {
-            let stays = Arc::clone(&self.stays);
-            let echo = move |_: &mut u32, said: u32, cx: &mut Context| {
-                let (entity, mut stays) = (cx.entity().unwrap(), stays.lock().unwrap());
+            let epochs = Arc::clone(&self.epochs);
+            let echo = move |_: &mut u32, message: u32, cx: &mut Context| {
+                let (entity, mut epochs) = (cx.entity().unwrap(), epochs.lock().unwrap());
                 let key = format!("{kind}/{}", entity.key);
-                if stays.last.insert(key.clone(), entity.number) > Some(entity.number) {
-                    stays.twice.get_or_insert((key, number));
+                if epochs.last.insert(key.clone(), entity.number) > Some(entity.number) {
+                    epochs.violation.get_or_insert((key, number));
                 }
-                drop(cx.reply(&said));
+                drop(cx.reply(&message));
                 std::future::ready(())
             };
             let host = node.entities_with(kind, 0, echo).shards(16);
@@ -489,9 +521,9 @@ impl Story {
         }
     }
 
-    /// Waits for `time`, while all nodes keep sending tells to a few entities.
-    async fn pass(&mut self, time: Duration) {
-        let end = Instant::now() + time;
+    /// Waits for `duration`, while all nodes keep sending tells to a few entities.
+    async fn wait_under_load(&mut self, duration: Duration) {
+        let end = Instant::now() + duration;
         while Instant::now() < end && !self.kinds.is_empty() {
             for (node, kind) in self.hosts.keys() {
                 let Ok(node) = self.network.node(*node) else { continue };
@@ -512,9 +544,13 @@ impl Story {
 
     fn change_network(&mut self) {
         let (one, other) = self.pair();
-        let (here, there): (Vec<_>, Vec<_>) = (0..self.size).partition(|_| self.rng.bool());
-        let (done, told) = match self.rng.u8(0..6) {
-            0 | 1 => (self.network.split(&[&here, &there]), format!("split {here:?} {there:?}")),
+        let (one_side, other_side): (Vec<_>, Vec<_>) =
+            (0..self.size).partition(|_| self.rng.bool());
+        let (result, description) = match self.rng.u8(0..6) {
+            0 | 1 => (
+                self.network.split(&[&one_side, &other_side]),
+                format!("split {one_side:?} {other_side:?}"),
+            ),
             2 => (self.network.cut(one, other), format!("cut {one} {other}")),
             3 => (self.network.cut_one_way(one, other), format!("cut from {one} to {other}")),
             _ => {
@@ -522,44 +558,44 @@ impl Story {
                 (Ok(()), "recover".to_owned())
             }
         };
-        done.unwrap();
-        self.told.push(told);
+        result.unwrap();
+        self.history.push(description);
     }
 
     /// Cuts either all outgoing or all incoming traffic of a random node.
     fn cut_one_direction(&mut self) {
-        let (node, is_mute) = (self.rng.usize(..self.size), self.rng.bool());
+        let (node, cuts_outgoing) = (self.rng.usize(..self.size), self.rng.bool());
         for other in (0..self.size).filter(|other| *other != node) {
-            let (from, to) = if is_mute { (node, other) } else { (other, node) };
+            let (from, to) = if cuts_outgoing { (node, other) } else { (other, node) };
             self.network.cut_one_way(from, to).unwrap();
         }
-        self.told.push(format!("{node} is {}", if is_mute { "mute" } else { "deaf" }));
+        self.history.push(format!("{node} is {}", if cuts_outgoing { "mute" } else { "deaf" }));
     }
 
-    fn cut_centre_off(&mut self) {
+    fn isolate_data_centre(&mut self) {
         let centre = self.rng.usize(..self.centres);
-        let (here, there): (Vec<_>, Vec<_>) =
-            (0..self.size).partition(|it| it % self.centres == centre);
-        self.network.split(&[&here, &there]).unwrap();
-        self.told.push(format!("split {here:?} {there:?}"));
+        let (one_side, other_side): (Vec<_>, Vec<_>) =
+            (0..self.size).partition(|node| node % self.centres == centre);
+        self.network.split(&[&one_side, &other_side]).unwrap();
+        self.history.push(format!("split {one_side:?} {other_side:?}"));
     }
 
     fn change_strategies(&mut self) {
         let bits = self.rng.u8(..1 << self.size);
-        self.told.push(format!("other strategies: {bits:06b}"));
-        self.unlike.store(bits, Ordering::Relaxed);
+        self.history.push(format!("other strategies: {bits:06b}"));
+        self.other_strategy_mask.store(bits, Ordering::Relaxed);
     }
 
-    async fn declare_dead(&mut self) {
-        let (by, dead) = self.pair();
-        let Ok(node) = self.network.node(by) else { return };
-        let done = node.cluster().down(&self.network.address(dead).unwrap()).await;
-        self.told.push(format!("{by} declares {dead} dead: {done:?}"));
+    async fn down_random_member(&mut self) {
+        let (issuer, target) = self.pair();
+        let Ok(node) = self.network.node(issuer) else { return };
+        let result = node.cluster().down(&self.network.address(target).unwrap()).await;
+        self.history.push(format!("{issuer} declares {target} dead: {result:?}"));
     }
 
     async fn crash(&mut self) {
         let node = self.rng.usize(..self.size);
-        self.told.push(format!("crash {node}"));
+        self.history.push(format!("crash {node}"));
         self.network.crash(node).await.unwrap();
     }
 
@@ -571,32 +607,32 @@ impl Story {
     }
 
     /// Tells a random node either to leave the cluster and keep running, or to shut down.
-    fn send_off(&mut self) {
-        let (number, ends) = (self.rng.usize(..self.size), self.rng.bool());
+    fn leave_or_shut_down(&mut self) {
+        let (number, is_shutdown) = (self.rng.usize(..self.size), self.rng.bool());
         let Some(node) = self.staying().remove(&number) else { return };
-        self.told.push(format!("{} {number}", if ends { "shut down" } else { "leave" }));
-        let order = async move {
-            match ends {
+        self.history.push(format!("{} {number}", if is_shutdown { "shut down" } else { "leave" }));
+        let command = async move {
+            match is_shutdown {
                 true => _ = node.shutdown(Duration::from_secs(30)).await,
                 false => drop(node.cluster().leave().await),
             }
         };
-        self.sent_off.insert(number, (ends, tokio::spawn(order)));
+        self.departures.insert(number, (is_shutdown, tokio::spawn(command)));
     }
 
     /// Restarts a random node that has crashed or was told to leave, or any node if there is no
     /// such node.
-    async fn start(&mut self) {
+    async fn restart_random_node(&mut self) {
         let (staying, any) = (self.staying(), self.rng.usize(..self.size));
-        let out = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
-        let node = self.rng.choice(out).unwrap_or(any);
+        let departed = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
+        let node = self.rng.choice(departed).unwrap_or(any);
         self.restart(node).await;
     }
 
     /// Restarts the nodes that have finished leaving or shutting down, as a process supervisor
     /// would.
-    async fn start_who_has_gone(&mut self) {
-        let gone = self.sent_off.iter().filter(|(_, (_, order))| order.is_finished());
+    async fn restart_departed_nodes(&mut self) {
+        let gone = self.departures.iter().filter(|(_, (_, command))| command.is_finished());
         for node in Vec::from_iter(gone.map(|(node, _)| *node)) {
             self.restart(node).await;
         }
@@ -605,40 +641,40 @@ impl Story {
     /// Gives the singleton six seconds of work.
     fn keep_busy(&mut self) {
         let Some((number, node)) = self.staying().pop_first() else { return };
-        self.told.push(format!("{number} keeps it busy"));
+        self.history.push(format!("{number} keeps it busy"));
         (0..6).for_each(|_| drop(node.group("only").tell_any(&SLOW)));
     }
 
     async fn restart(&mut self, node: usize) {
-        self.told.push(format!("start {node}"));
-        self.sent_off.remove(&node);
+        self.history.push(format!("start {node}"));
+        self.departures.remove(&node);
         self.network.restart(node).await.unwrap();
-        self.offer_singleton(node);
-        self.offer_services(node);
+        self.register_singleton(node);
+        self.register_services(node);
     }
 
     async fn wait(&mut self) {
-        let longest = *self.rng.choice(self.waits).unwrap();
-        let time = Duration::from_millis(self.rng.u64(..longest));
-        self.told.push(format!("wait {time:?}"));
-        self.pass(time).await;
+        let max_millis = *self.rng.choice(self.max_delays_ms).unwrap();
+        let duration = Duration::from_millis(self.rng.u64(..max_millis));
+        self.history.push(format!("wait {duration:?}"));
+        self.wait_under_load(duration).await;
     }
 
     /// Returns the running nodes that were not told to leave or to shut down.
     fn staying(&self) -> BTreeMap<usize, Node> {
-        let staying = (0..self.size).filter(|node| !self.sent_off.contains_key(node));
+        let staying = (0..self.size).filter(|node| !self.departures.contains_key(node));
         staying.filter_map(|node| Some((node, self.network.node(node).ok()?))).collect()
     }
 
     /// Heals the network, restarts the nodes that have crashed or left, and checks that the cluster
     /// recovers.
-    async fn mend(&mut self) {
+    async fn heal_and_verify(&mut self) {
         self.network.recover();
         sleep(LONG).await;
-        for (number, (ends, order)) in &self.sent_off {
+        for (number, (is_shutdown, command)) in &self.departures {
             let phase = self.network.node(*number).ok().map(|node| node.cluster().phase());
-            let is_out = *ends || matches!(phase, None | Some(Phase::Stopped(_)));
-            self.require(order.is_finished() && is_out, &("is not out", number, phase));
+            let is_out = *is_shutdown || matches!(phase, None | Some(Phase::Stopped(_)));
+            self.require(command.is_finished() && is_out, &("is not out", number, phase));
         }
         let staying = self.staying();
         if self.centres > 1 {
@@ -653,14 +689,14 @@ impl Story {
         }
         let are_enough = staying.len() >= self.minimum;
         if are_enough && staying.values().any(|node| node.cluster().phase() == Phase::Member) {
-            self.are_one_cluster().await;
+            self.assert_one_cluster().await;
         }
-        self.leave_each_other_alone().await;
+        self.assert_departed_nodes_are_quiet().await;
         for node in (0..self.size).filter(|node| !staying.contains_key(node)) {
             self.restart(node).await;
         }
         sleep(LONG).await;
-        self.are_one_cluster().await;
+        self.assert_one_cluster().await;
         for node in self.staying().values() {
             let mut problems =
                 Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap();
@@ -674,12 +710,12 @@ impl Story {
     }
 
     /// Checks that no downing decision stays overdue while the faults persist.
-    async fn is_all_decided(&self) {
+    async fn assert_no_overdue_downing(&self) {
         sleep(LONG).await;
         for node in self.staying().values() {
             for second in 0.. {
                 let explanation = node.cluster().explain().await.unwrap();
-                if explanation.downing.as_ref().is_none_or(|it| !it.due_in.is_zero()) {
+                if explanation.downing.as_ref().is_none_or(|downing| !downing.due_in.is_zero()) {
                     break;
                 }
                 self.require(second < 20, &explanation.to_string());
@@ -690,27 +726,27 @@ impl Story {
 
     /// Checks that the remaining nodes are the only members and are all `Up`, and that every node
     /// reaches the only singleton instance.
-    async fn are_one_cluster(&self) {
+    async fn assert_one_cluster(&self) {
         let staying = self.staying();
         for node in staying.values() {
             let members = node.cluster().members();
             let is_up = members.iter().all(|member| member.status() == MemberStatus::Up);
             let explanation = node.cluster().explain().await.unwrap().to_string();
             self.require(is_up && members.len() == staying.len(), &explanation);
-            let answer = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
-            self.require(answer.is_ok(), &(answer, &explanation));
+            let reply = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
+            self.require(reply.is_ok(), &(reply, &explanation));
             if !self.kinds.is_empty() {
                 let (each, started) = (node.group("each").members(), node.state::<u32>("started"));
                 self.require(each.len() == staying.len(), &(each, &explanation));
-                let is_known = |it: &usize| started.get(&it.to_string()).unwrap().is_some();
+                let is_known = |number: &usize| started.get(&number.to_string()).unwrap().is_some();
                 self.require(staying.keys().all(is_known), &("lacks a state", &explanation));
             }
-            let has_first_centre = staying.keys().any(|it| it % self.centres == 0);
+            let has_first_centre = staying.keys().any(|number| number % self.centres == 0);
             for kind in self.kinds.iter().take(1 + usize::from(has_first_centre)) {
                 for key in 0..24 {
                     let entity = node.entity(kind, &key.to_string());
-                    let answer = entity.ask::<u32, u32>(&1, Duration::from_secs(5)).await;
-                    self.require(answer.is_ok(), &(answer, &explanation));
+                    let reply = entity.ask::<u32, u32>(&1, Duration::from_secs(5)).await;
+                    self.require(reply.is_ok(), &(reply, &explanation));
                 }
             }
         }
@@ -721,32 +757,39 @@ impl Story {
 
     /// Checks that the nodes that have left know no members of remote groups, and make no further
     /// refused handshakes.
-    async fn leave_each_other_alone(&self) {
-        let out = self.sent_off.iter().filter(|(_, (ends, _))| !ends);
-        let out = Vec::from_iter(out.filter_map(|(node, _)| self.network.node(*node).ok()));
-        let refused = || out.iter().map(|node| node.stats().handshakes_refused).sum::<u64>();
+    async fn assert_departed_nodes_are_quiet(&self) {
+        let departed = self.departures.iter().filter(|(_, (is_shutdown, _))| !is_shutdown);
+        let departed =
+            Vec::from_iter(departed.filter_map(|(node, _)| self.network.node(*node).ok()));
+        let refused = || departed.iter().map(|node| node.stats().handshakes_refused).sum::<u64>();
         let before = refused();
         sleep(Duration::from_secs(20)).await;
         self.require(refused() == before, &"one that is out is refused again and again");
-        for node in &out {
+        for node in &departed {
             let known = node.group("only").members();
             self.require(known.is_empty(), &(node.address(), known));
         }
     }
 
-    fn has_run_once_at_a_time(&self) {
-        let faults = self.books.faults.lock().unwrap().clone();
+    fn assert_singleton_never_overlapped(&self) {
+        let faults = self.checker.violations.lock().unwrap().clone();
         self.require(faults.is_empty(), &faults);
     }
 
     #[track_caller]
-    fn require(&self, is_so: bool, instead: &dyn std::fmt::Debug) {
-        assert!(is_so, "{}\ninstead: {instead:?}", self.told.join("; "));
+    fn require(&self, condition: bool, actual: &dyn std::fmt::Debug) {
+        assert!(condition, "{}\ninstead: {actual:?}", self.history.join("; "));
     }
 }
 
-const USUAL: Setting =
-    Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, is_drawn: false, rare: &[] };
+const DEFAULT_CONFIG: ScenarioConfig = ScenarioConfig {
+    centres: 1,
+    seeds: 3,
+    has_members_files: false,
+    minimum: 0,
+    has_random_settings: false,
+    regression_seeds: &[],
+};
 /// The default number of seeds for each test.
 const SEEDS: u64 = 6;
 /// A period long enough for all membership decisions to complete, and for the diagnostics of

@@ -112,9 +112,9 @@ async fn stalled_peer_delays_only_its_own_messages_and_they_stay_in_order() {
     (1..=20_u64).for_each(|number| stalled.tell(&number).unwrap());
     sleep(SECOND).await;
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(other.ask::<u64, String>(&0, WAIT).await, Ok(String::new()));
-    assert!(begun.elapsed() < SECOND / 10, "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < SECOND / 10, "{:?}", started_at.elapsed());
     assert!(queued_bytes(&server) < 200_000, "{} bytes are queued", queued_bytes(&server));
     assert!(handled.lock().unwrap().len() < 100, "the asks of the stalled peer have to wait");
 
@@ -138,7 +138,7 @@ async fn stalled_peer_delays_only_its_own_asks_to_entities() {
     let _host = nodes[0].entities_with("docs", 0_u64, count_and_serve).shards(16).start().unwrap();
     let ask = |node: usize, key: String, size: u64| {
         let entity = nodes[node].entity("docs", &key);
-        async move { entity.ask::<u64, String>(&size, WAIT).await.map(|it| it[..3].to_owned()) }
+        async move { entity.ask::<u64, String>(&size, WAIT).await.map(|reply| reply[..3].to_owned()) }
     };
     for (node, key) in (0..100).map(|key| (1, key.to_string())).chain([(2, "0".to_owned())]) {
         ask(node, key, 0).await.unwrap();
@@ -148,9 +148,9 @@ async fn stalled_peer_delays_only_its_own_asks_to_entities() {
     let spread: JoinSet<_> = (1..100).map(|key| ask(1, key.to_string(), SMALL)).collect();
     sleep(SECOND / 2).await;
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     ask(2, "0".to_owned(), 0).await.unwrap();
-    assert!(begun.elapsed() < SECOND / 10, "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < SECOND / 10, "{:?}", started_at.elapsed());
     assert!(queued_bytes(&nodes[0]) < 200_000, "{} bytes are queued", queued_bytes(&nodes[0]));
 
     network.recover();
@@ -265,8 +265,8 @@ async fn expired_reason_is_never_sent_to_a_peer() {
     let network = start(2, |_| {}).await;
     let refuse = async |_: u64, cx: &mut Context| cx.take_reply().unwrap().fail(Reason::Expired);
     network.node(0).unwrap().spawn("/user/refuse", refuse).unwrap();
-    let answer = actor(&network, 1, "/user/refuse").ask::<u64, u64>(&0, WAIT).await;
-    assert_eq!(answer, Err(AskError::Failed(Reason::MailboxFull)));
+    let result = actor(&network, 1, "/user/refuse").ask::<u64, u64>(&0, WAIT).await;
+    assert_eq!(result, Err(AskError::Failed(Reason::MailboxFull)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -276,8 +276,8 @@ async fn actor_that_asks_itself_fails_at_once() {
     let relay = async |target: String, cx: &mut Context| {
         let mut is_refused = false;
         if !target.is_empty() {
-            let asked = cx.resolve(target).unwrap().ask::<_, bool>(&String::new(), SECOND).await;
-            is_refused = asked == Err(AskError::SelfAsk);
+            let result = cx.resolve(target).unwrap().ask::<_, bool>(&String::new(), SECOND).await;
+            is_refused = result == Err(AskError::SelfAsk);
         }
         cx.reply(&is_refused).unwrap();
     };

@@ -20,29 +20,29 @@ tellwire::remote_messages! {
 
 /// Asks twice, starting without an association, and returns the number of round trips that each ask
 /// took.
-async fn asks(from: usize, to: usize) -> [f64; 2] {
+async fn measure_asks(from: usize, to: usize) -> [f64; 2] {
     let network = Network::pair().await.unwrap();
     for (from, to) in [(0, 1), (1, 0)] {
         let mut slow = Conditions::default();
         slow.latency = ONE_WAY;
         network.set_conditions(from, to, slow).unwrap();
     }
-    let (asker, answerer) = (network.node(from).unwrap(), network.node(to).unwrap());
-    answerer.spawn("/user/echo", async |count: Count, cx: &mut Context| cx.reply(&count)).unwrap();
-    let echo = asker.resolve(answerer.path("/user/echo").unwrap()).unwrap();
-    let mut took = [0.0; 2];
-    for took in &mut took {
-        let begun = Instant::now();
+    let (asker, responder) = (network.node(from).unwrap(), network.node(to).unwrap());
+    responder.spawn("/user/echo", async |count: Count, cx: &mut Context| cx.reply(&count)).unwrap();
+    let echo = asker.resolve(responder.path("/user/echo").unwrap()).unwrap();
+    let mut round_trips = [0.0; 2];
+    for measurement in &mut round_trips {
+        let started_at = Instant::now();
         let _: Count = echo.ask(&Count(0), Duration::from_secs(60)).await.unwrap();
-        *took = begun.elapsed().as_secs_f64() / (2.0 * ONE_WAY.as_secs_f64());
+        *measurement = started_at.elapsed().as_secs_f64() / (2.0 * ONE_WAY.as_secs_f64());
     }
-    took
+    round_trips
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_first_tell_arrives_after_two_and_a_half_round_trips_whoever_dials() {
     for (from, to) in [(0, 1), (1, 0)] {
-        let [cold, warm] = asks(from, to).await;
+        let [cold, warm] = measure_asks(from, to).await;
         assert!((0.99..1.01).contains(&warm), "a warm ask took {warm} round trips");
         // Connecting and the handshake take one round trip each. The request and the reply take
         // half a round trip each.

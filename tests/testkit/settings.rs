@@ -33,7 +33,7 @@ async fn start(
     network
 }
 
-fn at_least(members: usize, node: NodeBuilder) -> NodeBuilder {
+fn with_minimum(members: usize, node: NodeBuilder) -> NodeBuilder {
     let mut settings = ClusterSettings::default();
     settings.minimum.members = members;
     node.cluster_settings(settings)
@@ -41,7 +41,7 @@ fn at_least(members: usize, node: NodeBuilder) -> NodeBuilder {
 
 /// Isolates and restarts the first seed, so that the seed forms a second cluster. The partition
 /// remains.
-async fn form_another(network: &Network) {
+async fn form_second_cluster(network: &Network) {
     network.isolate(0).unwrap();
     network.restart(0).await.unwrap();
     sleep(LONG).await;
@@ -52,25 +52,25 @@ async fn problems(network: &Network, node: usize) -> Vec<Diagnostic> {
     reported(&network.node(node).unwrap()).await
 }
 
-fn others(network: &Network) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
+fn other_incarnations(network: &Network) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
     network.nodes()[1..].iter().map(Node::unique_address).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_works_stays_when_it_meets_one_that_is_too_small_to_come_up() {
-    let network = start(4, |_, node| at_least(3, node)).await;
-    let before = others(&network);
-    form_another(&network).await;
+    let network = start(4, |_, node| with_minimum(3, node)).await;
+    let before = other_incarnations(&network);
+    form_second_cluster(&network).await;
     network.recover();
     network.members().all_up(4).await;
-    assert_eq!(others(&network), before);
+    assert_eq!(other_incarnations(&network), before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn so_it_does_when_it_meets_the_last_member_of_one_that_ends() {
     let network = start(4, |_, node| node).await;
-    let before = others(&network);
-    form_another(&network).await;
+    let before = other_incarnations(&network);
+    form_second_cluster(&network).await;
     let last = network.node(0).unwrap();
     last.spawn("/user/slow", async |_: u32, _: &mut Context| sleep(LONG).await).unwrap();
     last.resolve("/user/slow").unwrap().tell(&1_u32).unwrap();
@@ -79,13 +79,13 @@ async fn so_it_does_when_it_meets_the_last_member_of_one_that_ends() {
         network.recover();
     };
     tokio::join!(last.shutdown(2 * LONG), heal);
-    assert_eq!(others(&network), before);
+    assert_eq!(other_incarnations(&network), before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn merged_cluster_below_minimum_is_one_line() {
-    let network = start(3, |_, node| at_least(4, node)).await;
-    form_another(&network).await;
+    let network = start(3, |_, node| with_minimum(4, node)).await;
+    form_second_cluster(&network).await;
     network.recover();
     let idle = |_| async |_: u32, _: &mut Context| {};
     let _only = network.node(2).unwrap().singleton::<u32, _>("only", idle).start().unwrap();
@@ -104,13 +104,14 @@ async fn merged_cluster_below_minimum_is_one_line() {
 
 #[tokio::test(start_paused = true)]
 async fn larger_side_of_cluster_below_minimum_survives_partition() {
-    let network = start(5, |_, node| at_least(6, node)).await;
-    let before = others(&network);
+    let network = start(5, |_, node| with_minimum(6, node)).await;
+    let before = other_incarnations(&network);
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     sleep(2 * LONG).await;
-    let members = || Vec::from_iter(network.nodes().iter().map(|it| it.cluster().members().len()));
+    let members =
+        || Vec::from_iter(network.nodes().iter().map(|node| node.cluster().members().len()));
     assert_eq!(members(), [0, 0, 3, 3, 3]);
-    assert_eq!(others(&network)[1..], before[1..]);
+    assert_eq!(other_incarnations(&network)[1..], before[1..]);
     let lost = network.address(0).unwrap();
     expect_one(&problems(&network, 2).await, Code::MemberDowned, lost.as_str());
     network.recover();
@@ -121,7 +122,7 @@ async fn larger_side_of_cluster_below_minimum_survives_partition() {
 #[tokio::test(start_paused = true)]
 async fn the_larger_side_of_one_that_is_too_small_goes_on_whoever_is_shut_down() {
     for (leaver, staying) in [(4, 2), (1, 3)] {
-        let network = start(5, |_, node| at_least(6, node)).await;
+        let network = start(5, |_, node| with_minimum(6, node)).await;
         let before = network.node(2).unwrap().unique_address();
         network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
         sleep(Duration::from_secs(1)).await;
@@ -151,13 +152,13 @@ async fn a_first_seed_whose_secret_was_refused_takes_no_silence_for_the_end_of_t
 
 #[tokio::test(start_paused = true)]
 async fn member_of_cluster_kept_apart_is_not_reported_as_absent() {
-    let apart = |_, node: NodeBuilder| {
+    let keep_apart = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
         settings.islands = Islands::KeepApart;
         node.cluster_settings(settings)
     };
-    let network = start(3, apart).await;
-    form_another(&network).await;
+    let network = start(3, keep_apart).await;
+    form_second_cluster(&network).await;
     network.recover();
     sleep(LONG).await;
     let other = network.address(0).unwrap();
@@ -192,11 +193,11 @@ async fn strategy_that_can_keep_no_side_is_reported_before_any_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn join_refusal_is_cleared_when_the_refusing_cluster_ends() {
-    let unlike = |number, node: NodeBuilder| match number {
+    let other_strategy = |number, node: NodeBuilder| match number {
         2 => node.downing(KeepMajority::new().with_role("db")),
         _ => node,
     };
-    let network = start(3, unlike).await;
+    let network = start(3, other_strategy).await;
     network.crash(0).await.unwrap();
     network.restart(2).await.unwrap();
     while network.node(1).unwrap().cluster().self_member().is_some() {
@@ -210,12 +211,12 @@ async fn join_refusal_is_cleared_when_the_refusing_cluster_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn newcomers_that_cannot_come_up_give_up_when_the_last_full_member_is_lost() {
-    let patient = |_, node: NodeBuilder| {
+    let configure = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
         (settings.minimum.members, settings.downing.unstable) = (3, Unstable::Wait);
         node.cluster_settings(settings)
     };
-    let network = start(3, patient).await;
+    let network = start(3, configure).await;
     for node in [1, 2] {
         network.node(node).unwrap().shutdown(LONG).await;
     }
@@ -233,7 +234,7 @@ async fn a_member_that_stalls_keeps_no_other_one_from_being_ready() {
     for stalled in 0..3 {
         let network = start(3, |_, node| node).await;
         network.isolate(stalled).unwrap();
-        for other in (0..3).filter(|it| *it != stalled) {
+        for other in (0..3).filter(|node| *node != stalled) {
             let state = network.node(other).unwrap().state::<()>("any");
             tokio::time::timeout(Duration::from_millis(500), state.when_ready()).await.unwrap();
         }
@@ -278,7 +279,7 @@ async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did
             network.restart(node).await.unwrap();
         }
         sleep(LONG).await;
-        let found = network.nodes().into_iter().map(|it| it.cluster().members().len());
+        let found = network.nodes().into_iter().map(|node| node.cluster().members().len());
         assert_eq!(Vec::from_iter(found), members);
     }
 }
@@ -322,7 +323,7 @@ async fn stuck_actors_and_entities_are_reported_without_asks() {
 }
 
 /// Starts a cluster in which the first node switches to another downing strategy when restarted.
-async fn start_with_a_change(nodes: usize) -> Network {
+async fn start_with_strategy_change(nodes: usize) -> Network {
     let was_started = AtomicBool::new(false);
     let each = move |number, node: NodeBuilder| match number == 0 && was_started.swap(true, Relaxed)
     {
@@ -335,8 +336,8 @@ async fn start_with_a_change(nodes: usize) -> Network {
 #[tokio::test(start_paused = true)]
 async fn separate_cluster_is_named_by_a_current_member() {
     for (leaver, staying) in [(1, 2), (2, 1)] {
-        let network = start_with_a_change(3).await;
-        form_another(&network).await;
+        let network = start_with_strategy_change(3).await;
+        form_second_cluster(&network).await;
         network.recover();
         sleep(LONG).await;
         network.node(leaver).unwrap().shutdown(LONG).await;
@@ -358,7 +359,7 @@ async fn members_of_separate_cluster_are_not_reported_as_absent() {
         }
     };
     let network = start(5, each).await;
-    form_another(&network).await;
+    form_second_cluster(&network).await;
     network.recover();
     let moved = network.restart(1).await.unwrap();
     sleep(LONG).await;
@@ -373,7 +374,7 @@ async fn members_of_separate_cluster_are_not_reported_as_absent() {
 
 #[tokio::test(start_paused = true)]
 async fn join_refusal_is_reported_before_old_incarnation_is_removed() {
-    let network = start_with_a_change(5).await;
+    let network = start_with_strategy_change(5).await;
     network.isolate(4).unwrap();
     network.restart(0).await.unwrap();
     sleep(Duration::from_secs(8)).await;
@@ -428,14 +429,14 @@ async fn two_clusters(apart: &'static [usize]) -> Network {
 
 /// Partitions `node` from its own cluster but not from the other cluster, and checks that both
 /// clusters have their original size after the partition heals.
-async fn comes_home(network: &Network, node: usize) {
+async fn assert_rejoins_own_cluster(network: &Network, node: usize) {
     for other in (0..6).filter(|other| *other != node && other / 3 == node / 3) {
         network.cut(node, other).unwrap();
     }
     sleep(2 * LONG).await;
     network.recover();
     sleep(LONG).await;
-    let sizes = Vec::from_iter(network.nodes().iter().map(|it| it.cluster().members().len()));
+    let sizes = Vec::from_iter(network.nodes().iter().map(|node| node.cluster().members().len()));
     assert_eq!(sizes, [3; 6], "{node}");
 }
 
@@ -448,8 +449,8 @@ async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apar
             sleep(LONG / 6).await;
         }
         let all = [problems(&network, 1).await, problems(&network, 4).await].concat();
-        comes_home(&network, 4).await;
-        comes_home(&network, 1).await;
+        assert_rejoins_own_cluster(&network, 4).await;
+        assert_rejoins_own_cluster(&network, 1).await;
         assert_eq!(all, [], "{apart:?}");
     }
 }
@@ -494,17 +495,17 @@ async fn an_operator_makes_no_first_seed_of_a_node_without_seeds() {
     let network = Network::builder(2).each(each).start().await.unwrap();
     network.isolate(0).unwrap();
     let (node, other) = (network.node(0).unwrap(), network.address(1).unwrap());
-    let (own, cluster) = (node.address(), node.cluster());
-    let admin = Admin::new(&node, &own).unwrap();
-    admin.join([&own, &other]).await.unwrap();
+    let (own_address, cluster) = (node.address(), node.cluster());
+    let admin = Admin::new(&node, &own_address).unwrap();
+    admin.join([&own_address, &other]).await.unwrap();
     admin.join([&other]).await.unwrap();
     sleep(LONG).await;
     assert_eq!(cluster.members().len(), 0);
 
-    admin.join([&own]).await.unwrap();
+    admin.join([&own_address]).await.unwrap();
     cluster.when_up().await.unwrap();
     // The node has no seeds, and needs no seeds to form a cluster again.
-    cluster.down(&own).await.unwrap();
+    cluster.down(&own_address).await.unwrap();
     sleep(LONG).await;
     assert_eq!(cluster.phase(), tellwire::membership::Phase::Member);
 }
@@ -532,13 +533,13 @@ async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
 
 #[tokio::test(start_paused = true)]
 async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one() {
-    for was_back in [false, true] {
+    for has_returned in [false, true] {
         let network = start(5, |_, node| node).await;
         network.crash(3).await.unwrap();
         sleep(LONG).await;
         network.isolate(4).unwrap();
         sleep(LONG).await;
-        if was_back {
+        if has_returned {
             network.restart(3).await.unwrap();
             sleep(LONG).await;
             network.node(3).unwrap().shutdown(LONG).await;
@@ -547,7 +548,7 @@ async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one()
         network.recover();
         sleep(LONG).await;
         let all = problems(&network, 4).await;
-        assert_eq!(all.is_empty(), was_back, "{all:?}");
+        assert_eq!(all.is_empty(), has_returned, "{all:?}");
     }
 }
 
@@ -557,16 +558,17 @@ async fn no_question_of_an_operator_holds_up_a_shutdown() {
     let node = network.node(2).unwrap();
     let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();
     let last = admin.dead_letters(None, Duration::ZERO).await.unwrap().last;
-    let ending = async {
+    let shutdown = async {
         sleep(Duration::from_millis(50)).await;
-        let (joined, begun) = (admin.join([node.address()]).await, tokio::time::Instant::now());
+        let (joined, started_at) =
+            (admin.join([node.address()]).await, tokio::time::Instant::now());
         assert!(node.shutdown(LONG).await.has_left);
-        (joined.unwrap_err().to_string(), begun.elapsed())
+        (joined.unwrap_err().to_string(), started_at.elapsed())
     };
-    let (left, _, (why, took)) =
-        tokio::join!(admin.leave(), admin.dead_letters(Some(last), LONG / 2), ending);
-    assert!(left.is_ok() && took < LONG / 6, "{left:?} after {took:?}");
-    assert!(why.contains("is leaving"), "{why}");
+    let (left, _, (join_error, elapsed)) =
+        tokio::join!(admin.leave(), admin.dead_letters(Some(last), LONG / 2), shutdown);
+    assert!(left.is_ok() && elapsed < LONG / 6, "{left:?} after {elapsed:?}");
+    assert!(join_error.contains("is leaving"), "{join_error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -584,7 +586,7 @@ async fn a_first_seed_takes_its_own_standstill_for_no_silence_of_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
-    for is_in_order in [false, true] {
+    for is_graceful in [false, true] {
         let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
         let network = Network::builder(5).each(each).invariants(Vec::new()).start().await.unwrap();
         for (node, seed) in [(1, 0), (2, 0), (4, 3), (4, 0)] {
@@ -593,26 +595,26 @@ async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
             cluster.join([network.address(seed).unwrap()]).await.unwrap();
         }
         network.node(3).unwrap().cluster().when_stopped().await.unwrap();
-        match is_in_order {
+        match is_graceful {
             true => _ = network.node(3).unwrap().shutdown(LONG).await,
             false => network.crash(3).await.unwrap(),
         }
         sleep(LONG).await;
         let all = problems(&network, 4).await;
-        assert_eq!(all.is_empty(), is_in_order, "{all:?}");
+        assert_eq!(all.is_empty(), is_graceful, "{all:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_that_was_stopped() {
-    for (is_older, is_held_up) in [(true, false), (true, true), (false, true)] {
+    for (is_older, is_merge_delayed) in [(true, false), (true, true), (false, true)] {
         let network = start(4, |_, node| node.preset(Preset::Lan)).await;
-        let numbers = Arc::<Mutex<Vec<u64>>>::default();
+        let tokens = Arc::<Mutex<Vec<u64>>>::default();
         let run_on = async |nodes: &[usize]| {
             for node in nodes {
-                let numbers = Arc::clone(&numbers);
+                let tokens = Arc::clone(&tokens);
                 let factory = move |node: &Node, run: Run| {
-                    numbers.lock().unwrap().push(run.number);
+                    tokens.lock().unwrap().push(run.number);
                     node.spawn(run.path, async |_: u32, _: &mut Context| {})
                 };
                 network.node(*node).unwrap().singleton_with("one", factory).start().unwrap();
@@ -620,11 +622,11 @@ async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_t
             sleep(LONG).await;
         };
         run_on(if is_older { &[1, 2] } else { &[] }).await;
-        form_another(&network).await;
+        form_second_cluster(&network).await;
         run_on(&[0]).await;
         run_on(if is_older { &[] } else { &[1, 2] }).await;
         let stray = network.node(0).unwrap();
-        if is_held_up {
+        if is_merge_delayed {
             network.crash(3).await.unwrap();
             network.recover();
             sleep(LONG / 8).await;
@@ -635,9 +637,9 @@ async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_t
         drop(stray);
         network.crash(0).await.unwrap();
         sleep(2 * LONG).await;
-        let numbers = numbers.lock().unwrap();
+        let tokens = tokens.lock().unwrap();
         let runs = 2 + usize::from(is_older);
-        assert!(numbers.len() == runs && numbers.is_sorted(), "{is_held_up}: {numbers:?}");
+        assert!(tokens.len() == runs && tokens.is_sorted(), "{is_merge_delayed}: {tokens:?}");
     }
 }
 
@@ -731,13 +733,13 @@ async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
         followers.push(journal.follow(&printer).start().unwrap());
     }
     sleep(LONG).await;
-    let of_journals = async |node| {
+    let journal_problems = async |node| {
         let mut all = problems(&network, node).await;
         all.retain(|problem| problem.subject.kind == tellwire::diagnostic::SubjectKind::Journal);
         all
     };
     for node in [0, 2] {
-        let all = of_journals(node).await;
+        let all = journal_problems(node).await;
         for name in 10..50 {
             let stall = expect_one(&all, Code::JournalFollowerStalled, &format!("j{name}"));
             assert_mentions(stall, "/user/printer");
@@ -745,7 +747,7 @@ async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
         assert_eq!(lines(&all).len(), 1, "{all:#?}");
     }
     sender.shutdown(LONG).await;
-    assert_eq!(of_journals(0).await, []);
+    assert_eq!(journal_problems(0).await, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -755,10 +757,10 @@ async fn no_question_that_a_node_passes_on_holds_up_its_shutdown() {
     let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();
     let admin = admin.of(&network.node(1).unwrap().address());
     let last = admin.dead_letters(None, Duration::ZERO).await.unwrap().last;
-    let ending = async {
+    let shutdown = async {
         sleep(Duration::from_millis(50)).await;
         tokio::time::timeout(LONG / 6, node.shutdown(LONG)).await.unwrap()
     };
-    let (asked, ended) = tokio::join!(admin.dead_letters(Some(last), LONG / 2), ending);
-    assert!(asked.is_err() && ended.has_left);
+    let (result, report) = tokio::join!(admin.dead_letters(Some(last), LONG / 2), shutdown);
+    assert!(result.is_err() && report.has_left);
 }

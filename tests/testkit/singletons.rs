@@ -20,34 +20,36 @@ use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 /// The state shared by all instances of a singleton, used to detect overlapping instances and
 /// fencing tokens that do not increase.
 #[derive(Debug, Default)]
-pub(crate) struct Books {
+pub(crate) struct InstanceChecker {
     is_running: AtomicBool,
-    last: AtomicU64,
-    pub(crate) faults: Mutex<Vec<String>>,
+    last_token: AtomicU64,
+    pub(crate) violations: Mutex<Vec<String>>,
 }
 
-pub(crate) struct Only(Arc<Books>);
+pub(crate) struct CheckedSingleton(Arc<InstanceChecker>);
 
-impl Only {
-    pub(crate) fn begin(run: &Run, books: &Arc<Books>) -> Self {
-        let fault = |what: &str| books.faults.lock().unwrap().push(format!("{what}: {run:?}"));
-        if books.is_running.swap(true, Ordering::SeqCst) {
-            fault("two run at once");
+impl CheckedSingleton {
+    pub(crate) fn start(run: &Run, checker: &Arc<InstanceChecker>) -> Self {
+        let record_violation = |description: &str| {
+            checker.violations.lock().unwrap().push(format!("{description}: {run:?}"))
+        };
+        if checker.is_running.swap(true, Ordering::SeqCst) {
+            record_violation("two run at once");
         }
-        if books.last.swap(run.number, Ordering::SeqCst) >= run.number {
-            fault("the number is not higher");
+        if checker.last_token.swap(run.number, Ordering::SeqCst) >= run.number {
+            record_violation("the number is not higher");
         }
-        Self(Arc::clone(books))
+        Self(Arc::clone(checker))
     }
 }
 
-impl Drop for Only {
+impl Drop for CheckedSingleton {
     fn drop(&mut self) {
         self.0.is_running.store(false, Ordering::SeqCst);
     }
 }
 
-impl Actor<u32> for Only {
+impl Actor<u32> for CheckedSingleton {
     async fn receive(&mut self, number: u32, cx: &mut Context) {
         if number == SLOW {
             sleep(Duration::from_secs(1)).await;
@@ -57,9 +59,11 @@ impl Actor<u32> for Only {
 }
 
 /// Registers `node` as a candidate for running the singleton `only`.
-fn offer(node: &Node, books: &Arc<Books>) -> Singleton {
-    let books = Arc::clone(books);
-    node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
+fn register_singleton(node: &Node, checker: &Arc<InstanceChecker>) -> Singleton {
+    let checker = Arc::clone(checker);
+    node.singleton::<u32, _>("only", move |run| CheckedSingleton::start(&run, &checker))
+        .start()
+        .unwrap()
 }
 
 /// A message that takes one second to handle.
@@ -67,27 +71,27 @@ pub(crate) const SLOW: u32 = u32::MAX;
 
 #[tokio::test(start_paused = true)]
 async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
-    for (seed, later) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {
+    for (seed, delay) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {
         // The LAN timeouts are longer than the test defaults, which leaves time for further
         // failures.
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(6).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(6).await;
-        let books = Arc::<Books>::default();
-        let start = |node: Node| offer(&node, &books);
+        let checker = Arc::<InstanceChecker>::default();
+        let start = |node: Node| register_singleton(&node, &checker);
         let singletons: Vec<_> = network.nodes().into_iter().map(start).collect();
-        let first = runs_on(&singletons, 0..6).await;
+        let first = wait_for_host(&singletons, 0..6).await;
         let others: Vec<_> = (0..6).filter(|node| *node != first).collect();
-        let (mate, rest) = others.split_first().unwrap();
-        network.split(&[&[first, *mate], rest]).unwrap();
-        sleep(Duration::from_millis(later)).await;
+        let (partner, rest) = others.split_first().unwrap();
+        network.split(&[&[first, *partner], rest]).unwrap();
+        sleep(Duration::from_millis(delay)).await;
         // The losing side splits again, without the winning side's knowledge.
-        network.cut(first, *mate).unwrap();
-        let next = runs_on(&singletons, rest.iter().copied()).await;
+        network.cut(first, *partner).unwrap();
+        let next = wait_for_host(&singletons, rest.iter().copied()).await;
         assert!(singletons[next].runs_here().is_some() && singletons[first].runs_here().is_none());
         network.recover();
         network.members().all_up(6).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
     }
 }
 
@@ -99,75 +103,76 @@ async fn who_hears_the_others_and_is_not_heard_stops_it_in_time() {
         let network = Network::builder(size).seed(seed).seeds([0, 1]).each(lan);
         let network = network.start().await.unwrap();
         network.members().all_up(size).await;
-        let books = Arc::<Books>::default();
-        let singletons = Vec::from_iter(network.nodes().iter().map(|node| offer(node, &books)));
-        let first = runs_on(&singletons, 0..size).await;
+        let checker = Arc::<InstanceChecker>::default();
+        let singletons =
+            Vec::from_iter(network.nodes().iter().map(|node| register_singleton(node, &checker)));
+        let first = wait_for_host(&singletons, 0..size).await;
         sleep(Duration::from_millis(5_000 + 130 * seed)).await;
         let others = (0..size).filter(|node| *node != first);
         others.clone().for_each(|other| network.cut_one_way(first, other).unwrap());
-        runs_on(&singletons, others).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        wait_for_host(&singletons, others).await;
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
-    for (seed, later, by) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
+    for (seed, delay, issuer) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
-        let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-        let start = |node: &Node| offer(node, &books);
+        let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+        let start = |node: &Node| register_singleton(node, &checker);
         let singletons: Vec<_> = nodes.iter().map(start).collect();
-        let first = runs_on(&singletons, 0..5).await;
+        let first = wait_for_host(&singletons, 0..5).await;
         let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
         network.isolate(first).unwrap();
-        sleep(Duration::from_millis(later)).await;
-        nodes[others[by]].cluster().down(&nodes[first].address()).await.unwrap();
-        runs_on(&singletons, others.iter().copied()).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        sleep(Duration::from_millis(delay)).await;
+        nodes[others[issuer]].cluster().down(&nodes[first].address()).await.unwrap();
+        wait_for_host(&singletons, others.iter().copied()).await;
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that_runs_it() {
-    for (seed, later) in [(1, 500), (2, 2_500)] {
+    for (seed, delay) in [(1, 500), (2, 2_500)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
-        let books = Arc::<Books>::default();
-        let start = |node: &Node| offer(node, &books);
+        let checker = Arc::<InstanceChecker>::default();
+        let start = |node: &Node| register_singleton(node, &checker);
         let singletons: Vec<_> = network.nodes().iter().map(start).collect();
         network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
         sleep(Duration::from_secs(30)).await;
         network.node(2).unwrap().shutdown(Duration::from_secs(30)).await;
-        let host = runs_on(&singletons, 3..5).await;
+        let host = wait_for_host(&singletons, 3..5).await;
         let run = singletons[host].runs_here();
         // A new process dials immediately, while the other nodes wait for their packets to be
         // retransmitted.
         network.recover();
         network.split(&[&[0, 1, 2], &[3, 4]]).unwrap();
         network.restart(2).await.unwrap();
-        sleep(Duration::from_millis(later)).await;
+        sleep(Duration::from_millis(delay)).await;
         network.recover();
         network.members().all_up(5).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
         assert_eq!(singletons[host].runs_here(), run, "seed {seed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_again() {
-    for (seed, later) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
+    for (seed, delay) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(seed).seeds([0, 1, 2]).each(lan);
         let network = network.start().await.unwrap();
         network.members().all_up(3).await;
-        let books = Arc::<Books>::default();
-        let start = |node: &Node| offer(node, &books);
+        let checker = Arc::<InstanceChecker>::default();
+        let start = |node: &Node| register_singleton(node, &checker);
         let last = network.node(2).unwrap();
         let mut singletons = vec![start(&last)];
-        runs_on(&singletons, 0..1).await;
+        wait_for_host(&singletons, 0..1).await;
         for _ in 0..12 {
             last.group("only").send_any(&SLOW).await.unwrap();
         }
@@ -176,26 +181,26 @@ async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_a
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await })
         });
         assert!(first.await.unwrap().has_left && second.await.unwrap().has_left);
-        sleep(Duration::from_millis(later)).await;
+        sleep(Duration::from_millis(delay)).await;
         for node in 0..2 {
             singletons.push(start(&network.restart(node).await.unwrap()));
         }
-        runs_on(&singletons, 1..3).await;
+        wait_for_host(&singletons, 1..3).await;
         let report = last.await.unwrap();
         assert!(report.has_left && report.unhandled == 0, "{report:?}");
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn those_that_come_back_one_after_the_other_form_one_cluster_and_not_two() {
-    for later in (2_500..4_300).step_by(200) {
+    for delay in (2_500..4_300).step_by(200) {
         let folder = tempfile::tempdir().unwrap();
         let files = folder.path().to_owned();
         let each = move |node: usize, builder: NodeBuilder| {
             builder.preset(Preset::Lan).members_file(files.join(node.to_string()))
         };
-        let network = Network::builder(3).seed(later).seeds([0, 1, 2]).each(each);
+        let network = Network::builder(3).seed(delay).seeds([0, 1, 2]).each(each);
         let network = network.start().await.unwrap();
         network.members().all_up(3).await;
         sleep(Duration::from_secs(5)).await;
@@ -205,13 +210,13 @@ async fn those_that_come_back_one_after_the_other_form_one_cluster_and_not_two()
             sleep(Duration::from_millis(10)).await;
         }
         network.restart(2).await.unwrap();
-        sleep(Duration::from_millis(later)).await;
+        sleep(Duration::from_millis(delay)).await;
         network.restart(0).await.unwrap();
         let incarnations = || Vec::from_iter(network.nodes().iter().map(Node::unique_address));
         let before = incarnations();
         sleep(Duration::from_secs(20)).await;
         network.members().all_up(3).await;
-        assert_eq!(incarnations(), before, "a cluster has given itself up, after {later} ms");
+        assert_eq!(incarnations(), before, "a cluster has given itself up, after {delay} ms");
     }
 }
 
@@ -220,27 +225,28 @@ async fn who_reaches_it_goes_on_although_another_member_does_not() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(5).await;
-    let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-    let start = |node: &Node| offer(node, &books);
+    let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+    let start = |node: &Node| register_singleton(node, &checker);
     let singletons: Vec<_> = nodes.iter().map(start).collect();
-    let first = runs_on(&singletons, 0..5).await;
+    let first = wait_for_host(&singletons, 0..5).await;
     let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
     let (host, groups) =
-        (nodes[first].unique_address(), others.iter().map(|it| nodes[*it].group("only")));
+        (nodes[first].unique_address(), others.iter().map(|node| nodes[*node].group("only")));
     let groups: Vec<_> = groups.collect();
     for group in &groups {
         group.when_members(1).await.unwrap();
         group.ask_any::<u32, u32>(&1, Duration::from_secs(5)).await.unwrap();
     }
     network.cut(first, others[0]).unwrap();
-    let is_missed = |node: &usize| nodes[*node].cluster().state().unreachable().contains(&host);
-    while !others.iter().all(is_missed) {
+    let sees_host_unreachable =
+        |node: &usize| nodes[*node].cluster().state().unreachable().contains(&host);
+    while !others.iter().all(sees_host_unreachable) {
         sleep(Duration::from_millis(10)).await;
     }
     for _ in 0..20 {
         for group in &groups[1..] {
-            let answer = group.ask_any::<u32, u32>(&1, Duration::from_millis(500)).await;
-            assert_eq!(answer, Ok(1), "{:?}", singletons[first].runs_here());
+            let reply = group.ask_any::<u32, u32>(&1, Duration::from_millis(500)).await;
+            assert_eq!(reply, Ok(1), "{:?}", singletons[first].runs_here());
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -250,7 +256,7 @@ async fn who_reaches_it_goes_on_although_another_member_does_not() {
 /// The network stalls, so that no message arrives for a few seconds.
 #[tokio::test(start_paused = true)]
 async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
-    const TOLD: u64 = 1_000;
+    const TELLS: u64 = 1_000;
     let small = |_, node: NodeBuilder| {
         let mut settings = Settings::lan();
         (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
@@ -259,49 +265,49 @@ async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
     let network = Network::builder(2).seed(1).seeds([0]).each(small).start().await.unwrap();
     network.members().all_up(2).await;
     let (nodes, done) = (network.nodes(), Arc::<AtomicU64>::default());
-    let heard = Arc::clone(&done);
+    let handled = Arc::clone(&done);
     let start = move |node: &Node, run: Run| {
-        let hear = async |heard: &mut Arc<AtomicU64>, _: u64, _: &mut Context| {
+        let handle = async |handled: &mut Arc<AtomicU64>, _: u64, _: &mut Context| {
             sleep(Duration::from_millis(1)).await;
-            heard.fetch_add(1, Ordering::SeqCst);
+            handled.fetch_add(1, Ordering::SeqCst);
         };
-        node.spawn_with(run.path, Arc::clone(&heard), hear)
+        node.spawn_with(run.path, Arc::clone(&handled), handle)
     };
     let singleton = nodes[0].singleton_with("slow", start).start().unwrap();
     let group = nodes[1].group("slow");
     group.when_members(1).await.unwrap();
-    (0..TOLD).for_each(|number| group.tell_any(&number).unwrap());
+    (0..TELLS).for_each(|number| group.tell_any(&number).unwrap());
     while done.load(Ordering::SeqCst) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
     network.cut(0, 1).unwrap();
     singleton.stop();
     sleep(Duration::from_secs(3)).await;
-    assert!(done.load(Ordering::SeqCst) < TOLD);
+    assert!(done.load(Ordering::SeqCst) < TELLS);
     network.recover();
     while singleton.runs_here().is_some() || nodes[0].directory().contains("/singleton/slow") {
         sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(done.load(Ordering::SeqCst), TOLD);
+    assert_eq!(done.load(Ordering::SeqCst), TELLS);
     let lost: u64 = nodes.iter().map(|node| node.stats().dead_letters_total()).sum();
     assert_eq!(lost, 0);
 }
 
 /// The way in which the first instance of a singleton ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum End {
+enum StopMode {
     NodeLeaves,
-    IsStopped,
+    Stopped,
     /// The instance's node is lost during the handoff, and no other node is eligible to run the
     /// singleton.
-    IsCutShort,
+    NodeLost,
 }
 
 /// The singleton has two minutes of work, whereas tells wait for only 30 s if no instance is
 /// running.
 #[tokio::test(start_paused = true)]
 async fn tells_wait_as_long_as_a_hand_over_goes_on() {
-    for end in [End::NodeLeaves, End::IsStopped, End::IsCutShort] {
+    for mode in [StopMode::NodeLeaves, StopMode::Stopped, StopMode::NodeLost] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
@@ -320,11 +326,11 @@ async fn tells_wait_as_long_as_a_hand_over_goes_on() {
         let group = nodes[2].group("slow");
         group.when_members(1).await.unwrap();
         let next = start(&nodes[1]);
-        let next = if end == End::IsCutShort { next.role("of nobody") } else { next };
+        let next = if mode == StopMode::NodeLost { next.role("of nobody") } else { next };
         next.start().unwrap();
         (0..12).for_each(|_| group.tell_any(&10_u64).unwrap());
         sleep(Duration::from_secs(2)).await;
-        if end == End::IsStopped {
+        if mode == StopMode::Stopped {
             first.stop();
         } else {
             let node = nodes[0].clone();
@@ -333,16 +339,16 @@ async fn tells_wait_as_long_as_a_hand_over_goes_on() {
         sleep(Duration::from_secs(5)).await;
         (0..5).for_each(|_| group.tell_any(&0_u64).unwrap());
         sleep(Duration::from_secs(60)).await;
-        assert_eq!(nodes[2].stats().dead_letters_total(), 0, "{end:?}");
+        assert_eq!(nodes[2].stats().dead_letters_total(), 0, "{mode:?}");
         assert_eq!(nodes[2].groups(), [""; 0]);
-        if end == End::IsCutShort {
+        if mode == StopMode::NodeLost {
             network.split(&[&[0], &[1, 2]]).unwrap();
         }
         sleep(Duration::from_secs(90)).await;
         let lost = nodes[2].stats().dead_letters_total();
-        match end {
-            End::IsCutShort => assert_eq!(lost, 5),
-            _ => assert_eq!((done.load(Ordering::SeqCst), lost), (17, 0), "{end:?}"),
+        match mode {
+            StopMode::NodeLost => assert_eq!(lost, 5),
+            _ => assert_eq!((done.load(Ordering::SeqCst), lost), (17, 0), "{mode:?}"),
         }
     }
 }
@@ -352,53 +358,62 @@ async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(3).await;
-    let (node, books) = (network.node(0).unwrap(), Arc::<Books>::default());
-    let only =
-        [node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()];
-    runs_on(&only, 0..1).await;
+    let (node, checker) = (network.node(0).unwrap(), Arc::<InstanceChecker>::default());
+    let singletons = [node
+        .singleton::<u32, _>("only", move |run| CheckedSingleton::start(&run, &checker))
+        .start()
+        .unwrap()];
+    wait_for_host(&singletons, 0..1).await;
     network.isolate(0).unwrap();
     for (seconds, runs) in [(4, true), (40, false)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
         sleep(Duration::from_millis(10)).await;
-        assert_eq!(only[0].runs_here().is_some(), runs, "after {seconds} s");
+        assert_eq!(singletons[0].runs_here().is_some(), runs, "after {seconds} s");
     }
     network.recover();
-    runs_on(&only, 0..1).await;
+    wait_for_host(&singletons, 0..1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn short_standstills_do_not_put_off_its_end_behind_a_cut_and_end_none_without_one() {
     // Each pair gives the seconds for which the process runs, and the seconds for which the process
     // is then paused.
-    let stutters: [&[(u64, u64)]; 3] = [&[(0, 8), (1, 8)], &[(0, 9), (4, 0)], &[(5, 8)]];
-    for (stutter, is_cut) in stutters.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+    let schedules: [&[(u64, u64)]; 3] = [&[(0, 8), (1, 8)], &[(0, 9), (4, 0)], &[(5, 8)]];
+    for (schedule, is_cut) in
+        schedules.into_iter().flat_map(|schedule| [(schedule, true), (schedule, false)])
+    {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let only = [offer(&network.nodes()[0], &Arc::default())];
-        runs_on(&only, 0..1).await;
-        let number = only[0].runs_here();
+        let singletons = [register_singleton(&network.nodes()[0], &Arc::default())];
+        wait_for_host(&singletons, 0..1).await;
+        let token = singletons[0].runs_here();
         if is_cut {
             network.isolate(0).unwrap();
         }
-        for (runs, stands) in stutter {
-            sleep(Duration::from_secs(*runs)).await;
-            tokio::time::advance(Duration::from_secs(*stands)).await;
+        for (run_seconds, pause_seconds) in schedule {
+            sleep(Duration::from_secs(*run_seconds)).await;
+            tokio::time::advance(Duration::from_secs(*pause_seconds)).await;
         }
         sleep(Duration::from_millis(300)).await;
-        assert_eq!(only[0].runs_here(), number.filter(|_| !is_cut), "{stutter:?}, cut: {is_cut}");
+        assert_eq!(
+            singletons[0].runs_here(),
+            token.filter(|_| !is_cut),
+            "{schedule:?}, cut: {is_cut}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_still() {
-    for later in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
+    for delay in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let books = Arc::<Books>::default();
-        let singletons = Vec::from_iter(network.nodes().iter().map(|node| offer(node, &books)));
-        let first = runs_on(&singletons, 0..3).await;
+        let checker = Arc::<InstanceChecker>::default();
+        let singletons =
+            Vec::from_iter(network.nodes().iter().map(|node| register_singleton(node, &checker)));
+        let first = wait_for_host(&singletons, 0..3).await;
         let rest = Vec::from_iter((0..3).filter(|node| *node != first));
         network.isolate(first).unwrap();
         while network.node(rest[0]).unwrap().cluster().members().len() > 2 {
@@ -406,20 +421,24 @@ async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_st
         }
         // The successor waits for the downed node to stop, and receives the third member's answer
         // at some point during the wait.
-        sleep(later).await;
+        sleep(delay).await;
         network.cut(rest[0], rest[1]).unwrap();
-        let last = books.last.load(Ordering::SeqCst);
+        let last_token = checker.last_token.load(Ordering::SeqCst);
         tokio::time::advance(Duration::from_secs(40)).await;
         sleep(Duration::from_secs(3)).await;
-        assert_eq!(books.last.load(Ordering::SeqCst), last, "{later:?} after the removal");
+        assert_eq!(
+            checker.last_token.load(Ordering::SeqCst),
+            last_token,
+            "{delay:?} after the removal"
+        );
     }
 }
 
 /// A singleton that sleeps for the number of seconds in each message, and counts the completed
 /// messages.
-struct Slow(Only, Arc<AtomicU64>);
+struct SlowSingleton(CheckedSingleton, Arc<AtomicU64>);
 
-impl Actor<u64> for Slow {
+impl Actor<u64> for SlowSingleton {
     async fn receive(&mut self, seconds: u64, _: &mut Context) {
         sleep(Duration::from_secs(seconds)).await;
         assert!(self.0.0.is_running.load(Ordering::SeqCst));
@@ -427,23 +446,29 @@ impl Actor<u64> for Slow {
     }
 }
 
-/// Registers `node` as a candidate for running a `Slow` singleton.
-fn offer_slow(node: &Node, books: &Arc<Books>, done: &Arc<AtomicU64>) -> Singleton {
-    let (books, done) = (Arc::clone(books), Arc::clone(done));
-    let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
-    node.singleton::<u64, _>("only", begin).start().unwrap()
+/// Registers `node` as a candidate for running a `SlowSingleton` singleton.
+fn register_slow_singleton(
+    node: &Node,
+    checker: &Arc<InstanceChecker>,
+    done: &Arc<AtomicU64>,
+) -> Singleton {
+    let (checker, done) = (Arc::clone(checker), Arc::clone(done));
+    let factory =
+        move |run| SlowSingleton(CheckedSingleton::start(&run, &checker), Arc::clone(&done));
+    node.singleton::<u64, _>("only", factory).start().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood_still() {
     for shuts_down in [false, true] {
-        let patient = |_, node: NodeBuilder| {
+        let with_long_timeout = |_, node: NodeBuilder| {
             node.preset(Preset::Lan).setting("cluster.leave_timeout", "600s").unwrap()
         };
-        let network = Network::builder(3).seed(1).seeds([0]).each(patient).start().await.unwrap();
+        let network =
+            Network::builder(3).seed(1).seeds([0]).each(with_long_timeout).start().await.unwrap();
         network.members().all_up(3).await;
-        let (node, books, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
-        runs_on(&[offer_slow(&node, &books, &done)], 0..1).await;
+        let (node, checker, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+        wait_for_host(&[register_slow_singleton(&node, &checker, &done)], 0..1).await;
         (0..500).for_each(|_| node.group("only").tell_any(&1_u64).unwrap());
         let leaver = node.clone();
         tokio::spawn(async move {
@@ -457,7 +482,7 @@ async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood
         for (seconds, runs) in [(2, true), (40, false)] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             sleep(Duration::from_millis(50)).await;
-            let is_running = books.is_running.load(Ordering::SeqCst);
+            let is_running = checker.is_running.load(Ordering::SeqCst);
             assert_eq!(is_running, runs, "after {seconds} s, in a shutdown: {shuts_down}");
         }
     }
@@ -465,24 +490,24 @@ async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood
 
 #[tokio::test(start_paused = true)]
 async fn exiting_node_is_reported_only_once_it_is_isolated() {
-    let patient = |_, node: NodeBuilder| node.preset(Preset::Lan);
-    let network = Network::builder(3).seed(1).seeds([0]).each(patient).start().await.unwrap();
+    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+    let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(3).await;
-    let (node, books, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
-    runs_on(&[offer_slow(&node, &books, &done)], 0..1).await;
+    let (node, checker, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+    wait_for_host(&[register_slow_singleton(&node, &checker, &done)], 0..1).await;
     node.group("only").tell_any(&600_u64).unwrap();
     let (leaver, cluster) = (node.cluster(), node.cluster());
     tokio::spawn(async move { leaver.leave().await });
-    let waits = async || has(&explained(&node).await, Code::NodeExiting);
+    let is_reported = async || has(&explained(&node).await, Code::NodeExiting);
     while cluster.phase() != Phase::Exiting {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(!waits().await, "nothing is wrong with that");
+    assert!(!is_reported().await, "nothing is wrong with that");
     network.isolate(0).unwrap();
     while cluster.state().unreachable().is_empty() {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(waits().await);
+    assert!(is_reported().await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -496,9 +521,10 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
-        let singletons = Vec::from_iter(nodes.iter().map(|it| offer_slow(it, &books, &done)));
-        let first = runs_on(&singletons, 0..3).await;
+        let (nodes, checker, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let singletons =
+            Vec::from_iter(nodes.iter().map(|node| register_slow_singleton(node, &checker, &done)));
+        let first = wait_for_host(&singletons, 0..3).await;
         if cut.is_some_and(|seconds| seconds % 2 == 0) {
             // In these cases, the singleton's successor is not the leader.
             singletons[1].stop();
@@ -515,24 +541,27 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
             sleep(Duration::from_secs(seconds)).await;
             network.isolate(first).unwrap();
         }
-        runs_on(&singletons, (0..3).filter(|node| *node != first)).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{jobs:?}, cut off after {cut:?}");
+        wait_for_host(&singletons, (0..3).filter(|node| *node != first)).await;
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "{jobs:?}, cut off after {cut:?}");
         let mut letters = nodes[first].stats().dead_letters;
         letters.retain(|(reason, _)| *reason == Reason::ActorStopped);
-        let counts = (done.load(Ordering::SeqCst), letters.first().map_or(0, |it| it.1));
+        let counts = (done.load(Ordering::SeqCst), letters.first().map_or(0, |entry| entry.1));
         assert_eq!(counts, (expected, jobs.len() as u64 - expected), "{jobs:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_take_over() {
-    for (lost, seconds) in [1, 2].into_iter().flat_map(|lost| (0..6).map(move |it| (lost, it))) {
+    for (lost, seconds) in
+        [1, 2].into_iter().flat_map(|lost| (0..6).map(move |seconds| (lost, seconds)))
+    {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(seconds).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
-        let singletons = Vec::from_iter(nodes.iter().map(|it| offer_slow(it, &books, &done)));
-        runs_on(&singletons, 0..1).await;
+        let (nodes, checker, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let singletons =
+            Vec::from_iter(nodes.iter().map(|node| register_slow_singleton(node, &checker, &done)));
+        wait_for_host(&singletons, 0..1).await;
         let age = |node: usize| nodes[node].cluster().self_member().unwrap().up_number();
         let is_youngest = age(lost) > age(3 - lost);
         (0..18).for_each(|_| nodes[0].group("only").tell_any(&1_u64).unwrap());
@@ -542,19 +571,22 @@ async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_t
         network.isolate(lost).unwrap();
         sleep(Duration::from_secs(60)).await;
         let case = format!("{lost} after {seconds} s");
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{case}");
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "{case}");
         assert!(!is_youngest || done.load(Ordering::SeqCst) == 18, "{case}: {done:?}");
     }
 }
 
 /// Waits until the singleton runs on any of `nodes`, and returns the number of that node.
-async fn runs_on(singletons: &[Singleton], nodes: impl Iterator<Item = usize> + Clone) -> usize {
-    let begun = Instant::now();
+async fn wait_for_host(
+    singletons: &[Singleton],
+    nodes: impl Iterator<Item = usize> + Clone,
+) -> usize {
+    let started_at = Instant::now();
     loop {
         if let Some(node) = nodes.clone().find(|node| singletons[*node].runs_here().is_some()) {
             return node;
         }
-        assert!(begun.elapsed() < Duration::from_secs(90), "it runs nowhere");
+        assert!(started_at.elapsed() < Duration::from_secs(90), "it runs nowhere");
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -568,25 +600,26 @@ async fn those_that_are_started_again_without_its_node_wait_until_that_has_given
     };
     let network = Network::builder(3).seeds([0, 1, 2]).each(each).start().await.unwrap();
     network.members().all_up(3).await;
-    let books = Arc::<Books>::default();
-    let mut singletons = vec![offer(&network.node(0).unwrap(), &books)];
+    let checker = Arc::<InstanceChecker>::default();
+    let mut singletons = vec![register_singleton(&network.node(0).unwrap(), &checker)];
     sleep(Duration::from_secs(5)).await;
-    runs_on(&singletons, 0..1).await;
+    wait_for_host(&singletons, 0..1).await;
     network.isolate(0).unwrap();
     network.crash(2).await.unwrap();
     for node in [1, 2] {
-        singletons.push(offer(&network.restart(node).await.unwrap(), &books));
+        singletons.push(register_singleton(&network.restart(node).await.unwrap(), &checker));
     }
-    runs_on(&singletons, 1..3).await;
-    assert_eq!(*books.faults.lock().unwrap(), [""; 0]);
+    wait_for_host(&singletons, 1..3).await;
+    assert_eq!(*checker.violations.lock().unwrap(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_downed_does_not_say_that_it_runs_nowhere() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-    let _singletons = [offer(&nodes[0], &books), offer(&nodes[1], &books)];
+    let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+    let _singletons =
+        [register_singleton(&nodes[0], &checker), register_singleton(&nodes[1], &checker)];
     network.isolate(1).unwrap();
     sleep(Duration::from_secs(90)).await;
     let mut letters = nodes[1].dead_letters();
@@ -597,32 +630,33 @@ async fn a_node_that_was_downed_does_not_say_that_it_runs_nowhere() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_crashes_again_and_again_does_not_keep_it_from_moving() {
-    for (life, crashes) in [(500, false), (2_000, false), (2_000, true)] {
+    for (uptime, crashes) in [(500, false), (2_000, false), (2_000, true)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
-        let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-        let singletons = [offer(&nodes[0], &books), offer(&nodes[1], &books)];
-        runs_on(&singletons, 0..1).await;
+        let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+        let singletons =
+            [register_singleton(&nodes[0], &checker), register_singleton(&nodes[1], &checker)];
+        wait_for_host(&singletons, 0..1).await;
         let moving = async {
             sleep(Duration::from_secs(10)).await;
             match crashes {
                 true => network.crash(0).await.unwrap(),
                 false => _ = nodes[0].shutdown(Duration::from_secs(30)).await,
             }
-            runs_on(&singletons, 1..2).await;
+            wait_for_host(&singletons, 1..2).await;
         };
-        beside_crash_loop(&network, 4, Duration::from_millis(life), moving).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0]);
+        during_crash_loop(&network, 4, Duration::from_millis(uptime), moving).await;
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0]);
     }
 }
 
 /// Runs `work` while `node` is in a crash loop: the node crashes, restarts two seconds later, and
-/// runs for `life`.
-pub(crate) async fn beside_crash_loop(
+/// runs for `uptime`.
+pub(crate) async fn during_crash_loop(
     network: &Network,
     node: usize,
-    life: Duration,
+    uptime: Duration,
     work: impl Future<Output = ()>,
 ) {
     let crashing = async {
@@ -630,7 +664,7 @@ pub(crate) async fn beside_crash_loop(
             network.crash(node).await.unwrap();
             sleep(Duration::from_secs(2)).await;
             network.restart(node).await.unwrap();
-            sleep(life).await;
+            sleep(uptime).await;
         }
     };
     tokio::select! { biased;
@@ -644,20 +678,21 @@ async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
     // The partition moves before the downing decision, while the decision spreads, or when the
     // losers are removed.
     let times = [7_000, 12_600, 13_300, 14_000, 15_400, 16_100];
-    for (size, later) in [3, 5].into_iter().flat_map(|size| times.map(|later| (size, later))) {
+    for (size, delay) in [3, 5].into_iter().flat_map(|size| times.map(|delay| (size, delay))) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(size).seed(later).seeds([0, 1]).each(lan);
+        let network = Network::builder(size).seed(delay).seeds([0, 1]).each(lan);
         let network = network.latency(Duration::from_millis(20)).start().await.unwrap();
         network.members().all_up(size).await;
-        let (all, books) = (Vec::from_iter(0..size), Arc::<Books>::default());
-        let singletons = Vec::from_iter(network.nodes().iter().map(|it| offer(it, &books)));
-        runs_on(&singletons, 0..size).await;
-        for (at, time) in [(size / 2 + 1, later), (size / 2, 60_000)] {
+        let (all, checker) = (Vec::from_iter(0..size), Arc::<InstanceChecker>::default());
+        let singletons =
+            Vec::from_iter(network.nodes().iter().map(|node| register_singleton(node, &checker)));
+        wait_for_host(&singletons, 0..size).await;
+        for (boundary, time) in [(size / 2 + 1, delay), (size / 2, 60_000)] {
             network.recover();
-            network.split(&[&all[..at], &all[at..]]).unwrap();
+            network.split(&[&all[..boundary], &all[boundary..]]).unwrap();
             sleep(Duration::from_millis(time)).await;
         }
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{size} nodes, after {later} ms");
+        assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "{size} nodes, after {delay} ms");
         network.recover();
         network.members().all_up(size).await;
     }
@@ -667,16 +702,16 @@ async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
 async fn a_node_that_has_left_keeps_no_tells_for_it() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, books) = (network.nodes(), Arc::default());
-    let _all = [0, 1].map(|node| offer(&nodes[node], &books));
-    let only = nodes[1].group("only");
-    only.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap();
+    let (nodes, checker) = (network.nodes(), Arc::default());
+    let _all = [0, 1].map(|node| register_singleton(&nodes[node], &checker));
+    let group = nodes[1].group("only");
+    group.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap();
     nodes[1].cluster().leave().await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    let asked = Instant::now();
-    only.tell_any(&1_u32).unwrap_err();
-    only.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap_err();
-    assert!(asked.elapsed() < Duration::from_secs(1));
+    let started_at = Instant::now();
+    group.tell_any(&1_u32).unwrap_err();
+    group.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap_err();
+    assert!(started_at.elapsed() < Duration::from_secs(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -684,13 +719,13 @@ async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_one
     let network = Network::builder(1).seeds([0]).start().await.unwrap();
     network.members().all_up(1).await;
     let node = network.node(0).unwrap();
-    let singleton = offer(&node, &Arc::default());
-    runs_on(std::slice::from_ref(&singleton), 0..1).await;
-    let (only, cluster) = (node.group("only"), node.cluster());
+    let singleton = register_singleton(&node, &Arc::default());
+    wait_for_host(std::slice::from_ref(&singleton), 0..1).await;
+    let (group, cluster) = (node.group("only"), node.cluster());
     tokio::spawn(async move { cluster.leave().await });
-    let begun = Instant::now();
-    while only.tell_any(&1_u32).is_ok() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "it goes on taking tells");
+    let started_at = Instant::now();
+    while group.tell_any(&1_u32).is_ok() {
+        assert!(started_at.elapsed() < Duration::from_secs(20), "it goes on taking tells");
         sleep(Duration::from_millis(20)).await;
     }
     assert!(node.stats().dead_letters_total() > 0, "those that have waited");
@@ -698,28 +733,33 @@ async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_one
 
 #[tokio::test(start_paused = true)]
 async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take_it() {
-    for (shuts_down, stays) in [(true, true), (false, true), (true, false)] {
+    for (shuts_down, has_successor) in [(true, true), (false, true), (true, false)] {
         let network = Network::builder(3).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, books) = (network.nodes(), Arc::default());
-        let all = [0, 1, 2].map(|node| offer(&nodes[node], &books));
-        runs_on(&all, 0..1).await;
-        let only = nodes[2].group("only");
-        only.when_members(1).await.unwrap();
-        (0..14).for_each(|_| only.tell_any(&SLOW).unwrap());
-        for number in 0..if stays { 1 } else { 2 } {
+        let (nodes, checker) = (network.nodes(), Arc::default());
+        let all = [0, 1, 2].map(|node| register_singleton(&nodes[node], &checker));
+        wait_for_host(&all, 0..1).await;
+        let group = nodes[2].group("only");
+        group.when_members(1).await.unwrap();
+        (0..14).for_each(|_| group.tell_any(&SLOW).unwrap());
+        for number in 0..if has_successor { 1 } else { 2 } {
             let node = network.node(number).unwrap();
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await });
         }
         sleep(Duration::from_secs(3)).await;
-        only.tell_any(&1_u32).unwrap();
-        let begun = Instant::now();
+        group.tell_any(&1_u32).unwrap();
+        let started_at = Instant::now();
         match shuts_down {
             true => assert!(nodes[2].shutdown(Duration::from_secs(30)).await.has_left),
             false => drop(nodes[2].cluster().leave().await),
         }
-        let (lost, waited) = (nodes[2].stats().dead_letters_total(), begun.elapsed().as_secs());
-        assert_eq!((lost == 0, waited >= 10), (stays, stays), "{shuts_down}: {lost}, {waited}");
+        let (lost, waited) =
+            (nodes[2].stats().dead_letters_total(), started_at.elapsed().as_secs());
+        assert_eq!(
+            (lost == 0, waited >= 10),
+            (has_successor, has_successor),
+            "{shuts_down}: {lost}, {waited}"
+        );
     }
 }
 
@@ -727,15 +767,15 @@ async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take
 async fn all_nodes_report_the_host_that_is_handing_over() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;
-    let (nodes, books) = (network.nodes(), Arc::default());
-    let _all = [0, 1, 2].map(|node| offer(&nodes[node], &books));
-    let only = nodes[1].group("only");
+    let (nodes, checker) = (network.nodes(), Arc::default());
+    let _all = [0, 1, 2].map(|node| register_singleton(&nodes[node], &checker));
+    let group = nodes[1].group("only");
     sleep(Duration::from_secs(10)).await;
-    (0..10).for_each(|_| only.tell_any(&SLOW).unwrap());
-    let (leaving, ending) = (nodes[0].cluster(), nodes[0].clone());
+    (0..10).for_each(|_| group.tell_any(&SLOW).unwrap());
+    let (leaving, host) = (nodes[0].cluster(), nodes[0].clone());
     tokio::spawn(async move { leaving.leave().await });
     sleep(Duration::from_secs(2)).await;
-    let end = tokio::spawn(async move { ending.shutdown(Duration::from_secs(30)).await });
+    let shutdown = tokio::spawn(async move { host.shutdown(Duration::from_secs(30)).await });
     sleep(Duration::from_secs(3)).await;
     for node in nodes.iter().rev() {
         let all = explained(node).await;
@@ -743,5 +783,5 @@ async fn all_nodes_report_the_host_that_is_handing_over() {
         assert_mentions(waiting, &format!("finishes on {}", nodes[0].address()));
     }
     sleep(Duration::from_secs(9)).await;
-    assert!(end.is_finished() && end.await.unwrap().is_whole());
+    assert!(shutdown.is_finished() && shutdown.await.unwrap().is_whole());
 }

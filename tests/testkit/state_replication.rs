@@ -34,7 +34,7 @@ fn members_that_wrote_at_random_and_were_cut_off_end_alike() {
                 2 => members.remove(member, "s", &key).unwrap(),
                 _ => {
                     members.write(member, "s", &key, &value.to_le_bytes()).unwrap();
-                    let others: Vec<_> = (0..count).filter(|it| *it != member).collect();
+                    let others: Vec<_> = (0..count).filter(|other| *other != member).collect();
                     let is_cut_off = cut.contains(&member);
                     if !is_cut_off && members.reach(member, "s", &key, &others) > count / 2 {
                         acknowledged.insert(key.clone(), members.version(member, "s", &key));
@@ -47,10 +47,10 @@ fn members_that_wrote_at_random_and_were_cut_off_end_alike() {
         // majority.
         members.run_for(Duration::from_secs(60));
         assert!(members.agree(), "after a minute");
-        let living = (0..count).find(|it| !cut.contains(it)).unwrap();
+        let survivor = (0..count).find(|member| !cut.contains(member)).unwrap();
         for (key, version) in acknowledged {
             // A concurrent write on another member may have won.
-            assert!(members.version(living, "s", &key) >= version, "{key} is lost");
+            assert!(members.version(survivor, "s", &key) >= version, "{key} is lost");
         }
     }
 }
@@ -72,25 +72,25 @@ fn many_members_agree_on_a_group_within_a_minute() {
 
 /// The time at which a key is removed, relative to a three-second period of clock skew.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Removed {
+enum RemovalTime {
     Before,
-    Meanwhile,
+    During,
     After,
 }
 
 /// The direction and size of a clock step.
 #[derive(Debug, Clone, Copy)]
-enum Jump {
+enum ClockStep {
     Ahead(Duration),
     Back(Duration),
 }
 
-impl Jump {
-    fn apply(self, members: &mut Spread, wrong: &[usize]) {
-        for member in wrong {
+impl ClockStep {
+    fn apply(self, members: &mut Spread, skewed: &[usize]) {
+        for member in skewed {
             match self {
-                Self::Ahead(by) => members.skew(*member, by),
-                Self::Back(by) => members.skew_back(*member, by),
+                Self::Ahead(offset) => members.skew(*member, offset),
+                Self::Back(offset) => members.skew_back(*member, offset),
             }
         }
     }
@@ -101,7 +101,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const MEMBERS: usize = 5;
 
 /// Returns simulated members that keep tombstones for ten minutes.
-fn forgetful(seed: u64) -> Spread {
+fn with_short_tombstones(seed: u64) -> Spread {
     let mut settings = StateSettings::default();
     settings.remember_removals = 600 * SECOND;
     Spread::with_settings(MEMBERS, seed, settings)
@@ -113,13 +113,13 @@ fn all_have(members: &Spread, key: &str, value: Option<&[u8]>) -> bool {
 
 /// Runs `check` for every combination of clock step, affected members (one, some or all) and
 /// removal time.
-fn with_wrong_clocks(check: impl Fn(Jump, &[usize], Removed)) {
-    for by in [3 * SECOND, DAY, 3_650 * DAY] {
-        for jump in [Jump::Ahead(by), Jump::Back(by)] {
-            for wrong in [&[1][..], &[0, 1], &[0, 1, 2, 3, 4]] {
-                for removed in [Removed::Before, Removed::Meanwhile, Removed::After] {
-                    eprintln!("{jump:?} on {wrong:?}, removed {removed:?}");
-                    check(jump, wrong, removed);
+fn for_each_clock_fault(check: impl Fn(ClockStep, &[usize], RemovalTime)) {
+    for offset in [3 * SECOND, DAY, 3_650 * DAY] {
+        for step in [ClockStep::Ahead(offset), ClockStep::Back(offset)] {
+            for skewed in [&[1][..], &[0, 1], &[0, 1, 2, 3, 4]] {
+                for removed in [RemovalTime::Before, RemovalTime::During, RemovalTime::After] {
+                    eprintln!("{step:?} on {skewed:?}, removed {removed:?}");
+                    check(step, skewed, removed);
                 }
             }
         }
@@ -129,14 +129,19 @@ fn with_wrong_clocks(check: impl Fn(Jump, &[usize], Removed)) {
 /// Writes two keys, and removes them before, during or after a brief clock step. Member 1, whose
 /// clock is always affected, removes the first key, and member 2 removes the second key.
 #[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-fn remove_with(members: &mut Spread, jump: Jump, wrong: &[usize], removed: Removed) {
+fn remove_around_clock_step(
+    members: &mut Spread,
+    step: ClockStep,
+    skewed: &[usize],
+    removed: RemovalTime,
+) {
     for key in ["one", "two"] {
         members.write(0, "s", key, b"old").unwrap();
     }
     members.run_for(10 * SECOND);
-    for phase in [Removed::Before, Removed::Meanwhile, Removed::After] {
-        if phase == Removed::Meanwhile {
-            jump.apply(members, wrong);
+    for phase in [RemovalTime::Before, RemovalTime::During, RemovalTime::After] {
+        if phase == RemovalTime::During {
+            step.apply(members, skewed);
             members.run_for(SECOND);
         }
         if phase == removed {
@@ -144,15 +149,15 @@ fn remove_with(members: &mut Spread, jump: Jump, wrong: &[usize], removed: Remov
             members.remove(2, "s", "two").unwrap();
         }
         members.run_for(2 * SECOND);
-        Jump::Ahead(Duration::ZERO).apply(members, wrong);
+        ClockStep::Ahead(Duration::ZERO).apply(members, skewed);
     }
 }
 
 #[test]
 fn a_removal_removes_whatever_the_clocks_have_said_for_a_moment() {
-    with_wrong_clocks(|jump, wrong, removed| {
-        let mut members = forgetful(1);
-        remove_with(&mut members, jump, wrong, removed);
+    for_each_clock_fault(|step, skewed, removed| {
+        let mut members = with_short_tombstones(1);
+        remove_around_clock_step(&mut members, step, skewed, removed);
         members.run_for(20 * SECOND);
         assert!(all_have(&members, "one", None) && all_have(&members, "two", None));
         assert!(members.agree());
@@ -169,14 +174,14 @@ fn a_removal_removes_whatever_the_clocks_have_said_for_a_moment() {
 
 #[test]
 fn who_was_away_brings_nothing_back_whatever_the_clocks_have_said() {
-    with_wrong_clocks(|jump, wrong, removed| {
-        let mut members = forgetful(2);
+    for_each_clock_fault(|step, skewed, removed| {
+        let mut members = with_short_tombstones(2);
         for key in ["one", "two"] {
             members.write(4, "s", key, b"older").unwrap();
         }
         members.run_for(10 * SECOND);
         members.cut(4, true);
-        remove_with(&mut members, jump, wrong, removed);
+        remove_around_clock_step(&mut members, step, skewed, removed);
         members.run_for(500 * SECOND);
         members.cut(4, false);
         members.run_for(20 * SECOND);
@@ -187,7 +192,7 @@ fn who_was_away_brings_nothing_back_whatever_the_clocks_have_said() {
 #[test]
 fn removals_are_forgotten_in_time_by_all_and_then_nothing_is_said_about_them() {
     for (ahead, behind) in [(0, 0), (3, 3), (3_000_000, 0), (0, 3_000_000)] {
-        let mut members = forgetful(3);
+        let mut members = with_short_tombstones(3);
         members.skew(1, ahead * SECOND);
         members.skew_back(2, behind * SECOND);
         for key in 0..100 {
@@ -221,9 +226,9 @@ fn keys_that_come_and_go_leave_nothing_behind_with_little_room() {
         }
         members.run_for(30 * SECOND);
         for member in 0..3 {
-            let there =
-                (0..20_000_u32).filter(|it| members.read(member, "s", &it.to_string()).is_some());
-            assert!(there.eq(19_950..20_000), "on member {member}");
+            let present =
+                (0..20_000_u32).filter(|key| members.read(member, "s", &key.to_string()).is_some());
+            assert!(present.eq(19_950..20_000), "on member {member}");
         }
     }
 }

@@ -80,10 +80,10 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Cbor {
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut reader = Reader::new(bytes);
         let decoded = guard::deserialize(&mut reader, bytes.len());
-        let read = reader.position();
-        let message = decoded.map_err(|fault| fault.at_byte(read))?;
-        if read < bytes.len() {
-            return Err(CodecFault::Trailing { extra: bytes.len() - read });
+        let position = reader.position();
+        let message = decoded.map_err(|fault| fault.at_byte(position))?;
+        if position < bytes.len() {
+            return Err(CodecFault::Trailing { extra: bytes.len() - position });
         }
         Ok(message)
     }

@@ -28,14 +28,14 @@ impl<'de> Reader<'de> {
 
     /// Peeks at the initial byte of the next value, which identifies the value's type.
     #[inline]
-    fn next(&self) -> Option<u8> {
+    fn peek(&self) -> Option<u8> {
         self.0.decoder().input().get(self.position()).copied()
     }
 
     /// Reads any number as a float. An integer or a bignum is rounded to the nearest float.
     #[inline]
-    fn number(&mut self) -> Result<f64> {
-        Ok(match self.next() {
+    fn read_float(&mut self) -> Result<f64> {
+        Ok(match self.peek() {
             Some(INTEGER..=NEGATIVE_64 | BIGNUM..=NEGATIVE_BIGNUM) => {
                 self.0.decoder_mut().i128()? as f64
             }
@@ -48,9 +48,9 @@ impl<'de> Reader<'de> {
     /// JavaScript has only floats, and some JavaScript encoders write a whole number as an integer
     /// only if the number fits in 32 bits.
     #[cold]
-    fn whole_number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
+    fn float_as_integer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
         let number = self.0.decoder_mut().f64()?;
-        if number.fract() != 0.0 || number.abs() > MOST_EXACT {
+        if number.fract() != 0.0 || number.abs() > MAX_SAFE_INTEGER {
             return visitor.visit_f64(number);
         }
         #[expect(clippy::cast_possible_truncation, reason = "it is whole, and small enough")]
@@ -60,11 +60,11 @@ impl<'de> Reader<'de> {
 
 /// Delegates the methods to `minicbor_serde`, except that a value whose initial byte matches
 /// `$bytes` is handled by `$other`.
-macro_rules! read_single_values {
+macro_rules! forward_scalars {
     ($($method:ident)*, except $bytes:pat => $other:ident) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-            match self.next() {
+            match self.peek() {
                 Some($bytes) => self.$other(visitor),
                 _ => self.0.$method(visitor),
             }
@@ -75,24 +75,24 @@ macro_rules! read_single_values {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = DecodeError;
 
-    read_single_values! {
+    forward_scalars! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128,
-        except FLOAT_16..=FLOAT_64 => whole_number
+        except FLOAT_16..=FLOAT_64 => float_as_integer
     }
 
     // `deserialize_any` concatenates the chunks of an indefinite-length string.
-    read_single_values! {
+    forward_scalars! {
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
         deserialize_identifier deserialize_bool deserialize_char deserialize_unit
         deserialize_ignored_any,
-        except OPEN_BYTES | OPEN_TEXT => deserialize_any
+        except INDEFINITE_BYTES | INDEFINITE_TEXT => deserialize_any
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        match self.next() {
-            Some(LIST..=OPEN_LIST) => self.deserialize_seq(visitor),
-            Some(MAP..=OPEN_MAP) => self.deserialize_map(visitor),
+        match self.peek() {
+            Some(LIST..=INDEFINITE_LIST) => self.deserialize_seq(visitor),
+            Some(MAP..=INDEFINITE_MAP) => self.deserialize_map(visitor),
             Some(UNDEFINED) => self.deserialize_option(visitor),
             _ => self.0.deserialize_any(visitor),
         }
@@ -100,7 +100,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let number = self.number()?;
+        let number = self.read_float()?;
         // serde would convert an out-of-range value to infinity.
         if number.is_finite() && number.abs() > f32::MAX.into() {
             return Err(Error::invalid_value(Unexpected::Float(number), &visitor));
@@ -110,12 +110,12 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_f64(self.number()?)
+        visitor.visit_f64(self.read_float()?)
     }
 
     #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        match self.next() {
+        match self.peek() {
             Some(NULL | UNDEFINED) => {
                 self.0.decoder_mut().skip()?;
                 visitor.visit_none()
@@ -135,8 +135,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let left = self.0.decoder_mut().array()?;
-        let mut items = Items { reader: self, left };
+        let remaining = self.0.decoder_mut().array()?;
+        let mut items = Items { reader: self, remaining };
         let value = visitor.visit_seq(&mut items)?;
         items.end()?;
         Ok(value)
@@ -149,8 +149,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let left = self.0.decoder_mut().map()?;
-        let mut items = Items { reader: self, left };
+        let remaining = self.0.decoder_mut().map()?;
+        let mut items = Items { reader: self, remaining };
         let value = visitor.visit_map(&mut items)?;
         items.end()?;
         Ok(value)
@@ -173,10 +173,10 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        let has_content = matches!(self.next(), Some(MAP..=OPEN_MAP));
-        let left = if has_content { self.0.decoder_mut().map()? } else { Some(1) };
-        let mut items = Items { reader: self, left };
-        if items.is_over() {
+        let has_content = matches!(self.peek(), Some(MAP..=INDEFINITE_MAP));
+        let remaining = if has_content { self.0.decoder_mut().map()? } else { Some(1) };
+        let mut items = Items { reader: self, remaining };
+        if items.advance_or_end() {
             return Err(Error::custom("an enum needs the name of its variant"));
         }
         visitor.visit_enum(Variant { items, has_content })
@@ -203,27 +203,31 @@ struct Items<'a, 'de> {
     reader: &'a mut Reader<'de>,
     /// The number of remaining items, or `None` for an indefinite-length list or map, which ends
     /// with a break marker.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
 impl Items<'_, '_> {
     /// Returns whether the collection has ended. If not, counts the next item as consumed.
     #[inline]
-    fn is_over(&mut self) -> bool {
-        if self.left.is_none() && self.reader.next() == Some(BREAK) {
-            let behind = self.reader.position() + 1;
-            self.reader.0.decoder_mut().set_position(behind);
-            self.left = Some(0);
+    fn advance_or_end(&mut self) -> bool {
+        if self.remaining.is_none() && self.reader.peek() == Some(BREAK) {
+            let after_break = self.reader.position() + 1;
+            self.reader.0.decoder_mut().set_position(after_break);
+            self.remaining = Some(0);
         }
-        let is_over = self.left == Some(0);
-        self.left = self.left.map(|left| left.saturating_sub(1));
-        is_over
+        let has_ended = self.remaining == Some(0);
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
+        has_ended
     }
 
     /// Checks that the visitor has consumed every item.
     #[inline]
     fn end(&mut self) -> Result<()> {
-        if self.is_over() { Ok(()) } else { Err(Error::custom("more items than the type has")) }
+        if self.advance_or_end() {
+            Ok(())
+        } else {
+            Err(Error::custom("more items than the type has"))
+        }
     }
 }
 
@@ -232,12 +236,12 @@ impl<'de> SeqAccess<'de> for Items<'_, 'de> {
 
     #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
-        if self.is_over() { Ok(None) } else { seed.deserialize(&mut *self.reader).map(Some) }
+        if self.advance_or_end() { Ok(None) } else { seed.deserialize(&mut *self.reader).map(Some) }
     }
 
     #[inline]
     fn size_hint(&self) -> Option<usize> {
-        self.left.and_then(|left| left.try_into().ok())
+        self.remaining.and_then(|remaining| remaining.try_into().ok())
     }
 }
 
@@ -319,18 +323,18 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
 
 /// The largest safe integer, 2⁵³ - 1. Every integer up to this magnitude, positive or negative, has
 /// its own `f64` representation.
-const MOST_EXACT: f64 = 9_007_199_254_740_991.0;
+const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 
 // Initial bytes of CBOR values (RFC 8949, appendix B). `OPEN_*` marks an indefinite-length value,
 // which ends with `BREAK`.
 const INTEGER: u8 = 0x00;
 const NEGATIVE_64: u8 = 0x3b;
-const OPEN_BYTES: u8 = 0x5f;
-const OPEN_TEXT: u8 = 0x7f;
+const INDEFINITE_BYTES: u8 = 0x5f;
+const INDEFINITE_TEXT: u8 = 0x7f;
 const LIST: u8 = 0x80;
-const OPEN_LIST: u8 = 0x9f;
+const INDEFINITE_LIST: u8 = 0x9f;
 const MAP: u8 = 0xa0;
-const OPEN_MAP: u8 = 0xbf;
+const INDEFINITE_MAP: u8 = 0xbf;
 const BIGNUM: u8 = 0xc2;
 const NEGATIVE_BIGNUM: u8 = 0xc3;
 const NULL: u8 = 0xf6;

@@ -79,13 +79,13 @@ fn floats_are_read_from_every_kind_of_number() {
     let two_to_the = |exponent| Ok((2_f64.powi(exponent), 2_f32.powi(exponent)));
     assert_eq!(read(b"\x1b\0\x20\0\0\0\0\0\x01"), two_to_the(53), "nearest to 2^53 + 1");
     assert_eq!(read(b"\xc2\x49\x01\0\0\0\0\0\0\0\0"), two_to_the(64), "a bignum");
-    for (nonsense, why) in [
+    for (invalid, case) in [
         (&b"\x611"[..], "text"),
         (b"\xf5", "true"),
         (b"\xf6", "null"),
         (b"\xfb\x7e\x37\xe4\x3c\x88\0\x75\x9c", "1e300, which no f32 holds"),
     ] {
-        assert!(read(nonsense).is_err(), "{why}");
+        assert!(read(invalid).is_err(), "{case}");
     }
 }
 
@@ -97,13 +97,13 @@ fn integers_are_read_from_whole_floats_only() {
     assert_eq!(<Cbor as Codec<i8>>::decode(b"\xf9\xc0\0"), Ok(-2));
     assert!(<Cbor as Codec<u32>>::decode(time).is_err(), "too large for the type");
     assert!(<Cbor as Codec<u8>>::decode(b"\xf9\xc0\0").is_err(), "negative");
-    for (bytes, why) in [
+    for (bytes, case) in [
         (&b"\xf9\x3e\0"[..], "1.5"),
         (b"\xf9\x7c\0", "infinity"),
         (b"\xf9\x7e\0", "no number"),
         (b"\xfb\x43\x40\0\0\0\0\0\0", "2^53, which 2^53 + 1 is rounded to"),
     ] {
-        assert!(<Cbor as Codec<i64>>::decode(bytes).is_err(), "{why}");
+        assert!(<Cbor as Codec<i64>>::decode(bytes).is_err(), "{case}");
     }
 }
 
@@ -123,14 +123,14 @@ fn tuples_of_indefinite_length_are_read() {
     assert_eq!(<Cbor as Codec<(u8, f64)>>::decode(b"\x9f\x01\x02\xff"), Ok((1, 2.0)));
     assert_eq!(<Cbor as Codec<[u8; 2]>>::decode(b"\x9f\x01\x02\xff"), Ok([1, 2]));
     assert_eq!(Cbor::decode(b"\x9f\x01\x02\xff"), Ok(Size(1.0, 2.0)));
-    for (bytes, why) in [
+    for (bytes, case) in [
         (&b"\x9f\x01\xff"[..], "too short"),
         (b"\x9f\x01\x02\x03\xff", "too long"),
         (b"\x9f\x01\x02", "without an end"),
         (b"\x81\x01", "too short, with its length"),
         (b"\x83\x01\x02\x03", "too long, with its length"),
     ] {
-        assert!(<Cbor as Codec<(u8, u8)>>::decode(bytes).is_err(), "{why}");
+        assert!(<Cbor as Codec<(u8, u8)>>::decode(bytes).is_err(), "{case}");
     }
 }
 
@@ -146,14 +146,14 @@ fn what_is_nested_is_read_alike() {
     let path = Shape::Path { points: vec![[1.0, 2.0]] };
     let expected = vec![Shape::Dot, Shape::Circle(1.0), Shape::Box(1.0, 2.0), path];
     assert_eq!(Cbor::decode(shapes), Ok(expected));
-    for (bytes, why) in [
+    for (bytes, case) in [
         (&b"\x66Circle"[..], "no content"),
         (b"\xa1\x63Dot\x01", "content for a variant without"),
         (b"\xbf\x66Circle\x01\x63Dot\x01\xff", "two variants"),
         (b"\xbf\xff", "no variant"),
         (b"\xa0", "no variant, with its length"),
     ] {
-        assert!(<Cbor as Codec<Shape>>::decode(bytes).is_err(), "{why}");
+        assert!(<Cbor as Codec<Shape>>::decode(bytes).is_err(), "{case}");
     }
 }
 
@@ -166,14 +166,14 @@ fn text_in_pieces_is_read() {
 fn nested_tags_and_open_lists_are_refused_before_the_stack_ends() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(untagged)]
-    enum Loose {
+    enum Untagged {
         Number(u8),
-        Many(Vec<Loose>),
+        Many(Vec<Untagged>),
     }
     let nested = |marker| [vec![marker; 60_000], vec![0; 1]].concat();
-    let tags = <Cbor as Codec<Loose>>::decode(&nested(0xc1));
+    let tags = <Cbor as Codec<Untagged>>::decode(&nested(0xc1));
     assert!(matches!(tags, Err(CodecFault::Decode(_))), "{tags:?}");
-    let lists = <Cbor as Codec<Loose>>::decode(&nested(0x9f));
+    let lists = <Cbor as Codec<Untagged>>::decode(&nested(0x9f));
     assert_eq!(lists, Err(CodecFault::TooDeep { limit: 128 }));
     // An unknown field is skipped without recursion.
     let field = [&b"\xa2\x61x\x01\x61y"[..], &nested(0xc1)].concat();

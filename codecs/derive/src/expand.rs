@@ -9,20 +9,20 @@ use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
 
-use crate::manifest::flaw;
+use crate::manifest::validation_error;
 use crate::schema_hash;
 
 /// Expands the derive, or returns an error with the span of the invalid input.
 pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     if let Some(parameter) = input.generics.params.first() {
-        return Err(Error::new(parameter.span(), GENERIC));
+        return Err(Error::new(parameter.span(), GENERIC_TYPE));
     }
-    let Keys { manifest, codecs, into, schema, older } = Keys::of(input)?;
+    let Keys { manifest, codecs, into, schema, older } = Keys::parse(input)?;
     let manifest = manifest.ok_or_else(|| Error::new(input.ident.span(), NO_MANIFEST))?;
     let codecs = codecs.ok_or_else(|| Error::new(input.ident.span(), NO_CODEC))?;
-    let schema = match schema.unwrap_or_else(|| Schema::Given(shape_of(input))) {
+    let schema = match schema.unwrap_or_else(|| Schema::Hash(computed_hash(input))) {
         Schema::None => None,
-        Schema::Given(hash) => Some(quote!(schema = #hash,)),
+        Schema::Hash(hash) => Some(quote!(schema = #hash,)),
     };
     let (into, message) = (into.into_iter(), &input.ident);
     let older = older.iter().map(|(manifest, old)| quote!(until understood #manifest => #old));
@@ -51,11 +51,11 @@ struct Keys {
 /// The value of the `schema` key: the hash that nodes compare, if any.
 enum Schema {
     None,
-    Given(TokenStream),
+    Hash(TokenStream),
 }
 
 impl Keys {
-    fn of(input: &DeriveInput) -> Result<Self> {
+    fn parse(input: &DeriveInput) -> Result<Self> {
         let mut keys = Self::default();
         for attribute in input.attrs.iter().filter(|attribute| attribute.path().is_ident("remote"))
         {
@@ -76,7 +76,7 @@ impl Keys {
             "into" => set(&mut self.into, key.value()?.parse()?, key),
             "schema" => set(&mut self.schema, schema(key.value()?)?, key),
             "until_understood" => {
-                self.older.push(older(key)?);
+                self.older.push(older_version(key)?);
                 Ok(())
             }
             _ => Err(key.error(UNKNOWN_KEY)),
@@ -86,8 +86,8 @@ impl Keys {
 
 fn manifest(input: ParseStream<'_>) -> Result<LitStr> {
     let manifest: LitStr = input.parse()?;
-    match flaw(&manifest.value()) {
-        Some(flaw) => Err(Error::new(manifest.span(), flaw)),
+    match validation_error(&manifest.value()) {
+        Some(message) => Err(Error::new(manifest.span(), message)),
         None => Ok(manifest),
     }
 }
@@ -102,13 +102,13 @@ fn codecs(key: &ParseNestedMeta<'_>) -> Result<Punctuated<Type, Token![,]>> {
 fn schema(input: ParseStream<'_>) -> Result<Schema> {
     if input.peek(LitInt) {
         let hash: LitInt = input.parse()?;
-        return Ok(Schema::Given(hash.to_token_stream()));
+        return Ok(Schema::Hash(hash.to_token_stream()));
     }
-    let word: Ident = input.parse().map_err(|error| Error::new(error.span(), NO_SCHEMA))?;
-    if word == "none" { Ok(Schema::None) } else { Err(Error::new(word.span(), NO_SCHEMA)) }
+    let word: Ident = input.parse().map_err(|error| Error::new(error.span(), INVALID_SCHEMA))?;
+    if word == "none" { Ok(Schema::None) } else { Err(Error::new(word.span(), INVALID_SCHEMA)) }
 }
 
-fn older(key: &ParseNestedMeta<'_>) -> Result<(LitStr, Type)> {
+fn older_version(key: &ParseNestedMeta<'_>) -> Result<(LitStr, Type)> {
     let version;
     parenthesized!(version in key.input);
     let manifest = manifest(&version)?;
@@ -116,7 +116,7 @@ fn older(key: &ParseNestedMeta<'_>) -> Result<(LitStr, Type)> {
     Ok((manifest, version.parse()?))
 }
 
-fn shape_of(input: &DeriveInput) -> TokenStream {
+fn computed_hash(input: &DeriveInput) -> TokenStream {
     Literal::u64_unsuffixed(schema_hash::hash(input)).to_token_stream()
 }
 
@@ -127,7 +127,7 @@ fn set<T>(slot: &mut Option<T>, value: T, key: &ParseNestedMeta<'_>) -> Result<(
     Ok(())
 }
 
-const GENERIC: &str = "a generic type travels as concrete types; register each with a line of \
+const GENERIC_TYPE: &str = "a generic type travels as concrete types; register each with a line of \
                        `tellwire::remote_messages!` instead";
 
 const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a version: \
@@ -136,7 +136,7 @@ const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a
 const NO_CODEC: &str = "a remote message needs a codec: add `codec = tellwire::codec::Bincode`, or \
                         another, to `#[remote(…)]`";
 
-const NO_SCHEMA: &str = "a schema is a hash, as in `schema = 0x1f3a`, or `schema = none`";
+const INVALID_SCHEMA: &str = "a schema is a hash, as in `schema = 0x1f3a`, or `schema = none`";
 
 const UNKNOWN_KEY: &str = "unknown key; there are `manifest`, `codec`, `codecs(…)`, `into`, `schema` \
                            and `until_understood(\"…\" => …)`";

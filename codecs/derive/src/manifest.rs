@@ -5,11 +5,11 @@
 //! manifest that passes this check therefore still fails to compile.
 
 /// Returns an error message if the manifest is invalid. The messages match tellwire's own.
-pub(crate) fn flaw(manifest: &str) -> Option<&'static str> {
+pub(crate) fn validation_error(manifest: &str) -> Option<&'static str> {
     if manifest.is_empty() {
         return Some("a manifest must not be empty; write one like `shop.v1.AddItem`");
     }
-    if manifest.len() > MAX_MANIFEST {
+    if manifest.len() > MAX_MANIFEST_BYTES {
         return Some("a manifest has at most 200 bytes");
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -31,16 +31,16 @@ fn is_version(segment: &str) -> bool {
 }
 
 /// The maximum length of a manifest in bytes.
-const MAX_MANIFEST: usize = 200;
+const MAX_MANIFEST_BYTES: usize = 200;
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_MANIFEST, flaw};
+    use super::{MAX_MANIFEST_BYTES, validation_error};
 
     #[test]
     fn manifests_with_a_version_segment_are_accepted() {
         for manifest in ["shop.v1.AddItem", "v2.AddItem", "AddItem.v10", "a-b.c_d.v0.E", ".v1"] {
-            assert_eq!(flaw(manifest), None, "{manifest}");
+            assert_eq!(validation_error(manifest), None, "{manifest}");
         }
     }
 
@@ -49,10 +49,10 @@ mod tests {
         for manifest in
             ["", "AddItem", "v1", "shop.v.A", "shop.v1x.A", "V1.A", "shop.v1.Größe", "shop.v1.A B"]
         {
-            assert!(flaw(manifest).is_some(), "{manifest}");
+            assert!(validation_error(manifest).is_some(), "{manifest}");
         }
-        let longest = format!("v1.{}", "a".repeat(MAX_MANIFEST - 3));
-        assert_eq!(flaw(&longest), None);
-        assert!(flaw(&format!("{longest}a")).is_some());
+        let longest = format!("v1.{}", "a".repeat(MAX_MANIFEST_BYTES - 3));
+        assert_eq!(validation_error(&longest), None);
+        assert!(validation_error(&format!("{longest}a")).is_some());
     }
 }

@@ -14,64 +14,64 @@ use syn::{Attribute, Data, DeriveInput, Fields};
 
 /// Computes the schema hash of a type with 64-bit FNV-1a.
 pub(crate) fn hash(input: &DeriveInput) -> u64 {
-    spell(input)
+    canonical_text(input)
         .bytes()
         .fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))
 }
 
-fn spell(input: &DeriveInput) -> String {
+fn canonical_text(input: &DeriveInput) -> String {
     let mut text = String::new();
-    attributes(&input.attrs, &mut text);
+    write_attributes(&input.attrs, &mut text);
     match &input.data {
-        Data::Struct(data) => fields(&data.fields, &mut text),
+        Data::Struct(data) => write_fields(&data.fields, &mut text),
         Data::Enum(data) => {
             for variant in &data.variants {
-                attributes(&variant.attrs, &mut text);
+                write_attributes(&variant.attrs, &mut text);
                 text.push_str("| ");
-                tokens(variant.ident.to_token_stream(), &mut text);
-                fields(&variant.fields, &mut text);
+                write_tokens(variant.ident.to_token_stream(), &mut text);
+                write_fields(&variant.fields, &mut text);
                 if let Some((_, number)) = &variant.discriminant {
-                    tokens(number.to_token_stream(), &mut text);
+                    write_tokens(number.to_token_stream(), &mut text);
                 }
             }
         }
         Data::Union(data) => {
-            data.fields.named.iter().for_each(|field| self::field(field, &mut text));
+            data.fields.named.iter().for_each(|field| self::write_field(field, &mut text));
         }
     }
     text
 }
 
-fn fields(fields: &Fields, text: &mut String) {
+fn write_fields(fields: &Fields, text: &mut String) {
     let (open, close) = match fields {
         Fields::Named(_) => ("{ ", "} "),
         Fields::Unnamed(_) => ("( ", ") "),
         Fields::Unit => ("", "; "),
     };
     text.push_str(open);
-    fields.iter().for_each(|field| self::field(field, text));
+    fields.iter().for_each(|field| self::write_field(field, text));
     text.push_str(close);
 }
 
-fn field(field: &syn::Field, text: &mut String) {
-    attributes(&field.attrs, text);
-    tokens(field.ident.to_token_stream(), text);
+fn write_field(field: &syn::Field, text: &mut String) {
+    write_attributes(&field.attrs, text);
+    write_tokens(field.ident.to_token_stream(), text);
     text.push_str(": ");
-    tokens(field.ty.to_token_stream(), text);
+    write_tokens(field.ty.to_token_stream(), text);
     text.push_str(", ");
 }
 
-fn attributes(attributes: &[Attribute], text: &mut String) {
-    let shapes = |attribute: &&Attribute| {
+fn write_attributes(attributes: &[Attribute], text: &mut String) {
+    let affects_encoding = |attribute: &&Attribute| {
         ["serde", "prost"].iter().any(|name| attribute.path().is_ident(name))
     };
-    for attribute in attributes.iter().filter(shapes) {
+    for attribute in attributes.iter().filter(affects_encoding) {
         text.push_str("# ");
-        tokens(attribute.meta.to_token_stream(), text);
+        write_tokens(attribute.meta.to_token_stream(), text);
     }
 }
 
-fn tokens(stream: TokenStream, text: &mut String) {
+fn write_tokens(stream: TokenStream, text: &mut String) {
     for token in stream {
         match token {
             TokenTree::Group(group) => {
@@ -82,7 +82,7 @@ fn tokens(stream: TokenStream, text: &mut String) {
                     Delimiter::None => ("", ""),
                 };
                 text.push_str(open);
-                tokens(group.stream(), text);
+                write_tokens(group.stream(), text);
                 text.push_str(close);
             }
             // Writing to a `String` cannot fail.
@@ -98,7 +98,7 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 mod tests {
     use syn::{DeriveInput, parse_quote};
 
-    use super::{hash, spell};
+    use super::{canonical_text, hash};
 
     #[test]
     fn names_order_and_types_are_the_shape() {
@@ -125,7 +125,10 @@ mod tests {
                 }
             ),
         ];
-        assert_eq!(spell(&same[0]), "{ sku : String , tags : Vec < ( u8 , [ u16 ; 3 ] ) > , } ");
+        assert_eq!(
+            canonical_text(&same[0]),
+            "{ sku : String , tags : Vec < ( u8 , [ u16 ; 3 ] ) > , } "
+        );
         assert!(same.iter().all(|input| hash(input) == hash(&same[0])));
         let others: [DeriveInput; 7] = [
             parse_quote!(
@@ -170,8 +173,8 @@ mod tests {
 
     #[test]
     fn variants_are_part_of_the_shape() {
-        let spelled = |input: DeriveInput| spell(&input);
-        let text = spelled(parse_quote!(
+        let text_of = |input: DeriveInput| canonical_text(&input);
+        let text = text_of(parse_quote!(
             enum Order {
                 Now,
                 At(u64),
@@ -185,14 +188,14 @@ mod tests {
             text,
             "| Now ; | At ( : u64 , ) # serde ( rename = \"l\" ) | Late { by : u8 , } "
         );
-        let turned: DeriveInput = parse_quote!(
+        let reordered: DeriveInput = parse_quote!(
             enum Order {
                 Late,
                 Now,
             }
         );
         assert_ne!(
-            hash(&turned),
+            hash(&reordered),
             hash(&parse_quote!(
                 enum Order {
                     Now,

@@ -62,11 +62,11 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Json {
         let mut deserializer = serde_json::Deserializer::from_slice(bytes);
         let guard = Guard::new(budget(bytes.len()));
         let decoded = guard.seed().deserialize(&mut deserializer);
-        let message = match guard.finish_by(decoded, own_words) {
+        let message = match guard.finish_by(decoded, syntax_error_message) {
             Ok(message) => message,
             Err(fault) => {
-                let read = deserializer.into_iter::<IgnoredAny>().byte_offset();
-                return Err(fault.at_byte(read));
+                let position = deserializer.into_iter::<IgnoredAny>().byte_offset();
+                return Err(fault.at_byte(position));
             }
         };
         // JSON allows trailing whitespace, but no other bytes after the value.
@@ -79,7 +79,7 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Json {
 
 /// Returns the parser's message for a syntax error or truncated input. Other errors concern the
 /// type and may quote the payload, so their messages are not used.
-fn own_words(error: &serde_json::Error) -> Option<String> {
+fn syntax_error_message(error: &serde_json::Error) -> Option<String> {
     (error.is_syntax() || error.is_eof()).then(|| error.to_string())
 }
 
@@ -92,9 +92,9 @@ fn budget(input_len: usize) -> Budget {
 /// Returns the number of bytes from the error's position to the end of the input.
 fn bytes_from(bytes: &[u8], error: &serde_json::Error) -> usize {
     let lines_before = error.line().saturating_sub(1);
-    let line: usize =
+    let line_start: usize =
         bytes.split_inclusive(|byte| *byte == b'\n').take(lines_before).map(<[u8]>::len).sum();
-    bytes.len().saturating_sub(line + error.column().saturating_sub(1))
+    bytes.len().saturating_sub(line_start + error.column().saturating_sub(1))
 }
 
 /// The maximum nesting depth. The value is below the parser's own limit of 128, so that the guard

@@ -45,7 +45,7 @@ fn encoded<M: tellwire::codec::RemoteMessage>(message: &M) -> Vec<u8> {
     bytes
 }
 
-fn refusal<M: DeserializeOwned + Serialize>(bytes: &[u8]) -> CodecFault {
+fn decode_error<M: DeserializeOwned + Serialize>(bytes: &[u8]) -> CodecFault {
     match <Json as Codec<M>>::decode(bytes) {
         Ok(_) => panic!("hostile bytes were accepted"),
         Err(fault) => fault,
@@ -78,16 +78,16 @@ fn nesting_within_the_budget_is_accepted() {
     let arrays = |depth| [vec![b'['; depth], vec![b']'; depth]].concat();
     // Each `Tree` takes two levels: the newtype and the sequence.
     assert!(<Json as Codec<Tree>>::decode(&arrays(60)).is_ok());
-    assert_eq!(refusal::<Tree>(&arrays(61)), CodecFault::TooDeep { limit: 120 });
+    assert_eq!(decode_error::<Tree>(&arrays(61)), CodecFault::TooDeep { limit: 120 });
 }
 
 #[test]
 fn trailing_bytes_are_counted_and_refused() {
     for (text, extra) in [("1 2", 1), ("1x", 1), ("\n\n1\n\n  {}\n", 3), ("\"ü\" \0\0", 2)] {
         let fault = if text.contains('ü') {
-            refusal::<String>(text.as_bytes())
+            decode_error::<String>(text.as_bytes())
         } else {
-            refusal::<u8>(text.as_bytes())
+            decode_error::<u8>(text.as_bytes())
         };
         assert_eq!(fault, CodecFault::Trailing { extra }, "{text:?}");
     }
@@ -96,13 +96,13 @@ fn trailing_bytes_are_counted_and_refused() {
 
 #[test]
 fn half_a_surrogate_pair_is_refused() {
-    assert!(matches!(refusal::<String>(br#""\ud800""#), CodecFault::Decode(_)));
+    assert!(matches!(decode_error::<String>(br#""\ud800""#), CodecFault::Decode(_)));
 }
 
 #[test]
 fn quoted_input_does_not_swell_the_error() {
     let text = format!(r#"{{"kind":"{}"}}"#, "x".repeat(100_000));
-    let CodecFault::Decode(reason) = refusal::<Line>(text.as_bytes()) else {
+    let CodecFault::Decode(reason) = decode_error::<Line>(text.as_bytes()) else {
         panic!("not refused")
     };
     assert!(reason.len() < 300, "{} bytes", reason.len());

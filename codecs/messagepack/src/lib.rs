@@ -70,13 +70,14 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         let message = guard::deserialize(&mut deserializer, bytes.len());
-        let message = message.map_err(|fault| fault.at_byte(bytes.len() - left::<M>(bytes).0))?;
+        let message =
+            message.map_err(|fault| fault.at_byte(bytes.len() - count_unread::<M>(bytes).0))?;
         // The deserializer does not expose its position, so detect trailing bytes by reading
         // another value. The read fails with `InvalidMarkerRead` only at the end of the input;
         // anywhere else, the read succeeds or fails with a different error.
         match bool::deserialize(&mut deserializer) {
             Err(Error::InvalidMarkerRead(_)) => Ok(message),
-            _ => match left::<IgnoredAny>(bytes) {
+            _ => match count_unread::<IgnoredAny>(bytes) {
                 (extra, Ok(_)) => Err(CodecFault::Trailing { extra }),
                 (_, Err(fault)) => Err(fault),
             },
@@ -86,7 +87,7 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
 
 /// Decodes the input again to find the number of unread bytes after the first value, or after the
 /// position of the error. Returns the count and the decoding result.
-fn left<M: DeserializeOwned>(bytes: &[u8]) -> (usize, Result<M, CodecFault>) {
+fn count_unread<M: DeserializeOwned>(bytes: &[u8]) -> (usize, Result<M, CodecFault>) {
     let mut deserializer = rmp_serde::Deserializer::new(bytes);
     let message = guard::deserialize(&mut deserializer, bytes.len());
     (deserializer.get_ref().len(), message)

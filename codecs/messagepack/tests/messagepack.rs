@@ -49,8 +49,8 @@ fn every_byte_behind_a_message_is_counted() {
     for tail in [&b"\xc0"[..], b"\xc3", b"\x91", b"\xcd", b"\xc1", b"\xdd\xff\xff\xff\xff", b"\xa1"]
     {
         let bytes = [&b"\x92\x01\x02"[..], tail].concat();
-        let refused = <MessagePack as Codec<(u8, u8)>>::decode(&bytes);
-        assert_eq!(refused, Err(CodecFault::Trailing { extra: tail.len() }), "{tail:x?}");
+        let result = <MessagePack as Codec<(u8, u8)>>::decode(&bytes);
+        assert_eq!(result, Err(CodecFault::Trailing { extra: tail.len() }), "{tail:x?}");
     }
 }
 

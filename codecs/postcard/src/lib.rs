@@ -58,7 +58,7 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Postcard {
     const PART: Option<Part<M>> = Some(Part::of_serde());
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        postcard::serialize_with_flavor(message, Tail(out)).map_err(CodecFault::encode)
+        postcard::serialize_with_flavor(message, AppendWriter(out)).map_err(CodecFault::encode)
     }
 
     // Without inlining, the decoded message is moved two more times on the way to the caller. For a
@@ -67,19 +67,19 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Postcard {
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
         let decoded = guard::deserialize(&mut deserializer, bytes.len());
-        let left = deserializer.finalize().map_or(0, <[u8]>::len);
-        let message = decoded.map_err(|fault| fault.at_byte(bytes.len() - left))?;
-        if left > 0 {
-            return Err(CodecFault::Trailing { extra: left });
+        let remaining = deserializer.finalize().map_or(0, <[u8]>::len);
+        let message = decoded.map_err(|fault| fault.at_byte(bytes.len() - remaining))?;
+        if remaining > 0 {
+            return Err(CodecFault::Trailing { extra: remaining });
         }
         Ok(message)
     }
 }
 
 /// A writer that appends to a buffer.
-struct Tail<'a>(&'a mut Vec<u8>);
+struct AppendWriter<'a>(&'a mut Vec<u8>);
 
-impl Flavor for Tail<'_> {
+impl Flavor for AppendWriter<'_> {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {

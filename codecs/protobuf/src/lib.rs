@@ -75,18 +75,19 @@ impl<M: Message + Default> Codec<M> for Protobuf {
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        let mut left = bytes;
-        M::decode(&mut left).map_err(|error| fault(&error).at_byte(bytes.len() - left.len()))
+        let mut remaining = bytes;
+        M::decode(&mut remaining)
+            .map_err(|error| to_fault(&error).at_byte(bytes.len() - remaining.len()))
     }
 }
 
 /// Converts a prost error into a `CodecFault`. prost keeps the error kind private, so excessive
 /// nesting can be detected only from the error text.
-fn fault(error: &DecodeError) -> CodecFault {
+fn to_fault(error: &DecodeError) -> CodecFault {
     if error.to_string().ends_with("recursion limit reached") {
         return CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH };
     }
-    CodecFault::Decode(place(&format!("{error:?}")))
+    CodecFault::Decode(describe_error(&format!("{error:?}")))
 }
 
 /// Extracts the error kind and the field path from the `Debug` output of a prost error.
@@ -94,9 +95,9 @@ fn fault(error: &DecodeError) -> CodecFault {
 /// The `Display` output may quote the payload. In the `Debug` output, such as `DecodeError {
 /// description: InvalidString, stack: [("Order", "id")] }`, prost's error kind and the program's
 /// field names can be separated from any payload data.
-fn place(error: &str) -> String {
-    let (what, fields) = error.rsplit_once(", stack: [").unwrap_or_default();
-    let kind = what.rsplit_once("description: ").map_or("", |(_, kind)| kind);
+fn describe_error(error: &str) -> String {
+    let (head, fields) = error.rsplit_once(", stack: [").unwrap_or_default();
+    let kind = head.rsplit_once("description: ").map_or("", |(_, kind)| kind);
     let kind = kind.split(|letter: char| !letter.is_ascii_alphanumeric()).next();
     let kind = kind.filter(|kind| !kind.is_empty()).unwrap_or("wrong bytes");
     let names: Vec<_> = fields.split('"').skip(1).step_by(2).collect();

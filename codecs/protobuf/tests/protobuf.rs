@@ -101,7 +101,7 @@ fn nested(levels: usize) -> Vec<u8> {
     headers.into_iter().rev().flatten().collect()
 }
 
-fn refusal<M: prost::Message + Default>(bytes: &[u8]) -> CodecFault {
+fn decode_error<M: prost::Message + Default>(bytes: &[u8]) -> CodecFault {
     match <Protobuf as Codec<M>>::decode(bytes) {
         Ok(_) => panic!("hostile bytes were accepted"),
         Err(fault) => fault,
@@ -139,9 +139,9 @@ fn large_messages_come_back_unchanged() {
 fn deep_nesting_is_refused_before_the_stack_ends() {
     let too_deep = CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH };
     let deep = move || {
-        assert_eq!(refusal::<Nest>(&nested(15_000)), too_deep);
+        assert_eq!(decode_error::<Nest>(&nested(15_000)), too_deep);
         // Nested groups in a field that is unknown to the type.
-        assert_eq!(refusal::<Nest>(&[0x13; 60_000]), too_deep);
+        assert_eq!(decode_error::<Nest>(&[0x13; 60_000]), too_deep);
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(deep).unwrap().join().unwrap();
 }
@@ -150,7 +150,7 @@ fn deep_nesting_is_refused_before_the_stack_ends() {
 fn nesting_ends_exactly_at_the_limit() {
     assert!(<Protobuf as Codec<Nest>>::decode(&nested(Protobuf::MAX_DEPTH)).is_ok());
     let one_more = nested(Protobuf::MAX_DEPTH + 1);
-    assert_eq!(refusal::<Nest>(&one_more), CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH });
+    assert_eq!(decode_error::<Nest>(&one_more), CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH });
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn claimed_lengths_beyond_the_input_are_refused() {
             let mut bytes = vec![field];
             prost::encode_length_delimiter(claim, &mut bytes).unwrap();
             bytes.push(1);
-            assert!(matches!(refusal::<Order>(&bytes), CodecFault::Decode(_)), "{bytes:x?}");
+            assert!(matches!(decode_error::<Order>(&bytes), CodecFault::Decode(_)), "{bytes:x?}");
         }
     }
 }
@@ -174,7 +174,7 @@ fn elements_take_two_bytes_even_without_content() {
 
 #[test]
 fn invalid_text_is_refused() {
-    assert!(matches!(refusal::<Order>(b"\x12\x02\xff\xfe"), CodecFault::Decode(_)));
+    assert!(matches!(decode_error::<Order>(b"\x12\x02\xff\xfe"), CodecFault::Decode(_)));
 }
 
 #[test]
@@ -182,7 +182,10 @@ fn cuts_inside_a_field_are_refused() {
     let mut bytes = Vec::new();
     codec::encode(&order().lines[1].clone(), &mut bytes).unwrap();
     for length in 1..bytes.len() {
-        assert!(matches!(refusal::<Line>(&bytes[..length]), CodecFault::Decode(_)), "{length}");
+        assert!(
+            matches!(decode_error::<Line>(&bytes[..length]), CodecFault::Decode(_)),
+            "{length}"
+        );
     }
 }
 
@@ -201,5 +204,5 @@ fn bytes_behind_a_message_are_more_fields() {
     assert_eq!(gift, Ok(Line { kind: Some(Kind::Gift(true)) }));
     let unknown = <Protobuf as Codec<Line>>::decode(&[&bytes[..], b"\x78\x01"].concat());
     assert_eq!(unknown.as_ref(), Ok(&order().lines[1]));
-    assert!(matches!(refusal::<Line>(&[&bytes[..], b"\0"].concat()), CodecFault::Decode(_)));
+    assert!(matches!(decode_error::<Line>(&[&bytes[..], b"\0"].concat()), CodecFault::Decode(_)));
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tellwire::testkit::Postgres;
 use tokio::net::TcpSocket;
 
-use crate::{PATIENCE, kill, program};
+use crate::{TIMEOUT, kill, program};
 
 #[test]
 fn auctions_in_a_file_are_unavailable_until_their_node_restarts() {
@@ -196,7 +196,7 @@ impl Cluster {
             form.len()
         );
         let mut stream = TcpStream::connect(self.nodes[node].http_port.address())?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
@@ -238,13 +238,13 @@ impl Response {
     }
 }
 
-fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {description}");
         thread::sleep(Duration::from_millis(50));
     }
 }

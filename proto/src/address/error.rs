@@ -62,11 +62,11 @@ debug_in_words!(AddressError);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Excerpt {
     /// The retained bytes, which end at a character boundary.
-    bytes: [u8; EXCERPT],
+    bytes: [u8; MAX_EXCERPT_BYTES],
     /// The number of valid bytes in `bytes`.
-    kept: usize,
+    len: usize,
     /// The length of the original input in bytes.
-    total: usize,
+    input_len: usize,
 }
 
 impl Excerpt {
@@ -74,11 +74,11 @@ impl Excerpt {
     /// password or URL query.
     #[doc(hidden)]
     pub fn of(text: &str) -> Self {
-        let fits = Self::before_secrets(text).len().min(EXCERPT);
-        let kept = (0..=fits).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
-        let mut bytes = [0; EXCERPT];
-        bytes.iter_mut().zip(text.bytes().take(kept)).for_each(|(slot, byte)| *slot = byte);
-        Self { bytes, kept, total: text.len() }
+        let max_len = Self::before_secrets(text).len().min(MAX_EXCERPT_BYTES);
+        let len = (0..=max_len).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
+        let mut bytes = [0; MAX_EXCERPT_BYTES];
+        bytes.iter_mut().zip(text.bytes().take(len)).for_each(|(slot, byte)| *slot = byte);
+        Self { bytes, len, input_len: text.len() }
     }
 
     /// Returns the prefix of `text` before any URL password or query, because both may contain
@@ -86,21 +86,21 @@ impl Excerpt {
     #[doc(hidden)]
     #[must_use]
     pub fn before_secrets(text: &str) -> &str {
-        let text = password_at(text).map_or(text, |at| &text[..at]);
+        let text = password_offset(text).map_or(text, |offset| &text[..offset]);
         text.split_once('?').map_or(text, |(front, _)| &text[..=front.len()])
     }
 
     /// Returns the retained text, without escaping.
     pub fn as_str(&self) -> &str {
-        let kept = self.bytes.get(..self.kept).unwrap_or_default();
-        std::str::from_utf8(kept).unwrap_or_default()
+        let bytes = self.bytes.get(..self.len).unwrap_or_default();
+        std::str::from_utf8(bytes).unwrap_or_default()
     }
 }
 
 impl fmt::Display for Excerpt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = if self.kept < self.total { "..." } else { "" };
-        write!(f, "{:?}{more}", self.as_str())
+        let ellipsis = if self.len < self.input_len { "..." } else { "" };
+        write!(f, "{:?}{ellipsis}", self.as_str())
     }
 }
 
@@ -112,7 +112,7 @@ impl fmt::Debug for Excerpt {
 
 /// Returns the offset of the password if `text` contains URL credentials of the form
 /// `user:password@`.
-fn password_at(text: &str) -> Option<usize> {
+fn password_offset(text: &str) -> Option<usize> {
     let (front, _) = text.rsplit_once('@')?;
     let user = front.split_once("://").map_or(front, |(_, user)| user);
     let (_, password) = user.split_once(':')?;
@@ -120,4 +120,4 @@ fn password_at(text: &str) -> Option<usize> {
 }
 
 /// The maximum length of an excerpt in bytes.
-const EXCERPT: usize = 40;
+const MAX_EXCERPT_BYTES: usize = 40;

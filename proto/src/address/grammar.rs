@@ -2,31 +2,31 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::{AddressError, Endpoint, Excerpt, Spelling};
+use super::{AddressError, CanonicalText, Endpoint, Excerpt};
 
 pub(super) fn split_scheme(text: &str) -> Result<(&str, &str), AddressError> {
-    check_length(text, MAX_TEXT)?;
+    check_length(text, MAX_TEXT_BYTES)?;
     text.split_once("://").ok_or_else(|| AddressError::SchemeMissing(Excerpt::of(text)))
 }
 
-pub(super) fn parse_endpoint(scheme: &str, place: &str) -> Result<Endpoint, AddressError> {
+pub(super) fn parse_endpoint(scheme: &str, host_port: &str) -> Result<Endpoint, AddressError> {
     check_scheme(scheme)?;
-    let (host, port) = split_port(place)?;
+    let (host, port) = split_port(host_port)?;
     let host = canonical_host(host)?;
-    Ok(Endpoint(Spelling::join(scheme, None, &host, parse_port(port)?)))
+    Ok(Endpoint(CanonicalText::join(scheme, None, &host, parse_port(port)?)))
 }
 
 /// Splits `host:port`. The host may contain colons only inside brackets.
-pub(super) fn split_port(place: &str) -> Result<(&str, &str), AddressError> {
-    let host_end = if place.starts_with('[') {
-        let bracket = place.find(']');
-        bracket.ok_or_else(|| AddressError::HostInvalid(Excerpt::of(place)))? + 1
+pub(super) fn split_port(host_port: &str) -> Result<(&str, &str), AddressError> {
+    let host_end = if host_port.starts_with('[') {
+        let bracket = host_port.find(']');
+        bracket.ok_or_else(|| AddressError::HostInvalid(Excerpt::of(host_port)))? + 1
     } else {
-        place.find(':').unwrap_or(place.len())
+        host_port.find(':').unwrap_or(host_port.len())
     };
-    let (host, rest) = place.split_at(host_end);
+    let (host, rest) = host_port.split_at(host_end);
     let port = rest.strip_prefix(':');
-    port.map(|port| (host, port)).ok_or_else(|| AddressError::PortMissing(Excerpt::of(place)))
+    port.map(|port| (host, port)).ok_or_else(|| AddressError::PortMissing(Excerpt::of(host_port)))
 }
 
 pub(super) fn parse_port(text: &str) -> Result<u16, AddressError> {
@@ -42,14 +42,14 @@ pub(super) fn check_length(text: &str, limit: usize) -> Result<(), AddressError>
 }
 
 pub(super) fn check_scheme(scheme: &str) -> Result<(), AddressError> {
-    let valid = scheme.len() <= MAX_SCHEME
+    let valid = scheme.len() <= MAX_SCHEME_BYTES
         && scheme.starts_with(|c: char| c.is_ascii_lowercase())
         && scheme.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'+' | b'-'));
     if valid { Ok(()) } else { Err(AddressError::SchemeInvalid(Excerpt::of(scheme))) }
 }
 
 pub(super) fn check_system(system: &str) -> Result<(), AddressError> {
-    let valid = system.len() <= MAX_SYSTEM
+    let valid = system.len() <= MAX_SYSTEM_BYTES
         && system.starts_with(|c: char| c.is_ascii_alphanumeric())
         && system.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
     if valid { Ok(()) } else { Err(AddressError::SystemInvalid(Excerpt::of(system))) }
@@ -68,7 +68,7 @@ pub(super) fn canonical_host(host: &str) -> Result<String, AddressError> {
 }
 
 pub(super) fn canonical_name(host: &str) -> Option<String> {
-    if host.len() > MAX_NAME {
+    if host.len() > MAX_NAME_BYTES {
         return None;
     }
     let name = host.to_ascii_lowercase();
@@ -91,19 +91,19 @@ pub(super) fn ends_in_a_number(name: &str) -> bool {
 }
 
 pub(super) fn is_label(label: &str) -> bool {
-    (1..=MAX_LABEL).contains(&label.len())
+    (1..=MAX_LABEL_BYTES).contains(&label.len())
         && !label.starts_with('-')
         && !label.ends_with('-')
         && label.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
 }
 
 /// The input limit for an endpoint or address, in bytes. The longest valid address has 343 bytes.
-pub(super) const MAX_TEXT: usize = 384;
+pub(super) const MAX_TEXT_BYTES: usize = 384;
 /// The maximum length of a scheme in bytes.
-pub(super) const MAX_SCHEME: usize = 16;
+pub(super) const MAX_SCHEME_BYTES: usize = 16;
 /// The maximum length of a system name in bytes.
-pub(super) const MAX_SYSTEM: usize = 64;
+pub(super) const MAX_SYSTEM_BYTES: usize = 64;
 /// The maximum length of a host name in bytes, excluding the root label (RFC 1035, section 2.3.4).
-pub(super) const MAX_NAME: usize = 253;
+pub(super) const MAX_NAME_BYTES: usize = 253;
 /// The maximum length of a label in a host name, in bytes (RFC 1035, section 2.3.4).
-pub(super) const MAX_LABEL: usize = 63;
+pub(super) const MAX_LABEL_BYTES: usize = 63;

@@ -6,10 +6,10 @@
 /// qualified host name, and converts the scheme to lower case. Any other mistake is left for the
 /// parser to report. Addresses received from peers are not normalized.
 pub fn tidy(text: &str) -> String {
-    let is_around = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
-    let text = text.trim_matches(is_around).trim_end_matches('/');
-    let Some((scheme, place)) = text.split_once("://") else { return text.to_owned() };
-    let (host, port) = place.rsplit_once(':').unwrap_or((place, ""));
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
+    let text = text.trim_matches(is_padding).trim_end_matches('/');
+    let Some((scheme, host_port)) = text.split_once("://") else { return text.to_owned() };
+    let (host, port) = host_port.rsplit_once(':').unwrap_or((host_port, ""));
     let colon = if port.is_empty() { "" } else { ":" };
     let host = host.strip_suffix('.').unwrap_or(host);
     format!("{}://{host}{colon}{port}", scheme.to_ascii_lowercase())
@@ -17,8 +17,8 @@ pub fn tidy(text: &str) -> String {
 
 /// Prepends `scheme` if `text` is a bare `host:port`, and otherwise returns `text` unchanged.
 pub fn with_scheme(text: &str, scheme: &str) -> String {
-    let is_place = !text.contains("://") && !text.contains('@') && text.contains(':');
-    if is_place { format!("{scheme}://{text}") } else { text.to_owned() }
+    let is_host_port = !text.contains("://") && !text.contains('@') && text.contains(':');
+    if is_host_port { format!("{scheme}://{text}") } else { text.to_owned() }
 }
 
 #[cfg(test)]

@@ -14,22 +14,27 @@ use crate::address::{Address, Uid, UniqueAddress};
 use crate::hash::fnv1a_32;
 
 /// Serializes a unique address followed by its checksum, for use with `#[serde(with)]`.
-pub(super) fn serialize<S: Serializer>(node: &UniqueAddress, to: S) -> Result<S::Ok, S::Error> {
-    (node.address(), node.uid(), sum(node)).serialize(to)
+pub(super) fn serialize<S: Serializer>(
+    node: &UniqueAddress,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    (node.address(), node.uid(), checksum(node)).serialize(serializer)
 }
 
 /// Deserializes a unique address, and fails if the checksum does not match.
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<UniqueAddress, D::Error> {
-    let (address, uid, told) = <(Address, Uid, u32)>::deserialize(from)?;
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<UniqueAddress, D::Error> {
+    let (address, uid, expected) = <(Address, Uid, u32)>::deserialize(deserializer)?;
     let node = UniqueAddress::new(address, uid);
-    if sum(&node) == told {
+    if checksum(&node) == expected {
         Ok(node)
     } else {
         Err(de::Error::custom("the node's address and uid do not match their check sum"))
     }
 }
 
-fn sum(node: &UniqueAddress) -> u32 {
+fn checksum(node: &UniqueAddress) -> u32 {
     let address = node.address().to_string();
     fnv1a_32(address.bytes().chain(node.uid().get().to_be_bytes()))
 }
@@ -46,15 +51,15 @@ mod tests {
         let welcome = Welcome { version: 1, from: from.clone(), limits, registry: 0 };
         let mut bytes = Vec::new();
         encode_pdu(&ControlPdu::Welcome(welcome), &mut bytes).unwrap();
-        let mut refused = 0;
+        let mut rejected = 0;
         for bit in 0..8 * bytes.len() {
-            let mut garbled = bytes.clone();
-            garbled[bit / 8] ^= 1 << (bit % 8);
-            match decode_pdu::<ControlPdu>(&garbled) {
+            let mut corrupted = bytes.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            match decode_pdu::<ControlPdu>(&corrupted) {
                 Ok(ControlPdu::Welcome(welcome)) => assert_eq!(welcome.from, from, "bit {bit}"),
-                Ok(_) | Err(_) => refused += 1,
+                Ok(_) | Err(_) => rejected += 1,
             }
         }
-        assert!(refused > 8 * 30, "{refused}");
+        assert!(rejected > 8 * 30, "{rejected}");
     }
 }

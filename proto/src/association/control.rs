@@ -298,19 +298,20 @@ pub enum Refusal {
 pub const ASKING: &str = "tellwire-asks";
 
 impl Refusal {
-    /// Describes the refusal from the perspective of the dialler `own`, which was refused by
+    /// Describes the refusal from the perspective of the dialler `local`, which was refused by
     /// `peer`.
-    pub fn of_peer(&self, peer: &Address, own: &Address) -> String {
+    pub fn of_peer(&self, peer: &Address, local: &Address) -> String {
         match self {
             // A node also sends `TooManyPeers` if it has no transport for dialling the caller's
             // address.
-            Self::TooManyPeers if peer.scheme() != own.scheme() => format!(
+            Self::TooManyPeers if peer.scheme() != local.scheme() => format!(
                 "the node either has no transport for `{}`, the scheme of the one that dials, or no \
                  room for another peer (`inbound.max_peers`, `ulimit -n`): its log says which",
-                own.scheme()
+                local.scheme()
             ),
             Self::OwnAddress => format!(
-                "the address of {peer} leads back to this node, or to another one that is {own}, too"
+                "the address of {peer} leads back to this node, or to another one that is \
+                 {local}, too"
             ),
             // The `Display` texts say "this node", which would be read as the dialler here.
             Self::Version { min, max } => format!("no common version: it speaks {min} to {max}"),
@@ -322,19 +323,19 @@ impl Refusal {
 
     /// Describes the refusal like `of_peer`, and also states which side refused the other.
     #[doc(hidden)]
-    pub fn as_answer(&self, peer: &Address, own: &Address) -> String {
-        let why = self.of_peer(peer, own);
+    pub fn as_answer(&self, peer: &Address, local: &Address) -> String {
+        let reason = self.of_peer(peer, local);
         match self {
-            Self::Certificate { claimed, .. } if claimed != own => {
-                format!("it is refused: {why:?}, which this side does not `allow`")
+            Self::Certificate { claimed, .. } if claimed != local => {
+                format!("it is refused: {reason:?}, which this side does not `allow`")
             }
-            _ => format!("it refuses: {why:?}"),
+            _ => format!("it refuses: {reason:?}"),
         }
     }
 
-    /// Returns the link error for the dialler `own`, which received this refusal from `peer`.
-    pub fn to_error(&self, peer: &Address, own: &Address) -> LinkError {
-        self.error(self.of_peer(peer, own)).with_message(self.as_answer(peer, own))
+    /// Returns the link error for the dialler `local`, which received this refusal from `peer`.
+    pub fn to_error(&self, peer: &Address, local: &Address) -> LinkError {
+        self.error(self.of_peer(peer, local)).with_message(self.as_answer(peer, local))
     }
 
     /// Returns the link error for this refusal, described by `reason`.
@@ -375,15 +376,15 @@ impl Identity {
     /// Validates a `Hello` against this node's identity. Performs only the checks that need no
     /// state about the peer.
     pub fn check(&self, hello: &Hello) -> Result<(), Refusal> {
-        let own = self.local.address();
-        if hello.from.address() == own {
+        let local = self.local.address();
+        if hello.from.address() == local {
             return Err(Refusal::OwnAddress);
         }
-        if hello.from.address().system() != own.system() {
-            return Err(Refusal::System { system: own.system().to_owned() });
+        if hello.from.address().system() != local.system() {
+            return Err(Refusal::System { system: local.system().to_owned() });
         }
-        if &hello.to != own {
-            return Err(Refusal::WrongTarget { address: own.clone() });
+        if &hello.to != local {
+            return Err(Refusal::WrongTarget { address: local.clone() });
         }
         Ok(())
     }
@@ -417,12 +418,12 @@ pub fn decode_pdu<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ControlPduErro
         return Err(ControlPduError::TooLarge { length: bytes.len() });
     }
     let config = bincode::config::standard().with_limit::<MAX_PDU>();
-    let (pdu, used) =
+    let (pdu, consumed) =
         bincode::serde::decode_from_slice(bytes, config).map_err(|_| ControlPduError::Malformed)?;
-    if used == bytes.len() {
+    if consumed == bytes.len() {
         Ok(pdu)
     } else {
-        Err(ControlPduError::Trailing { extra: bytes.len() - used })
+        Err(ControlPduError::Trailing { extra: bytes.len() - consumed })
     }
 }
 
@@ -529,7 +530,7 @@ mod tests {
     const ADA: &[u8] = b"\x11mem://A@h.test:10";
     const BOB: &[u8] = b"\x11mem://B@h.test:20";
     /// The checksum of `ADA` with UID 7.
-    const CHECK_SUM: &[u8] = &[252, 0x39, 0xaf, 0x09, 0xb1];
+    const CHECKSUM: &[u8] = &[252, 0x39, 0xaf, 0x09, 0xb1];
     const LIMITS_AND_REGISTRY: &[u8] = &[251, 0x00, 0x04, 252, 0xef, 0xbe, 0xad, 0xde];
 
     #[test]
@@ -542,22 +543,22 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_hello_are_frozen() {
-        let own = [ADA, &[7], CHECK_SUM, BOB, LIMITS_AND_REGISTRY].concat();
-        assert_golden(&identity().hello(bob(), None), &[&own[..], &[0]].concat());
+        let prefix = [ADA, &[7], CHECKSUM, BOB, LIMITS_AND_REGISTRY].concat();
+        assert_golden(&identity().hello(bob(), None), &[&prefix[..], &[0]].concat());
         let seen = Some(SeenActivation { uid: Uid::new(3), generation: 300 });
         let tail = [1, 3, 251, 0x2c, 0x01];
-        assert_golden(&identity().hello(bob(), seen), &[&own[..], &tail].concat());
+        assert_golden(&identity().hello(bob(), seen), &[&prefix[..], &tail].concat());
     }
 
     #[test]
     fn the_bytes_of_a_welcome_are_frozen() {
         let welcome = ControlPdu::Welcome(identity().welcome());
-        assert_golden(&welcome, &[&[0, 1], ADA, &[7], CHECK_SUM, LIMITS_AND_REGISTRY].concat());
+        assert_golden(&welcome, &[&[0, 1], ADA, &[7], CHECKSUM, LIMITS_AND_REGISTRY].concat());
     }
 
     #[test]
     fn the_bytes_of_each_refusal_are_frozen() {
-        let refuse = |why| ControlPdu::Refuse(why);
+        let refuse = |refusal| ControlPdu::Refuse(refusal);
         assert_golden(&refuse(Refusal::Version { min: 2, max: 3 }), &[1, 0, 2, 3]);
         assert_golden(&refuse(Refusal::System { system: "A".to_owned() }), &[1, 1, 1, b'A']);
         let wrong_target = Refusal::WrongTarget { address: bob() };
@@ -645,12 +646,12 @@ mod tests {
 
     #[test]
     fn a_hello_is_checked_against_the_own_identity() {
-        let (own, other) = (identity(), |text: &str| text.parse::<Address>().unwrap());
+        let (acceptor, parse) = (identity(), |text: &str| text.parse::<Address>().unwrap());
         let check = |from: Address, to: Address| {
             let local = UniqueAddress::new(from, Uid::new(1));
-            own.check(&Identity { local, ..identity() }.hello(to, None))
+            acceptor.check(&Identity { local, ..identity() }.hello(to, None))
         };
-        let (ada, eve) = (other("mem://A@h.test:10"), other("mem://A@h.test:11"));
+        let (ada, eve) = (parse("mem://A@h.test:10"), parse("mem://A@h.test:11"));
         assert_eq!(check(eve.clone(), ada.clone()), Ok(()));
         assert_eq!(check(ada.clone(), ada.clone()), Err(Refusal::OwnAddress));
         let wrong = Refusal::WrongTarget { address: ada.clone() };
@@ -672,13 +673,13 @@ mod tests {
 
         #[test]
         fn no_change_to_a_good_pdu_makes_the_decoder_panic(
-            at in any::<proptest::sample::Index>(),
+            position in any::<proptest::sample::Index>(),
             byte in any::<u8>(),
         ) {
             let welcome = ControlPdu::Welcome(identity().welcome());
             let mut bytes = encode(&welcome);
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+            let position = position.index(bytes.len());
+            bytes[position] = byte;
             if let Ok(pdu) = decode_pdu::<ControlPdu>(&bytes) {
                 prop_assert_eq!(decode_pdu(&encode(&pdu)), Ok(pdu));
             }

@@ -18,57 +18,68 @@ use crate::event::Reason;
 use crate::link_error::{LinkError, LinkErrorKind};
 
 impl Association {
-    pub(super) fn welcomed(&mut self, now: Instant, link: LinkId, welcome: &Welcome) {
-        let outgoing =
-            self.outgoing_mut(link).filter(|outgoing| matches!(outgoing.phase, DialPhase::Greeted));
+    pub(super) fn on_welcome(&mut self, now: Instant, link: LinkId, welcome: &Welcome) {
+        let outgoing = self
+            .outgoing_mut(link)
+            .filter(|outgoing| matches!(outgoing.phase, DialPhase::HelloSent));
         let Some(known_before) = outgoing.map(|outgoing| outgoing.known_before) else {
-            return self.violation(now, link, "an answer that nobody has asked for");
+            return self.close_for_violation(now, link, "an answer that nobody has asked for");
         };
         if welcome.from.address() != &self.remote {
-            return self.violation(now, link, "the node that answered has another address");
+            return self.close_for_violation(
+                now,
+                link,
+                "the node that answered has another address",
+            );
         }
         let uid = welcome.from.uid();
         if self.quarantine.contains(uid) {
             if !self.is_known(uid) {
-                return self.violation(now, link, REPLACED);
+                return self.close_for_violation(now, link, REPLACED);
             }
             self.close(link, QUARANTINED);
-            self.outgoing_failed(now, quarantined_peer());
+            self.on_outgoing_failed(now, quarantined_peer());
             return self.give_up_quarantined();
         }
         let is_later = known_before == self.peer.map(|peer| peer.uid);
         if !is_later && !self.is_known(uid) {
-            return self.violation(now, link, "two nodes have answered at one address, and it is unknown which of them started later");
+            return self.close_for_violation(now, link, "two nodes have answered at one address, and it is unknown which of them started later");
         }
-        self.note_peer(now, uid);
+        self.record_incarnation(now, uid);
         if let Some(outgoing) = self.outgoing_mut(link) {
-            outgoing.phase = DialPhase::Welcomed(welcome.terms());
+            outgoing.phase = DialPhase::WelcomeReceived(welcome.terms());
         }
-        self.choose(now);
+        self.select_link(now);
     }
 
-    pub(super) fn refused(&mut self, now: Instant, link: LinkId, why: Refusal) {
+    pub(super) fn on_refuse(&mut self, now: Instant, link: LinkId, refusal: Refusal) {
         if self.outgoing_mut(link).is_none() {
-            return self.violation(now, link, "a refusal that nobody has asked for");
+            return self.close_for_violation(now, link, "a refusal that nobody has asked for");
         }
-        self.actions.push_back(Action::Refused { uid: None, why: why.clone() });
+        self.actions.push_back(Action::Refused { uid: None, why: refusal.clone() });
         self.close(link, "the peer refused the handshake");
-        let is_final = !matches!(why, Refusal::Stopping | Refusal::TooManyPeers);
-        self.outgoing_failed(now, why.to_error(&self.remote, self.identity.local.address()));
+        let is_final = !matches!(refusal, Refusal::Stopping | Refusal::TooManyPeers);
+        self.on_outgoing_failed(now, refusal.to_error(&self.remote, self.identity.local.address()));
         self.is_refused = is_final;
-        let why = why.of_peer(&self.remote, self.identity.local.address());
+        let message = refusal.of_peer(&self.remote, self.identity.local.address());
         if is_final && matches!(self.state, State::Backoff { .. }) {
-            self.away_since = None;
+            self.disconnected_since = None;
             let reason = Reason::HandshakeRefused;
-            self.actions.push_back(Action::GiveUp { reason, why });
+            self.actions.push_back(Action::GiveUp { reason, why: message });
         }
     }
 
-    pub(super) fn activated(&mut self, now: Instant, link: LinkId, generation: u64, received: u64) {
+    pub(super) fn on_activate(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        generation: u64,
+        received: u64,
+    ) {
         if self.is_chooser() {
-            let is_echo = self.active() == Some(link) && generation == self.generation();
+            let is_echo = self.active_link() == Some(link) && generation == self.generation();
             if !is_echo {
-                return self.violation(now, link, "the peer chose a link out of turn");
+                return self.close_for_violation(now, link, "the peer chose a link out of turn");
             }
         } else {
             self.confirm_peer(now, link);
@@ -76,8 +87,8 @@ impl Association {
             // selection even if the number is lower than expected: the chooser may have forgotten
             // this node and restarted its count, or this node may have accepted a corrupted number
             // earlier.
-            let Some(terms) = self.candidate(link).filter(|_| generation > 0) else {
-                return self.violation(now, link, "the peer chose a link out of turn");
+            let Some(terms) = self.candidate_terms(link).filter(|_| generation > 0) else {
+                return self.close_for_violation(now, link, "the peer chose a link out of turn");
             };
             self.fence(now, "the peer chose another link");
             self.activate(now, link, terms, generation);
@@ -85,7 +96,7 @@ impl Association {
         // Both sides have agreed to the link.
         self.dial_at = None;
         if let State::Up(up) = &mut self.state {
-            up.away_before = None;
+            up.previously_disconnected_since = None;
         }
         self.actions.push_back(Action::Settle { received });
         if self.is_stopping {
@@ -93,7 +104,7 @@ impl Association {
         }
     }
 
-    pub(super) fn refusal(&self, uid: Uid) -> Option<Refusal> {
+    pub(super) fn refusal_for(&self, uid: Uid) -> Option<Refusal> {
         if self.is_stopping {
             Some(Refusal::Stopping)
         } else if self.quarantine.contains(uid) {
@@ -104,10 +115,10 @@ impl Association {
         }
     }
 
-    pub(super) fn refuse(&mut self, link: LinkId, uid: Uid, why: Refusal) {
-        let pdu = ControlPdu::Refuse(why.clone());
+    pub(super) fn refuse(&mut self, link: LinkId, uid: Uid, refusal: Refusal) {
+        let pdu = ControlPdu::Refuse(refusal.clone());
         self.actions.push_back(Action::Transmit { link, pdu });
-        self.actions.push_back(Action::Refused { uid: Some(uid), why });
+        self.actions.push_back(Action::Refused { uid: Some(uid), why: refusal });
         self.close(link, "the handshake was refused");
     }
 
@@ -129,13 +140,15 @@ impl Association {
 
     /// Selects a link if this node is the chooser: the outgoing link if the dial succeeded, and the
     /// incoming link if the dial failed or none is in progress.
-    pub(super) fn choose(&mut self, now: Instant) {
+    pub(super) fn select_link(&mut self, now: Instant) {
         let State::Pending(pending) = &self.state else { return };
         if !self.is_chooser() {
             return;
         }
         let chosen = match (&pending.outgoing, &pending.incoming) {
-            (Some(OutgoingLink { id, phase: DialPhase::Welcomed(terms), .. }), _) => (*id, *terms),
+            (Some(OutgoingLink { id, phase: DialPhase::WelcomeReceived(terms), .. }), _) => {
+                (*id, *terms)
+            }
             (Some(_), _) | (None, None) => return,
             (None, Some(incoming)) if self.is_known(incoming.uid) => (incoming.id, incoming.terms),
             (None, Some(_)) => return,
@@ -153,7 +166,7 @@ impl Association {
             State::Idle | State::Draining(_) | State::Backoff { .. } => None,
         };
         if let Some(uid) = incoming.filter(|incoming| incoming.id == link).map(|link| link.uid) {
-            self.note_peer(now, uid);
+            self.record_incarnation(now, uid);
         }
     }
 
@@ -171,15 +184,22 @@ impl Association {
         peer.generation = generation;
         let peer = UniqueAddress::new(self.remote.clone(), peer.uid);
         self.close_all_but(link);
-        let (away_before, liveness) = (self.away_since.take(), Liveness::new(now));
-        self.state = State::Up(Up { link, since: now, away_before, liveness, incoming: None });
-        (self.is_refused, self.is_last_try) = (false, false);
+        let (previously_disconnected_since, liveness) =
+            (self.disconnected_since.take(), Liveness::new(now));
+        self.state = State::Up(Up {
+            link,
+            since: now,
+            previously_disconnected_since,
+            liveness,
+            incoming: None,
+        });
+        (self.is_refused, self.give_up_after_pending) = (false, false);
         self.actions.push_back(Action::Activate { link, peer, terms, generation });
     }
 
     /// Records the peer's incarnation. If a different incarnation was known before, quarantines the
     /// previous incarnation.
-    fn note_peer(&mut self, now: Instant, uid: Uid) {
+    fn record_incarnation(&mut self, now: Instant, uid: Uid) {
         if let Some(known) = self.peer.filter(|known| known.uid != uid) {
             self.quarantine.fence(known.uid, FenceCause::Replaced);
             self.fence(now, "the peer restarted");
@@ -198,8 +218,9 @@ impl Association {
     /// Closes the links whose handshake was with an incarnation other than `uid`.
     fn close_links_of_others(&mut self, uid: Uid) {
         let State::Pending(pending) = &mut self.state else { return };
-        let outgoing =
-            pending.outgoing.take_if(|outgoing| matches!(outgoing.phase, DialPhase::Welcomed(_)));
+        let outgoing = pending
+            .outgoing
+            .take_if(|outgoing| matches!(outgoing.phase, DialPhase::WelcomeReceived(_)));
         let incoming = pending.incoming.take_if(|incoming| incoming.uid != uid);
         let links = outgoing.map(|link| link.id).into_iter().chain(incoming.map(|link| link.id));
         for link in links {
@@ -214,10 +235,11 @@ impl Association {
             State::Up(up) => (None, &mut up.incoming),
             State::Idle | State::Draining(_) | State::Backoff { .. } => return,
         };
-        let is_its = |outgoing: &mut OutgoingLink| {
-            is_known && matches!(outgoing.phase, DialPhase::Welcomed(_))
+        let is_affected = |outgoing: &mut OutgoingLink| {
+            is_known && matches!(outgoing.phase, DialPhase::WelcomeReceived(_))
         };
-        let outgoing = outgoing.and_then(|outgoing| outgoing.take_if(is_its)).map(|link| link.id);
+        let outgoing =
+            outgoing.and_then(|outgoing| outgoing.take_if(is_affected)).map(|link| link.id);
         let incoming = incoming.take_if(|incoming| incoming.uid == uid).map(|link| link.id);
         for link in outgoing.into_iter().chain(incoming) {
             self.close(link, QUARANTINED);
@@ -228,10 +250,10 @@ impl Association {
     /// reach a newer incarnation, defers the decision until the pending links have failed.
     pub(super) fn give_up_quarantined(&mut self) {
         let has_no_link = matches!(self.state, State::Idle | State::Backoff { .. });
-        self.is_last_try = !has_no_link && self.away_since.is_some();
-        if has_no_link && self.away_since.take().is_some() {
-            let why = QUARANTINED.to_owned();
-            self.actions.push_back(Action::GiveUp { reason: Reason::Quarantined, why });
+        self.give_up_after_pending = !has_no_link && self.disconnected_since.is_some();
+        if has_no_link && self.disconnected_since.take().is_some() {
+            let message = QUARANTINED.to_owned();
+            self.actions.push_back(Action::GiveUp { reason: Reason::Quarantined, why: message });
         }
     }
 
@@ -249,7 +271,7 @@ impl Association {
     }
 
     /// Returns the peer's handshake parameters if `link` is a candidate for activation.
-    fn candidate(&self, link: LinkId) -> Option<Terms> {
+    fn candidate_terms(&self, link: LinkId) -> Option<Terms> {
         let (outgoing, incoming) = match &self.state {
             State::Pending(pending) => (pending.outgoing.as_ref(), pending.incoming.as_ref()),
             State::Up(up) => (None, up.incoming.as_ref()),
@@ -257,14 +279,14 @@ impl Association {
         };
         let outgoing = outgoing.filter(|outgoing| outgoing.id == link).and_then(|outgoing| {
             match outgoing.phase {
-                DialPhase::Welcomed(terms) => Some(terms),
-                DialPhase::Dialing | DialPhase::Greeted => None,
+                DialPhase::WelcomeReceived(terms) => Some(terms),
+                DialPhase::Dialing | DialPhase::HelloSent => None,
             }
         });
         outgoing.or_else(|| incoming.filter(|incoming| incoming.id == link).map(|link| link.terms))
     }
 
-    fn active(&self) -> Option<LinkId> {
+    fn active_link(&self) -> Option<LinkId> {
         match &self.state {
             State::Up(up) => Some(up.link),
             State::Draining(draining) => Some(draining.link),

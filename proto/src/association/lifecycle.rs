@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::association::control::ControlPdu;
-use crate::association::liveness::Silence;
+use crate::association::liveness::LivenessAction;
 use crate::association::state::{DialPhase, Draining, OutgoingLink, Pending, State};
 use crate::association::{Action, Association, LinkId};
 use crate::event::Reason;
@@ -24,27 +24,28 @@ impl Association {
         self.actions.push_back(Action::Dial { link, timeout });
     }
 
-    pub(super) fn pong(&mut self, now: Instant, link: LinkId) {
+    pub(super) fn on_pong(&mut self, now: Instant, link: LinkId) {
         self.confirm_peer(now, link);
-        self.choose(now);
+        self.select_link(now);
     }
 
-    pub(super) fn goodbye(&mut self, now: Instant, link: LinkId) {
+    pub(super) fn on_goodbye(&mut self, now: Instant, link: LinkId) {
         match &mut self.state {
             State::Up(up) if up.link == link => {
                 self.actions.push_back(Action::Transmit { link, pdu: ControlPdu::Goodbye });
                 self.fence(now, "the peer said goodbye");
                 self.close_pending("the peer said goodbye");
                 self.state = State::Idle;
-                self.away_since = None;
-                let why = "the peer said goodbye".to_owned();
-                self.actions.push_back(Action::GiveUp { reason: Reason::PeerStopped, why });
+                self.disconnected_since = None;
+                let message = "the peer said goodbye".to_owned();
+                self.actions
+                    .push_back(Action::GiveUp { reason: Reason::PeerStopped, why: message });
                 if self.is_stopping {
-                    self.stopped();
+                    self.finish_stop();
                 }
             }
             State::Draining(draining) if draining.link == link => {
-                draining.has_heard_goodbye = true;
+                draining.goodbye_received = true;
                 self.stop_if_drained();
             }
             State::Idle
@@ -52,36 +53,36 @@ impl Association {
             | State::Up(_)
             | State::Draining(_)
             | State::Backoff { .. } => {
-                self.violation(now, link, "a goodbye out of turn");
+                self.close_for_violation(now, link, "a goodbye out of turn");
             }
         }
     }
 
     /// Fences the active link, if any: closes the link and stops accepting its frames. A pending
     /// incoming link is kept.
-    pub(super) fn fence(&mut self, now: Instant, why: &'static str) {
+    pub(super) fn fence(&mut self, now: Instant, reason: &'static str) {
         let State::Up(up) = &mut self.state else { return };
         let (link, incoming) = (up.link, up.incoming.take());
-        self.away_since.get_or_insert(up.away_before.unwrap_or(now));
+        self.disconnected_since.get_or_insert(up.previously_disconnected_since.unwrap_or(now));
         self.state = State::Pending(Pending { outgoing: None, incoming });
-        self.actions.push_back(Action::Deactivate { why: why.to_owned() });
-        self.close(link, why);
+        self.actions.push_back(Action::Deactivate { why: reason.to_owned() });
+        self.close(link, reason);
     }
 
-    pub(super) fn active_lost(&mut self, now: Instant, error: LinkError) {
+    pub(super) fn on_active_link_lost(&mut self, now: Instant, error: LinkError) {
         let State::Up(up) = &mut self.state else { return };
         if now.saturating_duration_since(up.since) >= self.settings.backoff_max {
             self.backoff.reset();
         }
         let incoming = up.incoming.take();
-        self.away_since.get_or_insert(up.away_before.unwrap_or(now));
+        self.disconnected_since.get_or_insert(up.previously_disconnected_since.unwrap_or(now));
         self.state = State::Pending(Pending { outgoing: None, incoming });
         self.actions.push_back(Action::Deactivate { why: error.to_string() });
         self.last_error = error;
         self.retry_without_links(now);
     }
 
-    pub(super) fn outgoing_failed(&mut self, now: Instant, error: LinkError) {
+    pub(super) fn on_outgoing_failed(&mut self, now: Instant, error: LinkError) {
         self.last_error = error;
         self.is_refused = false;
         if let State::Pending(pending) = &mut self.state {
@@ -95,19 +96,19 @@ impl Association {
     pub(super) fn retry_without_links(&mut self, now: Instant) {
         if matches!(&self.state, State::Pending(Pending { outgoing: None, incoming: None })) {
             if self.is_stopping {
-                return self.stopped();
+                return self.finish_stop();
             }
-            let is_wanted = self.away_since.is_some();
+            let is_wanted = self.disconnected_since.is_some();
             self.state = if is_wanted { self.back_off(now) } else { State::Idle };
-            if std::mem::take(&mut self.is_last_try) && self.is_quarantined() {
+            if std::mem::take(&mut self.give_up_after_pending) && self.is_quarantined() {
                 self.give_up_quarantined();
             }
         } else {
-            self.choose(now);
+            self.select_link(now);
         }
     }
 
-    pub(super) fn pending_timeout(&mut self, now: Instant) {
+    pub(super) fn on_pending_timeout(&mut self, now: Instant) {
         let State::Pending(pending) = &mut self.state else { return };
         let incoming = pending.incoming.take_if(|link| now >= link.until).map(|link| link.id);
         let outgoing = pending.outgoing.as_ref().filter(|link| now >= link.until);
@@ -116,33 +117,34 @@ impl Association {
             self.close(link, "the handshake took too long");
         }
         if let Some((link, was_dialling)) = outgoing {
-            let why = if was_dialling { "dialling took too long" } else { UNANSWERED };
-            self.close(link, why);
-            self.outgoing_failed(now, timeout(why));
+            let reason = if was_dialling { "dialling took too long" } else { HANDSHAKE_UNANSWERED };
+            self.close(link, reason);
+            self.on_outgoing_failed(now, timeout_error(reason));
         } else if incoming.is_some() {
-            self.last_error = timeout("the handshake took too long");
+            self.last_error = timeout_error("the handshake took too long");
             self.retry_without_links(now);
         }
     }
 
-    pub(super) fn up_timeout(&mut self, now: Instant) {
+    pub(super) fn on_up_timeout(&mut self, now: Instant) {
         let State::Up(up) = &mut self.state else { return };
-        let late = up.incoming.take_if(|link| now >= link.until).map(|link| link.id);
+        let expired = up.incoming.take_if(|link| now >= link.until).map(|link| link.id);
         let link = up.link;
-        let (ping, dead) = (self.settings.ping_interval, self.settings.liveness_timeout);
-        let silence = up.liveness.check(now, ping, dead);
-        if let Some(late) = late {
-            self.close(late, "the handshake took too long");
+        let (ping_interval, liveness_timeout) =
+            (self.settings.ping_interval, self.settings.liveness_timeout);
+        let action = up.liveness.check(now, ping_interval, liveness_timeout);
+        if let Some(expired) = expired {
+            self.close(expired, "the handshake took too long");
         }
-        match silence {
-            Silence::Fine => {}
-            Silence::Ping(nonce) => {
+        match action {
+            LivenessAction::Wait => {}
+            LivenessAction::Ping(nonce) => {
                 let pdu = ControlPdu::Ping { nonce, received: 0 };
                 self.actions.push_back(Action::Transmit { link, pdu });
             }
-            Silence::Dead => {
+            LivenessAction::Dead => {
                 self.close(link, "the peer was silent for too long");
-                self.active_lost(now, timeout("the peer was silent for too long"));
+                self.on_active_link_lost(now, timeout_error("the peer was silent for too long"));
             }
         }
     }
@@ -151,17 +153,17 @@ impl Association {
         if matches!(self.state, State::Idle | State::Draining(_)) {
             return None;
         }
-        self.away_since.map(|since| deadline(since, self.settings.give_up_after))
+        self.disconnected_since.map(|since| deadline(since, self.settings.give_up_after))
     }
 
     pub(super) fn give_up(&mut self, reason: Reason) {
         self.close_pending("given up");
         self.state = State::Idle;
-        (self.away_since, self.is_last_try) = (None, false);
+        (self.disconnected_since, self.give_up_after_pending) = (None, false);
         self.backoff.reset();
         self.actions.push_back(Action::GiveUp { reason, why: self.last_error.to_string() });
         if self.is_stopping {
-            self.stopped();
+            self.finish_stop();
         }
     }
 
@@ -172,47 +174,43 @@ impl Association {
             self.close(incoming.id, "this node stops");
         }
         let until = deadline(now, self.settings.drain_timeout);
-        self.state = State::Draining(Draining {
-            link,
-            until,
-            has_said_goodbye: false,
-            has_heard_goodbye: false,
-        });
+        self.state =
+            State::Draining(Draining { link, until, goodbye_sent: false, goodbye_received: false });
         self.actions.push_back(Action::Flush { link });
     }
 
     pub(super) fn stop_if_drained(&mut self) {
         let State::Draining(draining) = &self.state else { return };
-        if draining.has_said_goodbye && draining.has_heard_goodbye {
+        if draining.goodbye_sent && draining.goodbye_received {
             let link = draining.link;
             self.has_drained = true;
             self.close(link, "both sides said goodbye");
-            self.stopped();
+            self.finish_stop();
         }
     }
 
-    pub(super) fn stopped(&mut self) {
+    pub(super) fn finish_stop(&mut self) {
         self.is_stopping = true;
         self.state = State::Idle;
         self.actions.push_back(Action::Stopped);
     }
 
     /// Closes a link because of a protocol violation by the peer.
-    pub(super) fn violation(&mut self, now: Instant, link: LinkId, why: &'static str) {
-        self.close(link, why);
-        self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, why));
+    pub(super) fn close_for_violation(&mut self, now: Instant, link: LinkId, reason: &'static str) {
+        self.close(link, reason);
+        self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, reason));
     }
 
-    pub(super) fn close(&mut self, link: LinkId, why: &'static str) {
-        self.actions.push_back(Action::Close { link, why });
+    pub(super) fn close(&mut self, link: LinkId, reason: &'static str) {
+        self.actions.push_back(Action::Close { link, why: reason });
     }
 
-    pub(super) fn close_pending(&mut self, why: &'static str) {
+    pub(super) fn close_pending(&mut self, reason: &'static str) {
         let State::Pending(pending) = &mut self.state else { return };
         let outgoing = pending.outgoing.take().map(|link| link.id);
         let incoming = pending.incoming.take().map(|link| link.id);
         for link in outgoing.into_iter().chain(incoming) {
-            self.close(link, why);
+            self.close(link, reason);
         }
     }
 
@@ -224,19 +222,19 @@ impl Association {
     }
 }
 
-fn timeout(message: &str) -> LinkError {
+fn timeout_error(message: &str) -> LinkError {
     LinkError::new(LinkErrorKind::Timeout, message)
 }
 
 /// Returns `at + wait` without overflowing. A wait of `Duration::MAX` means no deadline.
-pub(super) fn deadline(at: Instant, wait: Duration) -> Instant {
-    at.checked_add(wait).unwrap_or_else(|| at + NO_END)
+pub(super) fn deadline(start: Instant, wait: Duration) -> Instant {
+    start.checked_add(wait).unwrap_or_else(|| start + FAR_FUTURE)
 }
 
 /// The error message for a peer that accepts a connection but does not answer the `Hello`. The
 /// small packets that open a connection may get through a path that drops the larger handshake
 /// packets.
-const UNANSWERED: &str = "the node has taken the link and not answered in time: it stands still, or \
+const HANDSHAKE_UNANSWERED: &str = "the node has taken the link and not answered in time: it stands still, or \
     large packets are lost on the way (MTU)";
 /// The substitute for an unlimited wait: 30 years, which is longer than any node runs.
-const NO_END: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);

@@ -19,18 +19,18 @@ use crate::association::lifecycle::deadline;
 /// pinged.
 #[derive(Debug, Clone)]
 pub(crate) struct Liveness {
-    begun: Instant,
-    heard: Instant,
+    started: Instant,
+    last_received: Instant,
     /// The time of this side's last `Ping`.
-    pinged: Option<Instant>,
+    last_ping: Option<Instant>,
     nonce: u64,
 }
 
 /// The result of a liveness check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Silence {
+pub(crate) enum LivenessAction {
     /// No action is needed yet.
-    Fine,
+    Wait,
     /// Send a `Ping` with this nonce.
     Ping(u64),
     /// The liveness timeout has expired, so the link is dead.
@@ -40,54 +40,61 @@ pub(crate) enum Silence {
 impl Liveness {
     /// Starts monitoring at `now`, as if a frame had just arrived.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { begun: now, heard: now, pinged: None, nonce: 0 }
+        Self { started: now, last_received: now, last_ping: None, nonce: 0 }
     }
 
     /// Records that a frame arrived at `at`.
-    pub(crate) fn heard(&mut self, at: Instant) {
-        self.heard = self.heard.max(at);
+    pub(crate) fn record_frame(&mut self, at: Instant) {
+        self.last_received = self.last_received.max(at);
     }
 
     /// Checks the link at `now`, and returns the required action. Requests at most one `Ping` per
     /// interval.
-    pub(crate) fn check(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Silence {
-        let late_by = now.saturating_duration_since(self.due(interval, timeout));
+    pub(crate) fn check(
+        &mut self,
+        now: Instant,
+        interval: Duration,
+        timeout: Duration,
+    ) -> LivenessAction {
+        let late_by = now.saturating_duration_since(self.next_check(interval, timeout));
         if late_by >= interval {
-            self.heard = deadline(self.heard, late_by);
+            self.last_received = deadline(self.last_received, late_by);
         }
-        if now >= deadline(self.heard, timeout) {
-            return Silence::Dead;
+        if now >= deadline(self.last_received, timeout) {
+            return LivenessAction::Dead;
         }
         if now < self.next_ping(interval) {
-            return Silence::Fine;
+            return LivenessAction::Wait;
         }
-        Silence::Ping(self.ask(now))
+        LivenessAction::Ping(self.record_ping(now))
     }
 
     /// Records a `Ping` sent at `now`, and returns the nonce to use.
-    pub(crate) fn ask(&mut self, now: Instant) -> u64 {
+    pub(crate) fn record_ping(&mut self, now: Instant) -> u64 {
         self.nonce += 1;
-        self.pinged = Some(now);
+        self.last_ping = Some(now);
         self.nonce
     }
 
     /// Returns the time of the next check.
-    pub(crate) fn due(&self, interval: Duration, timeout: Duration) -> Instant {
-        self.next_ping(interval).min(deadline(self.heard, timeout))
+    pub(crate) fn next_check(&self, interval: Duration, timeout: Duration) -> Instant {
+        self.next_ping(interval).min(deadline(self.last_received, timeout))
     }
 
     fn next_ping(&self, interval: Duration) -> Instant {
-        let by_silence = deadline(self.heard, interval);
-        let by_turn = |pinged| deadline(deadline(pinged, interval), interval / 4);
-        match self.pinged {
-            None => by_silence.min(deadline(self.begun, interval * 2)),
-            Some(pinged) => by_silence.max(by_turn(pinged)).min(deadline(pinged, interval * BUSY)),
+        let by_silence = deadline(self.last_received, interval);
+        let by_turn = |last_ping| deadline(deadline(last_ping, interval), interval / 4);
+        match self.last_ping {
+            None => by_silence.min(deadline(self.started, interval * 2)),
+            Some(last_ping) => by_silence
+                .max(by_turn(last_ping))
+                .min(deadline(last_ping, interval * BUSY_PING_INTERVALS)),
         }
     }
 }
 
 /// The number of ping intervals between two pings on a link that is never silent.
-const BUSY: u32 = 4;
+const BUSY_PING_INTERVALS: u32 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -101,12 +108,12 @@ mod tests {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);
-        assert_eq!(liveness.check(at(2), INTERVAL, TIMEOUT), Silence::Fine);
-        assert_eq!(liveness.check(at(3), INTERVAL, TIMEOUT), Silence::Ping(1));
-        assert_eq!(liveness.check(at(4), INTERVAL, TIMEOUT), Silence::Fine);
-        assert_eq!(liveness.check(at(6), INTERVAL, TIMEOUT), Silence::Fine);
-        assert_eq!(liveness.check(at(7), INTERVAL, TIMEOUT), Silence::Ping(2));
-        assert_eq!(liveness.check(at(10), INTERVAL, TIMEOUT), Silence::Dead);
+        assert_eq!(liveness.check(at(2), INTERVAL, TIMEOUT), LivenessAction::Wait);
+        assert_eq!(liveness.check(at(3), INTERVAL, TIMEOUT), LivenessAction::Ping(1));
+        assert_eq!(liveness.check(at(4), INTERVAL, TIMEOUT), LivenessAction::Wait);
+        assert_eq!(liveness.check(at(6), INTERVAL, TIMEOUT), LivenessAction::Wait);
+        assert_eq!(liveness.check(at(7), INTERVAL, TIMEOUT), LivenessAction::Ping(2));
+        assert_eq!(liveness.check(at(10), INTERVAL, TIMEOUT), LivenessAction::Dead);
     }
 
     #[test]
@@ -114,29 +121,29 @@ mod tests {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);
-        assert_eq!(liveness.check(at(60), INTERVAL, TIMEOUT), Silence::Ping(1));
-        assert_eq!(liveness.due(INTERVAL, TIMEOUT), at(60) + INTERVAL * 5 / 4);
-        assert_eq!(liveness.check(at(64), INTERVAL, TIMEOUT), Silence::Ping(2));
-        assert_eq!(liveness.check(at(67), INTERVAL, TIMEOUT), Silence::Dead);
+        assert_eq!(liveness.check(at(60), INTERVAL, TIMEOUT), LivenessAction::Ping(1));
+        assert_eq!(liveness.next_check(INTERVAL, TIMEOUT), at(60) + INTERVAL * 5 / 4);
+        assert_eq!(liveness.check(at(64), INTERVAL, TIMEOUT), LivenessAction::Ping(2));
+        assert_eq!(liveness.check(at(67), INTERVAL, TIMEOUT), LivenessAction::Dead);
     }
 
     #[test]
     fn the_sides_of_an_idle_link_take_turns() {
         let start = Instant::now();
         let mut sides = [Liveness::new(start), Liveness::new(start)];
-        let mut asked = Vec::new();
+        let mut pinging_sides = Vec::new();
         // Both sides check at the same instants, and the round trip takes no time.
         for quarter in 1..=60 {
             let now = start + INTERVAL / 4 * quarter;
             for side in 0..2 {
-                if let Silence::Ping(_) = sides[side].check(now, INTERVAL, TIMEOUT) {
-                    asked.push(side);
-                    sides.iter_mut().for_each(|side| side.heard(now));
+                if let LivenessAction::Ping(_) = sides[side].check(now, INTERVAL, TIMEOUT) {
+                    pinging_sides.push(side);
+                    sides.iter_mut().for_each(|side| side.record_frame(now));
                 }
             }
         }
         let turns: Vec<usize> = (0..15).map(|turn| turn % 2).collect();
-        assert_eq!(asked, turns);
+        assert_eq!(pinging_sides, turns);
     }
 
     #[test]
@@ -144,14 +151,14 @@ mod tests {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);
-        liveness.heard(at(5));
+        liveness.record_frame(at(5));
         assert_eq!(
             liveness.check(at(6), INTERVAL, TIMEOUT),
-            Silence::Ping(1),
+            LivenessAction::Ping(1),
             "for the round trip"
         );
-        liveness.heard(at(9));
-        assert_eq!(liveness.check(at(10), INTERVAL, TIMEOUT), Silence::Fine);
-        assert_eq!(liveness.due(INTERVAL, TIMEOUT), at(12));
+        liveness.record_frame(at(9));
+        assert_eq!(liveness.check(at(10), INTERVAL, TIMEOUT), LivenessAction::Wait);
+        assert_eq!(liveness.next_check(INTERVAL, TIMEOUT), at(12));
     }
 }

@@ -159,10 +159,10 @@ pub struct Association {
     rng: fastrand::Rng,
     /// The time since which a link has been needed but unavailable. `give_up_after` is measured
     /// from this time.
-    away_since: Option<Instant>,
+    disconnected_since: Option<Instant>,
     /// Whether to give up on the queued messages once the pending links have failed. Set if the
     /// peer was quarantined while pending links could still reach a newer incarnation.
-    is_last_try: bool,
+    give_up_after_pending: bool,
     /// The time of the next dial. Failed incoming links do not postpone the dial.
     dial_at: Option<Instant>,
     last_error: LinkError,
@@ -192,8 +192,8 @@ impl Association {
             peer: None,
             quarantine: Quarantine::default(),
             rng: fastrand::Rng::with_seed(seed),
-            away_since: None,
-            is_last_try: false,
+            disconnected_since: None,
+            give_up_after_pending: false,
             dial_at: None,
             last_error: LinkError::new(LinkErrorKind::Other, "nobody has answered yet"),
             is_refused: false,
@@ -218,11 +218,11 @@ impl Association {
         }
         match &self.state {
             State::Idle => {
-                self.away_since.get_or_insert(now);
+                self.disconnected_since.get_or_insert(now);
                 self.dial(now);
             }
             State::Backoff { .. } | State::Pending(_) => {
-                self.away_since.get_or_insert(now);
+                self.disconnected_since.get_or_insert(now);
             }
             State::Up(_) | State::Draining(_) => {}
         }
@@ -234,7 +234,7 @@ impl Association {
     /// The hint does not change the length of the next backoff, so the caller must rate-limit the
     /// hints.
     pub fn handle_urge(&mut self, now: Instant) {
-        if matches!(self.state, State::Backoff { .. }) && self.away_since.is_some() {
+        if matches!(self.state, State::Backoff { .. }) && self.disconnected_since.is_some() {
             self.dial(now);
         }
     }
@@ -247,7 +247,7 @@ impl Association {
             self.peer.map(|peer| SeenActivation { uid: peer.uid, generation: peer.generation });
         match self.outgoing_mut(link) {
             Some(outgoing) if matches!(outgoing.phase, DialPhase::Dialing) => {
-                outgoing.phase = DialPhase::Greeted;
+                outgoing.phase = DialPhase::HelloSent;
                 outgoing.known_before = seen.map(|seen| seen.uid);
                 outgoing.until = until;
                 let hello = self.identity.hello(self.remote.clone(), seen);
@@ -258,14 +258,14 @@ impl Association {
     }
 
     /// Calls [`handle_dial_error`](Self::handle_dial_error) with an unclassified error.
-    pub fn handle_dial_failed(&mut self, now: Instant, link: LinkId, why: String) {
-        self.handle_dial_error(now, link, LinkError::new(LinkErrorKind::Other, why));
+    pub fn handle_dial_failed(&mut self, now: Instant, link: LinkId, message: String) {
+        self.handle_dial_error(now, link, LinkError::new(LinkErrorKind::Other, message));
     }
 
     /// Handles the failure of a dial.
     pub fn handle_dial_error(&mut self, now: Instant, link: LinkId, error: LinkError) {
         if self.outgoing_mut(link).is_some() {
-            self.outgoing_failed(now, error);
+            self.on_outgoing_failed(now, error);
         } else if matches!(self.state, State::Backoff { .. }) {
             // The machine has already timed out the dial, but the dial's own error is more precise.
             self.last_error = error;
@@ -276,7 +276,7 @@ impl Association {
     /// with `Identity::check`.
     pub fn handle_hello(&mut self, now: Instant, link: LinkId, hello: &Hello) {
         let uid = hello.from.uid();
-        if let Some(refusal) = self.refusal(uid) {
+        if let Some(refusal) = self.refusal_for(uid) {
             return self.refuse(link, uid, refusal);
         }
         let welcome = ControlPdu::Welcome(self.identity.welcome());
@@ -294,19 +294,19 @@ impl Association {
             self.fence(now, "the peer opened a new link");
         }
         self.hold_incoming(incoming);
-        self.choose(now);
+        self.select_link(now);
     }
 
     /// Handles a control PDU received on a link.
     pub fn handle_control(&mut self, now: Instant, link: LinkId, pdu: ControlPdu) {
         match pdu {
-            ControlPdu::Welcome(welcome) => self.welcomed(now, link, &welcome),
-            ControlPdu::Refuse(why) => self.refused(now, link, why),
+            ControlPdu::Welcome(welcome) => self.on_welcome(now, link, &welcome),
+            ControlPdu::Refuse(refusal) => self.on_refuse(now, link, refusal),
             ControlPdu::Activate { generation, received } => {
-                self.activated(now, link, generation, received);
+                self.on_activate(now, link, generation, received);
             }
-            ControlPdu::Pong { .. } => self.pong(now, link),
-            ControlPdu::Goodbye => self.goodbye(now, link),
+            ControlPdu::Pong { .. } => self.on_pong(now, link),
+            ControlPdu::Goodbye => self.on_goodbye(now, link),
             ControlPdu::Ping { .. }
             | ControlPdu::Received { .. }
             | ControlPdu::AskFailed { .. }
@@ -320,19 +320,19 @@ impl Association {
     /// Records that a frame arrived on the active link at `at`.
     pub fn handle_heard(&mut self, at: Instant) {
         if let State::Up(up) = &mut self.state {
-            up.liveness.heard(at);
+            up.liveness.record_frame(at);
         }
     }
 
     /// Calls [`handle_link_error`](Self::handle_link_error) with an unclassified error.
-    pub fn handle_link_lost(&mut self, now: Instant, link: LinkId, why: String) {
-        self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, why));
+    pub fn handle_link_lost(&mut self, now: Instant, link: LinkId, message: String) {
+        self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, message));
     }
 
     /// Handles the end of a link, whatever the cause.
     pub fn handle_link_error(&mut self, now: Instant, link: LinkId, error: LinkError) {
         match &mut self.state {
-            State::Up(up) if up.link == link => self.active_lost(now, error),
+            State::Up(up) if up.link == link => self.on_active_link_lost(now, error),
             State::Up(up) => {
                 up.incoming.take_if(|incoming| incoming.id == link);
             }
@@ -343,10 +343,10 @@ impl Association {
                     }
                     self.retry_without_links(now);
                 } else if self.outgoing_mut(link).is_some() {
-                    self.outgoing_failed(now, error);
+                    self.on_outgoing_failed(now, error);
                 }
             }
-            State::Draining(draining) if draining.link == link => self.stopped(),
+            State::Draining(draining) if draining.link == link => self.finish_stop(),
             State::Draining(_) | State::Idle | State::Backoff { .. } => {}
         }
     }
@@ -355,15 +355,15 @@ impl Association {
     /// During a backoff, the machine then stops redialling until the next demand.
     pub fn handle_settled(&mut self) {
         if matches!(self.state, State::Backoff { .. }) {
-            self.away_since = None;
+            self.disconnected_since = None;
         }
     }
 
     /// Handles the completion of a flush on the draining link by sending `Goodbye`.
     pub fn handle_flushed(&mut self, link: LinkId) {
         match &mut self.state {
-            State::Draining(draining) if draining.link == link && !draining.has_said_goodbye => {
-                draining.has_said_goodbye = true;
+            State::Draining(draining) if draining.link == link && !draining.goodbye_sent => {
+                draining.goodbye_sent = true;
                 self.actions.push_back(Action::Transmit { link, pdu: ControlPdu::Goodbye });
                 self.stop_if_drained();
             }
@@ -382,9 +382,9 @@ impl Association {
             State::Pending(_) if queued > 0 => {}
             State::Pending(_) => {
                 self.close_pending("this node stops");
-                self.stopped();
+                self.finish_stop();
             }
-            State::Idle | State::Backoff { .. } => self.stopped(),
+            State::Idle | State::Backoff { .. } => self.finish_stop(),
             State::Draining(_) => {}
         }
     }
@@ -402,7 +402,7 @@ impl Association {
             State::Draining(Draining { link, .. }) if is_known => {
                 self.actions.push_back(Action::Deactivate { why: QUARANTINED.to_owned() });
                 self.close(link, QUARANTINED);
-                self.stopped();
+                self.finish_stop();
             }
             State::Pending(_) => self.retry_without_links(now),
             State::Idle | State::Backoff { .. } | State::Up(_) | State::Draining(_) => {}
@@ -416,7 +416,7 @@ impl Association {
     /// the link closes.
     pub fn handle_settling(&mut self, now: Instant) {
         if let State::Up(up) = &mut self.state {
-            let pdu = ControlPdu::Ping { nonce: up.liveness.ask(now), received: 0 };
+            let pdu = ControlPdu::Ping { nonce: up.liveness.record_ping(now), received: 0 };
             self.actions.push_back(Action::Transmit { link: up.link, pdu });
         }
     }
@@ -429,8 +429,8 @@ impl Association {
         if self.is_stopping {
             return;
         }
-        self.fence(now, RENEWED);
-        self.close_pending(RENEWED);
+        self.fence(now, REJOINING);
+        self.close_pending(REJOINING);
         self.peer = self.peer.map(|peer| KnownPeer { generation: 0, ..peer });
         self.actions.push_back(Action::Renewed);
         self.retry_without_links(now);
@@ -444,7 +444,7 @@ impl Association {
         match &mut self.state {
             State::Idle => {}
             State::Backoff { until } => {
-                if self.away_since.is_some() && now >= *until {
+                if self.disconnected_since.is_some() && now >= *until {
                     self.dial(now);
                 }
             }
@@ -452,11 +452,11 @@ impl Association {
                 if now >= draining.until {
                     let link = draining.link;
                     self.close(link, "the peer did not say goodbye in time");
-                    self.stopped();
+                    self.finish_stop();
                 }
             }
-            State::Pending(_) => self.pending_timeout(now),
-            State::Up(_) => self.up_timeout(now),
+            State::Pending(_) => self.on_pending_timeout(now),
+            State::Up(_) => self.on_up_timeout(now),
         }
     }
 
@@ -464,7 +464,7 @@ impl Association {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let by_state = match &self.state {
             State::Idle => None,
-            State::Backoff { until } => self.away_since.map(|_| *until),
+            State::Backoff { until } => self.disconnected_since.map(|_| *until),
             State::Draining(draining) => Some(draining.until),
             State::Pending(pending) => {
                 let outgoing = pending.outgoing.as_ref().map(|link| link.until);
@@ -473,8 +473,12 @@ impl Association {
             }
             State::Up(up) => {
                 let incoming = up.incoming.as_ref().map(|link| link.until);
-                let (ping, dead) = (self.settings.ping_interval, self.settings.liveness_timeout);
-                incoming.into_iter().chain([up.liveness.due(ping, dead)]).min()
+                let (ping_interval, liveness_timeout) =
+                    (self.settings.ping_interval, self.settings.liveness_timeout);
+                incoming
+                    .into_iter()
+                    .chain([up.liveness.next_check(ping_interval, liveness_timeout)])
+                    .min()
             }
         };
         by_state.into_iter().chain(self.give_up_at()).min()
@@ -496,7 +500,7 @@ impl Association {
         let is_linked = match &self.state {
             State::Up(_) | State::Draining(_) => true,
             State::Pending(Pending { outgoing, incoming }) => {
-                matches!(outgoing, Some(link) if matches!(link.phase, DialPhase::Welcomed(_)))
+                matches!(outgoing, Some(link) if matches!(link.phase, DialPhase::WelcomeReceived(_)))
                     || matches!(incoming, Some(link) if link.uid == uid)
             }
             State::Idle | State::Backoff { .. } => false,
@@ -508,13 +512,13 @@ impl Association {
     pub fn state(&self) -> AssociationState {
         match &self.state {
             State::Idle | State::Backoff { .. }
-                if self.away_since.is_none() && self.is_quarantined() =>
+                if self.disconnected_since.is_none() && self.is_quarantined() =>
             {
                 AssociationState::Quarantined
             }
             State::Idle => AssociationState::Idle,
             // No messages are waiting. The backoff only delays the dial for the next demand.
-            State::Backoff { .. } if self.away_since.is_none() => AssociationState::Idle,
+            State::Backoff { .. } if self.disconnected_since.is_none() => AssociationState::Idle,
             State::Pending(Pending { outgoing: Some(outgoing), incoming: None })
                 if matches!(outgoing.phase, DialPhase::Dialing) =>
             {
@@ -559,7 +563,7 @@ impl fmt::Display for AssociationState {
 }
 
 /// The close reason for links when this node rejoins as a new incarnation.
-const RENEWED: &str = "this node begins anew";
+const REJOINING: &str = "this node begins anew";
 
 #[cfg(test)]
 mod tests;

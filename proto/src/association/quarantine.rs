@@ -7,7 +7,7 @@ use crate::address::Uid;
 /// The most recently quarantined incarnations of an address, up to `CAPACITY` entries.
 #[derive(Debug, Clone, Default)]
 pub struct Quarantine {
-    fenced: VecDeque<(Uid, FenceCause)>,
+    entries: VecDeque<(Uid, FenceCause)>,
 }
 
 /// The reason why an incarnation is quarantined.
@@ -28,24 +28,26 @@ pub enum FenceCause {
 impl Quarantine {
     /// Quarantines `uid`, evicting the oldest entry if the list is full.
     pub fn fence(&mut self, uid: Uid, cause: FenceCause) {
-        if let Some((_, known)) = self.fenced.iter_mut().find(|(fenced, _)| *fenced == uid) {
-            *known = cause.max(*known);
+        if let Some((_, existing)) =
+            self.entries.iter_mut().find(|(entry_uid, _)| *entry_uid == uid)
+        {
+            *existing = cause.max(*existing);
             return;
         }
-        if self.fenced.len() == CAPACITY {
-            self.fenced.pop_front();
+        if self.entries.len() == CAPACITY {
+            self.entries.pop_front();
         }
-        self.fenced.push_back((uid, cause));
+        self.entries.push_back((uid, cause));
     }
 
     /// Lifts every quarantine whose cause is not `Final`.
     pub fn keep_final(&mut self) {
-        self.fenced.retain(|(_, cause)| *cause == FenceCause::Final);
+        self.entries.retain(|(_, cause)| *cause == FenceCause::Final);
     }
 
     /// Returns whether `uid` is quarantined.
     pub fn contains(&self, uid: Uid) -> bool {
-        self.fenced.iter().any(|(fenced, _)| *fenced == uid)
+        self.entries.iter().any(|(entry_uid, _)| *entry_uid == uid)
     }
 }
 
@@ -69,8 +71,8 @@ mod tests {
     #[test]
     fn a_quarantine_that_is_final_is_not_lifted() {
         let mut quarantine = Quarantine::default();
-        let fences = [(1, FenceCause::Removed), (2, FenceCause::Final), (1, FenceCause::Removed)];
-        fences.into_iter().for_each(|(uid, cause)| quarantine.fence(Uid::new(uid), cause));
+        let entries = [(1, FenceCause::Removed), (2, FenceCause::Final), (1, FenceCause::Removed)];
+        entries.into_iter().for_each(|(uid, cause)| quarantine.fence(Uid::new(uid), cause));
         quarantine.fence(Uid::new(3), FenceCause::Removed);
         quarantine.fence(Uid::new(3), FenceCause::Final);
         quarantine.keep_final();

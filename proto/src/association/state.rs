@@ -43,9 +43,9 @@ pub(super) enum DialPhase {
     /// The transport is still connecting.
     Dialing,
     /// The `Hello` has been sent.
-    Greeted,
+    HelloSent,
     /// The peer's `Welcome` has arrived.
-    Welcomed(Terms),
+    WelcomeReceived(Terms),
 }
 
 /// A link dialled by the peer that has not been activated.
@@ -65,8 +65,8 @@ pub(super) struct IncomingLink {
 pub(super) struct Draining {
     pub(super) link: LinkId,
     pub(super) until: Instant,
-    pub(super) has_said_goodbye: bool,
-    pub(super) has_heard_goodbye: bool,
+    pub(super) goodbye_sent: bool,
+    pub(super) goodbye_received: bool,
 }
 
 /// The active link, and possibly a newer incoming link that may replace the active link.
@@ -78,7 +78,7 @@ pub(super) struct Up {
     ///
     /// A peer that has quarantined this node still dials to check for a new incarnation, and then
     /// disconnects. Such a link must not reset the `give_up_after` timer.
-    pub(super) away_before: Option<Instant>,
+    pub(super) previously_disconnected_since: Option<Instant>,
     pub(super) liveness: Liveness,
     pub(super) incoming: Option<IncomingLink>,
 }

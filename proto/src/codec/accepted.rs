@@ -30,7 +30,7 @@ pub enum ListFault {
     #[error("the registry is out of order or names something twice")]
     OutOfOrder,
     /// The list exceeds the limit on names or bytes.
-    #[error("the registry has more than {MAX_NAMES} names or {MAX_TEXT} bytes")]
+    #[error("the registry has more than {MAX_NAMES} names or {MAX_LIST_BYTES} bytes")]
     TooLong,
 }
 
@@ -40,7 +40,7 @@ impl Accepted {
     /// # Errors
     /// Returns `ListFault` if a line is malformed or out of order, or if the list becomes too long.
     pub fn add(&mut self, lines: &str) -> Result<(), ListFault> {
-        if self.text.len() + lines.len() > MAX_TEXT {
+        if self.text.len() + lines.len() > MAX_LIST_BYTES {
             return Err(ListFault::TooLong);
         }
         if !lines.is_empty() && !lines.ends_with('\n') {
@@ -58,10 +58,10 @@ impl Accepted {
     /// optional schema hash.
     pub fn find(&self, codec: &str, manifest: &str) -> Option<Option<u64>> {
         let key = (codec, manifest);
-        let at = self.starts.binary_search_by(|start| {
+        let index = self.starts.binary_search_by(|start| {
             self.line_at(*start).map_or(("", ""), AcceptedName::key).cmp(&key)
         });
-        let start = self.starts.get(at.ok()?)?;
+        let start = self.starts.get(index.ok()?)?;
         self.line_at(*start).map(|line| line.schema)
     }
 
@@ -131,7 +131,7 @@ pub(super) fn parse_schema(digits: &str) -> Option<u64> {
 /// The maximum number of names in a peer's list.
 pub(crate) const MAX_NAMES: usize = 65_536;
 /// The maximum size of a peer's list in bytes.
-pub(crate) const MAX_TEXT: usize = 4 * 1024 * 1024;
+pub(crate) const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -205,6 +205,6 @@ mod tests {
             }
         };
         assert_eq!(fault, ListFault::TooLong);
-        assert!(list.text.len() <= MAX_TEXT && list.starts.len() < MAX_NAMES);
+        assert!(list.text.len() <= MAX_LIST_BYTES && list.starts.len() < MAX_NAMES);
     }
 }

@@ -4,7 +4,7 @@
 
 use super::{Bincode, CodecEntry, Origin, RemoteMessage};
 
-macro_rules! plain {
+macro_rules! builtin_messages {
     ($($message:ty => $manifest:literal),* $(,)?) => {
         $(impl RemoteMessage for $message {
             const MANIFEST: &'static str = $manifest;
@@ -19,7 +19,7 @@ macro_rules! plain {
     };
 }
 
-plain! {
+builtin_messages! {
     () => "tellwire.v1.unit",
     bool => "tellwire.v1.bool",
     i8 => "tellwire.v1.i8",

@@ -20,14 +20,14 @@ pub struct Encoding<M> {
     /// The encoder for this version of the message as a part of a composite.
     part: Option<Write<M>>,
     /// For a composite, the check whether a peer accepts all parts.
-    are_taken: Option<AreTaken>,
+    parts_accepted: Option<AreTaken>,
 }
 
 /// A predicate that returns whether a peer accepts a given format, manifest and schema hash.
-pub(crate) type Takes<'a> = &'a dyn Fn(&str, &str, Option<u64>) -> bool;
+pub(crate) type Accepts<'a> = &'a dyn Fn(&str, &str, Option<u64>) -> bool;
 /// A predicate that returns whether a peer accepts all parts of a composite.
 #[doc(hidden)]
-pub type AreTaken = fn(Takes<'_>) -> bool;
+pub type AreTaken = fn(Accepts<'_>) -> bool;
 
 impl<M: 'static> Encoding<M> {
     /// Creates an encoding of `M` itself, without version conversion, in the format `C`.
@@ -37,7 +37,7 @@ impl<M: 'static> Encoding<M> {
             Some(part) => Some(part.write),
             None => None,
         };
-        Self { manifest, codec: C::NAME, schema, encode: C::encode, part, are_taken: None }
+        Self { manifest, codec: C::NAME, schema, encode: C::encode, part, parts_accepted: None }
     }
 
     /// Creates an encoding that converts the message to the older version `O` before encoding.
@@ -57,14 +57,14 @@ impl<M: 'static> Encoding<M> {
             }),
             None => None,
         };
-        Self { manifest, codec: C::NAME, schema: None, encode, part, are_taken: None }
+        Self { manifest, codec: C::NAME, schema: None, encode, part, parts_accepted: None }
     }
 
     /// Marks this encoding as the encoding of a composite.
-    pub(super) const fn made(self, are_taken: AreTaken) -> Self {
+    pub(super) const fn into_composite(self, parts_accepted: AreTaken) -> Self {
         let Self { manifest, codec, schema, encode, .. } = self;
-        let (part, are_taken) = (Some(encode), Some(are_taken));
-        Self { manifest, codec, schema, encode, part, are_taken }
+        let (part, parts_accepted) = (Some(encode), Some(parts_accepted));
+        Self { manifest, codec, schema, encode, part, parts_accepted }
     }
 
     /// Returns the encoder for the message as a part of a composite.
@@ -76,15 +76,15 @@ impl<M: 'static> Encoding<M> {
     /// the names of composites, so the parts must be checked instead.
     #[doc(hidden)]
     pub fn are_taken(&self) -> Option<AreTaken> {
-        self.are_taken
+        self.parts_accepted
     }
 
-    /// Returns whether a peer accepts this encoding. `takes` reports whether the peer accepts a
+    /// Returns whether a peer accepts this encoding. `accepts` reports whether the peer accepts a
     /// given name.
-    pub(super) fn is_taken(&self, takes: Takes<'_>) -> bool {
-        match self.are_taken {
-            Some(are_taken) => are_taken(takes),
-            None => takes(self.codec, self.manifest, self.schema),
+    pub(super) fn is_accepted(&self, accepts: Accepts<'_>) -> bool {
+        match self.parts_accepted {
+            Some(parts_accepted) => parts_accepted(accepts),
+            None => accepts(self.codec, self.manifest, self.schema),
         }
     }
 

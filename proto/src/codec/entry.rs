@@ -8,7 +8,7 @@ use std::any::{Any, TypeId, type_name};
 use std::fmt;
 use std::marker::PhantomData;
 
-use super::bincode::Unread;
+use super::bincode::ReadError;
 use super::grammar::{assert_codec_name, assert_manifest};
 use super::macros::Upgrade;
 use super::part::Read;
@@ -145,13 +145,17 @@ impl CodecEntry {
 
     /// Creates an entry for a message type that has a name but no Rust type. The application
     /// decodes such messages itself.
-    pub(super) const fn named(codec: &'static str, manifest: &'static str, origin: Origin) -> Self {
+    pub(super) const fn untyped(
+        codec: &'static str,
+        manifest: &'static str,
+        origin: Origin,
+    ) -> Self {
         Self {
             codec,
             manifest,
             origin,
-            type_id: TypeId::of::<Nameless>,
-            type_name: type_name::<Nameless>,
+            type_id: TypeId::of::<Untyped>,
+            type_name: type_name::<Untyped>,
             ..Self::PLACEHOLDER
         }
     }
@@ -269,7 +273,7 @@ impl CodecEntry {
     }
 
     /// Returns whether both entries come from the same registration, collected twice.
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same_registration(&self, other: &Self) -> bool {
         self.key() == other.key()
             && self.origin == other.origin
             && (self.type_id)() == (other.type_id)()
@@ -291,7 +295,7 @@ impl fmt::Debug for CodecEntry {
 }
 
 /// The uninhabited placeholder type of entries that have a name but no Rust type.
-enum Nameless {}
+enum Untyped {}
 
 /// A function that decodes a message from a whole byte slice. The fault is boxed, so that the
 /// result is no larger than a typical message.
@@ -307,7 +311,7 @@ impl<O, C: Codec<O>, V: Upgrade<O>> VersionDecoder<O, C, V> {
     const PART: Option<Read<V::Last>> = match C::PART {
         Some(_) => Some(|values| match C::PART {
             Some(part) => (part.read)(values).map(V::upgrade),
-            None => Err(Unread),
+            None => Err(ReadError),
         }),
         None => None,
     };
@@ -341,9 +345,9 @@ mod tests {
     #[test]
     fn entry_decodes_its_own_type_only() {
         assert_eq!(NUMBER.decode::<Number>(&[9]), Ok(Number(9)));
-        let refused = NUMBER.decode::<i16>(&[9]).unwrap_err();
+        let error = NUMBER.decode::<i16>(&[9]).unwrap_err();
         assert_eq!(
-            *refused.fault(),
+            *error.fault(),
             CodecFault::WrongType { registered: NUMBER.type_name(), asked: "i16" }
         );
     }

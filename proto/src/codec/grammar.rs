@@ -5,8 +5,8 @@
 
 /// Panics if `manifest` is invalid, which is a compile error in a constant context.
 pub const fn assert_manifest(manifest: &str) {
-    if let Some(flaw) = manifest_flaw(manifest) {
-        panic!("{}", flaw);
+    if let Some(message) = manifest_error(manifest) {
+        panic!("{}", message);
     }
 }
 
@@ -18,28 +18,28 @@ pub(super) const fn assert_codec_name(name: &str) {
 /// Returns whether `name` is a valid codec name, the part before the colon of a wire name.
 pub(super) const fn is_codec_name(name: &str) -> bool {
     let bytes = name.as_bytes();
-    let mut at = 0;
-    while at < bytes.len() {
-        if !matches!(bytes[at], b'a'..=b'z' | b'0'..=b'9' | b'-') {
+    let mut index = 0;
+    while index < bytes.len() {
+        if !matches!(bytes[index], b'a'..=b'z' | b'0'..=b'9' | b'-') {
             return false;
         }
-        at += 1;
+        index += 1;
     }
-    !bytes.is_empty() && bytes.len() <= MAX_CODEC_NAME
+    !bytes.is_empty() && bytes.len() <= MAX_CODEC_NAME_BYTES
 }
 
 /// Returns whether `manifest` is a valid manifest.
 pub(super) const fn is_manifest(manifest: &str) -> bool {
-    manifest_flaw(manifest).is_none()
+    manifest_error(manifest).is_none()
 }
 
 /// Returns an error message for the author of the message type if the manifest is invalid.
-const fn manifest_flaw(manifest: &str) -> Option<&'static str> {
+const fn manifest_error(manifest: &str) -> Option<&'static str> {
     let bytes = manifest.as_bytes();
     if bytes.is_empty() {
         return Some("a manifest must not be empty; write one like `shop.v1.AddItem`");
     }
-    if bytes.len() > MAX_MANIFEST {
+    if bytes.len() > MAX_MANIFEST_BYTES {
         return Some("a manifest has at most 200 bytes");
     }
     if !has_only_manifest_bytes(bytes) {
@@ -55,12 +55,12 @@ const fn manifest_flaw(manifest: &str) -> Option<&'static str> {
 }
 
 const fn has_only_manifest_bytes(bytes: &[u8]) -> bool {
-    let mut at = 0;
-    while at < bytes.len() {
-        if !matches!(bytes[at], b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-') {
+    let mut index = 0;
+    while index < bytes.len() {
+        if !matches!(bytes[index], b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-') {
             return false;
         }
-        at += 1;
+        index += 1;
     }
     true
 }
@@ -90,31 +90,31 @@ const fn is_version(bytes: &[u8], start: usize, end: usize) -> bool {
     if end - start < 2 || bytes[start] != b'v' {
         return false;
     }
-    let mut at = start + 1;
-    while at < end {
-        if !bytes[at].is_ascii_digit() {
+    let mut index = start + 1;
+    while index < end {
+        if !bytes[index].is_ascii_digit() {
             return false;
         }
-        at += 1;
+        index += 1;
     }
     true
 }
 
 /// The maximum length of a manifest in bytes. Together with the codec name, a manifest stays below
 /// the 512-byte limit of a dictionary entry.
-const MAX_MANIFEST: usize = 200;
+const MAX_MANIFEST_BYTES: usize = 200;
 
 /// The maximum length of a codec name in bytes.
-const MAX_CODEC_NAME: usize = 32;
+const MAX_CODEC_NAME_BYTES: usize = 32;
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_MANIFEST, manifest_flaw};
+    use super::{MAX_MANIFEST_BYTES, manifest_error};
 
     #[test]
     fn manifests_with_a_version_segment_are_accepted() {
         for manifest in ["shop.v1.AddItem", "v2.AddItem", "AddItem.v10", "a-b.c_d.v0.E", ".v1"] {
-            assert_eq!(manifest_flaw(manifest), None, "{manifest}");
+            assert_eq!(manifest_error(manifest), None, "{manifest}");
         }
     }
 
@@ -123,18 +123,18 @@ mod tests {
         for manifest in
             ["AddItem", "v1", "shop.v.AddItem", "shop.v1x.A", "shop.1.A", "shopv1.A", "V1.A"]
         {
-            let flaw = manifest_flaw(manifest).unwrap_or_default();
-            assert!(flaw.contains("version segment"), "{manifest}: {flaw}");
+            let message = manifest_error(manifest).unwrap_or_default();
+            assert!(message.contains("version segment"), "{manifest}: {message}");
         }
     }
 
     #[test]
     fn manifests_of_wrong_bytes_or_length_are_refused() {
         for manifest in ["", "shop.v1.Add Item", "shop:v1.Add", "shop.v1.Größe", "shop.v1.A\n"] {
-            assert!(manifest_flaw(manifest).is_some(), "{manifest}");
+            assert!(manifest_error(manifest).is_some(), "{manifest}");
         }
-        let longest = format!("v1.{}", "a".repeat(MAX_MANIFEST - 3));
-        assert_eq!(manifest_flaw(&longest), None);
-        assert!(manifest_flaw(&format!("{longest}a")).is_some());
+        let longest = format!("v1.{}", "a".repeat(MAX_MANIFEST_BYTES - 3));
+        assert_eq!(manifest_error(&longest), None);
+        assert!(manifest_error(&format!("{longest}a")).is_some());
     }
 }

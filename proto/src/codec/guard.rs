@@ -35,8 +35,8 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-use self::location::Place;
-use super::{CodecFault, brief};
+use self::location::ErrorLocation;
+use super::{CodecFault, shorten};
 
 /// Deserializes a value within the default [`Budget`] for `input_len` bytes.
 ///
@@ -131,7 +131,7 @@ pub struct Guard {
     reserved: Cell<usize>,
     exceeded: Cell<Option<Limit>>,
     /// The location at which decoding failed.
-    place: Cell<Option<Place>>,
+    location: Cell<Option<ErrorLocation>>,
 }
 
 /// The limit that a decoding exceeded.
@@ -153,20 +153,20 @@ impl Guard {
             memory: Cell::new(budget.memory),
             reserved: Cell::new(0),
             exceeded: Cell::new(None),
-            place: Cell::new(None),
+            location: Cell::new(None),
         }
     }
 
     /// Returns a seed that deserializes a `T` within this guard's budget.
     #[inline]
     pub fn seed<'de, T: Deserialize<'de>>(&self) -> impl DeserializeSeed<'de, Value = T> {
-        let level = Level { guard: self, left: self.budget.depth };
+        let level = Level { guard: self, remaining: self.budget.depth };
         Guarded { inner: PhantomData::<T>, level }
     }
 
     /// Returns whether no limit was exceeded.
     #[inline]
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn is_within_budget(&self) -> bool {
         self.exceeded.get().is_none()
     }
 
@@ -181,7 +181,7 @@ impl Guard {
         self.finish_by(outcome, |_| None)
     }
 
-    /// Converts a format's result like `finish`, but uses the message from `own` if `own` returns
+    /// Converts a format's result like `finish`, but uses the message from `describe` if `describe` returns
     /// `Some`. Such a message must quote neither the input nor a type's error message.
     ///
     /// # Errors
@@ -190,23 +190,24 @@ impl Guard {
     pub fn finish_by<T, E: fmt::Display>(
         self,
         outcome: Result<T, E>,
-        own: impl FnOnce(&E) -> Option<String>,
+        describe: impl FnOnce(&E) -> Option<String>,
     ) -> Result<T, CodecFault> {
         match outcome {
-            Ok(value) if self.is_kept() => Ok(value),
-            Ok(_) => Err(self.refusal("", None)),
-            Err(error) => Err(self.refusal(&error, own(&error))),
+            Ok(value) if self.is_within_budget() => Ok(value),
+            Ok(_) => Err(self.decode_fault("", None)),
+            Err(error) => Err(self.decode_fault(&error, describe(&error))),
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn refusal(&self, error: impl fmt::Display, own: Option<String>) -> CodecFault {
+    fn decode_fault(&self, error: impl fmt::Display, description: Option<String>) -> CodecFault {
         match self.exceeded.get() {
             Some(limit) => self.fault(limit),
             None => {
-                let words = own.unwrap_or_else(|| self.place().words(&brief(error)));
-                CodecFault::Decode(brief(words))
+                let message =
+                    description.unwrap_or_else(|| self.location().describe(&shorten(error)));
+                CodecFault::Decode(shorten(message))
             }
         }
     }
@@ -217,54 +218,59 @@ impl Guard {
     // success path.
     #[cold]
     #[inline(never)]
-    fn noted<T, E>(&self, error: E) -> E {
-        self.place.set(Some(self.place().within(Place::of::<T>())));
+    fn record_type<T, E>(&self, error: E) -> E {
+        self.location.set(Some(self.location().within(ErrorLocation::of::<T>())));
         error
     }
 
     /// Records that a struct or an enum failed to decode, with the names of its fields or variants.
     #[cold]
     #[inline(never)]
-    fn noted_names<E>(&self, error: E, name: &'static str, parts: &'static [&'static str]) -> E {
-        self.place.set(Some(self.place().within(Place::named(name, parts))));
+    fn record_container<E>(
+        &self,
+        error: E,
+        name: &'static str,
+        parts: &'static [&'static str],
+    ) -> E {
+        self.location.set(Some(self.location().within(ErrorLocation::named(name, parts))));
         error
     }
 
-    fn place(&self) -> Place {
-        self.place.get().unwrap_or_default()
+    fn location(&self) -> ErrorLocation {
+        self.location.get().unwrap_or_default()
     }
 
     /// Charges a `T` to the element and memory budgets, for a list that is not read through this
     /// guard.
-    pub(super) fn count<T, E: Error>(&self) -> Result<(), E> {
-        self.count_element()?;
-        self.count_memory::<T, E>()
+    pub(super) fn charge<T, E: Error>(&self) -> Result<(), E> {
+        self.charge_element()?;
+        self.charge_memory::<T, E>()
     }
 
     /// Charges an element to the element budget.
     #[inline]
-    fn count_element<E: Error>(&self) -> Result<(), E> {
-        let Some(left) = self.elements.get().checked_sub(1) else {
+    fn charge_element<E: Error>(&self) -> Result<(), E> {
+        let Some(remaining) = self.elements.get().checked_sub(1) else {
             return Err(self.exceed(Limit::Elements));
         };
-        self.elements.set(left);
+        self.elements.set(remaining);
         Ok(())
     }
 
     /// Charges the size of a `T` to the memory budget.
     #[inline]
-    fn count_memory<T, E: Error>(&self) -> Result<(), E> {
-        let Some(left) = self.memory.get().checked_sub(size_of::<T>()) else {
+    fn charge_memory<T, E: Error>(&self) -> Result<(), E> {
+        let Some(remaining) = self.memory.get().checked_sub(size_of::<T>()) else {
             return Err(self.exceed(Limit::Memory));
         };
-        self.memory.set(left);
+        self.memory.set(remaining);
         Ok(())
     }
 
     #[inline]
     fn reserve(&self, claimed: usize) -> usize {
-        let left = self.budget.reserved.saturating_sub(self.reserved.get());
-        let granted = claimed.min(left).min(self.budget.reserved_each);
+        let remaining = self.budget.reserved.saturating_sub(self.reserved.get());
+        let granted = claimed.min(remaining).min(self.budget.reserved_each);
         self.reserved.set(self.reserved.get() + granted);
         granted
     }
@@ -294,14 +300,14 @@ impl Guard {
 struct Level<'g> {
     guard: &'g Guard,
     /// The number of further levels allowed below this level.
-    left: usize,
+    remaining: usize,
 }
 
 impl Level<'_> {
     #[inline]
-    fn below<E: Error>(self) -> Result<Self, E> {
-        match self.left.checked_sub(1) {
-            Some(left) => Ok(Self { left, ..self }),
+    fn descend<E: Error>(self) -> Result<Self, E> {
+        match self.remaining.checked_sub(1) {
+            Some(remaining) => Ok(Self { remaining, ..self }),
             None => Err(self.guard.exceed(Limit::Depth)),
         }
     }
@@ -323,7 +329,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Guarded<'_, S> {
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
         let level = self.level;
         let inner = Guarded { inner: deserializer, level };
-        self.inner.deserialize(inner).map_err(|error| level.guard.noted::<S::Value, _>(error))
+        self.inner.deserialize(inner).map_err(|error| level.guard.record_type::<S::Value, _>(error))
     }
 }
 
@@ -350,7 +356,7 @@ macro_rules! forward_named {
         ) -> Result<V::Value, D::Error> {
             let Self { inner, level } = self;
             let value = inner.$method(name, parts, GuardedVisitor::<V, $shape> { visitor, level });
-            value.map_err(|error| level.guard.noted_names(error, name, parts))
+            value.map_err(|error| level.guard.record_container(error, name, parts))
         }
     )*};
 }
@@ -446,19 +452,19 @@ impl<'de, V: Visitor<'de>, const SHAPE: bool> Visitor<'de> for GuardedVisitor<'_
 
     #[inline(always)]
     fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<V::Value, D::Error> {
-        let level = self.level.below()?;
+        let level = self.level.descend()?;
         self.visitor.visit_some(Guarded { inner, level })
     }
 
     #[inline(always)]
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<V::Value, D::Error> {
-        let level = self.level.below()?;
+        let level = self.level.descend()?;
         self.visitor.visit_newtype_struct(Guarded { inner, level })
     }
 
     #[inline(always)]
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        let level = self.level.below()?;
+        let level = self.level.descend()?;
         match SHAPE {
             OPEN => self.visitor.visit_seq(Elements::new(access, level)),
             FIXED => self.visitor.visit_seq(Guarded { inner: access, level }),
@@ -467,7 +473,7 @@ impl<'de, V: Visitor<'de>, const SHAPE: bool> Visitor<'de> for GuardedVisitor<'_
 
     #[inline(always)]
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        let level = self.level.below()?;
+        let level = self.level.descend()?;
         match SHAPE {
             OPEN => self.visitor.visit_map(Elements::new(access, level)),
             FIXED => self.visitor.visit_map(Guarded { inner: access, level }),
@@ -505,7 +511,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Guarded<'_, A> {
 
     #[inline(always)]
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        let level = self.level.below()?;
+        let level = self.level.descend()?;
         self.inner.newtype_variant_seed(Guarded { inner: seed, level })
     }
 
@@ -576,9 +582,9 @@ impl<'g, A> Elements<'g, A> {
     /// move each element again between the format and the type, and those moves would dominate the
     /// guard's overhead.
     #[inline]
-    fn count_next<T, E: Error>(&self) -> Result<(), E> {
-        self.fields.level.guard.count_element()?;
-        self.fields.level.guard.count_memory::<T, E>()
+    fn charge_next<T, E: Error>(&self) -> Result<(), E> {
+        self.fields.level.guard.charge_element()?;
+        self.fields.level.guard.charge_memory::<T, E>()
     }
 
     #[inline]
@@ -605,7 +611,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Elements<'_, A> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.count_next::<S::Value, _>()?;
+        self.charge_next::<S::Value, _>()?;
         self.fields.next_element_seed(seed)
     }
 
@@ -623,13 +629,13 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Elements<'_, A> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.count_next::<S::Value, _>()?;
+        self.charge_next::<S::Value, _>()?;
         self.fields.next_key_seed(seed)
     }
 
     #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.fields.level.guard.count_memory::<S::Value, _>()?;
+        self.fields.level.guard.charge_memory::<S::Value, _>()?;
         self.fields.next_value_seed(seed)
     }
 

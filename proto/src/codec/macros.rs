@@ -337,11 +337,11 @@ impl<O, N: From<O> + 'static, V: Upgrade<N>> Upgrade<O> for (N, V) {
 /// Sets the rank of each entry of a line to the entry's index.
 pub const fn ranked<const N: usize>(mut entries: [CodecEntry; N]) -> [CodecEntry; N] {
     assert!(N <= MAX_CODECS, "a message has at most 16 codecs");
-    let mut at = 0;
+    let mut index = 0;
     let mut rank = 0;
-    while at < N {
-        entries[at] = entries[at].with_rank(rank);
-        at += 1;
+    while index < N {
+        entries[index] = entries[index].with_rank(rank);
+        index += 1;
         rank += 1;
     }
     entries
@@ -349,10 +349,10 @@ pub const fn ranked<const N: usize>(mut entries: [CodecEntry; N]) -> [CodecEntry
 
 /// Counts the entries of all lines.
 pub const fn count(lines: &[&[CodecEntry]]) -> usize {
-    let (mut count, mut at) = (0, 0);
-    while at < lines.len() {
-        count += lines[at].len();
-        at += 1;
+    let (mut count, mut index) = (0, 0);
+    while index < lines.len() {
+        count += lines[index].len();
+        index += 1;
     }
     count
 }
@@ -362,11 +362,11 @@ pub const fn concat<const N: usize>(lines: &[&[CodecEntry]]) -> [CodecEntry; N] 
     let mut all = [CodecEntry::PLACEHOLDER; N];
     let (mut filled, mut line) = (0, 0);
     while line < lines.len() {
-        let mut at = 0;
-        while at < lines[line].len() {
-            all[filled] = lines[line][at];
+        let mut index = 0;
+        while index < lines[line].len() {
+            all[filled] = lines[line][index];
             filled += 1;
-            at += 1;
+            index += 1;
         }
         line += 1;
     }

@@ -215,7 +215,7 @@ impl CodecFault {
     /// The text is shortened to a single line. Quoted text is removed, because a quotation usually
     /// contains message content.
     pub fn encode(reason: impl fmt::Display) -> Self {
-        Self::Encode(brief(without_quotes(&reason.to_string())))
+        Self::Encode(shorten(without_quotes(&reason.to_string())))
     }
 
     /// Creates a [`Decode`](Self::Decode) fault from a format's error, shortened to a single line
@@ -225,7 +225,7 @@ impl CodecFault {
     /// unchanged, construct [`Decode`](Self::Decode) directly, and describe the position of the
     /// error rather than the content.
     pub fn decode(reason: impl fmt::Display) -> Self {
-        Self::Decode(brief(without_quotes(&reason.to_string())))
+        Self::Decode(shorten(without_quotes(&reason.to_string())))
     }
 
     /// Adds the byte offset at which decoding stopped to a [`Decode`](Self::Decode) fault. Other
@@ -298,9 +298,9 @@ pub fn catch_panic<T>(convert: impl FnOnce() -> Result<T, CodecFault>) -> Result
     catch_unwind(AssertUnwindSafe(convert)).unwrap_or(Err(CodecFault::Panicked))
 }
 
-/// Shortens text to a single line of about `BRIEF_BYTES` bytes.
-fn brief(text: impl fmt::Display) -> String {
-    event::brief(text, BRIEF_BYTES)
+/// Shortens text to a single line of about `MAX_ERROR_TEXT_BYTES` bytes.
+fn shorten(text: impl fmt::Display) -> String {
+    event::brief(text, MAX_ERROR_TEXT_BYTES)
 }
 
 /// Replaces the text between the first and the last quotation mark with an ellipsis.
@@ -316,25 +316,25 @@ fn without_quotes(text: &str) -> String {
 
 /// The length limit for text in an error, in bytes: enough for two type names and a position, but
 /// short enough for a log line.
-const BRIEF_BYTES: usize = 256;
+const MAX_ERROR_TEXT_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {
-    use super::{BRIEF_BYTES, CodecFault};
+    use super::{CodecFault, MAX_ERROR_TEXT_BYTES};
 
     #[test]
     fn what_a_parser_says_is_one_short_line() {
         let text = format!("a\nb\u{1b}[2J{}", "ü".repeat(10_000));
         for fault in [CodecFault::encode(&text), CodecFault::decode(&text)] {
             let (CodecFault::Encode(text) | CodecFault::Decode(text)) = fault else { panic!() };
-            assert!(text.len() <= BRIEF_BYTES + 8, "{} bytes", text.len());
+            assert!(text.len() <= MAX_ERROR_TEXT_BYTES + 8, "{} bytes", text.len());
             assert!(text.starts_with(r"a\nb\u{1b}[2Jü") && text.ends_with('…'), "{text}");
         }
     }
 
     #[test]
     fn what_a_parser_quotes_is_left_out() {
-        for (said, told) in [
+        for (message, expected) in [
             (
                 r#"invalid type: string "4111 \"x\" 4111", expected u64"#,
                 r#"invalid type: string "…", expected u64"#,
@@ -344,14 +344,14 @@ mod tests {
             ("`4111`", "`…`"),
             ("the end can't be here", "the end can't be here"),
         ] {
-            assert_eq!(CodecFault::decode(said), CodecFault::Decode(told.to_owned()));
+            assert_eq!(CodecFault::decode(message), CodecFault::Decode(expected.to_owned()));
         }
     }
 
     #[test]
     fn only_a_refusal_is_said_to_be_at_a_byte() {
-        let refusal = CodecFault::decode("bad tag 7").at_byte(3);
-        assert_eq!(refusal, CodecFault::Decode("at byte 3: bad tag 7".to_owned()));
+        let fault = CodecFault::decode("bad tag 7").at_byte(3);
+        assert_eq!(fault, CodecFault::Decode("at byte 3: bad tag 7".to_owned()));
         assert_eq!(CodecFault::TooDeep { limit: 1 }.at_byte(3), CodecFault::TooDeep { limit: 1 });
     }
 

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::bincode::{Unread, Values};
+use super::bincode::{ReadError, Values};
 use super::{Bincode, Codec, CodecFault};
 
 /// The encoder and decoder for messages of type `M` inside a `Result`, `Option` or `Vec`.
@@ -24,7 +24,7 @@ pub struct Part<M> {
 /// A function that appends an encoded part to a buffer.
 pub(super) type Write<M> = fn(&M, &mut Vec<u8>) -> Result<(), CodecFault>;
 /// A function that decodes the next part of a composite.
-pub(super) type Read<M> = fn(&mut Values<'_>) -> Result<M, Unread>;
+pub(super) type Read<M> = fn(&mut Values<'_>) -> Result<M, ReadError>;
 
 impl<M: Serialize + DeserializeOwned> Part<M> {
     /// Returns the part encoding for a serde type.

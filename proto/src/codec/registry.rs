@@ -9,10 +9,10 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::accepted::{Accepted, MAX_NAMES, MAX_TEXT};
+use super::accepted::{Accepted, MAX_LIST_BYTES, MAX_NAMES};
 use super::macros::Linked;
 use super::{
-    Codec, CodecEntry, CodecError, MADE, RemoteMessage, brief, catch_panic, composite, untyped,
+    Codec, CodecEntry, CodecError, MADE, RemoteMessage, catch_panic, composite, shorten, untyped,
 };
 use crate::hash;
 
@@ -83,7 +83,7 @@ impl CodecRegistry {
                 entries.push(untyped::entry(name.as_ref(), schema)?);
             }
         }
-        Self::of(entries)
+        Self::from_entries(entries)
     }
 
     /// Checks that the registry contains every entry of `table`.
@@ -96,7 +96,7 @@ impl CodecRegistry {
         for wanted in table {
             match self.lookup(wanted.key()) {
                 None => missing.push(wanted),
-                Some(found) => refuse_other(found, wanted)?,
+                Some(found) => check_duplicate(found, wanted)?,
             }
         }
         if missing.is_empty() { Ok(()) } else { Err(RegistryError::Missing { entries: missing }) }
@@ -120,7 +120,7 @@ impl CodecRegistry {
     /// Returns `DecodeError::Unknown` if the wire name is not registered, or `DecodeError::Codec`
     /// if [`CodecEntry::decode`] fails.
     pub fn decode<M: 'static>(&self, wire_name: &str, bytes: &[u8]) -> Result<M, DecodeError> {
-        decode_by(self.find(wire_name), wire_name, bytes)
+        decode_with(self.find(wire_name), wire_name, bytes)
     }
 
     /// Returns a hash of the registry's wire names and schema hashes. The fingerprint depends on no
@@ -147,19 +147,19 @@ impl CodecRegistry {
         self.entries.iter().copied()
     }
 
-    /// Returns the list of accepted names for a peer, split into parts of at most `max` bytes. The
+    /// Returns the list of accepted names for a peer, split into parts of at most `max_bytes` bytes. The
     /// flag is `false` if the list was truncated at its size limit.
     #[doc(hidden)]
-    pub fn parts(&self, max: usize) -> (Vec<String>, bool) {
+    pub fn parts(&self, max_bytes: usize) -> (Vec<String>, bool) {
         let (mut parts, mut bytes) = (vec![String::new()], 0);
         for (count, entry) in self.entries.iter().enumerate() {
             let line = entry.line();
             bytes += line.len();
-            if count >= MAX_NAMES || bytes > MAX_TEXT {
+            if count >= MAX_NAMES || bytes > MAX_LIST_BYTES {
                 return (parts, false);
             }
             match parts.last_mut() {
-                Some(part) if part.len() + line.len() <= max => part.push_str(&line),
+                Some(part) if part.len() + line.len() <= max_bytes => part.push_str(&line),
                 Some(_) | None => parts.push(line),
             }
         }
@@ -170,25 +170,30 @@ impl CodecRegistry {
     #[doc(hidden)]
     pub fn mismatches<'a>(&'a self, accepted: &'a Accepted) -> impl Iterator<Item = Mismatch> + 'a {
         self.entries.iter().filter_map(|entry| {
-            let there = accepted.find(entry.codec(), entry.manifest())??;
-            let here = entry.schema().filter(|here| *here != there)?;
-            Some(Mismatch { codec: entry.codec(), manifest: entry.manifest(), here, there })
+            let remote = accepted.find(entry.codec(), entry.manifest())??;
+            let local = entry.schema().filter(|local| *local != remote)?;
+            Some(Mismatch {
+                codec: entry.codec(),
+                manifest: entry.manifest(),
+                here: local,
+                there: remote,
+            })
         })
     }
 
     fn collect(
         source: impl IntoIterator<Item = &'static CodecEntry>,
     ) -> Result<Self, RegistryError> {
-        Self::of(source.into_iter().collect())
+        Self::from_entries(source.into_iter().collect())
     }
 
-    fn of(mut entries: Vec<&'static CodecEntry>) -> Result<Self, RegistryError> {
+    fn from_entries(mut entries: Vec<&'static CodecEntry>) -> Result<Self, RegistryError> {
         // Sort by origin as well, so that a duplicate error lists the two entries in the same order
         // in every run.
         entries.sort_by_key(|entry| (entry.key(), entry.origin()));
         for pair in entries.windows(2) {
             if let [first, second] = pair {
-                refuse_other(first, second)?;
+                check_duplicate(first, second)?;
             }
         }
         entries.dedup_by_key(|entry| entry.key());
@@ -197,8 +202,8 @@ impl CodecRegistry {
     }
 
     fn lookup(&self, key: (&str, &str)) -> Option<&'static CodecEntry> {
-        let at = self.entries.binary_search_by(|entry| entry.key().cmp(&key)).ok()?;
-        self.entries.get(at).copied()
+        let index = self.entries.binary_search_by(|entry| entry.key().cmp(&key)).ok()?;
+        self.entries.get(index).copied()
     }
 }
 
@@ -289,12 +294,12 @@ pub enum DecodeError {
 
 /// Decodes a message with the entry that [`CodecRegistry::find`] returned for its wire name.
 #[inline]
-pub(crate) fn decode_by<M: 'static>(
+pub(crate) fn decode_with<M: 'static>(
     found: Option<&'static CodecEntry>,
     wire_name: &str,
     bytes: &[u8],
 ) -> Result<M, DecodeError> {
-    let entry = found.ok_or_else(|| DecodeError::Unknown { wire_name: brief(wire_name) })?;
+    let entry = found.ok_or_else(|| DecodeError::Unknown { wire_name: shorten(wire_name) })?;
     Ok(entry.decode(bytes)?)
 }
 
@@ -309,13 +314,13 @@ pub fn decode_reply<R: RemoteMessage>(
     wire_name: &str,
     bytes: &[u8],
 ) -> Result<R, DecodeError> {
-    let is_own = || wire_name.split_once(':') == Some((R::Codec::NAME, R::MANIFEST));
-    if found.is_none() && !is_own() && wire_name.contains(MADE) {
-        let other = || DecodeError::OtherReply { asked: type_name::<R>() };
-        return Ok(composite::decode(wire_name, bytes).ok_or_else(other)??);
+    let is_exact_name = || wire_name.split_once(':') == Some((R::Codec::NAME, R::MANIFEST));
+    if found.is_none() && !is_exact_name() && wire_name.contains(MADE) {
+        let mismatch = || DecodeError::OtherReply { asked: type_name::<R>() };
+        return Ok(composite::decode(wire_name, bytes).ok_or_else(mismatch)??);
     }
-    if found.is_some() || !is_own() {
-        return decode_by(found, wire_name, bytes);
+    if found.is_some() || !is_exact_name() {
+        return decode_with(found, wire_name, bytes);
     }
     let decoded = catch_panic(|| R::Codec::decode(bytes));
     let (manifest, codec) = (R::MANIFEST, R::Codec::NAME);
@@ -323,11 +328,11 @@ pub fn decode_reply<R: RemoteMessage>(
 }
 
 /// Returns an error if two entries have the same wire name but come from different registrations.
-fn refuse_other(
+fn check_duplicate(
     first: &'static CodecEntry,
     second: &'static CodecEntry,
 ) -> Result<(), RegistryError> {
-    if first.key() == second.key() && !first.is_same(second) {
+    if first.key() == second.key() && !first.is_same_registration(second) {
         return Err(RegistryError::Duplicate { first, second });
     }
     Ok(())
@@ -357,8 +362,8 @@ struct NameList<'a>(&'a [&'static CodecEntry]);
 
 impl fmt::Display for NameList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, entry) in self.0.iter().enumerate() {
-            let comma = if at == 0 { "" } else { ", " };
+        for (index, entry) in self.0.iter().enumerate() {
+            let comma = if index == 0 { "" } else { ", " };
             write!(f, "{comma}`{}` of {}", entry.wire_name(), entry.origin())?;
         }
         Ok(())
@@ -373,8 +378,8 @@ impl fmt::Display for LinkHint<'_> {
         f.write_str("link it with")?;
         let mut crates = Vec::new();
         for name in self.0.iter().map(|entry| entry.origin().crate_name()) {
-            if let Err(place) = crates.binary_search(&name) {
-                crates.insert(place, name);
+            if let Err(index) = crates.binary_search(&name) {
+                crates.insert(index, name);
             }
         }
         for name in crates {
@@ -407,15 +412,18 @@ mod tests {
         let names = [("json:a.v1.B".to_owned(), Some(7)), (typed.wire_name(), None)];
         let registry = registry.with_names(names.clone()).unwrap();
         assert_eq!((registry.len(), registry.find("json:a.v1.B").unwrap().schema()), (2, Some(7)));
-        assert!(registry.find(&typed.wire_name()).unwrap().is_same(typed), "it keeps its type");
+        assert!(
+            registry.find(&typed.wire_name()).unwrap().is_same_registration(typed),
+            "it keeps its type"
+        );
         let again = CodecRegistry::from_tables(&[]).unwrap().with_names(names).unwrap();
         assert!(std::ptr::eq(
             again.find("json:a.v1.B").unwrap(),
             registry.find("json:a.v1.B").unwrap()
         ));
-        for wrong in ["a.v1.B", "json:B", "JSON:a.v1.B"] {
-            let refused = again.clone().with_names([(wrong, None)]).unwrap_err();
-            assert!(matches!(refused, RegistryError::WireName { wire_name } if wire_name == wrong));
+        for invalid in ["a.v1.B", "json:B", "JSON:a.v1.B"] {
+            let error = again.clone().with_names([(invalid, None)]).unwrap_err();
+            assert!(matches!(error, RegistryError::WireName { wire_name } if wire_name == invalid));
         }
     }
 
@@ -423,13 +431,13 @@ mod tests {
     fn a_registry_travels_in_parts_and_is_read_back_whole() {
         for names in [0, 1, 1_000] {
             let registry = registry(names);
-            let (parts, is_whole) = registry.parts(512);
+            let (parts, is_complete) = registry.parts(512);
             let mut accepted = Accepted::default();
             for part in &parts {
                 assert!(part.len() <= 512);
                 accepted.add(part).unwrap();
             }
-            assert!(is_whole && !parts.is_empty());
+            assert!(is_complete && !parts.is_empty());
             assert_eq!(accepted.iter().count(), names);
             assert_eq!(registry.mismatches(&accepted).count(), 0);
         }
@@ -437,10 +445,10 @@ mod tests {
 
     #[test]
     fn a_registry_beyond_the_bounds_is_cut_where_peers_would_refuse_it() {
-        let (parts, is_whole) = registry(MAX_NAMES).parts(4096);
+        let (parts, is_complete) = registry(MAX_NAMES).parts(4096);
         let mut accepted = Accepted::default();
         parts.iter().for_each(|part| accepted.add(part).unwrap());
-        assert!(!is_whole);
-        assert!(parts.iter().map(String::len).sum::<usize>() > MAX_TEXT - 4096);
+        assert!(!is_complete);
+        assert!(parts.iter().map(String::len).sum::<usize>() > MAX_LIST_BYTES - 4096);
     }
 }

@@ -36,7 +36,7 @@ use thiserror::Error;
 
 use super::accepted::parse_schema;
 use super::grammar::{is_codec_name, is_manifest};
-use super::{CodecRegistry, brief};
+use super::{CodecRegistry, shorten};
 
 /// A table of manifests with their formats and schema hashes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -153,35 +153,36 @@ impl SchemaTable {
 impl ManifestRow {
     #[inline]
     fn changes_to(&self, after: &Self, manifest: &str, changes: &mut Vec<Change>) {
-        let named = || manifest.to_owned();
+        let name = || manifest.to_owned();
         match (self.schema, after.schema) {
             (Some(before), after) if after != Some(before) => {
-                changes.push(Change::Schema { manifest: named(), before, after });
+                changes.push(Change::Schema { manifest: name(), before, after });
             }
-            (None, Some(_)) => changes.push(Change::SchemaAdded { manifest: named() }),
+            (None, Some(_)) => changes.push(Change::SchemaAdded { manifest: name() }),
             (Some(_) | None, _) => {}
         }
         if let (Some(before), Some(after)) = (self.codecs.first(), after.codecs.first()) {
             if before != after {
                 let (before, after) = (before.clone(), after.clone());
-                changes.push(Change::FirstCodec { manifest: named(), before, after });
+                changes.push(Change::FirstCodec { manifest: name(), before, after });
             }
         }
-        let only = |here: &Self, there: &Self| -> Vec<String> {
-            here.codecs.iter().filter(|codec| !there.codecs.contains(codec)).cloned().collect()
+        let difference = |left: &Self, right: &Self| -> Vec<String> {
+            left.codecs.iter().filter(|codec| !right.codecs.contains(codec)).cloned().collect()
         };
-        let gone = only(self, after).into_iter();
-        changes.extend(gone.map(|codec| Change::CodecGone { manifest: named(), codec }));
-        let added = only(after, self).into_iter();
-        changes.extend(added.map(|codec| Change::CodecAdded { manifest: named(), codec }));
+        let gone = difference(self, after).into_iter();
+        changes.extend(gone.map(|codec| Change::CodecGone { manifest: name(), codec }));
+        let added = difference(after, self).into_iter();
+        changes.extend(added.map(|codec| Change::CodecAdded { manifest: name(), codec }));
     }
 
     fn parse(line: &str) -> Option<(String, Self)> {
-        let mut words = line.split_whitespace();
-        let (manifest, codecs, schema) = (words.next()?, words.next()?, words.next()?);
+        let mut fields = line.split_whitespace();
+        let (manifest, codecs, schema) = (fields.next()?, fields.next()?, fields.next()?);
         let schema = if schema == "-" { None } else { Some(parse_schema(schema)?) };
-        let is_valid =
-            is_manifest(manifest) && codecs.split(',').all(is_codec_name) && words.next().is_none();
+        let is_valid = is_manifest(manifest)
+            && codecs.split(',').all(is_codec_name)
+            && fields.next().is_none();
         let codecs = codecs.split(',').map(str::to_owned).collect();
         is_valid.then(|| (manifest.to_owned(), Self { codecs, schema }))
     }
@@ -262,7 +263,7 @@ impl FromStr for SchemaTable {
                 continue;
             }
             let row = ManifestRow::parse(line).filter(|(manifest, _)| !rows.contains_key(manifest));
-            let error = || TableError { line: number, text: brief(line) };
+            let error = || TableError { line: number, text: shorten(line) };
             let (manifest, row) = row.ok_or_else(error)?;
             rows.insert(manifest, row);
         }
@@ -310,26 +311,28 @@ mod tests {
     fn what_old_peers_would_not_understand_is_incompatible() {
         let before = "a.v1.A json 0000000000000001\nb.v1.B json,cbor -\nc.v1.C json -\n";
         let after = "a.v1.A json 0000000000000002\nb.v1.B cbor -\n";
-        let says = |text: &str| (true, text.to_owned());
+        let incompatible = |text: &str| (true, text.to_owned());
         let expected = [
-            says("`a.v1.A` has changed its schema from 0000000000000001 to 0000000000000002"),
-            says("`b.v1.B` is sent as cbor, no longer as json"),
-            says("`b.v1.B` is no longer accepted as json"),
-            says("`c.v1.C` is gone"),
+            incompatible(
+                "`a.v1.A` has changed its schema from 0000000000000001 to 0000000000000002",
+            ),
+            incompatible("`b.v1.B` is sent as cbor, no longer as json"),
+            incompatible("`b.v1.B` is no longer accepted as json"),
+            incompatible("`c.v1.C` is gone"),
         ];
         assert_eq!(changes(before, after), expected);
         let lost = changes("a.v1.A json 0000000000000001", "a.v1.A json -");
-        assert_eq!(lost, [says("`a.v1.A` has lost its schema 0000000000000001")]);
+        assert_eq!(lost, [incompatible("`a.v1.A` has lost its schema 0000000000000001")]);
     }
 
     #[test]
     fn additions_are_compatible() {
         let after = "a.v1.A json,cbor 0000000000000001\na.v2.A json -\n";
-        let notes = |text: &str| (false, text.to_owned());
+        let compatible = |text: &str| (false, text.to_owned());
         let expected = [
-            notes("`a.v1.A` has gained a schema"),
-            notes("`a.v1.A` is accepted as cbor too"),
-            notes("`a.v2.A` is new"),
+            compatible("`a.v1.A` has gained a schema"),
+            compatible("`a.v1.A` is accepted as cbor too"),
+            compatible("`a.v2.A` is new"),
         ];
         assert_eq!(changes("a.v1.A json -", after), expected);
         assert_eq!(table(after).changes_to(&table(after)), Vec::<Change>::new());

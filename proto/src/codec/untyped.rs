@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use super::accepted::MAX_NAMES;
-use super::{CodecEntry, Origin, RegistryError, brief, is_wire_name};
+use super::{CodecEntry, Origin, RegistryError, is_wire_name, shorten};
 
 /// Returns the interned entry for a wire name and schema hash.
 ///
@@ -16,25 +16,25 @@ pub(super) fn entry(
     schema: Option<u64>,
 ) -> Result<&'static CodecEntry, RegistryError> {
     if !is_wire_name(wire_name) {
-        return Err(RegistryError::WireName { wire_name: brief(wire_name) });
+        return Err(RegistryError::WireName { wire_name: shorten(wire_name) });
     }
-    let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
-    let named = named.get_or_insert_default();
-    if let Some(known) = named.get(&(wire_name, schema)) {
+    let mut entries = ENTRIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let entries = entries.get_or_insert_default();
+    if let Some(known) = entries.get(&(wire_name, schema)) {
         return Ok(*known);
     }
-    if named.len() >= MAX_NAMES {
+    if entries.len() >= MAX_NAMES {
         return Err(RegistryError::TooManyNames { limit: MAX_NAMES });
     }
     let wire_name: &'static str = Box::leak(wire_name.into());
     let (codec, manifest) = wire_name.split_once(':').unwrap_or((wire_name, ""));
     let origin = Origin::new(file!(), line!(), module_path!());
     let entry: &'static CodecEntry =
-        Box::leak(Box::new(CodecEntry::named(codec, manifest, origin).with_schema(schema)));
-    named.insert((wire_name, schema), entry);
+        Box::leak(Box::new(CodecEntry::untyped(codec, manifest, origin).with_schema(schema)));
+    entries.insert((wire_name, schema), entry);
     Ok(entry)
 }
 
-type Named = HashMap<(&'static str, Option<u64>), &'static CodecEntry>;
+type EntryMap = HashMap<(&'static str, Option<u64>), &'static CodecEntry>;
 
-static NAMED: Mutex<Option<Named>> = Mutex::new(None);
+static ENTRIES: Mutex<Option<EntryMap>> = Mutex::new(None);

@@ -6,43 +6,49 @@ use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 /// A placeholder message type for the wildcard at index `FORMAT` of [`NAMES`]. No message is ever
 /// decoded into this type.
 #[derive(Debug)]
-pub(crate) struct Anything<const FORMAT: usize>;
+pub(crate) struct Wildcard<const FORMAT: usize>;
 
 /// A placeholder codec that only supplies a format name. Encoding and decoding always fail.
 #[derive(Debug)]
 pub(crate) struct FormatName;
 
-impl<const FORMAT: usize> Codec<Anything<FORMAT>> for FormatName {
+impl<const FORMAT: usize> Codec<Wildcard<FORMAT>> for FormatName {
     const NAME: &'static str = NAMES[FORMAT].0;
 
-    fn encode(_: &Anything<FORMAT>, _: &mut Vec<u8>) -> Result<(), CodecFault> {
+    fn encode(_: &Wildcard<FORMAT>, _: &mut Vec<u8>) -> Result<(), CodecFault> {
         Err(CodecFault::encode("it stands for others"))
     }
 
-    fn decode(_: &[u8]) -> Result<Anything<FORMAT>, CodecFault> {
+    fn decode(_: &[u8]) -> Result<Wildcard<FORMAT>, CodecFault> {
         Err(CodecFault::decode("it stands for others"))
     }
 }
 
-impl<const FORMAT: usize> RemoteMessage for Anything<FORMAT> {
+impl<const FORMAT: usize> RemoteMessage for Wildcard<FORMAT> {
     const MANIFEST: &'static str = NAMES[FORMAT].1;
     type Codec = FormatName;
 }
 
-const fn any<const FORMAT: usize>() -> CodecEntry {
-    CodecEntry::new::<Anything<FORMAT>>(Origin::new(file!(), line!(), module_path!()))
+const fn wildcard_entry<const FORMAT: usize>() -> CodecEntry {
+    CodecEntry::new::<Wildcard<FORMAT>>(Origin::new(file!(), line!(), module_path!()))
 }
 
 /// The registry entries of a node that accepts replies of any type in JSON.
 pub static ANY_JSON: &[CodecEntry] = &[
-    any::<0>(),
+    wildcard_entry::<0>(),
     // Such a node may also make typed asks, and can decode JSON composites only with this feature.
     #[cfg(feature = "admin")]
-    any::<6>(),
+    wildcard_entry::<6>(),
 ];
 /// The registry entries of a node that accepts replies of any type in every format.
-pub static ANY_FORMAT: &[CodecEntry] =
-    &[any::<0>(), any::<1>(), any::<2>(), any::<3>(), any::<4>(), any::<5>()];
+pub static ANY_FORMAT: &[CodecEntry] = &[
+    wildcard_entry::<0>(),
+    wildcard_entry::<1>(),
+    wildcard_entry::<2>(),
+    wildcard_entry::<3>(),
+    wildcard_entry::<4>(),
+    wildcard_entry::<5>(),
+];
 /// The wildcard manifest that matches every manifest in its format.
 pub const ANYTHING: &str = "tellwire.v1.Anything";
 /// The wildcard manifest that matches replies of any type in its format, but not tells.

@@ -62,7 +62,7 @@ fn suppresses(known: &Diagnostic, other: &Diagnostic) -> bool {
         HandshakeRefused, MemberJoinRefused, NodeNotJoined, NodeQueryRefused, SeedUnreachable,
         SingletonLeaseFailed, SingletonNotRunning, SingletonSuspended, StoreWriteFailed,
     };
-    let has_credentials =
+    let is_auth_failure =
         |diagnostic: &Diagnostic| diagnostic.cause.is_some_and(Code::is_authentication);
     match (known.code, other.code) {
         // A running node that is prevented from joining is not absent.
@@ -76,7 +76,7 @@ fn suppresses(known: &Diagnostic, other: &Diagnostic) -> bool {
         (code, absent)
             if code.is_absence() && (absent.is_absence() || absent == NodeQueryRefused) =>
         {
-            has_credentials(known) >= has_credentials(other)
+            is_auth_failure(known) >= is_auth_failure(other)
         }
         (StoreWriteFailed, EntityUnresponsive) => true,
         (ClusterTieUnresolved, SingletonSuspended | SingletonLeaseFailed | EntitySuspended) => true,
@@ -135,8 +135,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_both_remain(one: &Diagnostic, other: &Diagnostic) {
-        assert_eq!(deduplicate([one, other]), [one, other]);
+    fn assert_both_remain(first: &Diagnostic, second: &Diagnostic) {
+        assert_eq!(deduplicate([first, second]), [first, second]);
     }
 
     #[test]

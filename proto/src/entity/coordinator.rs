@@ -17,7 +17,7 @@ mod takeover;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use self::takeover::Absent;
+use self::takeover::TakeoverTracker;
 use super::host::Offer;
 use super::pdu::{EntityAnswer, Holdings, Order};
 use super::view::{Duty, View};
@@ -29,40 +29,40 @@ pub struct Coordinator {
     /// The safety margin: the time that a removed host may need to detect its removal.
     margin: Duration,
     view: View,
-    absent: Absent,
+    absent: TakeoverTracker,
     /// The current backoff during which shards taken by another cluster are left to that cluster.
-    /// The backoff ends at `yields_until`.
-    yields_for: Duration,
-    yields_until: Instant,
+    /// The backoff ends at `conflict_backoff_until`.
+    conflict_backoff: Duration,
+    conflict_backoff_until: Instant,
     /// The number of the latest `Report` query.
-    question: u64,
+    query_number: u64,
     /// The highest epoch or query number seen so far.
-    highest: u64,
+    highest_epoch: u64,
     /// The time of the next query to all members, if scheduled.
-    ask_at: Option<Instant>,
+    next_query_at: Option<Instant>,
     /// The time of the latest query.
-    asked_at: Instant,
+    last_query_at: Instant,
     /// The time at which the latest handoff completed, or `None` if none has completed since the
     /// latest query.
-    moved_at: Option<Instant>,
+    last_handoff_at: Option<Instant>,
     /// The time at which a host last joined, began to leave, or was removed.
     hosts_changed_at: Instant,
     /// The time since which shards have had no owner without a known reason.
-    amiss_since: Option<Instant>,
-    seats: BTreeMap<UniqueAddress, Seat>,
+    unowned_since: Option<Instant>,
+    members: BTreeMap<UniqueAddress, MemberState>,
     /// The unanswered commands. A shard appears in at most one command.
-    orders: Vec<Pending>,
+    pending_commands: Vec<PendingCommand>,
     /// The source and target hosts of refused handoffs. The target may be running a different
     /// program.
-    balked: BTreeSet<(UniqueAddress, UniqueAddress)>,
+    refused_handoffs: BTreeSet<(UniqueAddress, UniqueAddress)>,
 }
 
 /// The coordinator's record of a member, with the shards that the member will own once all pending
 /// commands have completed.
 #[derive(Debug)]
-struct Seat {
+struct MemberState {
     duty: Duty,
-    again_at: Instant,
+    retry_at: Instant,
     answer: Option<Answer>,
 }
 
@@ -73,16 +73,16 @@ struct Answer {
     shards: BTreeMap<u16, u64>,
     active: BTreeMap<u16, u32>,
     /// The shards that the member is still handing off.
-    giving: BTreeSet<u16>,
+    handing_off: BTreeSet<u16>,
     /// The shards that cannot move at present.
-    staying: BTreeSet<u16>,
+    pinned: BTreeSet<u16>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingCommand {
     to: UniqueAddress,
-    order: Order,
-    again_at: Instant,
+    command: Order,
+    retry_at: Instant,
     /// Whether the command is only waiting for slow entities. A stalled command does not block the
     /// next command to the same host.
     is_stalled: bool,
@@ -106,77 +106,83 @@ impl Coordinator {
         Self {
             margin,
             view: View::default(),
-            absent: Absent::default(),
-            yields_for: Duration::ZERO,
-            yields_until: now,
-            question: 0,
-            highest: 0,
-            ask_at: Some(now),
-            asked_at: now,
-            moved_at: None,
+            absent: TakeoverTracker::default(),
+            conflict_backoff: Duration::ZERO,
+            conflict_backoff_until: now,
+            query_number: 0,
+            highest_epoch: 0,
+            next_query_at: Some(now),
+            last_query_at: now,
+            last_handoff_at: None,
             hosts_changed_at: now,
-            amiss_since: None,
-            seats: BTreeMap::new(),
-            orders: Vec::new(),
-            balked: BTreeSet::new(),
+            unowned_since: None,
+            members: BTreeMap::new(),
+            pending_commands: Vec::new(),
+            refused_handoffs: BTreeSet::new(),
         }
     }
 
-    /// Enables early takeover: the shards of a host that has been unreachable for `time` are
+    /// Enables early takeover: the shards of a host that has been unreachable for `timeout` are
     /// reassigned without waiting for the host's answer or removal.
     ///
     /// A takeover requires this node to reach more than half of the members. The previous owner may
     /// still be running the entities, so enable takeover only if a store rejects the previous
     /// owner's writes.
     #[must_use]
-    pub fn taking_over_after(mut self, time: Duration) -> Self {
-        self.absent.patience = Some(time);
+    pub fn taking_over_after(mut self, timeout: Duration) -> Self {
+        self.absent.timeout = Some(timeout);
         self
     }
 
     /// Advances the state machine with the current cluster view, and appends the commands to send
-    /// to `asks`.
+    /// to `commands`.
     ///
     /// `clock` must increase with time, also from one coordinator run to the next.
-    pub fn look(&mut self, now: Instant, clock: u64, view: View, asks: &mut Vec<Ask>) {
-        let before = std::mem::replace(&mut self.view, view);
-        if !before.hosts().eq(self.view.hosts()) {
+    pub fn look(&mut self, now: Instant, clock: u64, view: View, commands: &mut Vec<Ask>) {
+        let previous_view = std::mem::replace(&mut self.view, view);
+        if !previous_view.hosts().eq(self.view.hosts()) {
             self.hosts_changed_at = now;
         }
-        let given_up = self.absent.look(now, &self.view);
-        self.highest = self.highest.max(self.view.former_highest);
-        if self.is_news(&given_up) || self.view.former_highest > self.question {
-            self.ask_by(now);
+        let given_up = self.absent.update(now, &self.view);
+        self.highest_epoch = self.highest_epoch.max(self.view.former_highest);
+        if self.needs_query(&given_up) || self.view.former_highest > self.query_number {
+            self.schedule_query(now);
         }
-        if self.view.overtaken.iter().any(|(shard, it)| before.overtaken.get(shard) != Some(it)) {
-            self.give_way(now);
+        if self
+            .view
+            .overtaken
+            .iter()
+            .any(|(shard, epoch)| previous_view.overtaken.get(shard) != Some(epoch))
+        {
+            self.back_off_from_conflict(now);
         }
         if self.has_outdated_answer() {
-            self.ask_by(self.asked_at + AMISS_FOR);
+            self.schedule_query(self.last_query_at + PUBLISH_TIMEOUT);
         }
-        self.seats.retain(|member, _| self.view.members.contains_key(member));
-        self.balked
-            .retain(|(from, to)| self.seats.contains_key(from) && self.seats.contains_key(to));
-        if self.ask_at.is_some_and(|at| at <= now) {
-            self.ask(now, clock);
+        self.members.retain(|member, _| self.view.members.contains_key(member));
+        self.refused_handoffs
+            .retain(|(from, to)| self.members.contains_key(from) && self.members.contains_key(to));
+        if self.next_query_at.is_some_and(|at| at <= now) {
+            self.start_query(now, clock);
         }
-        for (member, standing) in &self.view.members {
-            let seat = Seat { duty: standing.duty, again_at: now, answer: None };
-            self.seats.entry(member.clone()).or_insert(seat);
+        for (member, status) in &self.view.members {
+            let state = MemberState { duty: status.duty, retry_at: now, answer: None };
+            self.members.entry(member.clone()).or_insert(state);
         }
         self.plan(now);
-        self.send(now, asks);
+        self.send(now, commands);
     }
 
     /// Returns whether all members must be queried again, because a member's duty has changed or a
     /// member that may own shards is gone.
-    fn is_news(&self, given_up: &[UniqueAddress]) -> bool {
-        self.seats.iter().any(|(member, seat)| match self.view.members.get(member) {
-            Some(standing) if !given_up.contains(member) => standing.duty != seat.duty,
+    fn needs_query(&self, given_up: &[UniqueAddress]) -> bool {
+        self.members.iter().any(|(member, state)| match self.view.members.get(member) {
+            Some(status) if !given_up.contains(member) => status.duty != state.duty,
             Some(_) | None => {
-                let has_nothing = |it: &Answer| it.shards.is_empty() && it.giving.is_empty();
-                !seat.answer.as_ref().is_some_and(has_nothing)
-                    || self.orders.iter().any(|it| it.to == *member)
+                let owns_nothing =
+                    |answer: &Answer| answer.shards.is_empty() && answer.handing_off.is_empty();
+                !state.answer.as_ref().is_some_and(owns_nothing)
+                    || self.pending_commands.iter().any(|pending| pending.to == *member)
             }
         })
     }
@@ -184,63 +190,66 @@ impl Coordinator {
     /// Returns whether a member that advertises itself as a host has answered that it is leaving.
     /// The member's duty may have changed and changed back too quickly to appear in the view.
     fn has_outdated_answer(&self) -> bool {
-        self.seats.iter().any(|(member, seat)| {
-            let standing = self.view.members.get(member);
-            standing.is_some_and(|standing| standing.duty == Duty::Host && standing.is_reachable)
-                && seat.answer.as_ref().is_some_and(|answer| answer.is_leaving)
+        self.members.iter().any(|(member, state)| {
+            let status = self.view.members.get(member);
+            status.is_some_and(|status| status.duty == Duty::Host && status.is_reachable)
+                && state.answer.as_ref().is_some_and(|answer| answer.is_leaving)
         })
     }
 
     /// Backs off from shards that another cluster has taken, doubling the backoff each time.
     /// Without the backoff, the two clusters would take the shards from each other indefinitely.
-    fn give_way(&mut self, now: Instant) {
-        if now >= self.yields_until {
-            self.yields_for = (2 * self.yields_for).clamp(SHORTEST_TRUCE, LONGEST_TRUCE);
-            self.yields_until = now + self.yields_for;
+    fn back_off_from_conflict(&mut self, now: Instant) {
+        if now >= self.conflict_backoff_until {
+            self.conflict_backoff =
+                (2 * self.conflict_backoff).clamp(MIN_CONFLICT_BACKOFF, MAX_CONFLICT_BACKOFF);
+            self.conflict_backoff_until = now + self.conflict_backoff;
         }
-        self.ask_by(self.yields_until);
+        self.schedule_query(self.conflict_backoff_until);
     }
 
     /// Starts a new query to all members. Once a member has answered the query, earlier commands to
     /// the member are void.
-    fn ask(&mut self, now: Instant, clock: u64) {
-        self.asked_at = now;
+    fn start_query(&mut self, now: Instant, clock: u64) {
+        self.last_query_at = now;
         let overtaken = self.view.overtaken.values().copied().max().unwrap_or_default();
-        self.question = clock.max(self.highest.max(overtaken).saturating_add(1));
-        self.highest = self.question;
-        (self.ask_at, self.moved_at) = (None, None);
-        self.seats.clear();
-        self.orders.clear();
+        self.query_number = clock.max(self.highest_epoch.max(overtaken).saturating_add(1));
+        self.highest_epoch = self.query_number;
+        (self.next_query_at, self.last_handoff_at) = (None, None);
+        self.members.clear();
+        self.pending_commands.clear();
     }
 
     /// Records whether any shards have no owner, according to the hosts' published state.
     ///
     /// If shards remain unowned while no command or query is pending, all members are queried
     /// again, because a host that expected to be downed may have stopped its shards.
-    pub fn note_homeless(&mut self, now: Instant, are_some: bool) {
-        let is_idle = self.orders.is_empty() && self.waits_for().next().is_none();
-        let is_amiss = are_some && is_idle && !self.view.is_early(now, self.margin);
-        self.amiss_since = self.amiss_since.or(Some(now)).filter(|_| is_amiss);
-        if self.amiss_since.take_if(|since| now >= *since + AMISS_FOR).is_some() {
-            self.ask_by(now);
+    pub fn note_homeless(&mut self, now: Instant, has_unowned: bool) {
+        let is_idle = self.pending_commands.is_empty() && self.waits_for().next().is_none();
+        let is_unexplained =
+            has_unowned && is_idle && !self.view.is_within_removal_margin(now, self.margin);
+        self.unowned_since = self.unowned_since.or(Some(now)).filter(|_| is_unexplained);
+        if self.unowned_since.take_if(|since| now >= *since + PUBLISH_TIMEOUT).is_some() {
+            self.schedule_query(now);
         }
     }
 
-    fn ask_by(&mut self, at: Instant) {
-        self.ask_at = Some(self.ask_at.map_or(at, |before| before.min(at)));
+    fn schedule_query(&mut self, deadline: Instant) {
+        self.next_query_at =
+            Some(self.next_query_at.map_or(deadline, |scheduled| scheduled.min(deadline)));
     }
 
-    /// Emits new queries and commands, and retries any that have been unanswered for `AGAIN_AFTER`.
-    fn send(&mut self, now: Instant, asks: &mut Vec<Ask>) {
-        let order = Order::Report { number: self.question };
-        let missing = self.seats.iter_mut().filter(|(_, seat)| seat.answer.is_none());
-        for (to, seat) in missing.filter(|(_, seat)| seat.again_at <= now) {
-            seat.again_at = now + AGAIN_AFTER;
-            asks.push(Ask { to: to.clone(), order: order.clone() });
+    /// Emits new queries and commands, and retries any that have been unanswered for `RETRY_INTERVAL`.
+    fn send(&mut self, now: Instant, commands: &mut Vec<Ask>) {
+        let command = Order::Report { number: self.query_number };
+        let missing = self.members.iter_mut().filter(|(_, state)| state.answer.is_none());
+        for (to, state) in missing.filter(|(_, state)| state.retry_at <= now) {
+            state.retry_at = now + RETRY_INTERVAL;
+            commands.push(Ask { to: to.clone(), order: command.clone() });
         }
-        for it in self.orders.iter_mut().filter(|it| it.again_at <= now) {
-            it.again_at = now + AGAIN_AFTER;
-            asks.push(Ask { to: it.to.clone(), order: it.order.clone() });
+        for pending in self.pending_commands.iter_mut().filter(|pending| pending.retry_at <= now) {
+            pending.retry_at = now + RETRY_INTERVAL;
+            commands.push(Ask { to: pending.to.clone(), order: pending.command.clone() });
         }
     }
 
@@ -248,84 +257,87 @@ impl Coordinator {
     pub fn answered(
         &mut self,
         now: Instant,
-        (from, order): (&UniqueAddress, &Order),
+        (from, command): (&UniqueAddress, &Order),
         answer: EntityAnswer,
     ) {
-        let place = self.orders.iter().position(|it| it.to == *from && it.order == *order);
-        let is_question = *order == Order::Report { number: self.question };
+        let index = self
+            .pending_commands
+            .iter()
+            .position(|pending| pending.to == *from && pending.command == *command);
+        let is_current_query = *command == Order::Report { number: self.query_number };
         match answer {
-            EntityAnswer::Has(holdings) if is_question => self.note(from, holdings),
+            EntityAnswer::Has(holdings) if is_current_query => self.record_answer(from, holdings),
             EntityAnswer::Done => {
-                let Some(place) = place else { return };
-                if matches!(self.orders.swap_remove(place).order, Order::Give { .. }) {
-                    self.moved_at = Some(now);
+                let Some(index) = index else { return };
+                if matches!(self.pending_commands.swap_remove(index).command, Order::Give { .. }) {
+                    self.last_handoff_at = Some(now);
                 }
             }
-            EntityAnswer::Refused { highest, .. } if is_question || place.is_some() => {
-                if let Order::Give { to, .. } = order {
-                    self.balked.insert((from.clone(), to.clone()));
+            EntityAnswer::Refused { highest, .. } if is_current_query || index.is_some() => {
+                if let Order::Give { to, .. } = command {
+                    self.refused_handoffs.insert((from.clone(), to.clone()));
                 }
-                self.highest = self.highest.max(highest);
-                self.ask_by(now + AGAIN_AFTER);
+                self.highest_epoch = self.highest_epoch.max(highest);
+                self.schedule_query(now + RETRY_INTERVAL);
             }
             EntityAnswer::Has(_) => {
-                place
-                    .and_then(|it| self.orders.get_mut(it))
+                index
+                    .and_then(|index| self.pending_commands.get_mut(index))
                     .into_iter()
-                    .for_each(|it| it.is_stalled = true);
+                    .for_each(|pending| pending.is_stalled = true);
             }
             EntityAnswer::Refused { .. } => {}
         }
     }
 
-    fn note(&mut self, from: &UniqueAddress, has: Holdings) {
-        let Some(seat) = self.seats.get_mut(from).filter(|seat| seat.answer.is_none()) else {
+    fn record_answer(&mut self, from: &UniqueAddress, holdings: Holdings) {
+        let Some(state) = self.members.get_mut(from).filter(|state| state.answer.is_none()) else {
             return;
         };
-        let numbers = has.shards.iter().map(|(_, number)| *number);
-        let numbers = numbers.chain(has.giving.iter().map(|(_, number, _)| *number));
-        self.highest = numbers.fold(self.highest, u64::max);
-        seat.answer = Some(Answer {
-            offer: Offer { of: has.of, store: has.store },
-            is_leaving: has.leaving,
-            shards: has.shards.into_iter().collect(),
-            active: has.active.into_iter().collect(),
-            giving: has.giving.into_iter().map(|(shard, ..)| shard).collect(),
-            staying: has.staying.into_iter().collect(),
+        let epochs = holdings.shards.iter().map(|(_, epoch)| *epoch);
+        let epochs = epochs.chain(holdings.giving.iter().map(|(_, epoch, _)| *epoch));
+        self.highest_epoch = epochs.fold(self.highest_epoch, u64::max);
+        state.answer = Some(Answer {
+            offer: Offer { of: holdings.of, store: holdings.store },
+            is_leaving: holdings.leaving,
+            shards: holdings.shards.into_iter().collect(),
+            active: holdings.active.into_iter().collect(),
+            handing_off: holdings.giving.into_iter().map(|(shard, ..)| shard).collect(),
+            pinned: holdings.staying.into_iter().collect(),
         });
-        self.forget_earlier_stays();
+        self.discard_stale_epochs();
     }
 
     /// Discards reported shards that another member owns with a higher epoch. After an early
     /// takeover, a host that was unreachable learns of the new owner only later.
-    fn forget_earlier_stays(&mut self) {
-        if self.absent.patience.is_none() || self.waits_for().next().is_some() {
+    fn discard_stale_epochs(&mut self) {
+        if self.absent.timeout.is_none() || self.waits_for().next().is_some() {
             return;
         }
-        let mut last = BTreeMap::<u16, u64>::new();
-        let answers = || self.seats.values().filter_map(|seat| seat.answer.as_ref());
-        for (shard, number) in answers().flat_map(|it| &it.shards) {
-            let last = last.entry(*shard).or_default();
-            *last = (*last).max(*number);
+        let mut latest = BTreeMap::<u16, u64>::new();
+        let answers = || self.members.values().filter_map(|state| state.answer.as_ref());
+        for (shard, epoch) in answers().flat_map(|answer| &answer.shards) {
+            let latest = latest.entry(*shard).or_default();
+            *latest = (*latest).max(*epoch);
         }
-        for answer in self.seats.values_mut().filter_map(|seat| seat.answer.as_mut()) {
-            answer.shards.retain(|shard, number| last.get(shard) == Some(number));
+        for answer in self.members.values_mut().filter_map(|state| state.answer.as_mut()) {
+            answer.shards.retain(|shard, epoch| latest.get(shard) == Some(epoch));
         }
     }
 
     /// Returns the members whose answers to the latest query are still awaited.
     pub fn waits_for(&self) -> impl Iterator<Item = &UniqueAddress> {
-        let missing = self.seats.iter().filter(|(_, seat)| seat.answer.is_none());
+        let missing = self.members.iter().filter(|(_, state)| state.answer.is_none());
         missing.map(|(member, _)| member).filter(|member| !self.absent.is_given_up(member))
     }
 }
 
 /// The retry interval for queries and commands, and the delay before the next rebalancing round.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The time within which the hosts' published state is expected to reflect the coordinator's
 /// assignments.
-const AMISS_FOR: Duration = Duration::from_secs(3);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The initial backoff after another cluster has taken shards. The backoff doubles up to
-/// `LONGEST_TRUCE`.
-const SHORTEST_TRUCE: Duration = Duration::from_secs(10);
-const LONGEST_TRUCE: Duration = Duration::from_secs(600);
+/// `MAX_CONFLICT_BACKOFF`.
+const MIN_CONFLICT_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(600);

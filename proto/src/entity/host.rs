@@ -22,8 +22,8 @@ mod uncoordinated;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use self::handoff::HandOff;
-use self::uncoordinated::Alone;
+use self::handoff::Handoff;
+use self::uncoordinated::UncoordinatedHandoff;
 use super::pdu::{EntityAnswer, Holdings, Order, Shards};
 use super::view::View;
 use crate::address::UniqueAddress;
@@ -31,26 +31,26 @@ use crate::address::UniqueAddress;
 /// The state machine of a host of an entity kind, or of a member that may become a host.
 #[derive(Debug)]
 pub struct Host {
-    own: UniqueAddress,
+    local: UniqueAddress,
     view: View,
     offer: Option<Offer>,
     is_leaving: bool,
     pauses_first: bool,
     /// The highest fencing token of any coordinator whose command was accepted.
-    run: u64,
+    coordinator_token: u64,
     /// The epoch floor: this member accepts shards only with a higher epoch.
-    floor: u64,
+    epoch_floor: u64,
     /// For each shard, the highest epoch in which the shard is known to have been open on any host.
-    heard: BTreeMap<u16, u64>,
+    highest_epochs: BTreeMap<u16, u64>,
     /// The shards on this host with their epochs, including shards in a handoff.
-    stays: BTreeMap<u16, u64>,
-    hand_offs: Vec<HandOff>,
+    epochs: BTreeMap<u16, u64>,
+    handoffs: Vec<Handoff>,
     /// Shards whose handoff failed, each with the time until which the shard is excluded from
     /// rebalancing.
-    staying: BTreeMap<u16, Instant>,
+    pinned_until: BTreeMap<u16, Instant>,
     /// Epochs reported by the store that are higher than any epoch reported by a member.
-    overtaken: BTreeMap<u16, u64>,
-    alone: Alone,
+    foreign_epochs: BTreeMap<u16, u64>,
+    uncoordinated: UncoordinatedHandoff,
 }
 
 /// A host's configuration of an entity kind. All hosts of a kind must make the same offer.
@@ -94,21 +94,21 @@ pub enum HostStep {
 impl Host {
     /// Creates the state machine of a member that is not yet a host.
     #[must_use]
-    pub fn new(own: UniqueAddress) -> Self {
+    pub fn new(local: UniqueAddress) -> Self {
         Self {
-            own,
+            local,
             view: View::default(),
             offer: None,
             is_leaving: false,
             pauses_first: false,
-            run: 0,
-            floor: 0,
-            heard: BTreeMap::new(),
-            stays: BTreeMap::new(),
-            hand_offs: Vec::new(),
-            staying: BTreeMap::new(),
-            overtaken: BTreeMap::new(),
-            alone: Alone::default(),
+            coordinator_token: 0,
+            epoch_floor: 0,
+            highest_epochs: BTreeMap::new(),
+            epochs: BTreeMap::new(),
+            handoffs: Vec::new(),
+            pinned_until: BTreeMap::new(),
+            foreign_epochs: BTreeMap::new(),
+            uncoordinated: UncoordinatedHandoff::default(),
         }
     }
 
@@ -147,49 +147,49 @@ impl Host {
     /// condition can be temporary.
     #[must_use]
     pub fn gives_way(&self) -> bool {
-        !self.view.members.is_empty() && !self.view.members.contains_key(&self.own)
+        !self.view.members.is_empty() && !self.view.members.contains_key(&self.local)
     }
 
     /// Returns the shards on this host with their epochs, including shards in a handoff.
     #[must_use]
     pub fn stays(&self) -> &BTreeMap<u16, u64> {
-        &self.stays
+        &self.epochs
     }
 
     /// Returns the open shards with their epochs, excluding shards in a handoff.
     pub fn open_shards(&self) -> impl Iterator<Item = (u16, u64)> {
-        let open = self.stays.iter().filter(|(shard, _)| !self.is_handed_off(**shard));
-        open.map(|(shard, number)| (*shard, *number))
+        let open = self.epochs.iter().filter(|(shard, _)| !self.is_in_handoff(**shard));
+        open.map(|(shard, epoch)| (*shard, *epoch))
     }
 
     /// Returns the shards to which members may send, with their epochs. The result includes both
     /// open and pausing shards.
     pub fn served_shards(&self) -> impl Iterator<Item = (u16, u64)> {
-        let served = self.stays.iter().filter(|(shard, _)| !self.is_withheld(**shard));
+        let served = self.epochs.iter().filter(|(shard, _)| !self.is_withheld(**shard));
         served.map(|(shard, epoch)| (*shard, *epoch))
     }
 
     /// Returns the highest epoch in which a shard is known to have been open on any host, or 0.
     #[must_use]
     pub fn last_epoch(&self, shard: u16) -> u64 {
-        self.heard(shard)
+        self.highest_epoch(shard)
     }
 
     /// Updates the view of the cluster and advances all handoffs. Releases all shards if the view
     /// does not contain this node.
     pub fn look(&mut self, now: Instant, view: View, steps: &mut Vec<HostStep>) {
         self.view = view;
-        if !self.view.members.contains_key(&self.own) {
+        if !self.view.members.contains_key(&self.local) {
             return self.release(steps);
         }
-        self.go_on(now, steps);
+        self.advance_handoffs(now, steps);
     }
 
     /// Closes all shards immediately, without a handoff, because this host is no longer allowed to
     /// run them.
     pub fn release(&mut self, steps: &mut Vec<HostStep>) {
-        self.hand_offs.clear();
-        end(std::mem::take(&mut self.stays).into_keys().collect(), steps);
+        self.handoffs.clear();
+        push_close(std::mem::take(&mut self.epochs).into_keys().collect(), steps);
     }
 
     /// Executes a coordinator's command and returns the answer.
@@ -199,21 +199,21 @@ impl Host {
     pub fn ordered(
         &mut self,
         now: Instant,
-        (from, run): (&UniqueAddress, u64),
-        order: &Order,
+        (from, coordinator_token): (&UniqueAddress, u64),
+        command: &Order,
         steps: &mut Vec<HostStep>,
     ) -> Option<EntityAnswer> {
-        if run < self.run || !self.view.members.contains_key(from) {
-            return Some(self.refuse(order.shards().iter().map(|(shard, _)| *shard).collect()));
+        if coordinator_token < self.coordinator_token || !self.view.members.contains_key(from) {
+            return Some(self.refuse(command.shards().iter().map(|(shard, _)| *shard).collect()));
         }
-        self.run = run;
-        self.alone.ordered();
-        match order {
-            Order::Report { number } if *number < self.floor => Some(self.refuse(Vec::new())),
+        self.coordinator_token = coordinator_token;
+        self.uncoordinated.record_command();
+        match command {
+            Order::Report { number } if *number < self.epoch_floor => Some(self.refuse(Vec::new())),
             Order::Report { number } => {
-                self.floor = *number;
-                self.alone.reported();
-                Some(EntityAnswer::Has(self.holdings(now)))
+                self.epoch_floor = *number;
+                self.uncoordinated.record_report();
+                Some(EntityAnswer::Has(self.shard_report(now)))
             }
             Order::Take { shards } => {
                 let (awaited, ready): (Shards, Shards) =
@@ -223,10 +223,10 @@ impl Host {
             }
             // This host has handed off shards without a command. The coordinator does not know
             // their location, and must query the members again.
-            Order::Give { shards, .. } if self.alone.has_given() => {
+            Order::Give { shards, .. } if self.uncoordinated.has_handed_off() => {
                 Some(self.refuse(shards.iter().map(|(shard, _)| *shard).collect()))
             }
-            Order::Give { shards, to } => self.give(now, shards, to, steps),
+            Order::Give { shards, to } => self.handle_give(now, shards, to, steps),
         }
     }
 
@@ -243,17 +243,17 @@ impl Host {
     ) -> EntityAnswer {
         let is_member = from.is_some_and(|from| self.view.members.contains_key(from));
         let (mut refused, mut opened) = (Vec::new(), Vec::new());
-        for (shard, number) in shards {
-            if self.heard(*shard) >= *number {
+        for (shard, epoch) in shards {
+            if self.highest_epoch(*shard) >= *epoch {
                 // The cargo is a duplicate, or a higher epoch has superseded it.
-            } else if is_member && self.may_open(*shard, *number) {
-                opened.push((*shard, *number));
+            } else if is_member && self.may_open(*shard, *epoch) {
+                opened.push((*shard, *epoch));
             } else {
                 refused.push(*shard);
-                self.floor = self.floor.max(*number);
+                self.epoch_floor = self.epoch_floor.max(*epoch);
             }
         }
-        self.hear(&opened, steps);
+        self.record_epochs(&opened, steps);
         self.open(opened, steps);
         self.answer(refused)
     }
@@ -267,68 +267,70 @@ impl Host {
         steps: &mut Vec<HostStep>,
     ) {
         if self.view.members.contains_key(member) {
-            self.hear(shards, steps);
+            self.record_epochs(shards, steps);
         }
     }
 
     /// Records that the store has rejected writes because it knows higher epochs of these shards.
     /// The shards are closed on this host.
     pub fn refused(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) {
-        let unknown = |(shard, number): &&(u16, u64)| self.heard(*shard) < *number;
+        let unknown = |(shard, epoch): &&(u16, u64)| self.highest_epoch(*shard) < *epoch;
         let unknown: Shards = shards.iter().filter(unknown).copied().collect();
-        self.hear(&unknown, steps);
-        self.overtaken.extend(unknown);
+        self.record_epochs(&unknown, steps);
+        self.foreign_epochs.extend(unknown);
     }
 
     /// Returns the shards for which the store knows a higher epoch than the members do, with those
     /// epochs. Another cluster owns these shards.
     #[must_use]
     pub fn overtaken(&self) -> &BTreeMap<u16, u64> {
-        &self.overtaken
+        &self.foreign_epochs
     }
 
-    fn hear(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) {
-        let of = self.offer.map_or(0, |offer| offer.of);
-        let mut ended = Vec::new();
-        for (shard, number) in shards.iter().filter(|(shard, _)| *shard < of) {
-            let heard = self.heard.entry(*shard).or_default();
-            *heard = (*heard).max(*number);
-            self.overtaken.retain(|it, last| it != shard || *last > *number);
-            if self.stays.get(shard).is_some_and(|own| own < number) {
-                self.stays.remove(shard);
-                ended.push(*shard);
+    fn record_epochs(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) {
+        let shard_count = self.offer.map_or(0, |offer| offer.of);
+        let mut closed = Vec::new();
+        for (shard, epoch) in shards.iter().filter(|(shard, _)| *shard < shard_count) {
+            let highest = self.highest_epochs.entry(*shard).or_default();
+            *highest = (*highest).max(*epoch);
+            self.foreign_epochs.retain(|other, foreign| other != shard || *foreign > *epoch);
+            if self.epochs.get(shard).is_some_and(|current| current < epoch) {
+                self.epochs.remove(shard);
+                closed.push(*shard);
             }
         }
-        self.drop_hand_offs(&ended);
-        end(ended, steps);
+        self.cancel_handoffs(&closed);
+        push_close(closed, steps);
     }
 
     fn take(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) -> EntityAnswer {
         let (mut refused, mut opened) = (Vec::new(), Vec::new());
-        for (shard, number) in shards {
-            let next = self.hand_offs.iter().find_map(|it| it.shards.get(shard));
-            let may_open = match next {
+        for (shard, epoch) in shards {
+            let next_epoch = self.handoffs.iter().find_map(|handoff| handoff.shards.get(shard));
+            let may_open = match next_epoch {
                 // The shard's states are still here, so this host takes the shard back even while
                 // leaving.
-                Some(next) => next < number && *number > self.floor,
-                None => self.may_open(*shard, *number),
+                Some(next_epoch) => next_epoch < epoch && *epoch > self.epoch_floor,
+                None => self.may_open(*shard, *epoch),
             };
-            if self.heard(*shard) >= *number || next.is_none() && self.stays.contains_key(shard) {
+            if self.highest_epoch(*shard) >= *epoch
+                || next_epoch.is_none() && self.epochs.contains_key(shard)
+            {
                 // The command is a duplicate, or this host has already reopened the shard.
             } else if may_open {
-                opened.push((*shard, *number));
+                opened.push((*shard, *epoch));
             } else {
                 refused.push(*shard);
-                self.floor = self.floor.max(*number);
+                self.epoch_floor = self.epoch_floor.max(*epoch);
             }
         }
         self.open(opened, steps);
         self.answer(refused)
     }
 
-    fn may_open(&self, shard: u16, number: u64) -> bool {
+    fn may_open(&self, shard: u16, epoch: u64) -> bool {
         let is_offered = self.offer.is_some_and(|offer| shard < offer.of);
-        is_offered && !self.is_leaving && !self.gives_way() && number > self.floor
+        is_offered && !self.is_leaving && !self.gives_way() && epoch > self.epoch_floor
     }
 
     /// Opens shards, and cancels their handoffs if any are in progress.
@@ -336,26 +338,26 @@ impl Host {
         if shards.is_empty() {
             return;
         }
-        self.drop_hand_offs(&shards.iter().map(|(shard, _)| *shard).collect::<Vec<_>>());
-        self.stays.extend(shards.iter().copied());
-        self.heard.extend(shards.iter().copied());
-        self.overtaken.retain(|shard, _| !self.stays.contains_key(shard));
+        self.cancel_handoffs(&shards.iter().map(|(shard, _)| *shard).collect::<Vec<_>>());
+        self.epochs.extend(shards.iter().copied());
+        self.highest_epochs.extend(shards.iter().copied());
+        self.foreign_epochs.retain(|shard, _| !self.epochs.contains_key(shard));
         steps.push(HostStep::Open(shards));
     }
 
-    fn heard(&self, shard: u16) -> u64 {
-        self.heard.get(&shard).copied().unwrap_or_default()
+    fn highest_epoch(&self, shard: u16) -> u64 {
+        self.highest_epochs.get(&shard).copied().unwrap_or_default()
     }
 
-    fn holdings(&mut self, now: Instant) -> Holdings {
-        self.staying.retain(|_, until| *until > now);
-        let giving = self.hand_offs.iter().flat_map(|it| {
-            it.shards.iter().map(|(shard, number)| (*shard, *number, it.to.clone()))
+    fn shard_report(&mut self, now: Instant) -> Holdings {
+        self.pinned_until.retain(|_, until| *until > now);
+        let giving = self.handoffs.iter().flat_map(|handoff| {
+            handoff.shards.iter().map(|(shard, epoch)| (*shard, *epoch, handoff.to.clone()))
         });
         Holdings {
             shards: self.open_shards().collect(),
             active: Vec::new(),
-            staying: self.staying.keys().copied().collect(),
+            staying: self.pinned_until.keys().copied().collect(),
             giving: giving.collect(),
             leaving: self.is_leaving || self.gives_way(),
             of: self.offer.map_or(0, |offer| offer.of),
@@ -368,12 +370,13 @@ impl Host {
     }
 
     fn refuse(&self, shards: Vec<u16>) -> EntityAnswer {
-        let highest = self.heard.values().copied().max().unwrap_or_default().max(self.floor);
+        let highest =
+            self.highest_epochs.values().copied().max().unwrap_or_default().max(self.epoch_floor);
         EntityAnswer::Refused { highest, shards }
     }
 }
 
-fn end(shards: Vec<u16>, steps: &mut Vec<HostStep>) {
+fn push_close(shards: Vec<u16>, steps: &mut Vec<HostStep>) {
     if !shards.is_empty() {
         steps.push(HostStep::End(shards));
     }

@@ -136,7 +136,7 @@ pub struct Cargo {
     pub states: Vec<(String, String, Bytes)>,
 }
 
-macro_rules! named {
+macro_rules! remote_messages {
     ($($message:ty = $name:literal),+ $(,)?) => {$(
         impl RemoteMessage for $message {
             const MANIFEST: &'static str = $name;
@@ -145,7 +145,7 @@ macro_rules! named {
     )+};
 }
 
-named! {
+remote_messages! {
     EntityPdu = "tellwire.v1.Entity",
     EntityAnswer = "tellwire.v1.EntityAnswer",
 }

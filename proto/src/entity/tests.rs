@@ -8,24 +8,24 @@ mod simulation;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use self::simulation::World;
+use self::simulation::Simulation;
 
 #[test]
 fn no_shard_is_open_twice_and_in_the_end_all_are_where_they_belong() {
-    let (seeds, time) = seeds();
-    let (begun, first) = (Instant::now(), seeds.start);
+    let (seeds, time_limit) = seeds();
+    let (started_at, first) = (Instant::now(), seeds.start);
     for seed in seeds {
-        if time.is_some_and(|time| begun.elapsed() > time) {
+        if time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit) {
             eprintln!("{} seeds", seed - first);
             return;
         }
-        let mut world = World::new(seed);
-        world.live_through(Duration::from_secs(60));
-        world.calm_down();
+        let mut simulation = Simulation::new(seed);
+        simulation.run_with_faults(Duration::from_secs(60));
+        simulation.stop_faults();
         // A shard whose entities did not finish is excluded from rebalancing for a minute. A shard
         // taken by another cluster is subject to a backoff that grows with each occurrence.
-        world.run_for(Duration::from_secs(if world.store.is_some() { 200 } else { 100 }));
-        world.check_rest();
+        simulation.run_for(Duration::from_secs(if simulation.store.is_some() { 200 } else { 100 }));
+        simulation.assert_steady_state();
     }
 }
 

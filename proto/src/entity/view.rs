@@ -50,18 +50,18 @@ pub enum Duty {
 
 impl View {
     /// Returns whether a removed member may not have noticed its removal yet.
-    pub(super) fn is_early(&self, now: Instant, margin: Duration) -> bool {
+    pub(super) fn is_within_removal_margin(&self, now: Instant, margin: Duration) -> bool {
         self.removed_at.is_some_and(|at| now < at + margin)
     }
 
     /// Returns the members that host the kind, with their duties.
     pub(super) fn hosts(&self) -> impl Iterator<Item = (&UniqueAddress, Duty)> {
-        let duties = self.members.iter().map(|(member, standing)| (member, standing.duty));
+        let duties = self.members.iter().map(|(member, info)| (member, info.duty));
         duties.filter(|(_, duty)| *duty != Duty::None)
     }
 
     /// Returns the reachable members.
     pub(super) fn reachable(&self) -> impl Iterator<Item = UniqueAddress> {
-        self.members.iter().filter(|(_, it)| it.is_reachable).map(|(member, _)| member.clone())
+        self.members.iter().filter(|(_, info)| info.is_reachable).map(|(member, _)| member.clone())
     }
 }

@@ -19,8 +19,8 @@ pub struct OneLine<T>(pub T);
 
 impl<T: fmt::Display> fmt::Display for OneLine<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let room = if f.alternate() { usize::MAX } else { LONGEST };
-        write_line(f, &self.0, room)
+        let limit = if f.alternate() { usize::MAX } else { MAX_LINE_BYTES };
+        write_line(f, &self.0, limit)
     }
 }
 
@@ -34,40 +34,40 @@ impl<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result> fmt::Display for Words<F> {
     }
 }
 
-/// Escapes `text` to a single line, and truncates the line to `most` bytes. A truncated line is
+/// Escapes `text` to a single line, and truncates the line to `max_bytes` bytes. A truncated line is
 /// followed by an ellipsis.
-pub fn brief(text: impl fmt::Display, most: usize) -> String {
+pub fn brief(text: impl fmt::Display, max_bytes: usize) -> String {
     let mut line = String::new();
-    if write_line(&mut line, text, most).is_err() {
+    if write_line(&mut line, text, max_bytes).is_err() {
         line.push('…');
     }
     line
 }
 
-fn write_line(to: &mut dyn Write, text: impl fmt::Display, room: usize) -> fmt::Result {
-    match write!(Line { to, room }, "{text}") {
+fn write_line(out: &mut dyn Write, text: impl fmt::Display, limit: usize) -> fmt::Result {
+    match write!(EscapingWriter { out, remaining: limit }, "{text}") {
         Ok(()) => Ok(()),
         // The size limit was reached, or the text's own `Display` implementation failed.
-        Err(fmt::Error) => to.write_char('…'),
+        Err(fmt::Error) => out.write_char('…'),
     }
 }
 
-/// A writer that escapes its input. The writer fails after `room` bytes, so that formatting stops
+/// A writer that escapes its input. The writer fails after `remaining` bytes, so that formatting stops
 /// early.
-struct Line<'a> {
-    to: &'a mut dyn Write,
-    room: usize,
+struct EscapingWriter<'a> {
+    out: &'a mut dyn Write,
+    remaining: usize,
 }
 
-impl Write for Line<'_> {
+impl Write for EscapingWriter<'_> {
     fn write_str(&mut self, piece: &str) -> fmt::Result {
         for character in piece.chars() {
-            let escaped = (!is_plain(character)).then(|| character.escape_default());
+            let escaped = (!is_printable(character)).then(|| character.escape_default());
             let length = escaped.as_ref().map_or(character.len_utf8(), ExactSizeIterator::len);
-            self.room = self.room.checked_sub(length).ok_or(fmt::Error)?;
+            self.remaining = self.remaining.checked_sub(length).ok_or(fmt::Error)?;
             match escaped {
-                Some(escaped) => write!(self.to, "{escaped}")?,
-                None => self.to.write_char(character)?,
+                Some(escaped) => write!(self.out, "{escaped}")?,
+                None => self.out.write_char(character)?,
             }
         }
         Ok(())
@@ -76,7 +76,7 @@ impl Write for Line<'_> {
 
 /// Returns whether a character is safe to print unescaped, because it does not affect the display
 /// of other text.
-fn is_plain(character: char) -> bool {
+fn is_printable(character: char) -> bool {
     let is_hidden = matches!(
         character,
         '\u{61c}'
@@ -92,11 +92,11 @@ fn is_plain(character: char) -> bool {
 }
 
 /// The maximum number of bytes of text to display.
-const LONGEST: usize = 1024;
+const MAX_LINE_BYTES: usize = 1024;
 
 #[cfg(test)]
 mod tests {
-    use super::{LONGEST, OneLine, brief};
+    use super::{MAX_LINE_BYTES, OneLine, brief};
 
     #[test]
     fn nothing_in_a_text_begins_a_line_or_steers_a_terminal() {
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_long_text_is_cut_at_a_whole_character() {
         let shown = OneLine("ü".repeat(10_000)).to_string();
-        assert_eq!(shown, "ü".repeat(LONGEST / 2) + "…");
+        assert_eq!(shown, "ü".repeat(MAX_LINE_BYTES / 2) + "…");
         assert_eq!(format!("{:#}", OneLine("ü".repeat(10_000))).len(), 20_000);
         assert_eq!(brief("ab\n", 3), "ab…");
         assert_eq!(brief("ab\n", 4), "ab\\n");

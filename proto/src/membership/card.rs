@@ -50,7 +50,7 @@ impl Card {
     pub fn yields_to(&self, other: &Self) -> bool {
         match (self.stance, other.stance) {
             (Stance::Ready, Stance::Fixed) => true,
-            (Stance::Ready, Stance::Ready) => self.is_lesser_than(other),
+            (Stance::Ready, Stance::Ready) => self.ranks_below(other),
             _ => false,
         }
     }
@@ -59,12 +59,12 @@ impl Card {
     pub(super) fn with_contact(mut self, contact: &Address) -> Self {
         self.contacts.retain(|known| known != contact);
         self.contacts.insert(0, contact.clone());
-        self.contacts.truncate(MOST_CONTACTS);
+        self.contacts.truncate(MAX_CONTACTS);
         self
     }
 
     /// Returns whether this cluster would dissolve if both clusters were ready to merge.
-    pub(super) fn is_lesser_than(&self, other: &Self) -> bool {
+    pub(super) fn ranks_below(&self, other: &Self) -> bool {
         self.rank() < other.rank()
     }
 
@@ -79,14 +79,14 @@ impl Card {
 
 /// The maximum number of contacts in a card, equal to the default number of members that each
 /// member monitors.
-pub(super) const MOST_CONTACTS: usize = 9;
+pub(super) const MAX_CONTACTS: usize = 9;
 
 #[cfg(test)]
 mod tests {
     use super::{Card, ClusterId, Stance};
     use crate::membership::tests::unique;
 
-    fn card(cluster: u64, size: u32, stance: Stance) -> Card {
+    fn summary(cluster: u64, size: u32, stance: Stance) -> Card {
         let (cluster, speaker) = (ClusterId::new(cluster), unique(1));
         Card { cluster, speaker, size, contacts: Vec::new(), stance }
     }
@@ -106,7 +106,7 @@ mod tests {
             ((9, 1, Apart), (5, 9, Ready), false),
         ];
         for (one, other, expected) in table {
-            let [one, other] = [one, other].map(|(id, size, stance)| card(id, size, stance));
+            let [one, other] = [one, other].map(|(id, size, stance)| summary(id, size, stance));
             assert_eq!(one.yields_to(&other), expected, "{one:?} {other:?}");
             assert!(!(one.yields_to(&other) && other.yields_to(&one)));
         }

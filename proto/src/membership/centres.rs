@@ -25,21 +25,25 @@ use super::reachability::ReachabilityStatus;
 use crate::address::UniqueAddress;
 
 /// Returns the members of a data centre that communicate with and monitor the other data centres:
-/// the `SPEAKERS` oldest members.
-pub(super) fn speakers<'a>(
+/// the `MONITORS_PER_CENTRE` oldest members.
+pub(super) fn monitors<'a>(
     gossip: &'a Gossip,
     centre: &Label,
 ) -> impl Iterator<Item = &'a Member> + use<'a> {
     oldest(gossip, centre, None).into_iter()
 }
 
-/// Returns the `SPEAKERS` oldest members of a data centre, skipping members with the status `but`.
-fn oldest<'a>(gossip: &'a Gossip, centre: &Label, but: Option<MemberStatus>) -> Vec<&'a Member> {
+/// Returns the `MONITORS_PER_CENTRE` oldest members of a data centre, skipping members with the status `excluded`.
+fn oldest<'a>(
+    gossip: &'a Gossip,
+    centre: &Label,
+    excluded: Option<MemberStatus>,
+) -> Vec<&'a Member> {
     let mut oldest: Vec<&Member> = Vec::new();
     for member in gossip.members() {
-        if member.profile().data_centre() == centre && Some(member.status()) != but {
-            oldest.insert(oldest.partition_point(|it| it.age_order(member).is_lt()), member);
-            oldest.truncate(SPEAKERS);
+        if member.profile().data_centre() == centre && Some(member.status()) != excluded {
+            oldest.insert(oldest.partition_point(|other| other.age_order(member).is_lt()), member);
+            oldest.truncate(MONITORS_PER_CENTRE);
         }
     }
     oldest
@@ -49,7 +53,7 @@ fn oldest<'a>(gossip: &'a Gossip, centre: &Label, but: Option<MemberStatus>) -> 
 /// report it.
 pub type LostCentres = BTreeMap<Label, BTreeSet<UniqueAddress>>;
 
-/// Returns the data centres that are unreachable from the local data centre. `before` is the
+/// Returns the data centres that are unreachable from the local data centre. `previous` is the
 /// previous result.
 ///
 /// An observer reports a data centre if it finds a member there unreachable and no member there
@@ -58,27 +62,30 @@ pub type LostCentres = BTreeMap<Label, BTreeSet<UniqueAddress>>;
 /// count. The threshold excludes members that are not yet `Up`, and nodes of the first release,
 /// which do not monitor other data centres.
 ///
-/// A data centre in `before` stays unreachable until one of its observers withdraws the report. New
+/// A data centre in `previous` stays unreachable until one of its observers withdraws the report. New
 /// members have had no time to detect the failure, so their silence is no evidence of recovery.
 #[must_use]
-pub fn unreachable(view: &Perspective<'_>, before: &LostCentres) -> LostCentres {
+pub fn unreachable(view: &Perspective<'_>, previous: &LostCentres) -> LostCentres {
     let mut lost = LostCentres::new();
     if view.gossip.members().all(|member| member.profile().data_centre() == view.data_centre) {
         return lost;
     }
-    let (watchers, watched) = (watchers(view), watched(view.gossip, view.data_centre));
-    for watcher in watchers.iter().map(|member| member.node()) {
-        for centre in out_of_reach(view, watcher, &watched) {
-            lost.entry(centre.clone()).or_default().insert(watcher.clone());
+    let (monitors, monitored) =
+        (active_monitors(view), monitored_members(view.gossip, view.data_centre));
+    for monitor in monitors.iter().map(|member| member.node()) {
+        for centre in centres_unreachable_from(view, monitor, &monitored) {
+            lost.entry(centre.clone()).or_default().insert(monitor.clone());
         }
     }
-    let awaits = |member: &&&Member| member.status().takes_part() && member.profile().is_marked();
-    let awaited = watchers.iter().filter(awaits).count();
+    let is_expected =
+        |member: &&&Member| member.status().takes_part() && member.profile().supports_v2();
+    let expected = monitors.iter().filter(is_expected).count();
     lost.retain(|centre, observers| {
-        let is_watcher = |it: &UniqueAddress| watchers.iter().any(|member| member.node() == it);
-        let takes_back = |it: &UniqueAddress| !observers.contains(it) && is_watcher(it);
-        let stands = before.get(centre).is_some_and(|earlier| !earlier.iter().any(takes_back));
-        stands || observers.len() * 2 >= awaited
+        let is_monitor = |node: &UniqueAddress| monitors.iter().any(|member| member.node() == node);
+        let has_withdrawn = |node: &UniqueAddress| !observers.contains(node) && is_monitor(node);
+        let persists =
+            previous.get(centre).is_some_and(|earlier| !earlier.iter().any(has_withdrawn));
+        persists || observers.len() * 2 >= expected
     });
     lost
 }
@@ -86,42 +93,45 @@ pub fn unreachable(view: &Perspective<'_>, before: &LostCentres) -> LostCentres 
 /// Returns whether this node has taken over the monitoring of an unreachable data centre, because
 /// none of the original `observers` counts any more.
 pub(super) fn is_inherited(view: &Perspective<'_>, observers: &BTreeSet<UniqueAddress>) -> bool {
-    for watcher in watchers(view) {
-        if observers.contains(watcher.node()) {
+    for monitor in active_monitors(view) {
+        if observers.contains(monitor.node()) {
             return false;
         }
     }
-    speakers(view.gossip, view.data_centre).any(|member| member.node() == view.own)
+    monitors(view.gossip, view.data_centre).any(|member| member.node() == view.own)
 }
 
 /// Returns the members of the local data centre whose reports about other data centres count.
-fn watchers<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
-    let accused = view.unreachable();
-    let is_heard = |node: &UniqueAddress| node == view.own || !accused.contains(node);
-    let mut watchers: Vec<_> = speakers(view.gossip, view.data_centre).collect();
-    watchers.retain(|member| is_heard(member.node()) && !member.status().is_ending());
-    watchers
+fn active_monitors<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
+    let unreachable = view.unreachable();
+    let is_reachable = |node: &UniqueAddress| node == view.own || !unreachable.contains(node);
+    let mut monitors: Vec<_> = monitors(view.gossip, view.data_centre).collect();
+    monitors.retain(|member| is_reachable(member.node()) && !member.status().is_ending());
+    monitors
 }
 
 /// Returns the members of other data centres that the data centre `from` monitors.
-pub(super) fn watched<'a>(gossip: &'a Gossip, from: &Label) -> BTreeSet<&'a UniqueAddress> {
-    let mut watched = BTreeSet::new();
-    for centre in others(gossip, from) {
+pub(super) fn monitored_members<'a>(
+    gossip: &'a Gossip,
+    from: &Label,
+) -> BTreeSet<&'a UniqueAddress> {
+    let mut monitored = BTreeSet::new();
+    for centre in other_centres(gossip, from) {
         // Also monitor the oldest members that are not `Down`. The data centre may have no leader
         // left to remove the `Down` members, and the remaining members must still be monitored.
-        for but in [None, Some(MemberStatus::Down)] {
-            watched.extend(oldest(gossip, centre, but).into_iter().map(Member::node));
+        for excluded in [None, Some(MemberStatus::Down)] {
+            monitored.extend(oldest(gossip, centre, excluded).into_iter().map(Member::node));
         }
     }
-    watched
+    monitored
 }
 
 /// Returns the other data centres that have members, sorted by name.
-pub(super) fn others<'a>(gossip: &'a Gossip, own: &Label) -> Vec<&'a Label> {
+pub(super) fn other_centres<'a>(gossip: &'a Gossip, local: &Label) -> Vec<&'a Label> {
     let mut others = Vec::new();
     for centre in gossip.members().map(|member| member.profile().data_centre()) {
-        if let (Err(place), true) = (others.binary_search(&centre), centre != own) {
-            others.insert(place, centre);
+        if let (Err(index), true) = (others.binary_search(&centre), centre != local) {
+            others.insert(index, centre);
         }
     }
     others
@@ -134,41 +144,41 @@ pub(super) fn others<'a>(gossip: &'a Gossip, own: &Label) -> Vec<&'a Label> {
 /// `Terminated` members have restarted or are quarantined, which says nothing about the network. If
 /// a member is no longer monitored because older members have become known, its report is
 /// withdrawn, but the member does not count as reachable.
-fn out_of_reach<'a>(
+fn centres_unreachable_from<'a>(
     view: &Perspective<'a>,
     observer: &UniqueAddress,
-    watched: &BTreeSet<&UniqueAddress>,
+    monitored: &BTreeSet<&UniqueAddress>,
 ) -> Vec<&'a Label> {
-    let (mut accused, mut heard) = (LiteMap::new_vec(), LiteMap::new_vec());
+    let (mut unreachable, mut reachable) = (LiteMap::new_vec(), LiteMap::new_vec());
     for (subject, status) in view.gossip.reachability().rows_of(observer) {
         let member = view.gossip.member(subject).filter(|member| !member.status().is_ending());
         let Some(centre) = member.map(|member| member.profile().data_centre()) else { continue };
         match status {
-            ReachabilityStatus::Reachable if watched.contains(subject) => {
-                heard.insert(centre, ());
+            ReachabilityStatus::Reachable if monitored.contains(subject) => {
+                reachable.insert(centre, ());
             }
             ReachabilityStatus::Unreachable => {
-                accused.insert(centre, ());
+                unreachable.insert(centre, ());
             }
             ReachabilityStatus::Reachable | ReachabilityStatus::Terminated => {}
         }
     }
-    accused.retain(|centre, ()| *centre != view.data_centre && !heard.contains_key(centre));
-    accused.keys().copied().collect()
+    unreachable.retain(|centre, ()| *centre != view.data_centre && !reachable.contains_key(centre));
+    unreachable.keys().copied().collect()
 }
 
 /// The number of members per data centre that monitor the other data centres. Each of these members
 /// sends the same number of heartbeats per round to each other data centre.
-const SPEAKERS: usize = 5;
+const MONITORS_PER_CENTRE: usize = 5;
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::{Gossip, LostCentres, Perspective, ReachabilityStatus, speakers, unreachable};
+    use super::{Gossip, LostCentres, Perspective, ReachabilityStatus, monitors, unreachable};
     use crate::membership::member::{Member, MemberStatus};
     use crate::membership::profile::Profile;
-    use crate::membership::tests::{bring, join, label, unique};
+    use crate::membership::tests::{advance_to, join, label, unique};
     use MemberStatus::{Down, Exiting, Joining, Leaving, Up};
     use ReachabilityStatus::{Reachable, Terminated, Unreachable};
 
@@ -177,13 +187,13 @@ mod tests {
     fn three_centres() -> Gossip {
         let mut state = Gossip::default();
         for (centre, nodes) in [("default", 1..=3), ("moon", 11..=12), ("mars", 21..=21)] {
-            let profile = Profile::default().with_data_centre(label(centre)).marked();
+            let profile = Profile::default().with_data_centre(label(centre)).with_capabilities();
             nodes.for_each(|n| join(&mut state, n, profile.clone(), Up));
         }
         state
     }
 
-    fn say(state: &mut Gossip, observer: u16, subjects: &[u16], status: ReachabilityStatus) {
+    fn report(state: &mut Gossip, observer: u16, subjects: &[u16], status: ReachabilityStatus) {
         for subject in subjects {
             state.observe(&unique(observer), &unique(*subject), status).unwrap();
         }
@@ -194,10 +204,12 @@ mod tests {
     fn lost(state: &Gossip) -> Vec<(String, Vec<u16>)> {
         let port = |node: &crate::address::UniqueAddress| node.address().port();
         let lost = lost_after(state, &LostCentres::new());
-        lost.iter().map(|(name, by)| (name.to_string(), by.iter().map(port).collect())).collect()
+        lost.iter()
+            .map(|(name, observers)| (name.to_string(), observers.iter().map(port).collect()))
+            .collect()
     }
 
-    fn lost_after(state: &Gossip, before: &LostCentres) -> LostCentres {
+    fn lost_after(state: &Gossip, previous: &LostCentres) -> LostCentres {
         let profile = Profile::default();
         let view = Perspective {
             gossip: state,
@@ -205,17 +217,17 @@ mod tests {
             data_centre: profile.data_centre(),
             exiting_confirmed: &BTreeSet::new(),
         };
-        unreachable(&view, before)
+        unreachable(&view, previous)
     }
 
     #[test]
     fn a_data_centre_is_lost_when_half_of_the_watchers_hear_nobody_there() {
         let mut state = three_centres();
-        say(&mut state, 1, &[11, 12], Unreachable);
+        report(&mut state, 1, &[11, 12], Unreachable);
         assert_eq!(lost(&state), [], "one of three may have trouble with its own link");
-        say(&mut state, 2, &[11, 12], Unreachable);
+        report(&mut state, 2, &[11, 12], Unreachable);
         assert_eq!(lost(&state), [("moon".to_owned(), vec![1, 2])]);
-        say(&mut state, 2, &[12], Reachable);
+        report(&mut state, 2, &[12], Reachable);
         assert_eq!(lost(&state), [], "one that answers is enough");
     }
 
@@ -225,8 +237,8 @@ mod tests {
         let moon = Profile::default().with_data_centre(label("moon"));
         (13..=16).for_each(|n| join(&mut state, n, moon.clone(), Up));
         for observer in [1, 2] {
-            say(&mut state, observer, &[11, 12, 13, 14, 15], Unreachable);
-            say(&mut state, observer, &[16], Reachable);
+            report(&mut state, observer, &[11, 12, 13, 14, 15], Unreachable);
+            report(&mut state, observer, &[16], Reachable);
         }
         assert_eq!(lost(&state), [("moon".to_owned(), vec![1, 2])]);
     }
@@ -234,7 +246,7 @@ mod tests {
     #[test]
     fn members_that_nobody_has_heard_yet_change_nothing() {
         let mut state = three_centres();
-        [1, 2, 3].iter().for_each(|n| say(&mut state, *n, &[11, 12], Unreachable));
+        [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
         let profile = Profile::default().with_data_centre(label("moon"));
         join(&mut state, 13, profile, Joining);
         assert_eq!(lost(&state).len(), 1);
@@ -244,24 +256,24 @@ mod tests {
     fn only_watchers_that_are_well_count() {
         for status in [Exiting, Down] {
             let mut state = three_centres();
-            say(&mut state, 1, &[21], Unreachable);
-            bring(&mut state, 2, status);
+            report(&mut state, 1, &[21], Unreachable);
+            advance_to(&mut state, 2, status);
             assert_eq!(lost(&state), [("mars".to_owned(), vec![1])], "{status}");
         }
         let mut state = three_centres();
-        say(&mut state, 2, &[21, 1], Unreachable);
-        say(&mut state, 3, &[21], Unreachable);
-        say(&mut state, 1, &[2, 3], Unreachable);
+        report(&mut state, 2, &[21, 1], Unreachable);
+        report(&mut state, 3, &[21], Unreachable);
+        report(&mut state, 1, &[2, 3], Unreachable);
         assert_eq!(lost(&state), [], "those that are cut off themselves");
-        say(&mut state, 1, &[21], Unreachable);
+        report(&mut state, 1, &[21], Unreachable);
         assert_eq!(lost(&state), [("mars".to_owned(), vec![1])], "this node hears itself");
     }
 
     #[test]
     fn what_other_data_centres_say_of_each_other_does_not_count() {
         let mut state = three_centres();
-        say(&mut state, 11, &[21], Unreachable);
-        say(&mut state, 12, &[21, 1, 2, 3], Unreachable);
+        report(&mut state, 11, &[21], Unreachable);
+        report(&mut state, 12, &[21, 1, 2, 3], Unreachable);
         assert_eq!(lost(&state), []);
     }
 
@@ -269,12 +281,12 @@ mod tests {
     fn members_that_go_or_were_restarted_raise_no_alarm() {
         for (status, is_lost) in [(Leaving, true), (Exiting, false), (Down, false)] {
             let mut state = three_centres();
-            [1, 2, 3].iter().for_each(|n| say(&mut state, *n, &[21], Unreachable));
-            bring(&mut state, 21, status);
+            [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
+            advance_to(&mut state, 21, status);
             assert_eq!(!lost(&state).is_empty(), is_lost, "{status}");
         }
         let mut state = three_centres();
-        [1, 2, 3].iter().for_each(|n| say(&mut state, *n, &[21], Terminated));
+        [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[21], Terminated));
         assert_eq!(lost(&state), []);
     }
 
@@ -282,38 +294,38 @@ mod tests {
     fn nobody_waits_for_nodes_of_the_first_version() {
         let mut state = three_centres();
         (4..=5).for_each(|n| join(&mut state, n, Profile::default(), Up));
-        [1, 2].iter().for_each(|n| say(&mut state, *n, &[21], Unreachable));
+        [1, 2].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
         assert_eq!(lost(&state), [("mars".to_owned(), vec![1, 2])]);
     }
 
     #[test]
     fn nobody_waits_for_members_that_have_just_joined() {
         let mut state = three_centres();
-        let profile = Profile::default().marked();
+        let profile = Profile::default().with_capabilities();
         (4..=5).for_each(|n| join(&mut state, n, profile.clone(), Joining));
-        [1, 2].iter().for_each(|n| say(&mut state, *n, &[21], Unreachable));
+        [1, 2].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
         assert_eq!(lost(&state), [("mars".to_owned(), vec![1, 2])]);
     }
 
     #[test]
     fn new_members_do_not_take_back_what_older_ones_have_found() {
         let mut state = three_centres();
-        [1, 2].iter().for_each(|n| say(&mut state, *n, &[11, 12], Unreachable));
-        let before = lost_after(&state, &LostCentres::new());
-        let profile = Profile::default().marked();
+        [1, 2].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
+        let previous = lost_after(&state, &LostCentres::new());
+        let profile = Profile::default().with_capabilities();
         (4..=5).for_each(|n| join(&mut state, n, profile.clone(), Up));
         assert_eq!(lost(&state), [], "two of five");
-        assert_eq!(lost_after(&state, &before), before);
-        say(&mut state, 2, &[11], Reachable);
-        assert_eq!(lost_after(&state, &before), LostCentres::new());
+        assert_eq!(lost_after(&state, &previous), previous);
+        report(&mut state, 2, &[11], Reachable);
+        assert_eq!(lost_after(&state, &previous), LostCentres::new());
     }
 
     #[test]
     fn the_oldest_five_speak() {
         let mut state = Gossip::default();
         (1..=7).rev().for_each(|n| join(&mut state, n, Profile::default(), Up));
-        let speakers = speakers(&state, Profile::default().data_centre());
-        let ports: Vec<_> = speakers.map(Member::node).map(|node| node.address().port()).collect();
+        let monitors = monitors(&state, Profile::default().data_centre());
+        let ports: Vec<_> = monitors.map(Member::node).map(|node| node.address().port()).collect();
         assert_eq!(ports, [7, 6, 5, 4, 3]);
     }
 }

@@ -82,30 +82,30 @@ impl<'a> Perspective<'a> {
     #[must_use]
     pub fn unreachable(&self) -> BTreeSet<&'a UniqueAddress> {
         let counts = |observer: &UniqueAddress| {
-            self.neighbour(observer).is_some() && self.gossip.has_say(observer)
+            self.local_member(observer).is_some() && self.gossip.has_say(observer)
         };
         self.gossip.reachability().unreachable_according_to(counts)
     }
 
-    fn neighbour(&self, node: &UniqueAddress) -> Option<&'a Member> {
+    fn local_member(&self, node: &UniqueAddress) -> Option<&'a Member> {
         let member = self.gossip.member(node);
         member.filter(|member| member.profile().data_centre() == self.data_centre)
     }
 
     fn not_seen(&self) -> Vec<&'a UniqueAddress> {
-        let (mut is_led, mut has_come_up) = (false, false);
+        let (mut has_active_member, mut has_promoted_member) = (false, false);
         for member in self.gossip.members() {
-            is_led |=
+            has_active_member |=
                 member.status().takes_part() && member.profile().data_centre() == self.data_centre;
-            has_come_up |= member.up_number().is_some();
-            if is_led && has_come_up {
+            has_promoted_member |= member.up_number().is_some();
+            if has_active_member && has_promoted_member {
                 break;
             }
         }
         // A member that starts leaving before any member is `Up` must not establish convergence
         // alone.
-        let is_first = !is_led || !has_come_up;
-        let matters = |member: &&Member| {
+        let is_first = !has_active_member || !has_promoted_member;
+        let must_see = |member: &&Member| {
             let status = member.status();
             if is_first {
                 status.takes_part() || status.is_entering()
@@ -113,13 +113,14 @@ impl<'a> Perspective<'a> {
                 status.takes_part() && member.profile().data_centre() == self.data_centre
             }
         };
-        let nodes = self.gossip.members().filter(matters).map(Member::node);
+        let nodes = self.gossip.members().filter(must_see).map(Member::node);
         nodes.filter(|node| !self.gossip.has_seen(node)).collect()
     }
 
     fn blocking_unreachable(&self) -> Vec<&'a UniqueAddress> {
         let blocks = |node: &&UniqueAddress| {
-            let is_ending = self.neighbour(node).is_none_or(|member| member.status().is_ending());
+            let is_ending =
+                self.local_member(node).is_none_or(|member| member.status().is_ending());
             !is_ending && *node != self.own
         };
         self.unreachable().into_iter().filter(blocks).collect()
@@ -133,16 +134,20 @@ mod tests {
     use crate::membership::member::MemberStatus;
     use crate::membership::profile::Profile;
     use crate::membership::reachability::ReachabilityStatus;
-    use crate::membership::tests::{bring, gossip, gossip_of, label, unique};
+    use crate::membership::tests::{advance_to, gossip, gossip_of, label, unique};
     use MemberStatus::{Down, Exiting, Joining, Leaving, Up, WeaklyUp};
 
     /// Evaluates convergence as node 1 in the data centre `default`.
     fn is_converged(state: &Gossip, confirmed: &[u16]) -> bool {
-        let obstacles = |found: Obstacles<'_>| found.is_empty();
-        look(state, confirmed, obstacles)
+        let is_clear = |blockers: Obstacles<'_>| blockers.is_empty();
+        with_obstacles(state, confirmed, is_clear)
     }
 
-    fn look<T>(state: &Gossip, confirmed: &[u16], then: impl FnOnce(Obstacles<'_>) -> T) -> T {
+    fn with_obstacles<T>(
+        state: &Gossip,
+        confirmed: &[u16],
+        inspect: impl FnOnce(Obstacles<'_>) -> T,
+    ) -> T {
         let confirmed: BTreeSet<UniqueAddress> = confirmed.iter().map(|n| unique(*n)).collect();
         let (own, profile) = (unique(1), Profile::default());
         let view = Perspective {
@@ -152,14 +157,14 @@ mod tests {
             exiting_confirmed: &confirmed,
         };
         assert_eq!(view.is_converged(), view.obstacles().is_empty());
-        then(view.obstacles())
+        inspect(view.obstacles())
     }
 
-    fn see(state: &mut Gossip, by: &[u16]) {
-        by.iter().for_each(|n| state.mark_seen(&unique(*n), OwnMark::Give));
+    fn mark_seen(state: &mut Gossip, members: &[u16]) {
+        members.iter().for_each(|n| state.mark_seen(&unique(*n), OwnMark::Give));
     }
 
-    fn lose(state: &mut Gossip, observer: u16, subject: u16) {
+    fn report_unreachable(state: &mut Gossip, observer: u16, subject: u16) {
         let status = ReachabilityStatus::Unreachable;
         assert_eq!(state.observe(&unique(observer), &unique(subject), status), Ok(true));
     }
@@ -180,9 +185,9 @@ mod tests {
             (Down, false),
         ] {
             let mut state = gossip_of(&[(1, Up), (2, status)]);
-            see(&mut state, &[1]);
+            mark_seen(&mut state, &[1]);
             assert_eq!(is_converged(&state, &[]), !must_see, "without the mark of a {status}");
-            see(&mut state, &[2]);
+            mark_seen(&mut state, &[2]);
             assert!(is_converged(&state, &[]), "with the mark of a {status}");
         }
     }
@@ -190,10 +195,10 @@ mod tests {
     #[test]
     fn who_goes_and_is_out_of_reach_has_no_say_any_more() {
         let mut state = gossip_of(&[(1, Up), (2, Up), (3, Exiting)]);
-        lose(&mut state, 3, 2);
-        see(&mut state, &[1, 2]);
+        report_unreachable(&mut state, 3, 2);
+        mark_seen(&mut state, &[1, 2]);
         assert!(!is_converged(&state, &[]), "it may still take that back");
-        lose(&mut state, 1, 3);
+        report_unreachable(&mut state, 1, 3);
         assert!(is_converged(&state, &[]));
     }
 
@@ -201,10 +206,10 @@ mod tests {
     fn who_has_confirmed_its_exit_counts_until_it_is_seen_as_exiting() {
         for status in [Up, Leaving] {
             let mut state = gossip_of(&[(1, Up), (2, status)]);
-            see(&mut state, &[1]);
-            lose(&mut state, 1, 2);
+            mark_seen(&mut state, &[1]);
+            report_unreachable(&mut state, 1, 2);
             assert!(!is_converged(&state, &[2]), "as {status}");
-            bring(&mut state, 2, Exiting);
+            advance_to(&mut state, 2, Exiting);
             assert!(is_converged(&state, &[2]));
         }
     }
@@ -220,8 +225,8 @@ mod tests {
             (Down, false),
         ] {
             let mut state = gossip_of(&[(1, Up), (2, status)]);
-            see(&mut state, &[1, 2]);
-            lose(&mut state, 1, 2);
+            mark_seen(&mut state, &[1, 2]);
+            report_unreachable(&mut state, 1, 2);
             assert_eq!(is_converged(&state, &[]), !blocks, "with an unreachable {status}");
         }
     }
@@ -229,43 +234,43 @@ mod tests {
     #[test]
     fn what_others_say_about_this_node_does_not_block_it() {
         let mut state = gossip(&[1, 2]);
-        see(&mut state, &[1, 2]);
-        lose(&mut state, 2, 1);
+        mark_seen(&mut state, &[1, 2]);
+        report_unreachable(&mut state, 2, 1);
         assert!(is_converged(&state, &[]));
     }
 
     #[test]
     fn the_word_of_a_downed_observer_does_not_count() {
         let mut state = gossip(&[1, 2, 3]);
-        see(&mut state, &[1, 2, 3]);
-        lose(&mut state, 3, 2);
+        mark_seen(&mut state, &[1, 2, 3]);
+        report_unreachable(&mut state, 3, 2);
         assert!(!is_converged(&state, &[]));
-        bring(&mut state, 3, Down);
+        advance_to(&mut state, 3, Down);
         assert!(is_converged(&state, &[]));
     }
 
     #[test]
     fn obstacles_are_named() {
         let mut state = gossip(&[1, 2, 3]);
-        see(&mut state, &[1]);
-        lose(&mut state, 1, 3);
-        look(&state, &[], |found| {
-            assert_eq!(found.not_seen, [&unique(2), &unique(3)]);
-            assert_eq!(found.unreachable, [&unique(3)]);
+        mark_seen(&mut state, &[1]);
+        report_unreachable(&mut state, 1, 3);
+        with_obstacles(&state, &[], |blockers| {
+            assert_eq!(blockers.not_seen, [&unique(2), &unique(3)]);
+            assert_eq!(blockers.unreachable, [&unique(3)]);
         });
     }
 
     #[test]
     fn other_data_centres_do_not_matter() {
         let mut state = gossip(&[1]);
-        join_elsewhere(&mut state, 2, Up);
-        see(&mut state, &[1]);
-        lose(&mut state, 1, 2);
+        join_other_centre(&mut state, 2, Up);
+        mark_seen(&mut state, &[1]);
+        report_unreachable(&mut state, 1, 2);
         assert!(is_converged(&state, &[]));
         let mut state = gossip(&[1, 3]);
-        join_elsewhere(&mut state, 2, Up);
-        see(&mut state, &[1, 3]);
-        lose(&mut state, 2, 3);
+        join_other_centre(&mut state, 2, Up);
+        mark_seen(&mut state, &[1, 3]);
+        report_unreachable(&mut state, 2, 3);
         assert!(is_converged(&state, &[]), "an observer elsewhere does not count");
     }
 
@@ -273,15 +278,15 @@ mod tests {
     fn the_first_member_of_a_data_centre_waits_for_all_the_others() {
         for status in [Joining, WeaklyUp, Up, Leaving] {
             let mut state = gossip_of(&[(1, Joining)]);
-            join_elsewhere(&mut state, 2, status);
-            see(&mut state, &[1]);
+            join_other_centre(&mut state, 2, status);
+            mark_seen(&mut state, &[1]);
             assert!(!is_converged(&state, &[]), "without the mark of a {status}");
-            see(&mut state, &[2]);
+            mark_seen(&mut state, &[2]);
             assert!(is_converged(&state, &[]), "with the mark of a {status}");
         }
     }
 
-    fn join_elsewhere(state: &mut Gossip, n: u16, status: MemberStatus) {
+    fn join_other_centre(state: &mut Gossip, n: u16, status: MemberStatus) {
         let profile = Profile::default().with_data_centre(label("moon"));
         crate::membership::tests::join(state, n, profile, status);
     }

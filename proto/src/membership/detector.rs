@@ -122,17 +122,17 @@ impl PhiSettings {
     }
 
     fn detection_time_at(&self, deviation: Duration) -> Duration {
-        let seconds = deviation.as_secs_f64() * deviations_until(self.threshold);
-        let beyond = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX);
-        self.first_estimate.saturating_add(self.acceptable_pause).saturating_add(beyond)
+        let seconds = deviation.as_secs_f64() * deviations_at_threshold(self.threshold);
+        let margin = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX);
+        self.first_estimate.saturating_add(self.acceptable_pause).saturating_add(margin)
     }
 
-    fn within_range(mut self) -> Self {
-        self.threshold = threshold_within_range(self.threshold);
-        self.max_samples = self.max_samples.min(MOST_SAMPLES);
-        self.min_deviation = self.min_deviation.clamp(LEAST_TIME, LONGEST_TIME);
-        self.first_estimate = self.first_estimate.clamp(LEAST_TIME, LONGEST_TIME);
-        self.acceptable_pause = self.acceptable_pause.min(LONGEST_TIME);
+    fn clamped(mut self) -> Self {
+        self.threshold = clamp_threshold(self.threshold);
+        self.max_samples = self.max_samples.min(MAX_SAMPLES);
+        self.min_deviation = self.min_deviation.clamp(MIN_DURATION, MAX_DURATION);
+        self.first_estimate = self.first_estimate.clamp(MIN_DURATION, MAX_DURATION);
+        self.acceptable_pause = self.acceptable_pause.min(MAX_DURATION);
         self
     }
 }
@@ -147,25 +147,25 @@ pub struct PhiAccrual {
     settings: PhiSettings,
     history: History,
     /// The last heartbeat: intervals are measured from it.
-    beat: Option<Instant>,
+    last_heartbeat: Option<Instant>,
     /// The last sign of life of any kind: the silence is measured from it.
-    heard: Option<Instant>,
+    last_activity: Option<Instant>,
 }
 
 impl PhiAccrual {
     /// Makes a detector without a history.
     #[must_use]
     pub fn new(settings: PhiSettings) -> Self {
-        let settings = settings.within_range();
+        let settings = settings.clamped();
         let history = History::new(settings.max_samples);
-        Self { settings, history, beat: None, heard: None }
+        Self { settings, history, last_heartbeat: None, last_activity: None }
     }
 
     /// Returns phi of the silence until `now`: 0 before the first heartbeat, infinite when it is
     /// past all measure.
     #[must_use]
     pub fn phi(&self, now: Instant) -> f64 {
-        self.heard.map_or(0.0, |heard| self.phi_since(heard, now))
+        self.last_activity.map_or(0.0, |last_activity| self.phi_since(last_activity, now))
     }
 
     fn phi_since(&self, last: Instant, now: Instant) -> f64 {
@@ -177,7 +177,7 @@ impl PhiAccrual {
 
     /// Remembers the interval that ends `now`, unless it was an outage: that must not make the next
     /// one look ordinary.
-    fn remember(&mut self, last: Instant, now: Instant) {
+    fn record_interval(&mut self, last: Instant, now: Instant) {
         if self.phi_since(last, now) < self.settings.threshold {
             self.history.push(now.saturating_duration_since(last));
         }
@@ -190,21 +190,21 @@ impl FailureDetector for PhiAccrual {
     }
 
     fn heartbeat(&mut self, now: Instant) {
-        match self.beat {
+        match self.last_heartbeat {
             Some(last) if now < last => return,
-            Some(last) => self.remember(last, now),
-            None => self.history.assume(self.settings.first_estimate),
+            Some(last) => self.record_interval(last, now),
+            None => self.history.seed(self.settings.first_estimate),
         }
-        self.beat = Some(now);
-        self.heard = self.heard.max(self.beat);
+        self.last_heartbeat = Some(now);
+        self.last_activity = self.last_activity.max(self.last_heartbeat);
     }
 
     fn traffic(&mut self, now: Instant) {
-        self.heard = self.heard.map(|heard| heard.max(now));
+        self.last_activity = self.last_activity.map(|last_activity| last_activity.max(now));
     }
 
     fn is_monitoring(&self) -> bool {
-        self.beat.is_some()
+        self.last_heartbeat.is_some()
     }
 
     fn is_available(&self, now: Instant) -> bool {
@@ -222,7 +222,7 @@ impl FailureDetector for PhiAccrual {
 #[derive(Debug, Clone)]
 pub struct Deadline {
     limit: Duration,
-    heard: Option<Instant>,
+    last_activity: Option<Instant>,
 }
 
 impl Deadline {
@@ -230,30 +230,31 @@ impl Deadline {
     /// acceptable pause.
     #[must_use]
     pub fn new(interval: Duration, acceptable_pause: Duration) -> Self {
-        let limit = interval.saturating_add(acceptable_pause).max(LEAST_TIME);
-        Self { limit, heard: None }
+        let limit = interval.saturating_add(acceptable_pause).max(MIN_DURATION);
+        Self { limit, last_activity: None }
     }
 
     fn silence(&self, now: Instant) -> Duration {
-        self.heard.map_or(Duration::ZERO, |heard| now.saturating_duration_since(heard))
+        self.last_activity
+            .map_or(Duration::ZERO, |last_activity| now.saturating_duration_since(last_activity))
     }
 }
 
 impl FailureDetector for Deadline {
     fn fresh(&self) -> Box<dyn FailureDetector> {
-        Box::new(Self { limit: self.limit, heard: None })
+        Box::new(Self { limit: self.limit, last_activity: None })
     }
 
     fn heartbeat(&mut self, now: Instant) {
-        self.heard = self.heard.max(Some(now));
+        self.last_activity = self.last_activity.max(Some(now));
     }
 
     fn traffic(&mut self, now: Instant) {
-        self.heard = self.heard.map(|heard| heard.max(now));
+        self.last_activity = self.last_activity.map(|last_activity| last_activity.max(now));
     }
 
     fn is_monitoring(&self) -> bool {
-        self.heard.is_some()
+        self.last_activity.is_some()
     }
 
     fn is_available(&self, now: Instant) -> bool {
@@ -282,7 +283,7 @@ impl History {
     }
 
     /// Starts with two intervals whose mean is `estimate` and whose deviation is a quarter of it.
-    fn assume(&mut self, estimate: Duration) {
+    fn seed(&mut self, estimate: Duration) {
         self.push(estimate - estimate / 4);
         self.push(estimate + estimate / 4);
     }
@@ -293,7 +294,7 @@ impl History {
             self.sum -= oldest;
             self.sum_of_squares -= oldest * oldest;
         }
-        let sample = u64::try_from(interval.min(LONGEST_TIME * 2).as_micros()).unwrap_or(u64::MAX);
+        let sample = u64::try_from(interval.min(MAX_DURATION * 2).as_micros()).unwrap_or(u64::MAX);
         self.samples.push_back(sample);
         self.sum += u128::from(sample);
         self.sum_of_squares += u128::from(sample) * u128::from(sample);
@@ -323,49 +324,49 @@ fn phi(silence: f64, expected: f64, deviation: f64) -> f64 {
     let e = (-y * slope(y)).exp();
     // Two forms of one value, each exact where the other has lost its digits. The chance is never
     // above 1.
-    let chance = if y > 0.0 { e / (1.0 + e) } else { 1.0 - 1.0 / (1.0 + e) };
-    (-chance.log10()).max(0.0)
+    let probability = if y > 0.0 { e / (1.0 + e) } else { 1.0 - 1.0 / (1.0 + e) };
+    (-probability.log10()).max(0.0)
 }
 
 /// Returns how many deviations above the expected a silence is when its phi is `threshold`.
-fn deviations_until(threshold: f64) -> f64 {
-    let wanted = (10f64.powf(threshold_within_range(threshold)) - 1.0).ln();
-    let (mut low, mut high) = (0.0, wanted);
-    for _ in 0..HALVINGS {
+fn deviations_at_threshold(threshold: f64) -> f64 {
+    let target = (10f64.powf(clamp_threshold(threshold)) - 1.0).ln();
+    let (mut low, mut high) = (0.0, target);
+    for _ in 0..BISECTION_STEPS {
         let middle = (low + high) / 2.0;
-        if middle * slope(middle) < wanted { low = middle } else { high = middle }
+        if middle * slope(middle) < target { low = middle } else { high = middle }
     }
     high
 }
 
 /// Brings a threshold into its range; NaN becomes the least.
-fn threshold_within_range(threshold: f64) -> f64 {
+fn clamp_threshold(threshold: f64) -> f64 {
     if threshold.is_nan() {
-        return LEAST_THRESHOLD;
+        return MIN_THRESHOLD;
     }
-    threshold.clamp(LEAST_THRESHOLD, MOST_THRESHOLD)
+    threshold.clamp(MIN_THRESHOLD, MAX_THRESHOLD)
 }
 
 fn slope(y: f64) -> f64 {
     1.5976 + 0.070566 * y * y
 }
 
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1_000.0
+fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1_000.0
 }
 
 /// Least threshold: below it every late heartbeat would be an accusation.
-const LEAST_THRESHOLD: f64 = 1.0;
+const MIN_THRESHOLD: f64 = 1.0;
 /// Greatest threshold, well below the phi at which floats end.
-const MOST_THRESHOLD: f64 = 100.0;
+const MAX_THRESHOLD: f64 = 100.0;
 /// Least time reckoned with, which keeps divisors away from zero.
-const LEAST_TIME: Duration = Duration::from_millis(1);
-/// Longest time reckoned with; with `MOST_SAMPLES` it keeps the exact sums within 128 bits.
-const LONGEST_TIME: Duration = Duration::from_secs(24 * 60 * 60);
-const MOST_SAMPLES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(999_999);
+const MIN_DURATION: Duration = Duration::from_millis(1);
+/// Longest time reckoned with; with `MAX_SAMPLES` it keeps the exact sums within 128 bits.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_SAMPLES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(999_999);
 const MICROS_PER_MILLI: f64 = 1_000.0;
 /// Halvings after which the floats between two bounds are used up.
-const HALVINGS: u32 = 64;
+const BISECTION_STEPS: u32 = 64;
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Cluster discovery results: [`Answers`] records the responses and cluster summaries (cards) that
+//! Cluster discovery results: [`DiscoveryResponses`] records the responses and cluster summaries (cards) that
 //! a joining node has received.
 //!
 //! A node that reaches only some members would be downed again, or would cause other members to be
@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use super::card::{Card, MOST_CONTACTS};
+use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::sets::set_of;
 use crate::address::{Address, UniqueAddress};
 
 /// The responses received by a node that is looking for a cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Answers {
-    own: Address,
+pub(super) struct DiscoveryResponses {
+    own_address: Address,
     /// How long an answer stays valid.
-    patience: Duration,
+    ttl: Duration,
     answers: LiteMap<Address, (Instant, Answer)>,
-    cards: LiteMap<ClusterId, HeardCard>,
+    summaries: LiteMap<ClusterId, KnownSummary>,
     /// Clusters that have offered admission without sending a card.
-    nameless: BTreeSet<ClusterId>,
+    without_summary: BTreeSet<ClusterId>,
 }
 
 /// A node's response to a discovery request.
@@ -36,28 +36,29 @@ pub(super) enum Answer {
     /// The responder is a member of a cluster that refuses to admit this node.
     Refusing,
     /// The responder is in no cluster.
-    Free,
+    Unjoined,
     /// The responder is in no cluster, and was previously a member of the given cluster.
-    Returning(ClusterId),
+    Rejoining(ClusterId),
 }
 
 /// A cluster's card, with the times at which the cluster was last heard from.
 #[derive(Debug, Clone)]
-struct HeardCard {
-    card: Card,
+struct KnownSummary {
+    summary: Card,
     /// When a card of the cluster was last received from any node.
-    heard: Instant,
-    /// When `card` was last replaced. A relayed card normally updates only `heard`.
-    said: Instant,
+    received_at: Instant,
+    /// When `summary` was last replaced. A relayed card normally updates only `received_at`.
+    updated_at: Instant,
     /// When a member of the cluster last answered.
-    answered: Option<Instant>,
+    answered_at: Option<Instant>,
 }
 
-impl Answers {
+impl DiscoveryResponses {
     /// Creates an empty record.
-    pub(super) fn new(own: Address, patience: Duration) -> Self {
-        let (answers, cards, nameless) = (LiteMap::new(), LiteMap::new(), BTreeSet::new());
-        Self { own, patience, answers, cards, nameless }
+    pub(super) fn new(own_address: Address, ttl: Duration) -> Self {
+        let (answers, summaries, without_summary) =
+            (LiteMap::new(), LiteMap::new(), BTreeSet::new());
+        Self { own_address, ttl, answers, summaries, without_summary }
     }
 
     /// Returns whether a member of `cluster` should be asked again, because its card may have been
@@ -65,57 +66,61 @@ impl Answers {
     ///
     /// Returns `true` at most once per cluster, because a member of the first release never sends a
     /// card.
-    pub(super) fn misses_card(&mut self, cluster: ClusterId) -> bool {
-        let may_miss = !self.cards.contains_key(&cluster) && self.nameless.len() < MOST_CARDS;
-        may_miss && self.nameless.insert(cluster)
+    pub(super) fn should_request_summary(&mut self, cluster: ClusterId) -> bool {
+        let may_be_lost =
+            !self.summaries.contains_key(&cluster) && self.without_summary.len() < MAX_SUMMARIES;
+        may_be_lost && self.without_summary.insert(cluster)
     }
 
     /// Returns the contacts named in all known cards, excluding this node.
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Address> {
-        let contacts = self.cards.values().flat_map(|heard| &heard.card.contacts);
-        contacts.filter(|address| **address != self.own)
+        let contacts = self.summaries.values().flat_map(|known| &known.summary.contacts);
+        contacts.filter(|address| **address != self.own_address)
     }
 
     pub(super) fn handle_answer(&mut self, now: Instant, from: &Address, answer: Answer) {
-        self.forget_old(now);
+        self.remove_expired(now);
         if let Answer::Member(_, cluster) = &answer {
-            if let Some(heard) = self.cards.get_mut(cluster) {
-                heard.answered = Some(now);
+            if let Some(known) = self.summaries.get_mut(cluster) {
+                known.answered_at = Some(now);
             }
         }
-        if self.answers.len() < MOST_ANSWERS || self.answers.contains_key(from) {
+        if self.answers.len() < MAX_ANSWERS || self.answers.contains_key(from) {
             self.answers.insert(from.clone(), (now, answer));
         }
     }
 
     /// Records a card that was sent by a member of the cluster, or relayed by another node.
-    pub(super) fn handle_card_from(&mut self, now: Instant, from: &Address, card: Card) {
-        let cluster = card.cluster;
+    pub(super) fn handle_summary_from(&mut self, now: Instant, from: &Address, summary: Card) {
+        let cluster = summary.cluster;
         // A named contact may have restarted, and be in no cluster now.
-        let is_named = card.contacts.contains(from) && !self.free(now).any(|free| free == from);
-        let is_inside = is_named || self.is_member(now, from, cluster);
-        match self.cards.get_mut(&cluster) {
+        let is_live_contact =
+            summary.contacts.contains(from) && !self.unjoined(now).any(|address| address == from);
+        let is_from_member = is_live_contact || self.is_member(now, from, cluster);
+        match self.summaries.get_mut(&cluster) {
             // A relayed card may be older than the known card, and only shows that the cluster
             // exists.
-            Some(known) if !is_inside && now < known.heard + self.patience => known.heard = now,
-            _ => self.handle_card(now, card),
+            Some(known) if !is_from_member && now < known.received_at + self.ttl => {
+                known.received_at = now
+            }
+            _ => self.handle_summary(now, summary),
         }
-        if let Some(known) = self.cards.get_mut(&cluster).filter(|_| is_inside) {
-            known.answered = Some(now);
+        if let Some(known) = self.summaries.get_mut(&cluster).filter(|_| is_from_member) {
+            known.answered_at = Some(now);
         }
     }
 
     /// Stores a cluster's card.
-    pub(super) fn handle_card(&mut self, now: Instant, mut card: Card) {
+    pub(super) fn handle_summary(&mut self, now: Instant, mut summary: Card) {
         // Every contact is dialled, so limit the number that a malicious peer can name.
-        card.contacts.truncate(MOST_CONTACTS);
-        self.forget_old(now);
-        let known = self.cards.get(&card.cluster);
-        let has_room = self.cards.len() < MOST_CARDS || known.is_some();
-        let answered = known.and_then(|known| known.answered);
-        if has_room && !self.is_lesser_side(now, &card) {
-            let heard = HeardCard { card, heard: now, said: now, answered };
-            self.cards.insert(heard.card.cluster, heard);
+        summary.contacts.truncate(MAX_CONTACTS);
+        self.remove_expired(now);
+        let known = self.summaries.get(&summary.cluster);
+        let has_capacity = self.summaries.len() < MAX_SUMMARIES || known.is_some();
+        let answered_at = known.and_then(|known| known.answered_at);
+        if has_capacity && !self.is_smaller_side(now, &summary) {
+            let entry = KnownSummary { summary, received_at: now, updated_at: now, answered_at };
+            self.summaries.insert(entry.summary.cluster, entry);
         }
     }
 
@@ -124,57 +129,62 @@ impl Answers {
     ///
     /// A known card that has only been confirmed by relays does not count, because its side may be
     /// gone.
-    fn is_lesser_side(&self, now: Instant, card: &Card) -> bool {
-        let known = self.cards.get(&card.cluster);
-        let known = known.filter(|known| now < known.said + self.patience).map(|it| &it.card);
-        known.is_some_and(|known| known.speaker != card.speaker && card.is_lesser_than(known))
+    fn is_smaller_side(&self, now: Instant, summary: &Card) -> bool {
+        let known = self.summaries.get(&summary.cluster);
+        let known =
+            known.filter(|known| now < known.updated_at + self.ttl).map(|known| &known.summary);
+        known.is_some_and(|known| known.speaker != summary.speaker && summary.ranks_below(known))
     }
 
     /// Returns the member through which to join.
     ///
     /// Among the clusters whose contacts have all answered, the largest cluster is chosen. Within
     /// the cluster, the member that answered first is chosen.
-    pub(super) fn door(&self, now: Instant) -> Option<(UniqueAddress, ClusterId)> {
-        let members = self.fresh(now).filter_map(|(at, _, answer)| match answer {
+    pub(super) fn join_target(&self, now: Instant) -> Option<(UniqueAddress, ClusterId)> {
+        let members = self.unexpired(now).filter_map(|(at, _, answer)| match answer {
             Answer::Member(node, cluster) => Some((at, node, *cluster)),
-            Answer::Refusing | Answer::Free | Answer::Returning(_) => None,
+            Answer::Refusing | Answer::Unjoined | Answer::Rejoining(_) => None,
         });
         // The cluster's card may have just expired.
-        let is_known = |it: &ClusterId| self.cards.contains_key(it) || self.nameless.contains(it);
-        let open = members.filter(|(_, node, cluster)| {
+        let is_known = |cluster: &ClusterId| {
+            self.summaries.contains_key(cluster) || self.without_summary.contains(cluster)
+        };
+        let joinable = members.filter(|(_, node, cluster)| {
             is_known(cluster)
-                && self.missing_of(now, *cluster).next().is_none()
-                && self.is_named(node, *cluster)
+                && self.unreached_contacts_of(now, *cluster).next().is_none()
+                && self.is_contact(node, *cluster)
         });
-        let size = |cluster: &ClusterId| self.cards.get(cluster).map(|known| known.card.size);
+        let size =
+            |cluster: &ClusterId| self.summaries.get(cluster).map(|known| known.summary.size);
         let rank = |(at, node, cluster): &(Instant, &UniqueAddress, ClusterId)| {
             (Reverse(size(cluster)), *at, (*node).clone())
         };
-        let (_, node, cluster) = open.min_by_key(rank)?;
+        let (_, node, cluster) = joinable.min_by_key(rank)?;
         Some((node.clone(), cluster))
     }
 
     /// Returns the contacts of known clusters that this node must reach before joining, and has not
     /// reached.
-    pub(super) fn missing(&self, now: Instant) -> BTreeSet<&Address> {
-        set_of(self.cards.keys().flat_map(|cluster| self.missing_of(now, *cluster)))
+    pub(super) fn unreached_contacts(&self, now: Instant) -> BTreeSet<&Address> {
+        set_of(self.summaries.keys().flat_map(|cluster| self.unreached_contacts_of(now, *cluster)))
     }
 
     /// Returns the card of a cluster whose member has recently answered this node.
     ///
     /// Cards known only through relays are excluded. Otherwise two nodes could relay a card to each
     /// other forever.
-    pub(super) fn card_within_reach(&self, now: Instant) -> Option<&Card> {
+    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&Card> {
         let is_reached =
-            |known: &&HeardCard| known.answered.is_some_and(|at| now < at + self.patience);
-        self.cards.values().find(is_reached).map(|known| &known.card)
+            |known: &&KnownSummary| known.answered_at.is_some_and(|at| now < at + self.ttl);
+        self.summaries.values().find(is_reached).map(|known| &known.summary)
     }
 
     /// Returns the nodes that have answered that they are in no cluster.
-    pub(super) fn free(&self, now: Instant) -> impl Iterator<Item = &Address> {
-        let is_free = |answer: &Answer| matches!(answer, Answer::Free | Answer::Returning(_));
-        let free = self.fresh(now).filter(move |(_, _, answer)| is_free(answer));
-        free.map(|(_, address, _)| address)
+    pub(super) fn unjoined(&self, now: Instant) -> impl Iterator<Item = &Address> {
+        let is_unjoined =
+            |answer: &Answer| matches!(answer, Answer::Unjoined | Answer::Rejoining(_));
+        let unjoined = self.unexpired(now).filter(move |(_, _, answer)| is_unjoined(answer));
+        unjoined.map(|(_, address, _)| address)
     }
 
     /// Returns how much longer this node must assume that a cluster exists, or `None` if no cluster
@@ -182,62 +192,76 @@ impl Answers {
     ///
     /// The assumption lasts twice as long as an answer, because forming a second cluster is worse
     /// than waiting.
-    pub(super) fn cluster_holds_for(&self, now: Instant) -> Option<Duration> {
-        let heard = self.cards.values().map(|known| known.heard).max()?;
-        (heard + 2 * self.patience).checked_duration_since(now).filter(|left| !left.is_zero())
+    pub(super) fn cluster_assumed_for(&self, now: Instant) -> Option<Duration> {
+        let received_at = self.summaries.values().map(|known| known.received_at).max()?;
+        (received_at + 2 * self.ttl)
+            .checked_duration_since(now)
+            .filter(|remaining| !remaining.is_zero())
     }
 
     /// Returns whether a card was received within the last `within`.
     pub(super) fn has_heard_of_cluster(&self, now: Instant, within: Duration) -> bool {
-        self.cards.values().any(|known| now < known.heard + within)
+        self.summaries.values().any(|known| now < known.received_at + within)
     }
 
     /// Returns the unreached contacts that prevent joining. The list is empty unless a member has
     /// offered admission.
-    pub(super) fn barred_by(&self, now: Instant) -> Vec<Address> {
-        let is_let_in = self.fresh(now).any(|(_, _, answer)| matches!(answer, Answer::Member(..)));
-        if is_let_in { self.missing(now).into_iter().cloned().collect() } else { Vec::new() }
+    pub(super) fn blocking_contacts(&self, now: Instant) -> Vec<Address> {
+        let is_admitted =
+            self.unexpired(now).any(|(_, _, answer)| matches!(answer, Answer::Member(..)));
+        if is_admitted {
+            self.unreached_contacts(now).into_iter().cloned().collect()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns whether there is an unexpired answer from `node`.
     pub(super) fn has_answered(&self, now: Instant, node: &Address) -> bool {
-        self.answers.get(node).is_some_and(|(at, _)| now < *at + self.patience)
+        self.answers.get(node).is_some_and(|(at, _)| now < *at + self.ttl)
     }
 
     /// Returns the unexpired answers, each with its time of arrival.
-    pub(super) fn fresh(&self, now: Instant) -> impl Iterator<Item = (Instant, &Address, &Answer)> {
+    pub(super) fn unexpired(
+        &self,
+        now: Instant,
+    ) -> impl Iterator<Item = (Instant, &Address, &Answer)> {
         let answers = self.answers.iter().map(|(address, (at, answer))| (*at, address, answer));
-        answers.filter(move |(at, ..)| now < *at + self.patience)
+        answers.filter(move |(at, ..)| now < *at + self.ttl)
     }
 
-    /// Replaces this record's contents with the more recent contents of `later`, leaving `later`
+    /// Replaces this record's contents with the more recent contents of `newer`, leaving `newer`
     /// empty.
-    pub(super) fn take_over(&mut self, later: &mut Self) {
-        self.answers = std::mem::take(&mut later.answers);
-        self.cards = std::mem::take(&mut later.cards);
-        self.nameless = std::mem::take(&mut later.nameless);
+    pub(super) fn replace_with(&mut self, newer: &mut Self) {
+        self.answers = std::mem::take(&mut newer.answers);
+        self.summaries = std::mem::take(&mut newer.summaries);
+        self.without_summary = std::mem::take(&mut newer.without_summary);
     }
 
     /// Discards all answers, but keeps the cards.
-    pub(super) fn forget_answers(&mut self) {
+    pub(super) fn clear_answers(&mut self) {
         self.answers.clear();
     }
 
-    fn missing_of(&self, now: Instant, cluster: ClusterId) -> impl Iterator<Item = &Address> {
-        self.named_by(cluster).filter(move |address| !self.is_reached(now, address, cluster))
+    fn unreached_contacts_of(
+        &self,
+        now: Instant,
+        cluster: ClusterId,
+    ) -> impl Iterator<Item = &Address> {
+        self.contacts_of(cluster).filter(move |address| !self.is_reached(now, address, cluster))
     }
 
     /// Returns whether the cluster's card names `node` as a contact, or names no contacts at all.
-    fn is_named(&self, node: &UniqueAddress, cluster: ClusterId) -> bool {
-        let mut named = self.named_by(cluster).peekable();
-        named.peek().is_none() || named.any(|address| address == node.address())
+    fn is_contact(&self, node: &UniqueAddress, cluster: ClusterId) -> bool {
+        let mut contacts = self.contacts_of(cluster).peekable();
+        contacts.peek().is_none() || contacts.any(|address| address == node.address())
     }
 
     /// Returns a cluster's contacts, excluding this node's former incarnation.
-    fn named_by(&self, cluster: ClusterId) -> impl Iterator<Item = &Address> {
-        let card = self.cards.get(&cluster).map(|known| &known.card);
-        let named = card.into_iter().flat_map(|card| &card.contacts);
-        named.filter(|address| **address != self.own)
+    fn contacts_of(&self, cluster: ClusterId) -> impl Iterator<Item = &Address> {
+        let summary = self.summaries.get(&cluster).map(|known| &known.summary);
+        let contacts = summary.into_iter().flat_map(|summary| &summary.contacts);
+        contacts.filter(|address| **address != self.own_address)
     }
 
     /// Returns whether a cluster's contact has answered this node.
@@ -245,22 +269,23 @@ impl Answers {
     /// A contact that is no longer in any cluster also counts: the contact has restarted, and its
     /// cluster has not noticed yet.
     fn is_reached(&self, now: Instant, address: &Address, cluster: ClusterId) -> bool {
-        self.is_member(now, address, cluster) || self.free(now).any(|free| free == address)
+        self.is_member(now, address, cluster)
+            || self.unjoined(now).any(|unjoined| unjoined == address)
     }
 
     fn is_member(&self, now: Instant, address: &Address, cluster: ClusterId) -> bool {
-        let answer = self.answers.get(address).filter(|(at, _)| now < *at + self.patience);
-        matches!(answer, Some((_, Answer::Member(_, its))) if *its == cluster)
+        let answer = self.answers.get(address).filter(|(at, _)| now < *at + self.ttl);
+        matches!(answer, Some((_, Answer::Member(_, id))) if *id == cluster)
     }
 
-    fn forget_old(&mut self, now: Instant) {
-        let patience = self.patience;
-        self.answers.retain(|_, (at, _)| now < *at + patience);
-        self.cards.retain(|_, known| now < known.heard + 2 * patience);
+    fn remove_expired(&mut self, now: Instant) {
+        let ttl = self.ttl;
+        self.answers.retain(|_, (at, _)| now < *at + ttl);
+        self.summaries.retain(|_, known| now < known.received_at + 2 * ttl);
     }
 }
 
 /// The maximum number of stored answers, which exceeds the number of nodes asked at once.
-const MOST_ANSWERS: usize = 1_024;
+const MAX_ANSWERS: usize = 1_024;
 /// The maximum number of known clusters. Only a malicious peer reports more.
-const MOST_CARDS: usize = 16;
+const MAX_SUMMARIES: usize = 16;

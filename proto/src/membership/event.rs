@@ -180,8 +180,8 @@ impl fmt::Display for ClusterEvent {
             }
             Self::LeaderChanged(Some(leader)) => write!(f, "{leader} leads this data centre"),
             Self::LeaderChanged(None) => f.write_str("nobody leads this data centre"),
-            Self::JoinRefused { joiner, by, why } => {
-                write!(f, "{by} does not let {joiner} in: {why}")
+            Self::JoinRefused { joiner, by, why: reason } => {
+                write!(f, "{by} does not let {joiner} in: {reason}")
             }
             Self::Island { cluster, member } => {
                 write!(f, "{member} belongs to another cluster, {cluster}")
@@ -191,8 +191,8 @@ impl fmt::Display for ClusterEvent {
                 write!(f, "this process stood still for {seconds:.1} s, and trusts no silence yet")
             }
             Self::Stopped(cause) => cause.fmt(f),
-            Self::Renewed { previous, own } => {
-                write!(f, "{previous} begins anew as {}, and looks for a cluster", own.uid())
+            Self::Renewed { previous, own: current } => {
+                write!(f, "{previous} begins anew as {}, and looks for a cluster", current.uid())
             }
         }
     }
@@ -202,7 +202,7 @@ impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Settings { names } => {
-                let hint = or_lease(names);
+                let hint = lease_hint(names);
                 let names = names.iter().map(Label::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
@@ -219,9 +219,9 @@ impl fmt::Display for JoinRefusal {
 
 /// Returns a hint to append to the names of differing settings. A lease counts as part of the
 /// downing strategy.
-fn or_lease(names: &[Label]) -> &'static str {
-    let is_of_strategy = names.last().is_some_and(|it| it.as_str() == "downing.strategy");
-    if is_of_strategy { ", or in having a lease" } else { "" }
+fn lease_hint(names: &[Label]) -> &'static str {
+    let is_strategy = names.last().is_some_and(|name| name.as_str() == "downing.strategy");
+    if is_strategy { ", or in having a lease" } else { "" }
 }
 
 impl fmt::Display for StopCause {
@@ -242,9 +242,9 @@ mod tests {
 
     #[test]
     fn a_refusal_reads_as_a_sentence_that_names_the_settings() {
-        let why =
+        let reason =
             JoinRefusal::Settings { names: vec![label("detector"), label("downing.strategy")] };
-        let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why };
+        let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why: reason };
         let text = "mem://Test@node:1#0000000100000000 does not let mem://Test@node:2#0000000200000000 \
                     in: it must have the same settings as the cluster, and differs in detector, \
                     downing.strategy, or in having a lease";

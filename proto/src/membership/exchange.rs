@@ -192,8 +192,8 @@ impl Receiver<'_> {
         if !remote.contains(self.own) {
             return Err(Refusal::WithoutMe);
         }
-        let own = NodeKey::of(self.own);
-        let (claimed, made) = (remote.clock().count(own), self.local.clock().count(own));
+        let key = NodeKey::of(self.own);
+        let (claimed, made) = (remote.clock().count(key), self.local.clock().count(key));
         if claimed > made {
             return Err(Refusal::ForgedChanges { claimed, made });
         }
@@ -213,7 +213,7 @@ impl Receiver<'_> {
                 (same, Outcome::Same)
             }
             ClockOrder::After => (self.local.clone(), Outcome::Kept),
-            ClockOrder::Before if self.leads_forward(remote) => (remote.clone(), Outcome::Taken),
+            ClockOrder::Before if self.is_monotonic(remote) => (remote.clone(), Outcome::Taken),
             ClockOrder::Before => (self.merge(remote), Outcome::Corrected),
             ClockOrder::Concurrent => (self.merge(remote), Outcome::Merged),
         }
@@ -223,12 +223,12 @@ impl Receiver<'_> {
     ///
     /// A member that is simply absent from `remote` is acceptable: the member was removed so long
     /// ago that its tombstone has expired.
-    fn leads_forward(&self, remote: &Gossip) -> bool {
-        let is_forward = |ours: &Member| {
+    fn is_monotonic(&self, remote: &Gossip) -> bool {
+        let is_not_behind = |ours: &Member| {
             remote.member(ours.node()).is_none_or(|theirs| theirs.status() >= ours.status())
         };
         let version = |state: &Gossip| state.reachability().version_of(self.own);
-        self.local.members().all(is_forward)
+        self.local.members().all(is_not_behind)
             && !remote.members().any(|theirs| self.local.has_tombstone(theirs.node()))
             && version(remote) >= version(self.local)
     }
@@ -243,10 +243,11 @@ impl Receiver<'_> {
     fn merge(&self, remote: &Gossip) -> Gossip {
         let mut merged = self.local.merge(remote);
         let sides = [self.local, remote];
-        let was_there = |side: &Gossip| side.clock() == merged.clock() && side.agrees_with(&merged);
-        let has_dropped = *merged.clock() != self.local.clock().merge(remote.clock());
+        let equals_result =
+            |side: &Gossip| side.clock() == merged.clock() && side.agrees_with(&merged);
+        let has_pruned = *merged.clock() != self.local.clock().merge(remote.clock());
         let is_known_clock = sides.iter().any(|side| side.clock() == merged.clock());
-        if (has_dropped || is_known_clock) && !sides.into_iter().any(was_there) {
+        if (has_pruned || is_known_clock) && !sides.into_iter().any(equals_result) {
             merged.stamp(self.own, self.mark);
         }
         merged
@@ -340,7 +341,7 @@ mod tests {
     use crate::membership::gossip::{Gossip, GossipForm, OwnMark, RemovalTime};
     use crate::membership::member::MemberStatus;
     use crate::membership::reachability::ReachabilityStatus;
-    use crate::membership::tests::{bring, gossip, unique};
+    use crate::membership::tests::{advance_to, gossip, unique};
 
     const NOW: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1));
 
@@ -374,9 +375,9 @@ mod tests {
     fn the_table_of_answers_holds() {
         let version = |state: &Gossip| Version::of(state);
         let old = base();
-        let new = changed(1, |state| bring(state, 3, MemberStatus::Leaving));
+        let new = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let other = {
-            let mut state = changed(2, |state| bring(state, 2, MemberStatus::Leaving));
+            let mut state = changed(2, |state| advance_to(state, 2, MemberStatus::Leaving));
             state.merge_seen(&old);
             state
         };
@@ -386,9 +387,9 @@ mod tests {
         assert_eq!(decide(&version(&old), &version(&new)), Exchange::SendStatus);
         assert_eq!(decide(&version(&new), &version(&old)), Exchange::SendState);
         assert_eq!(decide(&version(&old), &version(&marked)), Exchange::SendState);
-        let mut mine = new.clone();
-        mine.mark_seen(&unique(2), OwnMark::Give);
-        assert_eq!(decide(&version(&mine), &version(&other)), Exchange::SendState);
+        let mut local = new.clone();
+        local.mark_seen(&unique(2), OwnMark::Give);
+        assert_eq!(decide(&version(&local), &version(&other)), Exchange::SendState);
     }
 
     #[test]
@@ -419,7 +420,7 @@ mod tests {
 
     #[test]
     fn an_older_version_is_answered_with_the_newer() {
-        let local = changed(1, |state| bring(state, 3, MemberStatus::Leaving));
+        let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let received = receive(&local, &base()).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Kept, Exchange::SendState));
         assert_eq!(received.gossip, local);
@@ -427,7 +428,7 @@ mod tests {
 
     #[test]
     fn a_newer_version_is_taken_and_the_mark_sent_back() {
-        let remote = changed(2, |state| bring(state, 3, MemberStatus::Leaving));
+        let remote = changed(2, |state| advance_to(state, 3, MemberStatus::Leaving));
         let received = receive(&base(), &remote).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Taken, Exchange::SendState));
         assert!(received.gossip.agrees_with(&remote) && received.gossip.has_seen(&unique(1)));
@@ -435,7 +436,7 @@ mod tests {
 
     #[test]
     fn a_node_busy_with_its_exit_neither_marks_nor_answers() {
-        let remote = changed(2, |state| bring(state, 1, MemberStatus::Exiting));
+        let remote = changed(2, |state| advance_to(state, 1, MemberStatus::Exiting));
         let receiver = Receiver { own: &unique(1), local: &base(), mark: OwnMark::Withhold };
         let received = receiver.receive(envelope(2, 1, &remote)).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Taken, Exchange::Nothing));
@@ -444,8 +445,8 @@ mod tests {
 
     #[test]
     fn concurrent_versions_are_merged() {
-        let local = changed(1, |state| bring(state, 3, MemberStatus::Leaving));
-        let remote = changed(2, |state| bring(state, 2, MemberStatus::Leaving));
+        let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
+        let remote = changed(2, |state| advance_to(state, 2, MemberStatus::Leaving));
         let received = receive(&local, &remote).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Merged, Exchange::SendState));
         assert_eq!(received.gossip.clock(), &local.clock().merge(remote.clock()));
@@ -455,7 +456,7 @@ mod tests {
     #[test]
     fn hearing_of_a_removal_makes_no_version_of_its_own() {
         let local = changed(3, |_| {});
-        let mut remote = changed(2, |state| bring(state, 3, MemberStatus::Down));
+        let mut remote = changed(2, |state| advance_to(state, 3, MemberStatus::Down));
         remote.remove(&unique(3), NOW).unwrap();
         remote.stamp(&unique(2), OwnMark::Give);
         let received = receive(&local, &remote).unwrap();
@@ -466,7 +467,7 @@ mod tests {
 
     #[test]
     fn a_change_of_a_removed_member_that_its_remover_missed_makes_a_new_version() {
-        let local = changed(3, |state| bring(state, 2, MemberStatus::Leaving));
+        let local = changed(3, |state| advance_to(state, 2, MemberStatus::Leaving));
         let mut remote = base();
         remote.remove(&unique(3), NOW).unwrap();
         remote.stamp(&unique(2), OwnMark::Give);
@@ -476,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_newer_version_that_puts_members_back_is_corrected() {
-        let local = changed(1, |state| bring(state, 3, MemberStatus::Leaving));
+        let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let mut remote = gossip(&[1, 2, 3]);
         (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
         remote.stamp(&unique(2), OwnMark::Give);
@@ -519,9 +520,9 @@ mod tests {
     #[test]
     fn others_cannot_remove_this_node_but_can_down_it() {
         assert_eq!(receive(&base(), &gossip(&[2, 3])), Err(Refusal::WithoutMe));
-        let buried = changed(2, |state| state.remove(&unique(1), NOW).unwrap());
-        assert_eq!(receive(&base(), &buried), Err(Refusal::BuriesMe));
-        let downed = changed(2, |state| bring(state, 1, MemberStatus::Down));
+        let removed = changed(2, |state| state.remove(&unique(1), NOW).unwrap());
+        assert_eq!(receive(&base(), &removed), Err(Refusal::BuriesMe));
+        let downed = changed(2, |state| advance_to(state, 1, MemberStatus::Down));
         assert_eq!(receive(&base(), &downed).unwrap().outcome, Outcome::Taken);
     }
 

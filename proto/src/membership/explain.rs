@@ -47,7 +47,7 @@ pub struct Explanation {
     /// The progress of joining, or `None` if the node is not joining.
     pub joining: Option<JoinProgress>,
     /// The nodes whose answers would help this node to form a cluster again.
-    pub(super) wanted: Vec<Address>,
+    pub(super) awaited_nodes: Vec<Address>,
     /// The nodes that do not answer this node's join requests, each with its error.
     pub silent: Vec<SilentSeed>,
     /// The seeds that do not answer and have never been fellow members, and so may be in another
@@ -77,16 +77,16 @@ pub struct Explanation {
     pub accusations: Vec<Accusation>,
     /// The outcomes of the accusations that involve several data centres, and that are not
     /// explained by an unreachable data centre.
-    pub(super) across_centres: Vec<(UniqueAddress, Outcome)>,
+    pub(super) cross_centre_outcomes: Vec<(UniqueAddress, Outcome)>,
     /// The nodes whose join requests this node refuses because their settings differ.
     pub turned_away: Vec<(Address, JoinRefusal)>,
     /// For each refused node, a description of the values that differ from the cluster's.
-    pub(super) contrasts: Vec<(Address, String)>,
+    pub(super) setting_differences: Vec<(Address, String)>,
     /// A description of how far the cluster is below its minimum size.
-    pub(super) lack: Option<String>,
+    pub(super) shortfall: Option<String>,
     /// The members that have announced their departure, which their data centre has not confirmed
     /// yet.
-    pub(super) leavers: BTreeSet<UniqueAddress>,
+    pub(super) departed: BTreeSet<UniqueAddress>,
     /// The removed members, with their removal times.
     pub(super) removed: Arc<Tombstones>,
     /// The former fellow members that have not returned since this node's cluster was formed again.
@@ -333,33 +333,33 @@ impl fmt::Display for Explanation {
         if let Some(progress) = self.progress() {
             writeln!(f, "{progress}")?;
         }
-        if let Some((by, why)) = &self.refused {
-            writeln!(f, "{by} does not let it in: {why}")?;
+        if let Some((by, reason)) = &self.refused {
+            writeln!(f, "{by} does not let it in: {reason}")?;
         }
-        for SilentSeed { address, why } in self.silent.iter().take(MOST_LISTED) {
-            writeln!(f, "  {address}: {}", OneLine(why))?;
+        for SilentSeed { address, why: reason } in self.silent.iter().take(MAX_LISTED) {
+            writeln!(f, "  {address}: {}", OneLine(reason))?;
         }
         if self.cluster.is_some() {
             self.write_cluster(f)?;
         }
-        for event in self.unproven.iter().take(MOST_LISTED) {
+        for event in self.unproven.iter().take(MAX_LISTED) {
             writeln!(f, "{event}")?;
         }
-        for remark in self.remarks.iter().take(MOST_REMARKS) {
-            writeln!(f, "{}", OneLine(remark))?;
+        for message in self.remarks.iter().take(MAX_MESSAGES) {
+            writeln!(f, "{}", OneLine(message))?;
         }
         let Self { silent, unproven, islands, missing, turned_away, remarks, .. } = self;
-        let mut more = remarks.len().saturating_sub(MOST_REMARKS);
+        let mut more = remarks.len().saturating_sub(MAX_MESSAGES);
         for lines in
             &[silent.len(), unproven.len(), islands.len(), missing.len(), turned_away.len()]
         {
-            more += lines.saturating_sub(MOST_LISTED);
+            more += lines.saturating_sub(MAX_LISTED);
         }
         if more > 0 {
             writeln!(f, "{more} more lines like these are not shown")?;
         }
-        for (why, count) in self.refusals.iter() {
-            writeln!(f, "refused messages about the cluster: {count} {why}")?;
+        for (reason, count) in self.refusals.iter() {
+            writeln!(f, "refused messages about the cluster: {count} {reason}")?;
         }
         let detection = seconds(self.detection_time);
         write!(f, "a crash is found within {detection}")
@@ -381,11 +381,14 @@ impl Explanation {
     /// missing nodes.
     fn progress(&self) -> Option<String> {
         let progress = self.joining.as_ref()?;
-        let has_company = matches!(progress, JoinProgress::Returning { free, out_of_reach, .. }
+        let has_unjoined_peers = matches!(progress, JoinProgress::Returning { free, out_of_reach, .. }
             if !free.is_empty() && out_of_reach.is_empty());
-        Some(match self.wanted.len() {
-            count @ 1.. if has_company => {
-                format!("{progress}; missing: {count} ({}); {WAY_OUT}", list(&self.wanted))
+        Some(match self.awaited_nodes.len() {
+            count @ 1.. if has_unjoined_peers => {
+                format!(
+                    "{progress}; missing: {count} ({}); {JOIN_REMEDY}",
+                    list(&self.awaited_nodes)
+                )
             }
             _ => progress.to_string(),
         })
@@ -416,17 +419,17 @@ impl Explanation {
         for lost in &self.unreachable_data_centres {
             writeln!(f, "{lost}")?;
         }
-        for island in self.islands.iter().take(MOST_LISTED) {
+        for island in self.islands.iter().take(MAX_LISTED) {
             writeln!(f, "{island}")?;
         }
-        for missing in self.missing.iter().take(MOST_LISTED) {
+        for missing in self.missing.iter().take(MAX_LISTED) {
             writeln!(f, "{missing}")?;
         }
         for line in lines(&self.unreachable_seeds()) {
             writeln!(f, "{line}")?;
         }
-        for (joiner, why) in self.turned_away.iter().take(MOST_LISTED) {
-            writeln!(f, "{}", self.join_refused(joiner, why))?;
+        for (joiner, reason) in self.turned_away.iter().take(MAX_LISTED) {
+            writeln!(f, "{}", self.join_refused(joiner, reason))?;
         }
         for waiting in &self.waiting {
             writeln!(f, "{waiting}")?;
@@ -454,7 +457,7 @@ impl fmt::Display for JoinProgress {
                     None => write!(
                         f,
                         "waits for one that is a member; the first seed forms a cluster once it \
-                         knows that no other seed is in one; {WAY_OUT}",
+                         knows that no other seed is in one; {JOIN_REMEDY}",
                     ),
                 }
             }
@@ -467,7 +470,8 @@ impl fmt::Display for JoinProgress {
                     ([], _) => {
                         write!(
                             f,
-                            "none of them lets it in, or says that it is in no cluster; {WAY_OUT}"
+                            "none of them lets it in, or says that it is in no cluster; \
+                             {JOIN_REMEDY}"
                         )
                     }
                     (free, _) => write!(
@@ -482,12 +486,12 @@ impl fmt::Display for JoinProgress {
             Self::Barred { out_of_reach } => {
                 write!(f, "reaches a member, and joins once it reaches {} too", list(out_of_reach))
             }
-            Self::Requested { of, gives_up_in } => {
+            Self::Requested { of: member, gives_up_in } => {
                 write!(
                     f,
-                    "waits for {of} to let it in, and asks the seeds anew in {}; if it ran before, \
-                     the members first remove that run, for which they have to reach each other, and \
-                     after a crash loop it has to run for a while",
+                    "waits for {member} to let it in, and asks the seeds anew in {}; if it ran \
+                     before, the members first remove that run, for which they have to reach each \
+                     other, and after a crash loop it has to run for a while",
                     seconds(*gives_up_in)
                 )
             }
@@ -497,12 +501,12 @@ impl fmt::Display for JoinProgress {
 
 /// Describes why other nodes that are in no cluster do not count toward forming a cluster with this
 /// node.
-pub(super) fn not_counted(nodes: &[&Address], why: &str) -> String {
-    format!("it does not count {}: {why}", list(nodes))
+pub(super) fn describe_uncounted(nodes: &[&Address], reason: &str) -> String {
+    format!("it does not count {}: {reason}", list(nodes))
 }
 
 /// The remedy for a node that is waiting for other nodes.
-const WAY_OUT: &str =
+const JOIN_REMEDY: &str =
     "only if these are gone for good, tell one node to `join` with its own address";
 
 impl fmt::Display for Island {
@@ -511,7 +515,7 @@ impl fmt::Display for Island {
         if let Some(members) = self.members {
             write!(f, ", members: {members}")?;
         }
-        write!(f, ": {}", self.prospect())
+        write!(f, ": {}", self.describe_outlook())
     }
 }
 
@@ -620,8 +624,8 @@ impl fmt::Display for Forecast {
 /// readable.
 #[doc(hidden)]
 pub fn list<T: fmt::Display>(items: &[T]) -> String {
-    let shown: Vec<_> = items.iter().take(MOST_LISTED).map(T::to_string).collect();
-    match items.len().saturating_sub(MOST_LISTED) {
+    let shown: Vec<_> = items.iter().take(MAX_LISTED).map(T::to_string).collect();
+    match items.len().saturating_sub(MAX_LISTED) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
@@ -632,6 +636,6 @@ pub(super) fn seconds(time: Duration) -> String {
 }
 
 /// The maximum number of items displayed per list.
-const MOST_LISTED: usize = 8;
+const MAX_LISTED: usize = 8;
 /// The maximum number of displayed `remarks`.
-const MOST_REMARKS: usize = 256;
+const MAX_MESSAGES: usize = 256;

@@ -124,7 +124,7 @@ pub struct Elsewhere {
 /// finding per peer.
 #[derive(Debug)]
 pub struct Heartbeats {
-    own: UniqueAddress,
+    self_node: UniqueAddress,
     settings: HeartbeatSettings,
     /// What each peer's detector is made from.
     detector: Box<dyn FailureDetector>,
@@ -134,40 +134,40 @@ pub struct Heartbeats {
     sequence: u64,
     /// When the latest round was; none before the first and while there is nobody to monitor.
     last_round: Option<Instant>,
-    time: OwnTime,
+    clock: MonitorClock,
     next_round: Option<Instant>,
-    beats: LiteMap<UniqueAddress, u64>,
-    answers: LiteMap<UniqueAddress, u64>,
+    pending_beats: LiteMap<UniqueAddress, u64>,
+    pending_replies: LiteMap<UniqueAddress, u64>,
     findings: LiteMap<UniqueAddress, Availability>,
-    starved: Option<Duration>,
+    pending_pause: Option<Duration>,
     /// The first round after this process has last stood still.
-    woke_in: u64,
+    resume_round: u64,
 }
 
 impl Heartbeats {
-    /// Makes a machine for the node `own`; each peer gets a fresh copy of `detector`.
+    /// Makes a machine for the node `self_node`; each peer gets a fresh copy of `detector`.
     #[must_use]
     pub fn new(
-        own: UniqueAddress,
+        self_node: UniqueAddress,
         mut settings: HeartbeatSettings,
         detector: Box<dyn FailureDetector>,
     ) -> Self {
-        settings.interval = settings.interval.max(LEAST_INTERVAL);
+        settings.interval = settings.interval.max(MIN_INTERVAL);
         Self {
-            own,
+            self_node,
             settings,
             detector,
             ring: Ring::default(),
             peers: LiteMap::new(),
             sequence: 0,
             last_round: None,
-            time: OwnTime::default(),
+            clock: MonitorClock::default(),
             next_round: None,
-            beats: LiteMap::new(),
-            answers: LiteMap::new(),
+            pending_beats: LiteMap::new(),
+            pending_replies: LiteMap::new(),
             findings: LiteMap::new(),
-            starved: None,
-            woke_in: 0,
+            pending_pause: None,
+            resume_round: 0,
         }
     }
 
@@ -188,12 +188,13 @@ impl Heartbeats {
         now: Instant,
         members: &BTreeSet<UniqueAddress>,
         unreachable: &BTreeSet<UniqueAddress>,
-        elsewhere: Elsewhere,
+        remote: Elsewhere,
     ) {
         self.ring.update(members);
-        let mut assigned = self.ring.monitored_by(&self.own, unreachable, self.settings.monitored);
-        assigned.extend(elsewhere.monitored);
-        self.forget_removed(|peer| members.contains(peer) || elsewhere.members.contains(peer));
+        let mut assigned =
+            self.ring.monitored_by(&self.self_node, unreachable, self.settings.monitored);
+        assigned.extend(remote.monitored);
+        self.forget_removed(|peer| members.contains(peer) || remote.members.contains(peer));
         self.release_unassigned(now, &assigned);
         for peer in assigned {
             let fresh = || MonitoredPeer::new(self.detector.fresh(), self.sequence, now);
@@ -209,12 +210,12 @@ impl Heartbeats {
         }
         match self.lateness(now) {
             Some(silent_for) => {
-                self.starved = Some(silent_for);
-                self.woke_in = self.sequence.saturating_add(1);
+                self.pending_pause = Some(silent_for);
+                self.resume_round = self.sequence.saturating_add(1);
             }
-            None => self.judge(now),
+            None => self.update_availability(now),
         }
-        self.time.handle_round(now, self.settings.interval);
+        self.clock.handle_round(now, self.settings.interval);
         self.send_beats(now);
         self.last_round = Some(now);
         self.next_round = now.checked_add(self.settings.interval);
@@ -224,20 +225,22 @@ impl Heartbeats {
     pub fn handle_beat(&mut self, now: Instant, from: &UniqueAddress, sequence: u64) {
         self.handle_traffic(now, from);
         // A peer beyond the bound is answered in one of its next rounds.
-        if self.answers.len() < MOST_ANSWERS || self.answers.contains_key(from) {
-            self.answers.insert(from.clone(), sequence);
+        if self.pending_replies.len() < MAX_PENDING_REPLIES
+            || self.pending_replies.contains_key(from)
+        {
+            self.pending_replies.insert(from.clone(), sequence);
         }
     }
 
     /// Notes the answer of `from`; one that answers nothing outstanding is only traffic.
     pub fn handle_answer(&mut self, now: Instant, from: &UniqueAddress, sequence: u64) {
         // An answer from before a standstill may have waited all that time.
-        let is_fresh = sequence >= self.woke_in && self.lateness(now).is_none();
+        let is_fresh = sequence >= self.resume_round && self.lateness(now).is_none();
         let next_round = self.next_round.filter(|_| is_fresh);
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         let Some(peer) = self.peers.get_mut(from) else { return };
-        if peer.take_answer(sequence) {
-            peer.missed_from = next_round.unwrap_or(peer.missed_from);
+        if peer.record_reply(sequence) {
+            peer.missed_since = next_round.unwrap_or(peer.missed_since);
             peer.detector.heartbeat(now);
         } else {
             peer.detector.traffic(now);
@@ -256,21 +259,21 @@ impl Heartbeats {
 
     /// Notes that anything at all came from `from`.
     pub fn handle_traffic(&mut self, now: Instant, from: &UniqueAddress) {
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         if let Some(peer) = self.peers.get_mut(from) {
             peer.detector.traffic(now);
-            peer.unanswered = peer.sent - peer.answered;
+            peer.outstanding = peer.sent - peer.replied;
         }
     }
 
     /// Returns for how long peers that are silent by now were still heard while they answered no
     /// more. They may have missed this node that much sooner than it has missed them.
     #[must_use]
-    pub(super) fn head_start(&self) -> Duration {
+    pub(super) fn detection_lag(&self) -> Duration {
         let mut rounds = 0;
         for peer in self.peers.values() {
             if peer.reported == Availability::Silent {
-                rounds = rounds.max(peer.unanswered);
+                rounds = rounds.max(peer.outstanding);
             }
         }
         // One heartbeat may always be under way.
@@ -280,15 +283,15 @@ impl Heartbeats {
     /// Takes the next heartbeat or answer to send; a newer one to the same peer replaces one that
     /// waits.
     pub fn poll_signal(&mut self) -> Option<Signal> {
-        if let Some((to, sequence)) = pop_first(&mut self.answers) {
+        if let Some((to, sequence)) = pop_first(&mut self.pending_replies) {
             return Some(Signal::Answer { to, sequence });
         }
-        pop_first(&mut self.beats).map(|(to, sequence)| Signal::Beat { to, sequence })
+        pop_first(&mut self.pending_beats).map(|(to, sequence)| Signal::Beat { to, sequence })
     }
 
     /// Takes the next finding; a newer one about the same peer replaces one that waits.
     pub fn poll_finding(&mut self) -> Option<Finding> {
-        if let Some(silent_for) = self.starved.take() {
+        if let Some(silent_for) = self.pending_pause.take() {
             return Some(Finding::Starved { silent_for });
         }
         pop_first(&mut self.findings).map(|(peer, availability)| match availability {
@@ -303,21 +306,21 @@ impl Heartbeats {
     }
 
     /// Returns whether a peer has answered that round, or a later one, if it is monitored.
-    pub(crate) fn has_answered(&self, peer: &UniqueAddress, round: u64) -> Option<bool> {
+    pub(crate) fn has_replied(&self, peer: &UniqueAddress, round: u64) -> Option<bool> {
         let peer = self.peers.get(peer)?;
-        Some(peer.has_answered && peer.answered >= round)
+        Some(peer.has_replied && peer.replied >= round)
     }
 
     /// Returns whether this process has ever stood still.
-    pub(crate) fn has_stood_still(&self) -> bool {
-        self.woke_in > 0
+    pub(crate) fn was_paused(&self) -> bool {
+        self.resume_round > 0
     }
 
     /// Returns since when a monitored peer may have missed this node, if it has not answered since
     /// this process has last stood still. Its detector knows nothing of that time.
-    pub(crate) fn missed_across_standstill(&self, peer: &UniqueAddress) -> Option<Instant> {
+    pub(crate) fn missed_since_pause(&self, peer: &UniqueAddress) -> Option<Instant> {
         let peer = self.peers.get(peer)?;
-        (peer.answered < self.woke_in).then_some(peer.missed_from)
+        (peer.replied < self.resume_round).then_some(peer.missed_since)
     }
 
     /// Returns when the next round is due; none while there is nobody to monitor.
@@ -329,27 +332,27 @@ impl Heartbeats {
     /// Returns the peers that heartbeats are sent to, each with the suspicion its detector holds at
     /// `now`.
     pub fn suspicions(&self, now: Instant) -> impl Iterator<Item = (&UniqueAddress, f64)> {
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         self.peers.iter().map(move |(address, peer)| (address, peer.detector.suspicion(now)))
     }
 
     /// Returns the peers that this node itself hears: they answer, and not too long ago.
     pub fn heard(&self, now: Instant) -> impl Iterator<Item = &UniqueAddress> {
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         let is_heard =
-            move |peer: &MonitoredPeer| peer.has_answered && peer.detector.is_available(now);
+            move |peer: &MonitoredPeer| peer.has_replied && peer.detector.is_available(now);
         self.peers.iter().filter(move |(_, peer)| is_heard(peer)).map(|(address, _)| address)
     }
 
     fn forget_removed(&mut self, is_member: impl Fn(&UniqueAddress) -> bool) {
         self.peers.retain(|peer, _| is_member(peer));
-        self.beats.retain(|peer, _| is_member(peer));
+        self.pending_beats.retain(|peer, _| is_member(peer));
         // The table drops the rows about a removed member by itself.
         self.findings.retain(|peer, _| is_member(peer));
     }
 
     fn release_unassigned(&mut self, now: Instant, assigned: &BTreeSet<UniqueAddress>) {
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         let mut released = Vec::new();
         for (address, peer) in &mut self.peers {
             peer.is_assigned = assigned.contains(address);
@@ -364,7 +367,7 @@ impl Heartbeats {
 
     /// Stops monitoring a peer, and takes back what was said about it.
     fn forget(&mut self, address: &UniqueAddress) {
-        self.beats.remove(address);
+        self.pending_beats.remove(address);
         let Some(peer) = self.peers.remove(address) else { return };
         if peer.reported == Availability::Silent {
             self.findings.insert(address.clone(), Availability::Available);
@@ -388,12 +391,12 @@ impl Heartbeats {
         Some(silent_for).filter(|silent| *silent > self.settings.interval.saturating_mul(2))
     }
 
-    fn own_time(&self, now: Instant) -> Instant {
-        self.time.at(now, self.settings.interval)
+    fn monitor_time(&self, now: Instant) -> Instant {
+        self.clock.at(now, self.settings.interval)
     }
 
-    fn judge(&mut self, now: Instant) {
-        let now = self.own_time(now);
+    fn update_availability(&mut self, now: Instant) {
+        let now = self.monitor_time(now);
         for (address, peer) in &mut self.peers {
             let availability = peer.availability_at(now);
             if availability != peer.reported {
@@ -407,49 +410,49 @@ impl Heartbeats {
     /// turn. On an overloaded machine everybody may find everybody else silent, and asking all of
     /// them would keep it overloaded.
     fn send_beats(&mut self, now: Instant) {
-        let now = self.own_time(now);
+        let now = self.monitor_time(now);
         self.sequence = self.sequence.saturating_add(1);
         let is_silent = |peer: &MonitoredPeer| peer.reported == Availability::Silent;
         let silent = self.peers.values().filter(|peer| is_silent(peer)).count();
-        let at_once = self.settings.monitored.get().saturating_mul(2);
-        let rounds = silent.div_ceil(at_once).max(1) as u64;
-        let mut turn = self.sequence;
+        let batch_size = self.settings.monitored.get().saturating_mul(2);
+        let rounds = silent.div_ceil(batch_size).max(1) as u64;
+        let mut slot = self.sequence;
         for (address, peer) in &mut self.peers {
-            turn += u64::from(is_silent(peer));
-            if is_silent(peer) && turn % rounds != 0 {
+            slot += u64::from(is_silent(peer));
+            if is_silent(peer) && slot % rounds != 0 {
                 continue;
             }
-            peer.note_beat(now, self.sequence, self.settings.first_answer_within);
-            self.beats.insert(address.clone(), self.sequence);
+            peer.record_beat(now, self.sequence, self.settings.first_answer_within);
+            self.pending_beats.insert(address.clone(), self.sequence);
         }
     }
 }
 
-fn pop_first<T>(waiting: &mut LiteMap<UniqueAddress, T>) -> Option<(UniqueAddress, T)> {
-    let (peer, _) = waiting.first()?;
+fn pop_first<T>(pending: &mut LiteMap<UniqueAddress, T>) -> Option<(UniqueAddress, T)> {
+    let (peer, _) = pending.first()?;
     let peer = peer.clone();
-    waiting.remove(&peer).map(|value| (peer, value))
+    pending.remove(&peer).map(|value| (peer, value))
 }
 
 /// The time in which this process has kept its rounds: it goes on for an interval after each, and
 /// then stands still until the next one.
 #[derive(Debug, Default)]
-struct OwnTime {
+struct MonitorClock {
     /// The latest round, by the real time and by this one.
     round: Option<(Instant, Instant)>,
 }
 
-impl OwnTime {
+impl MonitorClock {
     fn handle_round(&mut self, now: Instant, interval: Duration) {
         self.round = Some((now, self.at(now, interval)));
     }
 
     /// Returns the time by this clock.
     fn at(&self, now: Instant, interval: Duration) -> Instant {
-        let Some((round, own)) = self.round else { return now };
-        let since = now.saturating_duration_since(round).min(interval);
-        let before = round.saturating_duration_since(now);
-        own.checked_add(since).and_then(|own| own.checked_sub(before)).unwrap_or(now)
+        let Some((round, clock_time)) = self.round else { return now };
+        let elapsed = now.saturating_duration_since(round).min(interval);
+        let rewind = round.saturating_duration_since(now);
+        clock_time.checked_add(elapsed).and_then(|time| time.checked_sub(rewind)).unwrap_or(now)
     }
 }
 
@@ -463,13 +466,13 @@ struct MonitoredPeer {
     reported: Availability,
     /// The latest heartbeat sent and the latest answered; what lies between may still be answered.
     sent: u64,
-    answered: u64,
+    replied: u64,
     /// How many lay between when it was last heard.
-    unanswered: u64,
+    outstanding: u64,
     /// Whether it has answered at all.
-    has_answered: bool,
+    has_replied: bool,
     /// When the round after its last answer was due, or when monitoring began, by the real time.
-    missed_from: Instant,
+    missed_since: Instant,
     /// When the first heartbeat was sent.
     first_sent: Option<Instant>,
 }
@@ -490,10 +493,10 @@ impl MonitoredPeer {
             is_assigned: true,
             reported: Availability::Available,
             sent: sequence,
-            answered: sequence,
-            unanswered: 0,
-            has_answered: false,
-            missed_from: now,
+            replied: sequence,
+            outstanding: 0,
+            has_replied: false,
+            missed_since: now,
             first_sent: None,
         }
     }
@@ -503,11 +506,11 @@ impl MonitoredPeer {
     }
 
     /// Returns whether `sequence` answers an outstanding heartbeat; each is answered once.
-    fn take_answer(&mut self, sequence: u64) -> bool {
-        let is_new = sequence > self.answered && sequence <= self.sent;
+    fn record_reply(&mut self, sequence: u64) -> bool {
+        let is_new = sequence > self.replied && sequence <= self.sent;
         if is_new {
-            (self.answered, self.unanswered) = (sequence, 0);
-            self.has_answered = true;
+            (self.replied, self.outstanding) = (sequence, 0);
+            self.has_replied = true;
         }
         is_new
     }
@@ -515,22 +518,22 @@ impl MonitoredPeer {
     /// Notes that a heartbeat is sent. A peer that has let the first answer wait too long counts as
     /// heard now: its detector begins to watch, and a peer that never answers is found like one
     /// that no longer does.
-    fn note_beat(&mut self, now: Instant, sequence: u64, first_answer_within: Duration) {
+    fn record_beat(&mut self, now: Instant, sequence: u64, first_reply_timeout: Duration) {
         self.sent = sequence;
         let first_sent = *self.first_sent.get_or_insert(now);
         let waited = now.saturating_duration_since(first_sent);
         let is_first = first_sent == now;
-        if !is_first && waited >= first_answer_within && !self.detector.is_monitoring() {
+        if !is_first && waited >= first_reply_timeout && !self.detector.is_monitoring() {
             self.detector.heartbeat(now);
         }
     }
 }
 
 /// Least time between two rounds: shorter ones would only make load.
-const LEAST_INTERVAL: Duration = Duration::from_millis(1);
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// Answers that may wait at the same time: more peers than any cluster's ring lets monitor one
 /// node.
-const MOST_ANSWERS: usize = 1_024;
+const MAX_PENDING_REPLIES: usize = 1_024;
 
 #[cfg(test)]
 mod tests;

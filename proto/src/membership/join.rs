@@ -34,12 +34,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-use super::card::{Card, MOST_CONTACTS};
+use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
-use super::discovery_responses::{Answer, Answers};
+use super::discovery_responses::{Answer, DiscoveryResponses};
 use super::event::JoinRefusal;
-use super::explain::{JoinProgress, list, not_counted, seconds};
-use super::rejoin_state::{Company, Returning};
+use super::explain::{JoinProgress, describe_uncounted, list, seconds};
+use super::rejoin_state::{FormationGroup, RejoinState};
 use super::seed_list::SeedList;
 use super::sets::set_of;
 use super::settings::JoinSettings;
@@ -49,70 +49,70 @@ use crate::address::{Address, UniqueAddress};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum JoinStep {
     /// Send an `InitJoin` to this seed.
-    Ask(Address),
+    SendInitJoin(Address),
     /// Send a `Join` for this cluster to this member.
-    Request(UniqueAddress, ClusterId),
+    SendJoin(UniqueAddress, ClusterId),
     /// Form a cluster.
     Form,
     /// Form a replacement cluster if these nodes are sufficient. Otherwise, reset the time since
     /// which the group has been sufficient.
-    FormAgain(Company),
+    FormReplacement(FormationGroup),
 }
 
 /// The state machine that finds a cluster member through the seeds.
 #[derive(Debug)]
 pub(super) struct Joiner {
-    own: Address,
+    self_address: Address,
     settings: JoinSettings,
     /// The seeds as configured or given by a command.
-    list: SeedList,
+    seed_list: SeedList,
     /// The seeds listed only by the latest join command, which may predate the current search.
-    only_told: Vec<Address>,
+    command_only_seeds: Vec<Address>,
     /// Whether this node had no seeds before its first join command.
-    pub(super) is_begun_by_order: bool,
+    pub(super) is_started_by_command: bool,
     /// The seeds in order and without duplicates, including this node's address if this node is a
     /// seed.
     seeds: Vec<Address>,
     /// Seed names that may resolve to a different node each time. The names are contacted, but do
     /// not affect cluster formation.
-    names: Vec<Address>,
+    seed_names: Vec<Address>,
     /// The members of this node's cluster from before this node's port changed. They are contacted
     /// but never awaited, because they may have moved as well.
-    left_there: Vec<Address>,
+    members_before_move: Vec<Address>,
     /// Whether the seed list contains this node's exact address, so that no seed resolution is
     /// needed.
     is_listed: bool,
     stage: Stage,
     /// The rejoin state, if this node is a former member.
-    returning: Option<Returning>,
+    rejoin: Option<RejoinState>,
     /// The rejoin state, while suspended by a formation command.
-    left_behind: Option<Returning>,
+    suspended_rejoin: Option<RejoinState>,
     /// The replies received while there is no rejoin state.
-    answers: Answers,
+    answers: DiscoveryResponses,
     /// The members that contacted this node. Each is asked once for admission.
     contacts: VecDeque<Address>,
     /// Whether a formation command is in effect. Nodes that are waiting for their former members
     /// then count as plain non-members.
-    pub(super) goes_ahead: bool,
+    pub(super) has_formation_command: bool,
     /// Whether this node has ever received a formation command.
-    pub(super) was_told_to_form: bool,
+    pub(super) had_formation_command: bool,
     /// Whether a formation command has been consumed, and the membership machine has yet to be
     /// told.
-    has_spent_order: bool,
+    is_command_consumed: bool,
     /// Whether a node that is waiting for its former members keeps this node waiting.
-    is_held_up: bool,
+    is_blocked_by_rejoiner: bool,
     /// When a member last answered.
-    heard: Option<Instant>,
+    cluster_seen_at: Option<Instant>,
     /// When a member last offered admission.
-    invited: Option<Instant>,
+    invited_at: Option<Instant>,
     /// Whether a cluster refused this node because of its settings, and is not known to have ended.
-    is_unlike: bool,
+    is_refused_for_settings: bool,
     /// Whether authentication fails between this node and the running seeds.
-    is_unproven: bool,
+    has_auth_failure: bool,
     /// The contacted non-members whose settings differ from this node's.
-    unlike: BTreeSet<Address>,
-    /// One of the nodes in `unlike`, with a description of its differing values.
-    contrast: Option<(Address, String)>,
+    incompatible: BTreeSet<Address>,
+    /// One of the nodes in `incompatible`, with a description of its differing values.
+    settings_diff: Option<(Address, String)>,
     attempts: u32,
     steps: VecDeque<JoinStep>,
 }
@@ -120,50 +120,50 @@ pub(super) struct Joiner {
 #[derive(Debug)]
 enum Stage {
     Idle,
-    Asking { since: Instant, next: Instant, free: BTreeSet<Address> },
-    Requested { of: UniqueAddress, cluster: ClusterId, since: Instant, next: Instant },
+    Asking { since: Instant, next: Instant, non_members: BTreeSet<Address> },
+    Requested { member: UniqueAddress, cluster: ClusterId, since: Instant, next: Instant },
 }
 
 impl Joiner {
     /// Creates an idle joiner.
-    pub(super) fn new(own: Address, settings: JoinSettings) -> Self {
+    pub(super) fn new(self_address: Address, settings: JoinSettings) -> Self {
         // Replies must outlast the wait for a `Welcome`, during which no seed is asked.
-        let patience = settings.retry_after + settings.ask_interval;
-        let answers = Answers::new(own.clone(), patience);
+        let reply_ttl = settings.retry_after + settings.ask_interval;
+        let answers = DiscoveryResponses::new(self_address.clone(), reply_ttl);
         Self {
-            own,
+            self_address,
             settings,
-            list: SeedList::default(),
-            only_told: Vec::new(),
-            is_begun_by_order: false,
+            seed_list: SeedList::default(),
+            command_only_seeds: Vec::new(),
+            is_started_by_command: false,
             seeds: Vec::new(),
-            names: Vec::new(),
-            left_there: Vec::new(),
+            seed_names: Vec::new(),
+            members_before_move: Vec::new(),
             is_listed: false,
             stage: Stage::Idle,
-            returning: None,
-            left_behind: None,
+            rejoin: None,
+            suspended_rejoin: None,
             answers,
             contacts: VecDeque::new(),
-            goes_ahead: false,
-            was_told_to_form: false,
-            has_spent_order: false,
-            is_held_up: false,
-            heard: None,
-            invited: None,
-            is_unlike: false,
-            is_unproven: false,
-            unlike: BTreeSet::new(),
-            contrast: None,
+            has_formation_command: false,
+            had_formation_command: false,
+            is_command_consumed: false,
+            is_blocked_by_rejoiner: false,
+            cluster_seen_at: None,
+            invited_at: None,
+            is_refused_for_settings: false,
+            has_auth_failure: false,
+            incompatible: BTreeSet::new(),
+            settings_diff: None,
             attempts: 0,
             steps: VecDeque::new(),
         }
     }
 
     /// Starts looking for a member through these seeds.
-    pub(super) fn handle_begin(&mut self, now: Instant, seeds: Vec<Address>) {
+    pub(super) fn handle_start(&mut self, now: Instant, seeds: Vec<Address>) {
         self.set_seeds(seeds);
-        self.ask(now);
+        self.restart_search(now);
     }
 
     /// Starts looking for a member through these seeds, and through the members from before this
@@ -172,138 +172,142 @@ impl Joiner {
         &mut self,
         now: Instant,
         seeds: Vec<Address>,
-        left_there: Vec<Address>,
+        members_before_move: Vec<Address>,
     ) {
-        self.left_there = left_there;
-        self.handle_begin(now, seeds);
+        self.members_before_move = members_before_move;
+        self.handle_start(now, seeds);
     }
 
     /// Applies a join command that arrives during the search.
     ///
     /// A formation command overrides all waiting, because its issuer has decided that no other node
     /// needs to be awaited.
-    pub(super) fn handle_order(&mut self, now: Instant, seeds: Vec<Address>) {
+    pub(super) fn handle_join_command(&mut self, now: Instant, seeds: Vec<Address>) {
         self.add_seeds(seeds);
-        if self.list.is_told_to_form(&self.own) {
-            (self.goes_ahead, self.was_told_to_form) = (true, true);
-            (self.heard, self.invited) = (None, None);
-            self.left_behind = self.returning.take().or(self.left_behind.take());
-            (self.is_held_up, self.is_unlike) = (false, false);
+        if self.seed_list.is_formation_requested(&self.self_address) {
+            (self.has_formation_command, self.had_formation_command) = (true, true);
+            (self.cluster_seen_at, self.invited_at) = (None, None);
+            self.suspended_rejoin = self.rejoin.take().or(self.suspended_rejoin.take());
+            (self.is_blocked_by_rejoiner, self.is_refused_for_settings) = (false, false);
         } else {
-            self.spend_order();
+            self.consume_formation_command();
         }
         // Do not abandon a pending `Join`, because the member may already have added this node.
         if let Stage::Asking { .. } = self.stage {
             self.attempts = 0;
-            self.ask(now);
+            self.restart_search(now);
         }
     }
 
     /// Consumes the formation command, if any, and resumes waiting for the former members.
-    pub(super) fn spend_order(&mut self) {
-        if !std::mem::take(&mut self.goes_ahead) {
+    pub(super) fn consume_formation_command(&mut self) {
+        if !std::mem::take(&mut self.has_formation_command) {
             return;
         }
-        self.has_spent_order = true;
-        self.returning = self.left_behind.take();
-        if let Some(returning) = &mut self.returning {
-            returning.answers.take_over(&mut self.answers);
+        self.is_command_consumed = true;
+        self.rejoin = self.suspended_rejoin.take();
+        if let Some(rejoin) = &mut self.rejoin {
+            rejoin.answers.replace_with(&mut self.answers);
         }
     }
 
     /// Returns `true` once after a formation command has been consumed.
-    pub(super) fn poll_spent_order(&mut self) -> bool {
-        std::mem::take(&mut self.has_spent_order)
+    pub(super) fn poll_command_consumed(&mut self) -> bool {
+        std::mem::take(&mut self.is_command_consumed)
     }
 
     /// Restarts the search, if one is running, because no reply could be received until now.
     pub(super) fn handle_open(&mut self, now: Instant) {
         if let Stage::Asking { .. } = self.stage {
             self.attempts = 0;
-            self.ask(now);
+            self.restart_search(now);
         }
     }
 
     /// Sets the initial seeds.
     pub(super) fn set_seeds(&mut self, seeds: Vec<Address>) {
-        self.list = SeedList { begun: seeds, told: Vec::new() };
-        self.read_list();
+        self.seed_list = SeedList { begun: seeds, told: Vec::new() };
+        self.reload_seeds();
     }
 
     /// Adds the seeds of a join command, replacing the seeds of any earlier command.
     pub(super) fn add_seeds(&mut self, seeds: Vec<Address>) {
-        self.only_told = seeds.iter().filter(|it| !self.list.begun.contains(it)).cloned().collect();
-        self.list.told = seeds;
-        self.read_list();
+        self.command_only_seeds =
+            seeds.iter().filter(|seed| !self.seed_list.begun.contains(seed)).cloned().collect();
+        self.seed_list.told = seeds;
+        self.reload_seeds();
     }
 
-    fn read_list(&mut self) {
-        self.seeds = self.list.all(&self.own);
-        self.names.clear();
-        self.is_listed = self.seeds.contains(&self.own) || self.list.is_told_to_form(&self.own);
+    fn reload_seeds(&mut self) {
+        self.seeds = self.seed_list.all(&self.self_address);
+        self.seed_names.clear();
+        self.is_listed = self.seeds.contains(&self.self_address)
+            || self.seed_list.is_formation_requested(&self.self_address);
     }
 
     /// Takes over the seeds of an earlier search. A formation command does not carry over.
-    pub(super) fn keep_seeds(&mut self, before: Self) {
-        (self.seeds, self.names, self.is_listed) = (before.seeds, before.names, before.is_listed);
-        (self.list.begun, self.only_told) = (before.list.begun, before.only_told);
-        self.is_begun_by_order = before.is_begun_by_order;
+    pub(super) fn inherit_seeds(&mut self, previous: Self) {
+        (self.seeds, self.seed_names, self.is_listed) =
+            (previous.seeds, previous.seed_names, previous.is_listed);
+        (self.seed_list.begun, self.command_only_seeds) =
+            (previous.seed_list.begun, previous.command_only_seeds);
+        self.is_started_by_command = previous.is_started_by_command;
     }
 
-    /// Starts looking for a member as a former member, using the existing seeds. If `returning` is
+    /// Starts looking for a member as a former member, using the existing seeds. If `rejoin` is
     /// `None`, the node behaves like a new node.
-    pub(super) fn handle_return(&mut self, now: Instant, returning: Option<Returning>) {
-        self.returning = returning;
-        self.ask(now);
+    pub(super) fn handle_rejoin(&mut self, now: Instant, rejoin: Option<RejoinState>) {
+        self.rejoin = rejoin;
+        self.restart_search(now);
     }
 
     /// Records a cluster summary received from a member or from a node that reaches a member, and
     /// contacts the newly listed members.
-    pub(super) fn handle_card(&mut self, now: Instant, from: &Address, card: Card) {
-        let before = self.asked();
-        self.answers_mut().handle_card_from(now, from, card);
+    pub(super) fn handle_summary(&mut self, now: Instant, from: &Address, summary: Card) {
+        let previous = self.targets();
+        self.answers_mut().handle_summary_from(now, from, summary);
         if let Stage::Asking { .. } = self.stage {
-            let new = self.asked().into_iter().filter(|it| !before.contains(it));
-            self.steps.extend(new.map(JoinStep::Ask));
+            let new = self.targets().into_iter().filter(|address| !previous.contains(address));
+            self.steps.extend(new.map(JoinStep::SendInitJoin));
         }
     }
 
     /// Returns the replies received during the search.
-    fn answers(&self) -> &Answers {
-        self.returning.as_ref().map_or(&self.answers, |returning| &returning.answers)
+    fn answers(&self) -> &DiscoveryResponses {
+        self.rejoin.as_ref().map_or(&self.answers, |rejoin| &rejoin.answers)
     }
 
-    fn answers_mut(&mut self) -> &mut Answers {
-        match &mut self.returning {
-            Some(returning) => &mut returning.answers,
+    fn answers_mut(&mut self) -> &mut DiscoveryResponses {
+        match &mut self.rejoin {
+            Some(rejoin) => &mut rejoin.answers,
             None => &mut self.answers,
         }
     }
 
     /// Handles a reply stating that the sender was in `cluster`, is now in no cluster, and is
     /// trying to rejoin.
-    pub(super) fn handle_returning(
+    pub(super) fn handle_rejoining_reply(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         cluster: ClusterId,
     ) {
-        if self.goes_ahead {
+        if self.has_formation_command {
             return self.handle_nack(now, from);
         }
         // A cluster existed, and may still be running.
-        self.heard = Some(now);
-        self.is_held_up = true;
-        self.take_answer(now, from, Answer::Returning(cluster));
+        self.cluster_seen_at = Some(now);
+        self.is_blocked_by_rejoiner = true;
+        self.record_reply(now, from, Answer::Rejoining(cluster));
     }
 
     /// Asks a member that has contacted this node for admission.
     pub(super) fn handle_contact(&mut self, address: &Address) {
         if let Stage::Asking { .. } = self.stage {
-            self.steps.push_back(JoinStep::Ask(address.clone()));
+            self.steps.push_back(JoinStep::SendInitJoin(address.clone()));
             self.contacts.retain(|known| known != address);
             self.contacts.push_back(address.clone());
-            if self.contacts.len() > MOST_CONTACTS {
+            if self.contacts.len() > MAX_CONTACTS {
                 self.contacts.pop_front();
             }
         }
@@ -313,25 +317,34 @@ impl Joiner {
     ///
     /// The seed timeout restarts, so that newly found seeds have time to answer before this node
     /// forms a cluster.
-    pub(super) fn handle_found(&mut self, now: Instant, seeds: Vec<Address>, names: Vec<Address>) {
-        self.names = names;
+    pub(super) fn handle_resolved_seeds(
+        &mut self,
+        now: Instant,
+        seeds: Vec<Address>,
+        seed_names: Vec<Address>,
+    ) {
+        self.seed_names = seed_names;
         if seeds == self.seeds {
             return;
         }
-        if self.seeds.is_empty() && self.list.begun.is_empty() {
+        if self.seeds.is_empty() && self.seed_list.begun.is_empty() {
             // These are the first seeds that the node learns of, so treat them as the configured
             // list.
-            (self.is_listed, self.list.begun) = (seeds.contains(&self.own), seeds.clone());
+            (self.is_listed, self.seed_list.begun) =
+                (seeds.contains(&self.self_address), seeds.clone());
         }
         // The seed that failed authentication may have been removed from the list. If not, the
         // failure is reported again.
-        self.is_unproven &= self.seeds.iter().all(|seed| seeds.contains(seed));
-        let before = std::mem::replace(&mut self.seeds, seeds);
-        if let Stage::Asking { since, free, .. } = &mut self.stage {
+        self.has_auth_failure &= self.seeds.iter().all(|seed| seeds.contains(seed));
+        let previous = std::mem::replace(&mut self.seeds, seeds);
+        if let Stage::Asking { since, non_members, .. } = &mut self.stage {
             *since = now;
-            free.retain(|seed| self.seeds.contains(seed));
-            let new = self.seeds.iter().filter(|seed| **seed != self.own && !before.contains(seed));
-            self.steps.extend(new.cloned().map(JoinStep::Ask));
+            non_members.retain(|seed| self.seeds.contains(seed));
+            let new = self
+                .seeds
+                .iter()
+                .filter(|seed| **seed != self.self_address && !previous.contains(seed));
+            self.steps.extend(new.cloned().map(JoinStep::SendInitJoin));
             self.form_if_alone(now);
         }
     }
@@ -339,12 +352,13 @@ impl Joiner {
     /// Handles a member's offer of admission.
     pub(super) fn handle_ack(&mut self, now: Instant, from: &UniqueAddress, cluster: ClusterId) {
         if let Stage::Asking { .. } = self.stage {
-            self.spend_order();
-            (self.heard, self.invited, self.is_unlike) = (Some(now), Some(now), false);
-            if self.answers_mut().misses_card(cluster) {
-                self.steps.push_back(JoinStep::Ask(from.address().clone()));
+            self.consume_formation_command();
+            (self.cluster_seen_at, self.invited_at, self.is_refused_for_settings) =
+                (Some(now), Some(now), false);
+            if self.answers_mut().should_request_summary(cluster) {
+                self.steps.push_back(JoinStep::SendInitJoin(from.address().clone()));
             } else {
-                self.take_answer(now, from, Answer::Member(from.clone(), cluster));
+                self.record_reply(now, from, Answer::Member(from.clone(), cluster));
             }
         }
     }
@@ -354,70 +368,83 @@ impl Joiner {
     ///
     /// A member that knows this node only through the member's own seeds may belong to a
     /// permanently separate cluster, so its refusal does not block formation.
-    pub(super) fn handle_refused(&mut self, now: Instant, by: &UniqueAddress, why: &JoinRefusal) {
-        if !self.asks(by.address()) || !self.may_hold_up(by.address()) {
+    pub(super) fn handle_refused(
+        &mut self,
+        now: Instant,
+        by: &UniqueAddress,
+        reason: &JoinRefusal,
+    ) {
+        if !self.is_contacting(by.address()) || !self.may_block_formation(by.address()) {
             return;
         }
-        self.spend_order();
-        self.heard = Some(now);
-        self.is_unlike |= matches!(why, JoinRefusal::Settings { .. });
-        self.take_answer(now, by, Answer::Refusing);
-        if let Stage::Asking { free, .. } = &mut self.stage {
-            free.remove(by.address());
+        self.consume_formation_command();
+        self.cluster_seen_at = Some(now);
+        self.is_refused_for_settings |= matches!(reason, JoinRefusal::Settings { .. });
+        self.record_reply(now, by, Answer::Refusing);
+        if let Stage::Asking { non_members, .. } = &mut self.stage {
+            non_members.remove(by.address());
         }
     }
 
     /// Records whether the settings of another joining node match this node's settings.
-    pub(super) fn handle_settings(&mut self, of: &Address, fit: bool, contrast: Option<String>) {
-        if fit {
-            self.unlike.remove(of);
-        } else if self.asks(of) && self.unlike.len() < MOST_UNLIKE {
-            self.unlike.insert(of.clone());
+    pub(super) fn handle_settings(
+        &mut self,
+        node: &Address,
+        is_compatible: bool,
+        settings_diff: Option<String>,
+    ) {
+        if is_compatible {
+            self.incompatible.remove(node);
+        } else if self.is_contacting(node) && self.incompatible.len() < MAX_INCOMPATIBLE_NODES {
+            self.incompatible.insert(node.clone());
         }
-        if self.unlike.first() == Some(of) {
-            self.contrast = contrast.map(|it| (of.clone(), it));
+        if self.incompatible.first() == Some(node) {
+            self.settings_diff = settings_diff.map(|diff| (node.clone(), diff));
         }
     }
 
     /// Returns whether another joining node has different settings from this node.
-    pub(super) fn has_met_unlike(&self) -> bool {
-        !self.unlike.is_empty()
+    pub(super) fn has_incompatible_peer(&self) -> bool {
+        !self.incompatible.is_empty()
     }
 
     /// Records whether authentication fails with all running seeds. No seed can then answer,
     /// whether member or not, so silence proves nothing.
     ///
     /// The seed timeout restarts when the failure is resolved.
-    pub(super) fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
-        let was_unproven = std::mem::replace(&mut self.is_unproven, is_unproven);
-        if let (Stage::Asking { since, .. }, true) = (&mut self.stage, was_unproven && !is_unproven)
+    pub(super) fn handle_auth_failure(&mut self, now: Instant, has_auth_failure: bool) {
+        let had_auth_failure = std::mem::replace(&mut self.has_auth_failure, has_auth_failure);
+        if let (Stage::Asking { since, .. }, true) =
+            (&mut self.stage, had_auth_failure && !has_auth_failure)
         {
             *since = now;
         }
     }
 
     /// Returns whether an authentication failure prevents this node from forming a cluster.
-    pub(super) fn waits_for_proof(&self) -> bool {
-        self.is_unproven && (self.is_first() || self.goes_by_file()) && !self.goes_ahead
+    pub(super) fn is_blocked_by_auth_failure(&self) -> bool {
+        self.has_auth_failure
+            && (self.is_first_seed() || self.uses_members_file())
+            && !self.has_formation_command
     }
 
     /// Handles a seed's reply that the seed is not a member.
     pub(super) fn handle_nack(&mut self, now: Instant, from: &UniqueAddress) {
-        self.take_answer(now, from, Answer::Free);
+        self.record_reply(now, from, Answer::Unjoined);
         match &mut self.stage {
             Stage::Idle => {}
-            Stage::Asking { free, .. } => {
+            Stage::Asking { non_members, .. } => {
                 if self.seeds.contains(from.address()) {
-                    free.insert(from.address().clone());
+                    non_members.insert(from.address().clone());
                 }
                 self.form_if_alone(now);
             }
-            Stage::Requested { of, .. } => {
-                if of.address() == from.address() {
+            Stage::Requested { member, .. } => {
+                if member.address() == from.address() {
                     // A rejected `Join` does not reveal whether the sender counts toward forming a
                     // cluster.
-                    self.answers_mut().forget_answers();
-                    self.ask(now);
+                    self.answers_mut().clear_answers();
+                    self.restart_search(now);
                 }
             }
         }
@@ -429,7 +456,11 @@ impl Joiner {
     /// replies and loop back here.
     pub(super) fn handle_wait(&mut self, now: Instant) {
         if let Stage::Idle = self.stage {
-            self.stage = Stage::Asking { since: now, next: self.next(now), free: BTreeSet::new() };
+            self.stage = Stage::Asking {
+                since: now,
+                next: self.next_round_at(now),
+                non_members: BTreeSet::new(),
+            };
         }
     }
 
@@ -441,25 +472,25 @@ impl Joiner {
 
     /// Runs the timers that are due at `now`.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        let next_round = self.next(now);
+        let next_round = self.next_round_at(now);
         match &mut self.stage {
             Stage::Idle => {}
             Stage::Asking { next, .. } => {
                 if *next <= now {
                     *next = next_round;
-                    self.ask_all();
+                    self.start_round();
                 }
                 self.join_if_possible(now);
                 self.form_if_alone(now);
             }
-            Stage::Requested { of, cluster, since, next } => {
+            Stage::Requested { member, cluster, since, next } => {
                 if now.saturating_duration_since(*since) >= self.settings.retry_after {
                     // Discard old replies, so that only nodes that still answer count.
-                    self.answers_mut().forget_answers();
-                    self.ask(now);
+                    self.answers_mut().clear_answers();
+                    self.restart_search(now);
                 } else if *next <= now {
                     *next = next_round;
-                    self.steps.push_back(JoinStep::Request(of.clone(), *cluster));
+                    self.steps.push_back(JoinStep::SendJoin(member.clone(), *cluster));
                 }
             }
         }
@@ -484,121 +515,123 @@ impl Joiner {
     }
 
     /// Returns the member from which a `Welcome` is expected, and the member's cluster.
-    pub(super) fn awaited(&self) -> Option<(&UniqueAddress, ClusterId)> {
+    pub(super) fn pending_join(&self) -> Option<(&UniqueAddress, ClusterId)> {
         match &self.stage {
-            Stage::Requested { of, cluster, .. } => Some((of, *cluster)),
+            Stage::Requested { member, cluster, .. } => Some((member, *cluster)),
             Stage::Idle | Stage::Asking { .. } => None,
         }
     }
 
     /// Returns this node's former cluster, if the node is rejoining.
     pub(super) fn former_cluster(&self) -> Option<ClusterId> {
-        self.returning.as_ref().map(Returning::cluster)
+        self.rejoin.as_ref().map(RejoinState::cluster)
     }
 
     /// Returns the rejoin state, which remains available after the node has become a member again.
-    pub(super) fn before(&self) -> Option<&Returning> {
-        self.returning.as_ref().or(self.left_behind.as_ref())
+    pub(super) fn rejoin_state(&self) -> Option<&RejoinState> {
+        self.rejoin.as_ref().or(self.suspended_rejoin.as_ref())
     }
 
     /// Returns the summary of a cluster that this node can reach but has not joined yet.
-    pub(super) fn card_within_reach(&self, now: Instant) -> Option<&Card> {
-        self.answers().card_within_reach(now)
+    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&Card> {
+        self.answers().reachable_summary(now)
     }
 
     /// Returns whether the node `by`, which refused this node, is no longer in a cluster, and no
     /// other member still refuses this node.
-    pub(super) fn is_refusal_over(&self, now: Instant, by: &Address) -> bool {
-        let mut is_over = false;
-        for (_, node, answer) in self.answers().fresh(now) {
+    pub(super) fn is_refusal_resolved(&self, now: Instant, by: &Address) -> bool {
+        let mut is_resolved = false;
+        for (_, node, answer) in self.answers().unexpired(now) {
             match answer {
                 Answer::Refusing => return false,
-                Answer::Free | Answer::Returning(_) => is_over |= node == by,
+                Answer::Unjoined | Answer::Rejoining(_) => is_resolved |= node == by,
                 Answer::Member(..) => {}
             }
         }
-        is_over
+        is_resolved
     }
 
     /// Returns whether `node` has recently sent a reply of any kind.
-    pub(super) fn has_heard(&self, now: Instant, node: &Address) -> bool {
+    pub(super) fn has_recent_reply(&self, now: Instant, node: &Address) -> bool {
         self.answers().has_answered(now, node)
     }
 
     /// Returns whether this node is rejoining and is contacting `node` without a recent reply.
-    pub(super) fn misses_answer(&self, now: Instant, node: &Address) -> bool {
-        let is_asking = self.returning.is_some() && matches!(self.stage, Stage::Asking { .. });
-        is_asking && self.asks(node) && !self.has_heard(now, node)
+    pub(super) fn is_awaiting_reply(&self, now: Instant, node: &Address) -> bool {
+        let is_asking = self.rejoin.is_some() && matches!(self.stage, Stage::Asking { .. });
+        is_asking && self.is_contacting(node) && !self.has_recent_reply(now, node)
     }
 
     /// Appends diagnostic messages about the non-members that do not count toward forming a cluster
     /// with this node.
-    pub(super) fn add_uncounted(&self, now: Instant, remarks: &mut Vec<String>) {
-        let (Some(returning), Stage::Asking { .. }) = (&self.returning, &self.stage) else {
+    pub(super) fn describe_uncounted(&self, now: Instant, messages: &mut Vec<String>) {
+        let (Some(rejoin), Stage::Asking { .. }) = (&self.rejoin, &self.stage) else {
             return;
         };
-        let (mut unlike, mut later) = (Vec::new(), Vec::new());
-        for (_, node, answer) in returning.answers.fresh(now) {
-            let is_left_out = returning.is_left_out_by(answer);
-            let is_free = *answer == Answer::Free && self.goes_by_file();
-            if self.unlike.contains(node) && (is_left_out || is_free) {
-                unlike.push(node);
-            } else if is_left_out {
-                later.push(node);
+        let (mut incompatible, mut from_later_cluster) = (Vec::new(), Vec::new());
+        for (_, node, answer) in rejoin.answers.unexpired(now) {
+            let is_excluded = rejoin.excludes(answer);
+            let is_non_member = *answer == Answer::Unjoined && self.uses_members_file();
+            if self.incompatible.contains(node) && (is_excluded || is_non_member) {
+                incompatible.push(node);
+            } else if is_excluded {
+                from_later_cluster.push(node);
             }
         }
-        if let (Some(node), true) = (self.unlike.first(), unlike.is_empty()) {
-            remarks.push(format!("{node} had other settings, so more than half are needed"));
+        if let (Some(node), true) = (self.incompatible.first(), incompatible.is_empty()) {
+            messages.push(format!("{node} had other settings, so more than half are needed"));
         }
-        let other = match &self.contrast {
-            Some((node, has)) if unlike.contains(&node) => {
-                format!("other settings ({node} has {has})")
+        let settings_reason = match &self.settings_diff {
+            Some((node, diff)) if incompatible.contains(&node) => {
+                format!("other settings ({node} has {diff})")
             }
             _ => "other settings".to_owned(),
         };
-        for (nodes, why) in
-            &[(unlike, other.as_str()), (later, "last in a cluster without this node")]
-        {
+        for (nodes, reason) in &[
+            (incompatible, settings_reason.as_str()),
+            (from_later_cluster, "last in a cluster without this node"),
+        ] {
             if !nodes.is_empty() {
-                remarks.push(not_counted(nodes, why));
+                messages.push(describe_uncounted(nodes, reason));
             }
         }
     }
 
     /// Returns the nodes that count toward forming a cluster but have not reported being
     /// non-members. A seed that had left the former cluster counts only if all seeds must answer.
-    pub(super) fn wanted(&self, now: Instant) -> Vec<Address> {
-        let mut wanted = Vec::new();
-        let Some(returning) = &self.returning else { return wanted };
-        let free = set_of(returning.answers.free(now));
-        for node in self.asked() {
-            let counts =
-                returning.is_former(&node) || self.needs_all_seeds() && self.has_seed(&node);
-            if counts && !free.contains(&node) && !self.names.contains(&node) {
-                wanted.push(node);
+    pub(super) fn awaited_nodes(&self, now: Instant) -> Vec<Address> {
+        let mut awaited = Vec::new();
+        let Some(rejoin) = &self.rejoin else { return awaited };
+        let non_members = set_of(rejoin.answers.unjoined(now));
+        for node in self.targets() {
+            let counts = rejoin.is_former(&node) || self.needs_all_seeds() && self.has_seed(&node);
+            if counts && !non_members.contains(&node) && !self.seed_names.contains(&node) {
+                awaited.push(node);
             }
         }
-        wanted
+        awaited
     }
 
     fn needs_all_seeds(&self) -> bool {
-        self.is_unlike && (self.goes_by_file() || self.is_first())
+        self.is_refused_for_settings && (self.uses_members_file() || self.is_first_seed())
     }
 
     /// Describes the seeds that this node must wait for before forming a cluster, after members
     /// refused the node because of its settings.
-    pub(super) fn awaited_seeds(&self, now: Instant) -> Option<String> {
+    pub(super) fn describe_awaited_seeds(&self, now: Instant) -> Option<String> {
         let mut silent = Vec::new();
         for seed in self.other_seeds() {
-            if !self.has_heard(now, seed) || self.is_first() && self.unlike.contains(seed) {
+            if !self.has_recent_reply(now, seed)
+                || self.is_first_seed() && self.incompatible.contains(seed)
+            {
                 silent.push(seed);
             }
         }
-        let alike = if self.is_first() { ", and have its settings" } else { "" };
+        let settings_clause = if self.is_first_seed() { ", and have its settings" } else { "" };
         (self.needs_all_seeds() && !silent.is_empty()).then(|| {
             format!(
-                "members with other settings have refused it, so however many are there, all seeds \
-                 have to say that they are in no cluster{alike} (not yet: {})",
+                "members with other settings have refused it, so however many are there, all \
+                 seeds have to say that they are in no cluster{settings_clause} (not yet: {})",
                 list(&silent)
             )
         })
@@ -606,18 +639,18 @@ impl Joiner {
 
     /// Describes a deadlock in which this first seed waits for another seed, which waits for its
     /// former cluster and does not count this node because their settings differ.
-    pub(super) fn unlike_seeds(&self, now: Instant) -> Option<String> {
-        let Stage::Asking { free, .. } = &self.stage else { return None };
+    pub(super) fn describe_incompatible_seed(&self, now: Instant) -> Option<String> {
+        let Stage::Asking { non_members, .. } = &self.stage else { return None };
         for seed in self.other_seeds() {
-            let waits = self.has_heard(now, seed) && !free.contains(seed);
-            if self.is_first() && waits && self.unlike.contains(seed) {
-                let has = match &self.contrast {
-                    Some((node, has)) if node == seed => format!(" (it has {has})"),
+            let is_waiting = self.has_recent_reply(now, seed) && !non_members.contains(seed);
+            if self.is_first_seed() && is_waiting && self.incompatible.contains(seed) {
+                let diff = match &self.settings_diff {
+                    Some((node, diff)) if node == seed => format!(" (it has {diff})"),
                     _ => String::new(),
                 };
                 return Some(format!(
-                    "{seed} waits for the cluster that it was in, and has other settings{has}: no \
-                     cluster is formed until the two have the same"
+                    "{seed} waits for the cluster that it was in, and has other settings{diff}: \
+                     no cluster is formed until the two have the same"
                 ));
             }
         }
@@ -626,34 +659,34 @@ impl Joiner {
 
     /// Describes why no cluster is formed although no member answers: a cluster was heard of
     /// recently, or seeds are waiting for their former cluster.
-    pub(super) fn held_up_by(&self, now: Instant) -> Option<String> {
-        let mut returning = Vec::new();
-        for (_, node, answer) in self.answers().fresh(now) {
+    pub(super) fn describe_formation_delay(&self, now: Instant) -> Option<String> {
+        let mut rejoining = Vec::new();
+        for (_, node, answer) in self.answers().unexpired(now) {
             match answer {
                 Answer::Member(..) | Answer::Refusing => return None,
-                Answer::Returning(_) => returning.push(node),
-                Answer::Free => {}
+                Answer::Rejoining(_) => rejoining.push(node),
+                Answer::Unjoined => {}
             }
         }
-        if self.returning.is_some() {
-            let left = seconds(self.answers().cluster_holds_for(now)?);
+        if self.rejoin.is_some() {
+            let remaining = seconds(self.answers().cluster_assumed_for(now)?);
             return Some(format!(
-                "it has lately heard of a cluster that may still be there, so it forms none for {left}, \
-                 or longer if it hears of that again"
+                "it has lately heard of a cluster that may still be there, so it forms none for \
+                 {remaining}, or longer if it hears of that again"
             ));
         }
-        (!returning.is_empty() && !self.goes_ahead).then(|| {
+        (!rejoining.is_empty() && !self.has_formation_command).then(|| {
             format!(
                 "it leaves the forming of a cluster to who is in none either, but was in one before \
                  ({}): `explain` there says what that waits for",
-                list(&returning)
+                list(&rejoining)
             )
         })
     }
 
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
-        self.seeds.iter().filter(|seed| **seed != self.own)
+        self.seeds.iter().filter(|seed| **seed != self.self_address)
     }
 
     /// Returns whether `address` is a seed.
@@ -662,101 +695,115 @@ impl Joiner {
     }
 
     /// Returns whether a seed was listed only by a join command, and may therefore be mistyped.
-    pub(super) fn is_only_told(&self, seed: &Address) -> bool {
-        self.is_begun_by_order || self.only_told.contains(seed)
+    pub(super) fn is_command_only_seed(&self, seed: &Address) -> bool {
+        self.is_started_by_command || self.command_only_seeds.contains(seed)
     }
 
     /// Returns the progress of the search, or `None` if no search is running.
     pub(super) fn progress(&self, now: Instant) -> Option<JoinProgress> {
-        let left = |at: Instant| at.saturating_duration_since(now);
+        let time_until = |deadline: Instant| deadline.saturating_duration_since(now);
         match &self.stage {
             Stage::Idle => None,
-            Stage::Asking { .. } if self.returning.is_some() => {
-                let returning = self.returning.as_ref()?;
+            Stage::Asking { .. } if self.rejoin.is_some() => {
+                let rejoin = self.rejoin.as_ref()?;
                 // Omit the seed names, because the nodes that they resolved to are listed already.
-                let mut asked = self.asked();
-                asked.retain(|it| !self.names.contains(it));
+                let mut targets = self.targets();
+                targets.retain(|address| !self.seed_names.contains(address));
                 Some(JoinProgress::Returning {
-                    asked,
-                    free: returning.answers.free(now).cloned().collect(),
-                    out_of_reach: returning.answers.barred_by(now),
+                    asked: targets,
+                    free: rejoin.answers.unjoined(now).cloned().collect(),
+                    out_of_reach: rejoin.answers.blocking_contacts(now),
                 })
             }
-            Stage::Asking { .. } if !self.answers.barred_by(now).is_empty() => {
-                Some(JoinProgress::Barred { out_of_reach: self.answers.barred_by(now) })
+            Stage::Asking { .. } if !self.answers.blocking_contacts(now).is_empty() => {
+                Some(JoinProgress::Barred { out_of_reach: self.answers.blocking_contacts(now) })
             }
-            Stage::Asking { since, free, .. } => Some(JoinProgress::Asking {
+            Stage::Asking { since, non_members, .. } => Some(JoinProgress::Asking {
                 seeds: self.other_seeds().cloned().collect(),
-                refused: self.answers.free(now).filter(|seed| free.contains(seed)).count(),
+                refused: self
+                    .answers
+                    .unjoined(now)
+                    .filter(|seed| non_members.contains(seed))
+                    .count(),
                 attempt: self.attempts,
                 // Show no countdown while members answer, because each reply restarts the timeout.
-                forms_in: self.forms_at(*since).filter(|_| !self.hears_members(now)).map(left),
+                forms_in: self
+                    .forms_at(*since)
+                    .filter(|_| !self.has_recent_member_reply(now))
+                    .map(time_until),
             }),
-            Stage::Requested { of, since, .. } => Some(JoinProgress::Requested {
-                of: of.clone(),
-                gives_up_in: left(*since + self.settings.retry_after),
+            Stage::Requested { member, since, .. } => Some(JoinProgress::Requested {
+                of: member.clone(),
+                gives_up_in: time_until(*since + self.settings.retry_after),
             }),
         }
     }
 
-    fn ask(&mut self, now: Instant) {
-        self.stage = Stage::Asking { since: now, next: self.next(now), free: BTreeSet::new() };
-        self.ask_all();
+    fn restart_search(&mut self, now: Instant) {
+        self.stage = Stage::Asking {
+            since: now,
+            next: self.next_round_at(now),
+            non_members: BTreeSet::new(),
+        };
+        self.start_round();
         self.form_if_alone(now);
     }
 
-    fn ask_all(&mut self) {
+    fn start_round(&mut self) {
         self.attempts = self.attempts.saturating_add(1);
         // Drop the steps left from the previous round, which would be duplicates.
         self.steps.clear();
-        let asked = self.asked();
+        let targets = self.targets();
         // If there are too many addresses for one round, rotate through them in batches.
-        let groups = asked.chunks(MOST_ASKED);
-        let turn = (self.attempts as usize - 1) % groups.len().max(1);
-        let group = groups.into_iter().nth(turn).unwrap_or_default();
-        self.steps.extend(group.iter().cloned().map(JoinStep::Ask));
+        let batches = targets.chunks(MAX_REQUESTS_PER_ROUND);
+        let index = (self.attempts as usize - 1) % batches.len().max(1);
+        let batch = batches.into_iter().nth(index).unwrap_or_default();
+        self.steps.extend(batch.iter().cloned().map(JoinStep::SendInitJoin));
     }
 
     /// Returns whether this node has sent a request to `address`, so that a reply is expected.
-    pub(super) fn has_asked(&self, address: &Address) -> bool {
-        self.asks(address) || self.contacts.contains(address)
+    pub(super) fn has_contacted(&self, address: &Address) -> bool {
+        self.is_contacting(address) || self.contacts.contains(address)
     }
 
     /// Returns whether this node is waiting for its own former members or for a seed's former
     /// members.
     pub(super) fn waits_for_former_members(&self) -> bool {
-        self.returning.is_some() || self.is_held_up && matches!(self.stage, Stage::Asking { .. })
+        self.rejoin.is_some()
+            || self.is_blocked_by_rejoiner && matches!(self.stage, Stage::Asking { .. })
     }
 
     /// Returns whether `seeds` equals the most recently given seed list, and the list is not a
     /// consumed formation command.
     pub(super) fn is_latest(&self, seeds: &[Address]) -> bool {
-        let is_spent = self.list.is_told_to_form(&self.own) && !self.goes_ahead;
-        self.list.latest() == seeds && !is_spent
+        let is_consumed = self.seed_list.is_formation_requested(&self.self_address)
+            && !self.has_formation_command;
+        self.seed_list.latest() == seeds && !is_consumed
     }
 
     /// Returns whether a cluster at `seed` prevents this node from forming a cluster. Under a
     /// formation command, only the seeds listed in the command do.
-    fn may_hold_up(&self, seed: &Address) -> bool {
-        !self.goes_ahead || self.list.told.contains(seed)
+    fn may_block_formation(&self, seed: &Address) -> bool {
+        !self.has_formation_command || self.seed_list.told.contains(seed)
     }
 
     /// Returns whether this node is currently asking `address` for admission.
-    pub(super) fn asks(&self, address: &Address) -> bool {
-        !matches!(self.stage, Stage::Idle) && self.asked().contains(address)
+    pub(super) fn is_contacting(&self, address: &Address) -> bool {
+        !matches!(self.stage, Stage::Idle) && self.targets().contains(address)
     }
 
     /// Returns the addresses to contact: the seeds in order, followed by the other known nodes.
-    fn asked(&self) -> Vec<Address> {
-        let mut asked: Vec<_> = self.other_seeds().chain(&self.names).cloned().collect();
-        let seeds = set_of(asked.iter().cloned());
-        let former = self.returning.iter().flat_map(Returning::former);
-        let others = set_of(former.chain(self.answers().contacts()).chain(&self.left_there));
-        asked.extend(others.into_iter().filter(|it| !seeds.contains(*it)).cloned());
-        asked
+    fn targets(&self) -> Vec<Address> {
+        let mut targets: Vec<_> = self.other_seeds().chain(&self.seed_names).cloned().collect();
+        let seeds = set_of(targets.iter().cloned());
+        let former = self.rejoin.iter().flat_map(RejoinState::former);
+        let others =
+            set_of(former.chain(self.answers().contacts()).chain(&self.members_before_move));
+        targets.extend(others.into_iter().filter(|address| !seeds.contains(*address)).cloned());
+        targets
     }
 
-    fn take_answer(&mut self, now: Instant, from: &UniqueAddress, answer: Answer) {
+    fn record_reply(&mut self, now: Instant, from: &UniqueAddress, answer: Answer) {
         self.answers_mut().handle_answer(now, from.address(), answer);
         self.join_if_possible(now);
     }
@@ -765,55 +812,65 @@ impl Joiner {
     /// allow.
     fn join_if_possible(&mut self, now: Instant) {
         let Stage::Asking { .. } = self.stage else { return };
-        let returning = self.returning.as_ref();
-        if let Some((of, cluster)) = self.answers().door(now) {
-            self.request(now, of, cluster);
-        } else if let Some(returning) = returning {
-            let mut company = returning.company(now, &self.seeds).unwrap_or_default();
-            if self.goes_by_file() {
-                self.unlike.iter().for_each(|node| _ = company.nodes.remove(node));
+        let rejoin = self.rejoin.as_ref();
+        if let Some((member, cluster)) = self.answers().join_target(now) {
+            self.request_join(now, member, cluster);
+        } else if let Some(rejoin) = rejoin {
+            let mut group = rejoin.formation_group(now, &self.seeds).unwrap_or_default();
+            if self.uses_members_file() {
+                self.incompatible.iter().for_each(|node| _ = group.nodes.remove(node));
             }
             // A members file may be outdated, so the file cannot override a refusal. A seed with
             // different settings does not count toward formation, but its reply still shows that
             // the seed is in no cluster.
-            let is_odd = |seed| self.unlike.contains(seed) && self.has_heard(now, seed);
+            let is_incompatible =
+                |seed| self.incompatible.contains(seed) && self.has_recent_reply(now, seed);
             let misses_seed =
-                self.seeds.iter().any(|seed| !company.nodes.contains(seed) && !is_odd(seed));
-            if self.goes_by_file() && (self.is_unproven || self.is_unlike && misses_seed) {
-                company.nodes.clear();
+                self.seeds.iter().any(|seed| !group.nodes.contains(seed) && !is_incompatible(seed));
+            if self.uses_members_file()
+                && (self.has_auth_failure || self.is_refused_for_settings && misses_seed)
+            {
+                group.nodes.clear();
             }
-            self.steps.push_back(JoinStep::FormAgain(company));
+            self.steps.push_back(JoinStep::FormReplacement(group));
         }
     }
 
-    fn request(&mut self, now: Instant, of: UniqueAddress, cluster: ClusterId) {
-        self.steps.push_back(JoinStep::Request(of.clone(), cluster));
-        self.stage = Stage::Requested { of, cluster, since: now, next: self.next(now) };
+    fn request_join(&mut self, now: Instant, member: UniqueAddress, cluster: ClusterId) {
+        self.steps.push_back(JoinStep::SendJoin(member.clone(), cluster));
+        self.stage =
+            Stage::Requested { member, cluster, since: now, next: self.next_round_at(now) };
     }
 
     fn form_if_alone(&mut self, now: Instant) {
-        let Stage::Asking { since, free, .. } = &self.stage else { return };
+        let Stage::Asking { since, non_members, .. } = &self.stage else { return };
         let waited = now.saturating_duration_since(*since);
         let is_silent = self.forms_at(*since).is_some_and(|at| now >= at);
         let is_complete = self.is_listed || waited >= self.settings.seed_timeout;
-        let agrees =
-            |seed: &Address| free.contains(seed) && !(self.is_unlike && self.unlike.contains(seed));
+        let is_non_member = |seed: &Address| {
+            non_members.contains(seed)
+                && !(self.is_refused_for_settings && self.incompatible.contains(seed))
+        };
         // A seed that is not a member may still reach a member and forward the cluster's summary.
-        let hears_cluster = self.answers.has_heard_of_cluster(now, self.settings.ask_interval * 3);
-        let is_unanimous =
-            self.is_first() && is_complete && !hears_cluster && self.other_seeds().all(agrees);
+        let has_seen_cluster =
+            self.answers.has_heard_of_cluster(now, self.settings.ask_interval * 3);
+        let is_unanimous = self.is_first_seed()
+            && is_complete
+            && !has_seen_cluster
+            && self.other_seeds().all(is_non_member);
         if is_silent || is_unanimous {
             self.handle_end();
             self.steps.push_back(JoinStep::Form);
         }
     }
 
-    fn goes_by_file(&self) -> bool {
-        matches!(&self.returning, Some(returning) if returning.is_remembered)
+    fn uses_members_file(&self) -> bool {
+        matches!(&self.rejoin, Some(rejoin) if rejoin.is_remembered)
     }
 
-    fn is_first(&self) -> bool {
-        self.goes_ahead || self.returning.is_none() && self.seeds.first() == Some(&self.own)
+    fn is_first_seed(&self) -> bool {
+        self.has_formation_command
+            || self.rejoin.is_none() && self.seeds.first() == Some(&self.self_address)
     }
 
     /// Returns the time at which silence is sufficient evidence that no cluster exists, or `None`
@@ -821,31 +878,35 @@ impl Joiner {
     fn forms_at(&self, since: Instant) -> Option<Instant> {
         // An offer of admission restarts the timeout, so that no second cluster forms next to a
         // partially reachable cluster.
-        let since = self.invited.map_or(since, |at| at.max(since));
-        let silent = since + self.settings.seed_timeout;
-        let forgotten = self.heard.map(|at| at + self.settings.seed_timeout * HEARD_HOLDS);
-        let may_form = self.is_first() && !self.is_unlike && !self.waits_for_proof();
-        may_form.then(|| forgotten.map_or(silent, |at| at.max(silent)))
+        let since = self.invited_at.map_or(since, |at| at.max(since));
+        let silence_deadline = since + self.settings.seed_timeout;
+        let cluster_expiry = self
+            .cluster_seen_at
+            .map(|at| at + self.settings.seed_timeout * CLUSTER_SEEN_TIMEOUT_FACTOR);
+        let may_form = self.is_first_seed()
+            && !self.is_refused_for_settings
+            && !self.is_blocked_by_auth_failure();
+        may_form.then(|| cluster_expiry.map_or(silence_deadline, |at| at.max(silence_deadline)))
     }
 
     /// Returns whether a member has answered within the last three rounds.
-    fn hears_members(&self, now: Instant) -> bool {
-        let lately = self.settings.ask_interval * 3;
-        self.heard.is_some_and(|at| now.saturating_duration_since(at) < lately)
+    fn has_recent_member_reply(&self, now: Instant) -> bool {
+        let window = self.settings.ask_interval * 3;
+        self.cluster_seen_at.is_some_and(|at| now.saturating_duration_since(at) < window)
     }
 
-    fn next(&self, now: Instant) -> Instant {
+    fn next_round_at(&self, now: Instant) -> Instant {
         now + self.settings.ask_interval
     }
 }
 
 /// How long a member's reply prevents formation, as a multiple of `seed_timeout`. The result is 2
 /// minutes by default.
-const HEARD_HOLDS: u32 = 24;
+const CLUSTER_SEEN_TIMEOUT_FACTOR: u32 = 24;
 /// The maximum number of nodes contacted per round.
-const MOST_ASKED: usize = 64;
+const MAX_REQUESTS_PER_ROUND: usize = 64;
 /// The maximum number of nodes tracked as having different settings.
-const MOST_UNLIKE: usize = 1_024;
+const MAX_INCOMPATIBLE_NODES: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
@@ -863,11 +924,11 @@ mod tests {
         unique(n).address().clone()
     }
 
-    /// Starts a joiner for node `own` with these seeds.
-    fn begin(own: u16, seeds: &[u16]) -> (Joiner, Instant) {
+    /// Starts a joiner for node `self_port` with these seeds.
+    fn start(self_port: u16, seeds: &[u16]) -> (Joiner, Instant) {
         let now = Instant::now();
-        let mut joiner = Joiner::new(address(own), JoinSettings::default());
-        joiner.handle_begin(now, seeds.iter().map(|n| address(*n)).collect());
+        let mut joiner = Joiner::new(address(self_port), JoinSettings::default());
+        joiner.handle_start(now, seeds.iter().map(|n| address(*n)).collect());
         (joiner, now)
     }
 
@@ -876,7 +937,7 @@ mod tests {
     }
 
     /// Advances time and returns the steps produced in the meantime.
-    fn pass(joiner: &mut Joiner, from: Instant, until: Instant) -> Vec<JoinStep> {
+    fn advance(joiner: &mut Joiner, from: Instant, until: Instant) -> Vec<JoinStep> {
         let mut all = steps(joiner);
         let mut now = from;
         while let Some(due) = joiner.poll_timeout().filter(|due| *due <= until) {
@@ -888,49 +949,52 @@ mod tests {
         all
     }
 
-    fn request(of: &UniqueAddress) -> JoinStep {
-        JoinStep::Request(of.clone(), CLUSTER)
+    fn request(member: &UniqueAddress) -> JoinStep {
+        JoinStep::SendJoin(member.clone(), CLUSTER)
     }
 
     #[test]
     fn the_only_seed_forms_at_once() {
-        let (mut joiner, _) = begin(1, &[1, 1]);
+        let (mut joiner, _) = start(1, &[1, 1]);
         assert_eq!(steps(&mut joiner), [JoinStep::Form]);
         assert_eq!(joiner.poll_timeout(), None);
     }
 
     #[test]
     fn a_seed_is_said_to_be_in_no_cluster_only_while_it_says_so() {
-        let (mut joiner, now) = begin(2, &[1, 2]);
+        let (mut joiner, now) = start(2, &[1, 2]);
         joiner.handle_nack(now, &unique(1));
-        let said = |seconds| joiner.progress(now + SECOND * seconds).unwrap().to_string();
-        assert_eq!([1, 20].map(|it| said(it).contains("1 of them is in no")), [true, false]);
+        let progress = |seconds| joiner.progress(now + SECOND * seconds).unwrap().to_string();
+        assert_eq!(
+            [1, 20].map(|seconds| progress(seconds).contains("1 of them is in no")),
+            [true, false]
+        );
     }
 
     #[test]
     fn the_first_seed_forms_when_all_others_are_none_or_silent() {
-        let (mut joiner, now) = begin(1, &[1, 2, 3]);
-        let asked = [JoinStep::Ask(address(2)), JoinStep::Ask(address(3))];
-        assert_eq!(steps(&mut joiner), asked);
+        let (mut joiner, now) = start(1, &[1, 2, 3]);
+        let expected = [JoinStep::SendInitJoin(address(2)), JoinStep::SendInitJoin(address(3))];
+        assert_eq!(steps(&mut joiner), expected);
         joiner.handle_nack(now, &unique(2));
         joiner.handle_nack(now, &unique(9));
         assert_eq!(steps(&mut joiner), []);
         joiner.handle_nack(now, &unique(3));
         assert_eq!(steps(&mut joiner), [JoinStep::Form]);
 
-        let (mut joiner, now) = begin(1, &[1, 2, 3]);
+        let (mut joiner, now) = start(1, &[1, 2, 3]);
         assert!(
-            !pass(&mut joiner, now, now + SECOND * 5 - SECOND / 1_000).contains(&JoinStep::Form)
+            !advance(&mut joiner, now, now + SECOND * 5 - SECOND / 1_000).contains(&JoinStep::Form)
         );
-        assert_eq!(pass(&mut joiner, now, now + SECOND * 5).last(), Some(&JoinStep::Form));
+        assert_eq!(advance(&mut joiner, now, now + SECOND * 5).last(), Some(&JoinStep::Form));
     }
 
     #[test]
     fn who_lets_nobody_in_any_more_is_no_company_for_that() {
-        let (mut joiner, now) = begin(1, &[2, 3]);
+        let (mut joiner, now) = start(1, &[2, 3]);
         let former = [1, 2, 3].map(address).into();
-        let returning = super::Returning::new(address(1), CLUSTER, former, SECOND * 4);
-        joiner.handle_return(now, Some(returning));
+        let rejoin = super::RejoinState::new(address(1), CLUSTER, former, SECOND * 4);
+        joiner.handle_rejoin(now, Some(rejoin));
         // The first `Ack` without a cluster summary only causes the member to be asked again.
         for _ in 0..2 {
             joiner.handle_ack(now, &unique(3), CLUSTER);
@@ -938,97 +1002,103 @@ mod tests {
         assert_eq!(steps(&mut joiner).last(), Some(&request(&unique(3))));
         let later = now + SECOND * 9;
         joiner.handle_nack(later, &unique(3));
-        joiner.handle_returning(later, &unique(2), CLUSTER);
-        let company =
-            super::Company { nodes: [1, 2].map(address).into(), before: 0, patience: SECOND * 4 };
-        assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::FormAgain(company)));
+        joiner.handle_rejoining_reply(later, &unique(2), CLUSTER);
+        let group = super::FormationGroup {
+            nodes: [1, 2].map(address).into(),
+            rank: 0,
+            grace_period: SECOND * 4,
+        };
+        assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::FormReplacement(group)));
     }
 
     #[test]
     fn who_may_not_form_a_cluster_yet_asks_again_in_the_next_round() {
-        let (mut joiner, now) = begin(1, &[1, 2]);
+        let (mut joiner, now) = start(1, &[1, 2]);
         for round in 0..3 {
             let now = now + SECOND * round;
-            assert_eq!(pass(&mut joiner, now, now), [JoinStep::Ask(address(2))]);
+            assert_eq!(advance(&mut joiner, now, now), [JoinStep::SendInitJoin(address(2))]);
             joiner.handle_nack(now, &unique(2));
             assert_eq!(steps(&mut joiner), [JoinStep::Form]);
             joiner.handle_wait(now);
-            assert_eq!(pass(&mut joiner, now, now + SECOND - SECOND / 1_000), []);
+            assert_eq!(advance(&mut joiner, now, now + SECOND - SECOND / 1_000), []);
         }
     }
 
     #[test]
     fn a_seed_that_refuses_holds_the_first_one_up_and_a_stranger_does_not() {
-        let (mut joiner, now) = begin(1, &[1, 2]);
+        let (mut joiner, now) = start(1, &[1, 2]);
         joiner.handle_contact(&address(9));
         joiner.handle_refused(now, &unique(9), &JoinRefusal::Full);
-        let steps = pass(&mut joiner, now, now + SECOND * 5);
+        let steps = advance(&mut joiner, now, now + SECOND * 5);
         assert_eq!(steps.last(), Some(&JoinStep::Form));
 
-        let (mut joiner, now) = begin(1, &[1, 2]);
+        let (mut joiner, now) = start(1, &[1, 2]);
         joiner.handle_refused(now, &unique(2), &JoinRefusal::Full);
-        assert!(!pass(&mut joiner, now, now + SECOND * 100).contains(&JoinStep::Form));
+        assert!(!advance(&mut joiner, now, now + SECOND * 100).contains(&JoinStep::Form));
         joiner.handle_nack(now + SECOND * 100, &unique(2));
-        assert_eq!(pass(&mut joiner, now, now).last(), Some(&JoinStep::Form));
+        assert_eq!(advance(&mut joiner, now, now).last(), Some(&JoinStep::Form));
     }
 
     #[test]
     fn a_node_that_finds_itself_behind_a_seed_forms_once_nobody_else_turns_up() {
-        let (mut joiner, now) = begin(1, &[9]);
-        joiner.handle_found(now, vec![address(1)], vec![address(9)]);
-        assert!(!pass(&mut joiner, now, now + SECOND * 4).contains(&JoinStep::Form));
+        let (mut joiner, now) = start(1, &[9]);
+        joiner.handle_resolved_seeds(now, vec![address(1)], vec![address(9)]);
+        assert!(!advance(&mut joiner, now, now + SECOND * 4).contains(&JoinStep::Form));
         // The name later resolves to another address, which gets time to answer before formation.
         let late = now + SECOND * 4;
-        joiner.handle_found(late, vec![address(1), address(2)], vec![address(9)]);
-        assert_eq!(steps(&mut joiner), [JoinStep::Ask(address(2))]);
+        joiner.handle_resolved_seeds(late, vec![address(1), address(2)], vec![address(9)]);
+        assert_eq!(steps(&mut joiner), [JoinStep::SendInitJoin(address(2))]);
         joiner.handle_nack(late, &unique(2));
-        let steps = pass(&mut joiner, late, late + SECOND * 5 - SECOND / 1_000);
+        let steps = advance(&mut joiner, late, late + SECOND * 5 - SECOND / 1_000);
         assert!(!steps.contains(&JoinStep::Form), "{steps:?}");
-        assert_eq!(pass(&mut joiner, late, late + SECOND * 5).last(), Some(&JoinStep::Form));
+        assert_eq!(advance(&mut joiner, late, late + SECOND * 5).last(), Some(&JoinStep::Form));
     }
 
     #[test]
     fn names_are_asked_again_and_have_no_say() {
-        let (mut joiner, now) = begin(1, &[1, 9]);
-        joiner.handle_found(now, vec![address(1), address(2)], vec![address(9)]);
-        let asked = pass(&mut joiner, now, now + SECOND);
-        assert_eq!(asked.iter().filter(|step| **step == JoinStep::Ask(address(9))).count(), 2);
+        let (mut joiner, now) = start(1, &[1, 9]);
+        joiner.handle_resolved_seeds(now, vec![address(1), address(2)], vec![address(9)]);
+        let sent = advance(&mut joiner, now, now + SECOND);
+        assert_eq!(
+            sent.iter().filter(|step| **step == JoinStep::SendInitJoin(address(9))).count(),
+            2
+        );
         joiner.handle_nack(now, &unique(2));
         assert_eq!(steps(&mut joiner), [JoinStep::Form], "it was listed by its own address");
     }
 
     #[test]
     fn another_seed_never_forms() {
-        let (mut joiner, now) = begin(2, &[1, 2, 3]);
+        let (mut joiner, now) = start(2, &[1, 2, 3]);
         joiner.handle_nack(now, &unique(1));
         joiner.handle_nack(now, &unique(3));
-        let steps = pass(&mut joiner, now, now + SECOND * 100);
+        let steps = advance(&mut joiner, now, now + SECOND * 100);
         assert!(steps.len() >= 200 && !steps.contains(&JoinStep::Form));
     }
 
     #[test]
     fn the_first_ack_wins_and_is_given_up_for_another() {
-        let (mut joiner, now) = begin(3, &[1, 2]);
+        let (mut joiner, now) = start(3, &[1, 2]);
         joiner.handle_ack(now, &unique(2), CLUSTER);
-        assert_eq!(joiner.awaited(), None, "what it says of itself may be lost");
+        assert_eq!(joiner.pending_join(), None, "what it says of itself may be lost");
         joiner.handle_ack(now, &unique(2), CLUSTER);
         joiner.handle_ack(now, &unique(1), CLUSTER);
-        assert_eq!(joiner.awaited(), Some((&unique(2), CLUSTER)));
-        let requests = pass(&mut joiner, now, now + SECOND * 10);
+        assert_eq!(joiner.pending_join(), Some((&unique(2), CLUSTER)));
+        let requests = advance(&mut joiner, now, now + SECOND * 10);
         assert_eq!(requests.iter().filter(|step| **step == request(&unique(2))).count(), 10);
-        assert_eq!(joiner.awaited(), None);
+        assert_eq!(joiner.pending_join(), None);
         joiner.handle_ack(now + SECOND * 10, &unique(1), CLUSTER);
-        assert_eq!(joiner.awaited(), Some((&unique(1), CLUSTER)));
+        assert_eq!(joiner.pending_join(), Some((&unique(1), CLUSTER)));
         joiner.handle_nack(now + SECOND * 10, &unique(1));
-        assert_eq!(joiner.awaited(), None);
+        assert_eq!(joiner.pending_join(), None);
     }
 
     #[test]
     fn a_first_seed_that_has_heard_of_a_cluster_takes_no_silence_for_its_end() {
-        let (mut joiner, now) = begin(1, &[1, 2]);
+        let (mut joiner, now) = start(1, &[1, 2]);
         joiner.handle_ack(now, &unique(2), CLUSTER);
         joiner.handle_ack(now, &unique(2), CLUSTER);
-        assert!(!pass(&mut joiner, now, now + SECOND * 100).contains(&JoinStep::Form));
+        assert!(!advance(&mut joiner, now, now + SECOND * 100).contains(&JoinStep::Form));
         joiner.handle_nack(now + SECOND * 100, &unique(2));
         joiner.handle_nack(now + SECOND * 100, &unique(2));
         assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::Form));

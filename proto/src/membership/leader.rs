@@ -38,20 +38,20 @@ impl Minimum {
     /// Returns whether a state has enough members.
     #[must_use]
     pub fn is_met(&self, gossip: &Gossip) -> bool {
-        self.lack(gossip).is_none()
+        self.shortfall(gossip).is_none()
     }
 
     /// Says how many members a state has, and how many it needs, if they are too few.
-    pub(super) fn lack(&self, gossip: &Gossip) -> Option<String> {
-        let living = || gossip.members().filter(|it| !it.status().is_ending());
-        for (role, least) in &self.of_role {
-            let count = living().filter(|it| it.profile().has_role(role.as_str())).count();
-            if count < *least {
-                return Some(format!("{count} of {least} with the role `{role}`"));
+    pub(super) fn shortfall(&self, gossip: &Gossip) -> Option<String> {
+        let living = || gossip.members().filter(|member| !member.status().is_ending());
+        for (role, required) in &self.of_role {
+            let count = living().filter(|member| member.profile().has_role(role.as_str())).count();
+            if count < *required {
+                return Some(format!("{count} of {required} with the role `{role}`"));
             }
         }
-        let (count, least) = (living().count(), self.members);
-        (count < least).then(|| format!("{count} of {least}"))
+        let (count, required) = (living().count(), self.members);
+        (count < required).then(|| format!("{count} of {required}"))
     }
 }
 
@@ -104,21 +104,22 @@ impl Plan {
 /// otherwise each could be the only one within its own reach, while all are converged.
 #[must_use]
 pub fn leader<'a>(view: &Perspective<'a>) -> Option<&'a UniqueAddress> {
-    first(view, |_| true)
+    select_leader(view, |_| true)
 }
 
 /// Returns the member that decides about those that cannot be reached: the leader, but for members
 /// that were asked to leave before they came Up. They may know too little of the others.
 #[must_use]
 pub fn decider<'a>(view: &Perspective<'a>) -> Option<&'a UniqueAddress> {
-    let has_place = |member: &Member| member.status().takes_part() && member.up_number().is_some();
-    first(view, has_place).or_else(|| leader(view))
+    let has_been_up =
+        |member: &Member| member.status().takes_part() && member.up_number().is_some();
+    select_leader(view, has_been_up).or_else(|| leader(view))
 }
 
 /// Returns the leader among the members that have a role, by the rule for [`leader`].
 #[must_use]
 pub fn role_leader<'a>(view: &Perspective<'a>, role: &str) -> Option<&'a UniqueAddress> {
-    first(view, |member| member.profile().has_role(role))
+    select_leader(view, |member| member.profile().has_role(role))
 }
 
 /// Works out what the leader of a converged data centre is to do.
@@ -148,28 +149,29 @@ pub fn plan_without_convergence(view: &Perspective<'_>, minimum: &Minimum) -> Pl
     let mut plan = Plan::default();
     if minimum.is_met(view.gossip) {
         let unreachable = view.unreachable();
-        let is_fit = |member: &&Member| {
+        let is_eligible = |member: &&Member| {
             member.status() == MemberStatus::Joining && !unreachable.contains(member.node())
         };
-        plan.weakly_up = view.neighbours().filter(is_fit).map(|m| m.node().clone()).collect();
+        plan.weakly_up = view.neighbours().filter(is_eligible).map(|m| m.node().clone()).collect();
     }
     plan
 }
 
-fn first<'a>(
+fn select_leader<'a>(
     view: &Perspective<'a>,
     may_lead: impl Fn(&Member) -> bool,
 ) -> Option<&'a UniqueAddress> {
     let unreachable = view.unreachable();
-    let is_within_reach =
+    let is_reachable =
         |member: &&Member| member.node() == view.own || !unreachable.contains(member.node());
-    let candidates = view.neighbours().filter(|member| may_lead(member)).filter(is_within_reach);
-    let ranked = candidates.filter_map(|member| Some((Reverse(fitness(member)?), member.node())));
+    let candidates = view.neighbours().filter(|member| may_lead(member)).filter(is_reachable);
+    let ranked =
+        candidates.filter_map(|member| Some((Reverse(leader_priority(member)?), member.node())));
     ranked.min().map(|(_, node)| node)
 }
 
 /// Returns how fit a member is to lead, by its status; None if it is not at all.
-fn fitness(member: &Member) -> Option<u8> {
+fn leader_priority(member: &Member) -> Option<u8> {
     match member.status() {
         MemberStatus::Up | MemberStatus::Leaving => Some(3),
         MemberStatus::WeaklyUp => Some(2),
@@ -181,24 +183,24 @@ fn fitness(member: &Member) -> Option<u8> {
 
 fn removals(view: &Perspective<'_>) -> Vec<(UniqueAddress, MemberStatus)> {
     let unreachable = view.unreachable();
-    let is_led = |leaver: &Member| {
-        let mut full = view.gossip.members().filter(|it| it.status().takes_part());
-        full.any(|it| it.profile().data_centre() == leaver.profile().data_centre())
+    let has_own_leader = |leaver: &Member| {
+        let mut full = view.gossip.members().filter(|member| member.status().takes_part());
+        full.any(|member| member.profile().data_centre() == leaver.profile().data_centre())
     };
-    let is_done = |member: &&Member| {
+    let is_removable = |member: &&Member| {
         let node = member.node();
         let is_elsewhere = member.profile().data_centre() != view.data_centre;
         match member.status() {
             MemberStatus::Down => is_elsewhere || unreachable.contains(node),
             MemberStatus::Exiting if view.exiting_confirmed.contains(node) => true,
             MemberStatus::Exiting => {
-                unreachable.contains(node) && !(is_elsewhere && is_led(member))
+                unreachable.contains(node) && !(is_elsewhere && has_own_leader(member))
             }
             _ => false,
         }
     };
-    let done = view.gossip.members().filter(is_done);
-    done.map(|member| (member.node().clone(), member.status())).collect()
+    let removable = view.gossip.members().filter(is_removable);
+    removable.map(|member| (member.node().clone(), member.status())).collect()
 }
 
 fn promotions(view: &Perspective<'_>) -> Vec<(UniqueAddress, UpNumber)> {
@@ -233,31 +235,31 @@ mod tests {
 
     const NOW: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1));
 
-    /// Looks at a state as node `own` in the data centre `default`.
-    fn look<T>(
+    /// Looks at a state as node `local` in the data centre `default`.
+    fn with_view<T>(
         state: &Gossip,
-        own: u16,
+        local: u16,
         confirmed: &[u16],
-        then: impl FnOnce(&Perspective<'_>) -> T,
+        inspect: impl FnOnce(&Perspective<'_>) -> T,
     ) -> T {
         let confirmed: BTreeSet<UniqueAddress> = confirmed.iter().map(|n| unique(*n)).collect();
-        then(&Perspective {
+        inspect(&Perspective {
             gossip: state,
-            own: &unique(own),
+            own: &unique(local),
             data_centre: Profile::default().data_centre(),
             exiting_confirmed: &confirmed,
         })
     }
 
-    fn leader_of(state: &Gossip, own: u16) -> Option<UniqueAddress> {
-        look(state, own, &[], |view| leader(view).cloned())
+    fn leader_of(state: &Gossip, local: u16) -> Option<UniqueAddress> {
+        with_view(state, local, &[], |view| leader(view).cloned())
     }
 
     fn planned(state: &Gossip, confirmed: &[u16], minimum: &Minimum) -> Plan {
-        look(state, 1, confirmed, |view| plan(view, minimum))
+        with_view(state, 1, confirmed, |view| plan(view, minimum))
     }
 
-    fn lose(state: &mut Gossip, observer: u16, subject: u16) {
+    fn report_unreachable(state: &mut Gossip, observer: u16, subject: u16) {
         let status = ReachabilityStatus::Unreachable;
         assert_eq!(state.observe(&unique(observer), &unique(subject), status), Ok(true));
     }
@@ -291,8 +293,8 @@ mod tests {
     #[test]
     fn each_side_of_a_break_has_its_leader() {
         let mut state = gossip_of(&[(1, Up), (2, Up), (3, Up)]);
-        lose(&mut state, 2, 1);
-        lose(&mut state, 3, 1);
+        report_unreachable(&mut state, 2, 1);
+        report_unreachable(&mut state, 3, 1);
         assert_eq!(leader_of(&state, 2), Some(unique(2)));
         assert_eq!(leader_of(&state, 1), Some(unique(1)), "it is within its own reach");
     }
@@ -302,7 +304,7 @@ mod tests {
         let mut state = gossip_of(&[(1, Up), (2, Up)]);
         let backend = Profile::default().with_roles([label("backend")]).unwrap();
         join(&mut state, 3, backend, Up);
-        let find = |role: &str| look(&state, 1, &[], |view| role_leader(view, role).cloned());
+        let find = |role: &str| with_view(&state, 1, &[], |view| role_leader(view, role).cloned());
         assert_eq!(find("backend"), Some(unique(3)));
         assert_eq!(find("frontend"), None);
     }
@@ -312,7 +314,7 @@ mod tests {
         let mut state = gossip_of(&[(2, Up), (3, Up)]);
         join(&mut state, 1, moon(), Up);
         assert_eq!(leader_of(&state, 3), Some(unique(2)));
-        lose(&mut state, 1, 2);
+        report_unreachable(&mut state, 1, 2);
         assert_eq!(leader_of(&state, 3), Some(unique(2)), "an observer elsewhere does not count");
     }
 
@@ -343,10 +345,12 @@ mod tests {
         let mut state = gossip_of(&[(1, Joining), (2, Joining)]);
         let three = Minimum { members: 3, ..Minimum::default() };
         assert!(planned(&state, &[], &three).is_empty());
-        assert!(look(&state, 1, &[], |view| plan_without_convergence(view, &three)).is_empty());
+        assert!(
+            with_view(&state, 1, &[], |view| plan_without_convergence(view, &three)).is_empty()
+        );
 
-        let one_goes = gossip_of(&[(1, Up), (2, Exiting), (3, Joining)]);
-        assert_eq!(planned(&one_goes, &[2], &three).promote, []);
+        let one_exiting = gossip_of(&[(1, Up), (2, Exiting), (3, Joining)]);
+        assert_eq!(planned(&one_exiting, &[2], &three).promote, []);
 
         let of_role = [(label("backend"), 1)].into();
         let backend = Minimum { members: 3, of_role };
@@ -371,7 +375,7 @@ mod tests {
             for (is_lost, has_confirmed) in [(false, false), (false, true), (true, false)] {
                 let mut state = gossip_of(&[(1, Up), (2, status)]);
                 if is_lost {
-                    lose(&mut state, 1, 2);
+                    report_unreachable(&mut state, 1, 2);
                 }
                 let confirmed: &[u16] = if has_confirmed { &[2] } else { &[] };
                 let is_removed = match status {
@@ -388,7 +392,7 @@ mod tests {
     #[test]
     fn a_downed_observer_alone_does_not_get_a_member_removed() {
         let mut state = gossip_of(&[(1, Up), (2, Down), (3, Down)]);
-        lose(&mut state, 2, 3);
+        report_unreachable(&mut state, 2, 3);
         assert_eq!(planned(&state, &[], &Minimum::default()).remove, []);
     }
 
@@ -404,7 +408,7 @@ mod tests {
         let removed =
             |state: &Gossip, done: &[u16]| planned(state, done, &Minimum::default()).remove.len();
         assert_eq!(removed(&state, &[2]), 2);
-        lose(&mut state, 1, 2);
+        report_unreachable(&mut state, 1, 2);
         assert_eq!(removed(&state, &[]), 1, "its own leader knows better");
         state.advance(&unique(4), Exiting).unwrap();
         assert_eq!(removed(&state, &[]), 2);
@@ -414,15 +418,16 @@ mod tests {
     fn without_convergence_joining_members_within_reach_become_weakly_up() {
         let mut state = gossip_of(&[(1, Up), (2, Joining), (3, Joining), (4, Leaving)]);
         join(&mut state, 5, moon(), Joining);
-        lose(&mut state, 1, 3);
-        let plan = look(&state, 1, &[], |view| plan_without_convergence(view, &Minimum::default()));
+        report_unreachable(&mut state, 1, 3);
+        let plan =
+            with_view(&state, 1, &[], |view| plan_without_convergence(view, &Minimum::default()));
         assert_eq!(plan, Plan { weakly_up: vec![unique(2)], ..Plan::default() });
     }
 
     #[test]
     fn a_plan_is_carried_out_in_one_change() {
         let mut state = gossip_of(&[(1, Up), (2, Joining), (3, Leaving), (4, Down)]);
-        lose(&mut state, 1, 4);
+        report_unreachable(&mut state, 1, 4);
         let plan = planned(&state, &[], &Minimum::default());
         assert_eq!(plan.apply(&mut state, NOW), Ok(()));
         state.stamp(&unique(1), OwnMark::Give);

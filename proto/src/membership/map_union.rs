@@ -1,4 +1,4 @@
-//! Union of two sorted maps: [`united`].
+//! Union of two sorted maps: [`union_with`].
 //!
 //! A node stores its cluster state in sorted vectors. The vectors are shared, so each is copied as
 //! a whole before a change, and they are read in order.
@@ -10,16 +10,16 @@ use litemap::LiteMap;
 /// Returns the union of two maps, using `merge` to combine the values of keys present in both.
 ///
 /// Each map is traversed only once, because both may have thousands of entries.
-pub(super) fn united<K: Ord + Clone, V: Clone>(
+pub(super) fn union_with<K: Ord + Clone, V: Clone>(
     ours: &LiteMap<K, V>,
     theirs: &LiteMap<K, V>,
     merge: impl Fn(&V, &V) -> V,
 ) -> LiteMap<K, V> {
-    let mut all = Vec::with_capacity(ours.len().max(theirs.len()));
+    let mut entries = Vec::with_capacity(ours.len().max(theirs.len()));
     let (mut ours, mut theirs) = (ours.as_slice(), theirs.as_slice());
     while let ([our, our_rest @ ..], [their, their_rest @ ..]) = (ours, theirs) {
         let order = our.0.cmp(&their.0);
-        all.push(match order {
+        entries.push(match order {
             Ordering::Less => our.clone(),
             Ordering::Equal => (our.0.clone(), merge(&our.1, &their.1)),
             Ordering::Greater => their.clone(),
@@ -27,7 +27,7 @@ pub(super) fn united<K: Ord + Clone, V: Clone>(
         ours = if order.is_le() { our_rest } else { ours };
         theirs = if order.is_ge() { their_rest } else { theirs };
     }
-    all.extend_from_slice(ours);
-    all.extend_from_slice(theirs);
-    LiteMap::from_sorted_store_unchecked(all)
+    entries.extend_from_slice(ours);
+    entries.extend_from_slice(theirs);
+    LiteMap::from_sorted_store_unchecked(entries)
 }

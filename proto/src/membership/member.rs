@@ -176,14 +176,14 @@ impl Member {
         up_number: Option<UpNumber>,
         profile: impl Into<Arc<Profile>>,
     ) -> Result<Self, MemberError> {
-        let is_possible = match status {
+        let is_valid = match status {
             MemberStatus::Joining | MemberStatus::WeaklyUp => up_number.is_none(),
             MemberStatus::Up => up_number.is_some(),
             // A member can leave or be downed either before or after becoming `Up`.
             MemberStatus::Leaving | MemberStatus::Exiting | MemberStatus::Down => true,
             MemberStatus::Removed => false,
         };
-        if is_possible {
+        if is_valid {
             Ok(Self { node, status, up_number, profile: profile.into() })
         } else {
             Err(MemberError::Inconsistent { status, up_number })
@@ -195,7 +195,7 @@ impl Member {
     /// # Errors
     /// Returns [`MemberError::Forbidden`] unless the member is `Joining` or `WeaklyUp`.
     pub fn promote(&mut self, number: UpNumber) -> Result<(), MemberError> {
-        self.step(MemberStatus::Up)?;
+        self.transition_to(MemberStatus::Up)?;
         self.up_number = Some(number);
         Ok(())
     }
@@ -210,7 +210,7 @@ impl Member {
         if matches!(next, MemberStatus::Up | MemberStatus::Removed) {
             return Err(MemberError::Forbidden { from: self.status, to: next });
         }
-        self.step(next)
+        self.transition_to(next)
     }
 
     /// Returns the member's address and incarnation.
@@ -273,7 +273,7 @@ impl Member {
         }
     }
 
-    fn step(&mut self, next: MemberStatus) -> Result<(), MemberError> {
+    fn transition_to(&mut self, next: MemberStatus) -> Result<(), MemberError> {
         if !self.status.may_become(next) {
             return Err(MemberError::Forbidden { from: self.status, to: next });
         }
@@ -296,7 +296,7 @@ pub enum MemberError {
         to: MemberStatus,
     },
     /// The given status and up number do not describe a valid member.
-    #[error("no member is {status} {}", numbered(*up_number))]
+    #[error("no member is {status} {}", describe_up_number(*up_number))]
     Inconsistent {
         /// The given status.
         status: MemberStatus,
@@ -305,7 +305,7 @@ pub enum MemberError {
     },
 }
 
-fn numbered(up_number: Option<UpNumber>) -> String {
+fn describe_up_number(up_number: Option<UpNumber>) -> String {
     up_number
         .map_or_else(|| "without an up number".into(), |number| format!("with up number {number}"))
 }
@@ -384,10 +384,10 @@ mod tests {
 
     #[test]
     fn age_means_nothing_across_data_centres() {
-        let elsewhere = Profile::default().with_data_centre("moon".parse().unwrap());
-        let far = Member::from_parts(unique(2), Up, Some(number(2)), elsewhere).unwrap();
-        let near = member(1, Up, Some(1));
-        assert!(!near.is_older_than(&far) && !far.is_older_than(&near));
+        let remote_profile = Profile::default().with_data_centre("moon".parse().unwrap());
+        let remote = Member::from_parts(unique(2), Up, Some(number(2)), remote_profile).unwrap();
+        let local = member(1, Up, Some(1));
+        assert!(!local.is_older_than(&remote) && !remote.is_older_than(&local));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::card::{Card, MOST_CONTACTS};
+use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::exchange::{Envelope, Status};
 use super::gossip::{GossipForm, MAX_TOMBSTONES, RemovalTime};
@@ -218,15 +218,15 @@ impl MembershipPdu {
     /// Truncates lists that are longer than a correct node would send, because the receiver retains
     /// parts of a PDU in memory.
     #[must_use]
-    pub(super) fn bounded(mut self) -> Self {
+    pub(super) fn truncate_lists(mut self) -> Self {
         match &mut self {
-            Self::Card { card, .. }
-            | Self::Promise { card, .. }
-            | Self::Move { into: card, .. } => {
-                card.contacts.truncate(MOST_CONTACTS);
+            Self::Card { card: summary, .. }
+            | Self::Promise { card: summary, .. }
+            | Self::Move { into: summary, .. } => {
+                summary.contacts.truncate(MAX_CONTACTS);
             }
-            Self::Offer { card, removed, .. } => {
-                card.contacts.truncate(MOST_CONTACTS);
+            Self::Offer { card: summary, removed, .. } => {
+                summary.contacts.truncate(MAX_CONTACTS);
                 removed.truncate(MAX_TOMBSTONES);
             }
             Self::InitJoinAck { admission: Admission::Incompatible { names }, .. } => {
@@ -254,7 +254,7 @@ impl Beat {
     /// Returns whether this heartbeat is a membership challenge or the response to a challenge.
     #[doc(hidden)]
     pub fn is_proof(&self) -> bool {
-        self.sequence >= FIRST_PROOF
+        self.sequence >= MIN_CHALLENGE
     }
 }
 
@@ -315,7 +315,7 @@ pub enum PduError {
 
 /// The smallest sequence number of a membership challenge. No node runs long enough for its
 /// heartbeat rounds to reach this number.
-pub(super) const FIRST_PROOF: u64 = 1 << 63;
+pub(super) const MIN_CHALLENGE: u64 = 1 << 63;
 /// The maximum size of a PDU in bytes (8 MiB).
 ///
 /// The largest cluster with the longest addresses needs about 6 MiB. A typical cluster of 1,000
@@ -341,7 +341,7 @@ mod tests {
     use crate::membership::member::MemberStatus;
     use crate::membership::profile::Profile;
     use crate::membership::reachability::ReachabilityStatus;
-    use crate::membership::tests::{any_gossip, bring, gossip, label, unique};
+    use crate::membership::tests::{advance_to, any_gossip, gossip, label, unique};
 
     fn bytes(pdu: &MembershipPdu) -> Vec<u8> {
         let mut out = Vec::new();
@@ -357,7 +357,7 @@ mod tests {
     /// Builds a small state in which every component is non-empty.
     fn state() -> Gossip {
         let mut state = gossip(&[1, 2, 3]);
-        bring(&mut state, 2, MemberStatus::Leaving);
+        advance_to(&mut state, 2, MemberStatus::Leaving);
         state.observe(&unique(1), &unique(2), ReachabilityStatus::Unreachable).unwrap();
         let removed = RemovalTime::since_1970(Duration::from_secs(1_000));
         state.remove(&unique(3), removed).unwrap();
@@ -392,39 +392,40 @@ mod tests {
             MembershipPdu::HeartbeatReply(beat),
             MembershipPdu::Leave { node: from() },
             MembershipPdu::ExitingConfirmed { node: from() },
-            MembershipPdu::Card { from: from(), card: card() },
+            MembershipPdu::Card { from: from(), card: summary() },
             MembershipPdu::Returning { from: from(), cluster },
             MembershipPdu::Offer {
                 from: from(),
                 to: cluster,
-                card: card(),
+                card: summary(),
                 removed: vec![(unique(3), RemovalTime::since_1970(Duration::from_secs(1_000)))],
             },
-            MembershipPdu::Promise { from: from(), to: cluster, card: card() },
-            MembershipPdu::Move { from: from(), cluster, into: card() },
+            MembershipPdu::Promise { from: from(), to: cluster, card: summary() },
+            MembershipPdu::Move { from: from(), cluster, into: summary() },
         ]
     }
 
-    fn card() -> Card {
+    fn summary() -> Card {
         let (cluster, speaker) = (ClusterId::new(8), unique(2));
         let contacts = vec![speaker.address().clone()];
         Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed }
     }
 
     /// Formats bytes as text, escaping the bytes that are not printable ASCII.
-    fn readable(bytes: &[u8]) -> String {
+    fn escape(bytes: &[u8]) -> String {
         bytes.escape_ascii().to_string()
     }
 
     #[test]
     fn the_bytes_are_frozen() {
         for (pdu, golden) in samples().iter().zip(GOLDEN) {
-            let card = r"\x08BOB\x01\x01\x11mem://Test@node:2\x02";
-            let golden = golden.replace("CARD", card);
+            let summary = r"\x08BOB\x01\x01\x11mem://Test@node:2\x02";
+            let golden = golden.replace("CARD", summary);
             let names = [("ADA", ADA), ("BOB", BOB), ("CYD", CYD), ("KEY", KEY)];
             let golden = golden.replace("STATE", &STATE.concat());
-            let golden = names.iter().fold(golden, |text, (name, is)| text.replace(name, is));
-            assert_eq!(readable(&bytes(pdu)), golden, "{pdu:?}");
+            let golden =
+                names.iter().fold(golden, |text, (name, encoding)| text.replace(name, encoding));
+            assert_eq!(escape(&bytes(pdu)), golden, "{pdu:?}");
         }
         assert_eq!(samples().len(), GOLDEN.len());
     }
@@ -491,15 +492,15 @@ mod tests {
 
         #[test]
         fn no_bytes_upset_a_reader(bytes in vec(any::<u8>(), 0..400), kind in 0..17u8) {
-            read_deeply(&bytes);
+            decode_and_validate(&bytes);
             // A random first byte is rarely a valid variant tag, so also try a prefix that is
             // usually valid.
-            read_deeply(&[&[kind], bytes.as_slice()].concat());
+            decode_and_validate(&[&[kind], bytes.as_slice()].concat());
         }
 
         #[test]
         fn no_broken_pdu_upsets_a_reader(
-            state in any_gossip(), place in any::<usize>(), byte in any::<u8>(),
+            state in any_gossip(), index in any::<usize>(), byte in any::<u8>(),
         ) {
             let gossip = Box::new(GossipForm::from(&state));
             let mut bytes = bytes(&MembershipPdu::Welcome {
@@ -507,9 +508,9 @@ mod tests {
                 cluster: ClusterId::new(7),
                 gossip,
             });
-            let place = place % bytes.len();
-            bytes[place] = byte;
-            read_deeply(&bytes);
+            let index = index % bytes.len();
+            bytes[index] = byte;
+            decode_and_validate(&bytes);
         }
 
         #[test]
@@ -523,7 +524,7 @@ mod tests {
 
     /// Decodes a PDU and validates the embedded state, if any. Any outcome except a panic is
     /// acceptable.
-    fn read_deeply(bytes: &[u8]) {
+    fn decode_and_validate(bytes: &[u8]) {
         let gossip = match decode(bytes) {
             Ok(MembershipPdu::Welcome { gossip, .. }) => gossip,
             Ok(MembershipPdu::Gossip(envelope)) => envelope.gossip,

@@ -32,7 +32,7 @@ impl FromStr for Label {
 
     fn from_str(text: &str) -> Result<Self, ProfileError> {
         let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"._+-".contains(&b);
-        if (1..=MAX_LABEL).contains(&text.len()) && text.bytes().all(is_allowed) {
+        if (1..=MAX_LABEL_BYTES).contains(&text.len()) && text.bytes().all(is_allowed) {
             Ok(Self(text.into()))
         } else {
             Err(ProfileError::LabelInvalid { length: text.len() })
@@ -87,7 +87,7 @@ impl fmt::Debug for Label {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Profile {
     /// The node's roles; at most 32.
-    #[serde(deserialize_with = "few_roles")]
+    #[serde(deserialize_with = "deserialize_roles")]
     roles: BTreeSet<Label>,
     /// The version of the application running on the node.
     app_version: Label,
@@ -120,15 +120,15 @@ impl Profile {
 
     /// Returns the roles in lexicographic order, excluding the roles reserved by tellwire.
     pub fn roles(&self) -> impl Iterator<Item = &Label> {
-        self.roles.iter().filter(|role| !is_mark(role))
+        self.roles.iter().filter(|role| !is_reserved_role(role))
     }
 
     /// Adds the reserved roles that announce support for newer protocol rules, as far as the role
     /// limit allows.
-    pub(super) fn marked(mut self) -> Self {
-        for mark in [MARK, VOTES_MARK] {
-            if let (Ok(mark), true) = (mark.parse(), self.roles.len() < MAX_ROLES) {
-                self.roles.insert(mark);
+    pub(super) fn with_capabilities(mut self) -> Self {
+        for role in [V2_ROLE, AGREED_VOTES_ROLE] {
+            if let (Ok(role), true) = (role.parse(), self.roles.len() < MAX_ROLES) {
+                self.roles.insert(role);
             }
         }
         self
@@ -136,26 +136,26 @@ impl Profile {
 
     /// Adds the reserved role that keeps the node's cluster from merging with other clusters, if
     /// the role limit allows.
-    pub(super) fn mark_apart(&mut self) {
+    pub(super) fn add_keep_apart_role(&mut self) {
         if self.roles.len() < MAX_ROLES {
-            self.roles.insert(Label(APART_MARK.into()));
+            self.roles.insert(Label(KEEP_APART_ROLE.into()));
         }
     }
 
     /// Returns whether the node keeps its cluster from merging with other clusters.
     pub(super) fn keeps_apart(&self) -> bool {
-        self.has_role(APART_MARK)
+        self.has_role(KEEP_APART_ROLE)
     }
 
     /// Returns whether the node supports the protocol rules added after the first version.
-    pub(super) fn is_marked(&self) -> bool {
-        self.has_role(MARK)
+    pub(super) fn supports_v2(&self) -> bool {
+        self.has_role(V2_ROLE)
     }
 
     /// Returns whether the node's downing decisions also consider which members counted before the
     /// latest membership changes.
-    pub(super) fn knows_agreed(&self) -> bool {
-        self.is_marked() && self.has_role(VOTES_MARK)
+    pub(super) fn supports_agreed_votes(&self) -> bool {
+        self.supports_v2() && self.has_role(AGREED_VOTES_ROLE)
     }
 
     /// Returns whether the node has the given role.
@@ -193,7 +193,7 @@ impl Default for Profile {
 #[non_exhaustive]
 pub enum ProfileError {
     /// The string is not a valid label. Use 1 to 64 bytes of `[A-Za-z0-9._+-]`.
-    #[error("a label of {length} bytes is not 1 to {MAX_LABEL} bytes of `[A-Za-z0-9._+-]`")]
+    #[error("a label of {length} bytes is not 1 to {MAX_LABEL_BYTES} bytes of `[A-Za-z0-9._+-]`")]
     LabelInvalid {
         /// The length of the rejected string, in bytes.
         length: usize,
@@ -216,45 +216,47 @@ fn check_roles(roles: BTreeSet<Label>) -> Result<BTreeSet<Label>, ProfileError> 
 }
 
 /// Returns whether `role` is a reserved capability marker of this version or a later version.
-fn is_mark(role: &Label) -> bool {
-    let number = role.as_str().strip_prefix(MARKS);
+fn is_reserved_role(role: &Label) -> bool {
+    let number = role.as_str().strip_prefix(RESERVED_ROLE_PREFIX);
     number.is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
-fn few_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<Label>, D::Error> {
+fn deserialize_roles<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeSet<Label>, D::Error> {
     check_roles(BTreeSet::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
 /// The maximum length of a label, in bytes.
-const MAX_LABEL: usize = 64;
+const MAX_LABEL_BYTES: usize = 64;
 /// The maximum number of roles per node.
 const MAX_ROLES: usize = 32;
 /// The prefix of the reserved roles that announce a node's capabilities. Capabilities are encoded
 /// as roles because the profile is the only information about a member that older nodes forward.
-const MARKS: &str = "tellwire.";
+const RESERVED_ROLE_PREFIX: &str = "tellwire.";
 /// Marks a node that supports the protocol rules added after the first version.
-const MARK: &str = "tellwire.2";
+const V2_ROLE: &str = "tellwire.2";
 /// Marks a node whose downing decisions also consider which members counted before the latest
 /// membership changes.
-const VOTES_MARK: &str = "tellwire.3";
+const AGREED_VOTES_ROLE: &str = "tellwire.3";
 /// Marks a node configured not to merge clusters. The setting then applies to all members.
-const APART_MARK: &str = "tellwire.0";
+const KEEP_APART_ROLE: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";
 const DEFAULT_DATA_CENTRE: &str = "default";
 
 #[cfg(test)]
 mod tests {
-    use super::{Label, MAX_LABEL, MAX_ROLES, Profile, ProfileError};
+    use super::{Label, MAX_LABEL_BYTES, MAX_ROLES, Profile, ProfileError};
     use crate::codec::{Bincode, Codec};
 
     #[test]
     fn a_label_is_short_and_plain() {
-        for good in ["a", "dc-1", "1.2.3+build", &"x".repeat(MAX_LABEL)] {
+        for good in ["a", "dc-1", "1.2.3+build", &"x".repeat(MAX_LABEL_BYTES)] {
             assert_eq!(good.parse::<Label>().unwrap().as_str(), good);
         }
-        for bad in ["", "a b", "ä", "a/b", "a\n", &"x".repeat(MAX_LABEL + 1)] {
-            let refused = ProfileError::LabelInvalid { length: bad.len() };
-            assert_eq!(bad.parse::<Label>(), Err(refused));
+        for bad in ["", "a b", "ä", "a/b", "a\n", &"x".repeat(MAX_LABEL_BYTES + 1)] {
+            let error = ProfileError::LabelInvalid { length: bad.len() };
+            assert_eq!(bad.parse::<Label>(), Err(error));
         }
     }
 
@@ -269,19 +271,19 @@ mod tests {
     #[test]
     fn the_mark_of_a_version_is_a_role_that_users_do_not_see() {
         let backend: Label = "backend".parse().unwrap();
-        let marked = Profile::default().with_roles([backend.clone()]).unwrap().marked();
-        assert!(marked.is_marked() && !Profile::default().is_marked());
-        assert_eq!(marked.roles().collect::<Vec<_>>(), [&backend]);
+        let profile = Profile::default().with_roles([backend.clone()]).unwrap().with_capabilities();
+        assert!(profile.supports_v2() && !Profile::default().supports_v2());
+        assert_eq!(profile.roles().collect::<Vec<_>>(), [&backend]);
         let roles = (0..MAX_ROLES).map(|n| format!("r{n}").parse::<Label>().unwrap());
-        assert!(!Profile::default().with_roles(roles).unwrap().marked().is_marked());
+        assert!(!Profile::default().with_roles(roles).unwrap().with_capabilities().supports_v2());
     }
 
     #[test]
     fn too_many_roles_are_refused_here_and_from_the_wire() {
         let roles = |count: usize| (0..count).map(|n| format!("r{n}").parse::<Label>().unwrap());
         assert!(Profile::default().with_roles(roles(MAX_ROLES)).is_ok());
-        let refused = Profile::default().with_roles(roles(MAX_ROLES + 1));
-        assert_eq!(refused, Err(ProfileError::TooManyRoles { count: MAX_ROLES + 1 }));
+        let result = Profile::default().with_roles(roles(MAX_ROLES + 1));
+        assert_eq!(result, Err(ProfileError::TooManyRoles { count: MAX_ROLES + 1 }));
 
         let mut bytes = Vec::new();
         let default = Profile::default();

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use super::map_union::united;
+use super::map_union::union_with;
 use crate::address::UniqueAddress;
 
 /// Whether an observer can reach a subject.
@@ -41,7 +41,7 @@ pub enum ReachabilityStatus {
 
 impl ReachabilityStatus {
     /// Returns whether the status reports a failure: `Unreachable` or `Terminated`.
-    const fn is_complaint(self) -> bool {
+    const fn is_failure(self) -> bool {
         !matches!(self, Self::Reachable)
     }
 }
@@ -83,12 +83,12 @@ struct Observations {
     /// The number of changes that the observer has made to its rows.
     version: u64,
     /// The reports, by subject. Empty if the observer can reach every subject.
-    rows: LiteMap<UniqueAddress, Statement>,
+    rows: LiteMap<UniqueAddress, Report>,
 }
 
 /// An observer's report about a single subject. A newer report compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Statement {
+struct Report {
     version: u64,
     status: ReachabilityStatus,
 }
@@ -105,23 +105,24 @@ impl Reachability {
         subject: &UniqueAddress,
         status: ReachabilityStatus,
     ) -> bool {
-        let is_news = self.is_news(observer, subject, status);
-        if is_news {
+        let changed = self.would_change(observer, subject, status);
+        if changed {
             let observations = self.observers.entry(observer.clone()).or_default();
             Arc::make_mut(observations).change(subject, status);
         }
-        is_news
+        changed
     }
 
     /// Returns whether [`change`](Self::change) would modify the table.
-    pub(super) fn is_news(
+    pub(super) fn would_change(
         &self,
         observer: &UniqueAddress,
         subject: &UniqueAddress,
         status: ReachabilityStatus,
     ) -> bool {
-        let known = self.observers.get(observer).and_then(|seen| seen.rows.get(subject));
-        match known {
+        let existing =
+            self.observers.get(observer).and_then(|observations| observations.rows.get(subject));
+        match existing {
             Some(row) => row.status != ReachabilityStatus::Terminated && row.status != status,
             None => status != ReachabilityStatus::Reachable || self.has_rows(observer),
         }
@@ -140,7 +141,7 @@ impl Reachability {
     /// the more severe row breaks a tie.
     #[must_use]
     pub fn merge(&self, other: &Self, allowed: impl Fn(&UniqueAddress) -> bool) -> Self {
-        let mut merged = Self { observers: united(&self.observers, &other.observers, merge) };
+        let mut merged = Self { observers: union_with(&self.observers, &other.observers, merge) };
         merged.observers.retain(|observer, _| allowed(observer));
         merged.retain_subjects(allowed);
         merged
@@ -190,9 +191,9 @@ impl Reachability {
     ) -> BTreeSet<&UniqueAddress> {
         let mut found = BTreeSet::new();
         for (_, observations) in self.observers.iter().filter(|(observer, _)| counts(observer)) {
-            let complaints = observations.rows.iter().filter(|(_, row)| row.status.is_complaint());
+            let failures = observations.rows.iter().filter(|(_, row)| row.status.is_failure());
             // When there are many reports, most concern the same few subjects.
-            for (subject, _) in complaints {
+            for (subject, _) in failures {
                 if !found.contains(subject) {
                     found.insert(subject);
                 }
@@ -210,8 +211,8 @@ impl Reachability {
     /// Returns the observers that report `subject` as `Unreachable` or `Terminated`.
     #[must_use]
     pub fn observers_of(&self, subject: &UniqueAddress) -> BTreeSet<&UniqueAddress> {
-        let complaints = self.complaints().filter(|record| record.subject == subject);
-        complaints.map(|record| record.observer).collect()
+        let failures = self.failure_reports().filter(|record| record.subject == subject);
+        failures.map(|record| record.observer).collect()
     }
 
     /// Returns all reports, ordered by observer and then by subject.
@@ -231,7 +232,8 @@ impl Reachability {
         &'a self,
         observer: &UniqueAddress,
     ) -> impl Iterator<Item = (&'a UniqueAddress, ReachabilityStatus)> + use<'a> {
-        let rows = self.observers.get(observer).into_iter().flat_map(|it| &it.rows);
+        let rows =
+            self.observers.get(observer).into_iter().flat_map(|observations| &observations.rows);
         rows.map(|(subject, row)| (subject, row.status))
     }
 
@@ -254,31 +256,31 @@ impl Reachability {
         version: u64,
         rows: impl IntoIterator<Item = (UniqueAddress, ReachabilityStatus, u64)>,
     ) {
-        let row = |(subject, status, version)| (subject, Statement { version, status });
+        let row = |(subject, status, version)| (subject, Report { version, status });
         let rows = LiteMap::from_sorted_store_unchecked(rows.into_iter().map(row).collect());
         self.observers.insert(observer, Arc::new(Observations { version, rows }));
     }
 
     /// Returns all reports with the status `Unreachable` or `Terminated`.
-    pub(super) fn complaints(&self) -> impl Iterator<Item = Record<'_>> {
+    pub(super) fn failure_reports(&self) -> impl Iterator<Item = Record<'_>> {
         // Collect eagerly: there are few such reports, and a lazy iterator over the rows would
         // generate a lot of code at every call site.
-        let mut complaints = Vec::new();
+        let mut failures = Vec::new();
         for (observer, observations) in &self.observers {
-            for (subject, Statement { version, status }) in &observations.rows {
-                if status.is_complaint() {
+            for (subject, Report { version, status }) in &observations.rows {
+                if status.is_failure() {
                     let (status, version) = (*status, *version);
-                    complaints.push(Record { observer, subject, status, version });
+                    failures.push(Record { observer, subject, status, version });
                 }
             }
         }
-        complaints.into_iter()
+        failures.into_iter()
     }
 
-    fn retain_subjects(&mut self, is_kept: impl Fn(&UniqueAddress) -> bool) {
-        for observations in self.observers.iter_mut().map(|(_, it)| it) {
-            if !observations.rows.keys().all(&is_kept) {
-                Arc::make_mut(observations).rows.retain(|subject, _| is_kept(subject));
+    fn retain_subjects(&mut self, keep: impl Fn(&UniqueAddress) -> bool) {
+        for observations in self.observers.iter_mut().map(|(_, observations)| observations) {
+            if !observations.rows.keys().all(&keep) {
+                Arc::make_mut(observations).rows.retain(|subject, _| keep(subject));
             }
         }
     }
@@ -291,7 +293,7 @@ impl Reachability {
 impl Observations {
     fn change(&mut self, subject: &UniqueAddress, status: ReachabilityStatus) {
         self.version = self.version.saturating_add(1);
-        self.rows.insert(subject.clone(), Statement { version: self.version, status });
+        self.rows.insert(subject.clone(), Report { version: self.version, status });
         if self.rows.values().all(|row| row.status == ReachabilityStatus::Reachable) {
             self.rows.clear();
         }
@@ -306,7 +308,7 @@ fn merge(ours: &Arc<Observations>, theirs: &Arc<Observations>) -> Arc<Observatio
     if theirs.version < ours.version || theirs.rows == ours.rows {
         return Arc::clone(ours);
     }
-    let rows = united(&ours.rows, &theirs.rows, |ours, theirs| *ours.max(theirs));
+    let rows = union_with(&ours.rows, &theirs.rows, |ours, theirs| *ours.max(theirs));
     Arc::new(Observations { version: ours.version, rows })
 }
 
@@ -350,9 +352,9 @@ mod tests {
 
     #[test]
     fn finding_everybody_reachable_is_no_news() {
-        let mut quiet = Reachability::default();
-        assert!(!change(&mut quiet, 1, 2, Reachable));
-        assert_eq!(quiet, Reachability::default());
+        let mut empty = Reachability::default();
+        assert!(!change(&mut empty, 1, 2, Reachable));
+        assert_eq!(empty, Reachability::default());
     }
 
     #[test]

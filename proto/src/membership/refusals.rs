@@ -84,19 +84,19 @@ pub struct Refusals(LiteMap<RefusedPdu, u64>);
 
 impl Refusals {
     /// Increments the counter for the given reason.
-    pub(super) fn note(&mut self, why: RefusedPdu) {
-        let count = self.0.entry(why).or_default();
+    pub(super) fn record(&mut self, reason: RefusedPdu) {
+        let count = self.0.entry(reason).or_default();
         *count = count.saturating_add(1);
     }
 
     /// Returns the number of PDUs refused for the given reason.
     #[must_use]
-    pub fn count(&self, why: RefusedPdu) -> u64 {
-        self.0.get(&why).copied().unwrap_or(0)
+    pub fn count(&self, reason: RefusedPdu) -> u64 {
+        self.0.get(&reason).copied().unwrap_or(0)
     }
 
     /// Returns each reason that has occurred, with its count.
     pub fn iter(&self) -> impl Iterator<Item = (RefusedPdu, u64)> {
-        self.0.iter().map(|(why, count)| (*why, *count))
+        self.0.iter().map(|(reason, count)| (*reason, *count))
     }
 }

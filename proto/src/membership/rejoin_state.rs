@@ -28,47 +28,47 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::cluster_id::ClusterId;
-use super::discovery_responses::{Answer, Answers};
+use super::discovery_responses::{Answer, DiscoveryResponses};
 use crate::address::Address;
 
 /// The state of a node that is trying to rejoin.
 #[derive(Debug, Clone)]
-pub(super) struct Returning {
-    own: Address,
+pub(super) struct RejoinState {
+    self_address: Address,
     /// The node's former cluster.
     cluster: ClusterId,
     /// The addresses of the former cluster's members.
     former: BTreeSet<Address>,
     /// How long a peer has to answer, and how long an answer stays valid.
-    patience: Duration,
+    answer_timeout: Duration,
     /// Whether the node knows the former cluster only from before a restart.
     pub(super) is_remembered: bool,
-    pub(super) answers: Answers,
+    pub(super) answers: DiscoveryResponses,
 }
 
 /// The group of nodes with which this node may form a cluster, provided that the group is
 /// sufficient.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Company {
+pub(super) struct FormationGroup {
     /// The nodes that are in no cluster, including this node.
     pub(super) nodes: BTreeSet<Address>,
     /// The number of nodes in the group that take precedence over this node in forming the cluster.
-    pub(super) before: u32,
+    pub(super) rank: u32,
     /// The grace period for further answers; zero if no answer is outstanding.
-    pub(super) patience: Duration,
+    pub(super) grace_period: Duration,
 }
 
-impl Returning {
+impl RejoinState {
     /// Creates the state of a node that was in `cluster` together with the members `former`.
-    /// Answers stay valid for `patience`.
+    /// Answers stay valid for `answer_timeout`.
     pub(super) fn new(
-        own: Address,
+        self_address: Address,
         cluster: ClusterId,
         former: BTreeSet<Address>,
-        patience: Duration,
+        answer_timeout: Duration,
     ) -> Self {
-        let answers = Answers::new(own.clone(), patience);
-        Self { own, cluster, former, patience, is_remembered: false, answers }
+        let answers = DiscoveryResponses::new(self_address.clone(), answer_timeout);
+        Self { self_address, cluster, former, answer_timeout, is_remembered: false, answers }
     }
 
     /// Returns the id of the former cluster.
@@ -78,7 +78,7 @@ impl Returning {
 
     /// Returns the addresses of the former cluster's members, excluding this node.
     pub(super) fn former(&self) -> impl Iterator<Item = &Address> {
-        self.former.iter().filter(|address| **address != self.own)
+        self.former.iter().filter(|address| **address != self.self_address)
     }
 
     /// Returns whether `node` was a member of the former cluster.
@@ -88,49 +88,59 @@ impl Returning {
 
     /// Returns the group of nodes that are in no cluster, or `None` if there is evidence of a
     /// running cluster.
-    pub(super) fn company(&self, now: Instant, seeds: &[Address]) -> Option<Company> {
-        if self.answers.cluster_holds_for(now).is_some() {
+    pub(super) fn formation_group(
+        &self,
+        now: Instant,
+        seeds: &[Address],
+    ) -> Option<FormationGroup> {
+        if self.answers.cluster_assumed_for(now).is_some() {
             // A cluster was reported recently, and its members may be about to answer.
             return None;
         }
-        let is_own =
-            |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
+        let is_same_cluster = |cluster: &ClusterId| {
+            [self.cluster, ClusterId::REMEMBERED_EXCLUDES_ASKER].contains(cluster)
+        };
         // A node that was removed earlier does not count this node, and would let its turn pass
         // unused.
-        let goes_first =
-            |it: &Address| *it < self.own && (self.is_remembered || self.former.contains(it));
-        let (mut nodes, mut before) = (BTreeSet::from([self.own.clone()]), 0);
-        let mut patience = Duration::ZERO;
-        for (_, address, answer) in self.answers.fresh(now) {
-            if matches!(answer, Answer::Returning(cluster) if *cluster != self.cluster) {
+        let takes_precedence = |address: &Address| {
+            *address < self.self_address && (self.is_remembered || self.former.contains(address))
+        };
+        let (mut nodes, mut rank) = (BTreeSet::from([self.self_address.clone()]), 0);
+        let mut grace_period = Duration::ZERO;
+        for (_, address, answer) in self.answers.unexpired(now) {
+            if matches!(answer, Answer::Rejoining(cluster) if *cluster != self.cluster) {
                 // The peer comes from another cluster, and is querying members unknown to this
                 // node.
-                patience = self.patience / 2;
+                grace_period = self.answer_timeout / 2;
             }
             match answer {
                 // A cluster exists.
                 Answer::Member(..) | Answer::Refusing => return None,
-                _ if self.is_left_out_by(answer) => continue,
-                Answer::Returning(cluster) if is_own(cluster) && goes_first(address) => {
-                    before += 1;
+                _ if self.excludes(answer) => continue,
+                Answer::Rejoining(cluster)
+                    if is_same_cluster(cluster) && takes_precedence(address) =>
+                {
+                    rank += 1;
                 }
-                Answer::Free | Answer::Returning(_) => {}
+                Answer::Unjoined | Answer::Rejoining(_) => {}
             }
             nodes.insert(address.clone());
         }
         // Silent seeds count as well. A seed may be in a cluster. A seed may also remember an
         // earlier cluster, as after a staggered shutdown, and be forming a cluster that counts on
         // this node right now.
-        let is_silent = |it: &Address| *it != self.own && !self.answers.has_answered(now, it);
-        let misses_any = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
-        let patience = if misses_any { self.patience } else { patience };
-        Some(Company { nodes, before, patience })
+        let is_silent = |address: &Address| {
+            *address != self.self_address && !self.answers.has_answered(now, address)
+        };
+        let any_silent = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
+        let grace_period = if any_silent { self.answer_timeout } else { grace_period };
+        Some(FormationGroup { nodes, rank, grace_period })
     }
 
     /// Returns whether a peer that gave `answer` must be excluded from the group.
-    pub(super) fn is_left_out_by(&self, answer: &Answer) -> bool {
-        *answer == Answer::Returning(ClusterId::WITHOUT_YOU)
-            || *answer == Answer::Returning(ClusterId::REMEMBERED_WITHOUT_YOU)
+    pub(super) fn excludes(&self, answer: &Answer) -> bool {
+        *answer == Answer::Rejoining(ClusterId::EXCLUDES_ASKER)
+            || *answer == Answer::Rejoining(ClusterId::REMEMBERED_EXCLUDES_ASKER)
                 && !self.is_remembered
     }
 }
@@ -150,21 +160,21 @@ mod tests {
     }
 
     /// Returns the state of node 2, whose former cluster consisted of nodes 1 to 5.
-    fn returning() -> (Returning, Instant) {
+    fn rejoin_state() -> (RejoinState, Instant) {
         let (former, now) = ((1..=5).map(address).collect(), Instant::now());
-        (Returning::new(address(2), OLD, former, 3 * SECOND), now)
+        (RejoinState::new(address(2), OLD, former, 3 * SECOND), now)
     }
 
-    fn company(nodes: &[u16], before: u32, patience: u32) -> Option<Company> {
+    fn group(nodes: &[u16], rank: u32, grace_period: u32) -> Option<FormationGroup> {
         let nodes = nodes.iter().copied().map(address).collect();
-        Some(Company { nodes, before, patience: patience * SECOND })
+        Some(FormationGroup { nodes, rank, grace_period: grace_period * SECOND })
     }
 
     fn member(n: u16, cluster: ClusterId) -> Answer {
         Answer::Member(unique(n), cluster)
     }
 
-    fn card(cluster: ClusterId, size: u32, contacts: &[u16]) -> Card {
+    fn summary(cluster: ClusterId, size: u32, contacts: &[u16]) -> Card {
         let contacts = contacts.iter().map(|n| address(*n)).collect();
         Card { cluster, speaker: unique(1), size, contacts, stance: Stance::Ready }
     }
@@ -172,128 +182,136 @@ mod tests {
     #[test]
     fn it_waits_for_no_turn_of_one_that_its_cluster_had_removed() {
         let (former, now) = ((2..=3).map(address).collect(), Instant::now());
-        let mut node = Returning::new(address(2), OLD, former, 3 * SECOND);
+        let mut node = RejoinState::new(address(2), OLD, former, 3 * SECOND);
         for other in [1, 3] {
-            node.answers.handle_answer(now, &address(other), Answer::Returning(OLD));
+            node.answers.handle_answer(now, &address(other), Answer::Rejoining(OLD));
         }
-        assert_eq!(node.company(now, &[]), company(&[1, 2, 3], 0, 0));
+        assert_eq!(node.formation_group(now, &[]), group(&[1, 2, 3], 0, 0));
     }
 
     #[test]
     fn it_joins_only_where_it_reaches_whom_it_would_meet() {
-        let (mut node, now) = returning();
-        node.answers.handle_card(now, card(NEW, 3, &[1, 2, 3]));
+        let (mut node, now) = rejoin_state();
+        node.answers.handle_summary(now, summary(NEW, 3, &[1, 2, 3]));
         node.answers.handle_answer(now, &address(3), member(3, NEW));
-        assert_eq!(node.answers.door(now), None);
-        assert_eq!(node.answers.missing(now), BTreeSet::from([&address(1)]));
+        assert_eq!(node.answers.join_target(now), None);
+        assert_eq!(node.answers.unreached_contacts(now), BTreeSet::from([&address(1)]));
         node.answers.handle_answer(now, &address(1), member(1, NEW));
-        assert!(node.answers.door(now).is_some_and(|(_, cluster)| cluster == NEW));
-        assert_eq!(node.answers.door(now + 3 * SECOND), None, "an old answer proves nothing");
+        assert!(node.answers.join_target(now).is_some_and(|(_, cluster)| cluster == NEW));
+        assert_eq!(
+            node.answers.join_target(now + 3 * SECOND),
+            None,
+            "an old answer proves nothing"
+        );
     }
 
     #[test]
     fn a_member_of_the_first_version_names_nobody_and_is_enough() {
-        let (mut node, now) = returning();
-        assert!(node.answers.misses_card(OLD));
+        let (mut node, now) = rejoin_state();
+        assert!(node.answers.should_request_summary(OLD));
         node.answers.handle_answer(now, &address(4), member(4, OLD));
-        assert_eq!(node.answers.door(now), Some((unique(4), OLD)));
+        assert_eq!(node.answers.join_target(now), Some((unique(4), OLD)));
     }
 
     #[test]
     fn of_two_clusters_it_joins_the_larger_one() {
-        let (mut node, now) = returning();
+        let (mut node, now) = rejoin_state();
         for (n, cluster, size) in [(3, OLD, 1), (4, NEW, 2), (5, ClusterId::new(9), 1)] {
-            node.answers.handle_card(now, card(cluster, size, &[n]));
+            node.answers.handle_summary(now, summary(cluster, size, &[n]));
             node.answers.handle_answer(now, &address(n), member(n, cluster));
         }
-        assert_eq!(node.answers.door(now), Some((unique(4), NEW)));
+        assert_eq!(node.answers.join_target(now), Some((unique(4), NEW)));
     }
 
     #[test]
     fn what_nodes_outside_tell_each_other_gives_way_to_what_members_say() {
-        let (mut node, now) = returning();
-        let (before, after) = (card(OLD, 4, &[1, 3, 4, 5]), card(OLD, 2, &[3, 4]));
-        let after = Card { speaker: unique(3), ..after };
+        let (mut node, now) = rejoin_state();
+        let (outdated, current) = (summary(OLD, 4, &[1, 3, 4, 5]), summary(OLD, 2, &[3, 4]));
+        let current = Card { speaker: unique(3), ..current };
         // Node 5 is a restarted former member, and has since received the outdated summary from
         // this node.
-        node.answers.handle_card_from(now, &address(5), before.clone());
+        node.answers.handle_summary_from(now, &address(5), outdated.clone());
         for second in 1..=10 {
             let now = now + SECOND * second;
-            node.answers.handle_answer(now, &address(5), Answer::Free);
-            node.answers.handle_card_from(now, &address(5), before.clone());
+            node.answers.handle_answer(now, &address(5), Answer::Unjoined);
+            node.answers.handle_summary_from(now, &address(5), outdated.clone());
             for n in [3, 4] {
-                node.answers.handle_card_from(now, &address(n), after.clone());
+                node.answers.handle_summary_from(now, &address(n), current.clone());
                 node.answers.handle_answer(now, &address(n), member(n, OLD));
             }
         }
-        assert!(node.answers.door(now + 10 * SECOND).is_some());
+        assert!(node.answers.join_target(now + 10 * SECOND).is_some());
     }
 
     #[test]
     fn of_two_sides_with_one_id_it_joins_the_larger_one() {
-        let (mut node, now) = returning();
-        let smaller = Card { speaker: unique(4), ..card(OLD, 1, &[4]) };
-        for card in [smaller.clone(), card(OLD, 2, &[1, 3]), smaller] {
-            node.answers.handle_card(now, card);
+        let (mut node, now) = rejoin_state();
+        let smaller = Card { speaker: unique(4), ..summary(OLD, 1, &[4]) };
+        for summary in [smaller.clone(), summary(OLD, 2, &[1, 3]), smaller] {
+            node.answers.handle_summary(now, summary);
         }
         for n in [1, 4] {
             node.answers.handle_answer(now, &address(n), member(n, OLD));
-            assert_eq!(node.answers.door(now), None, "one of the larger side has not answered");
+            assert_eq!(
+                node.answers.join_target(now),
+                None,
+                "one of the larger side has not answered"
+            );
         }
         node.answers.handle_answer(now, &address(3), member(3, OLD));
-        assert!(node.answers.door(now).is_some_and(|(of, _)| of != unique(4)));
+        assert!(node.answers.join_target(now).is_some_and(|(member, _)| member != unique(4)));
     }
 
     #[test]
     fn it_tells_others_only_of_a_cluster_that_it_reaches_itself() {
-        let (mut node, now) = returning();
-        node.answers.handle_card(now, card(NEW, 2, &[1, 3]));
-        assert_eq!(node.answers.card_within_reach(now), None);
+        let (mut node, now) = rejoin_state();
+        node.answers.handle_summary(now, summary(NEW, 2, &[1, 3]));
+        assert_eq!(node.answers.reachable_summary(now), None);
         node.answers.handle_answer(now, &address(1), member(1, NEW));
-        assert!(node.answers.card_within_reach(now).is_some_and(|card| card.cluster == NEW));
-        assert_eq!(node.answers.card_within_reach(now + 3 * SECOND), None, "that may have ended");
+        assert!(node.answers.reachable_summary(now).is_some_and(|summary| summary.cluster == NEW));
+        assert_eq!(node.answers.reachable_summary(now + 3 * SECOND), None, "that may have ended");
     }
 
     #[test]
     fn what_others_have_heard_of_a_cluster_shows_that_it_is_there_and_replaces_nothing() {
-        let (mut node, now) = returning();
-        node.answers.handle_card_from(now, &address(3), card(NEW, 2, &[1, 3]));
+        let (mut node, now) = rejoin_state();
+        node.answers.handle_summary_from(now, &address(3), summary(NEW, 2, &[1, 3]));
         let later = now + 2 * SECOND;
-        node.answers.handle_card_from(later, &address(4), card(NEW, 1, &[1]));
-        assert_eq!(node.answers.missing(later), [1, 3].map(address).iter().collect());
-        assert_eq!(node.company(now + 7 * SECOND, &[]), None);
-        assert!(node.company(now + 8 * SECOND, &[]).is_some());
+        node.answers.handle_summary_from(later, &address(4), summary(NEW, 1, &[1]));
+        assert_eq!(node.answers.unreached_contacts(later), [1, 3].map(address).iter().collect());
+        assert_eq!(node.formation_group(now + 7 * SECOND, &[]), None);
+        assert!(node.formation_group(now + 8 * SECOND, &[]).is_some());
     }
 
     #[test]
     fn who_has_not_answered_yet_may_be_in_a_cluster() {
-        let (mut node, now) = returning();
+        let (mut node, now) = rejoin_state();
         for n in [3, 4] {
-            node.answers.handle_answer(now, &address(n), Answer::Free);
+            node.answers.handle_answer(now, &address(n), Answer::Unjoined);
         }
-        assert_eq!(node.company(now, &[]), company(&[2, 3, 4], 0, 3));
+        assert_eq!(node.formation_group(now, &[]), group(&[2, 3, 4], 0, 3));
         for n in [1, 5] {
-            node.answers.handle_answer(now, &address(n), Answer::Free);
+            node.answers.handle_answer(now, &address(n), Answer::Unjoined);
         }
-        assert_eq!(node.company(now, &[]), company(&[1, 2, 3, 4, 5], 0, 0));
-        assert_eq!(node.company(now, &[address(6)]), company(&[1, 2, 3, 4, 5], 0, 3));
+        assert_eq!(node.formation_group(now, &[]), group(&[1, 2, 3, 4, 5], 0, 0));
+        assert_eq!(node.formation_group(now, &[address(6)]), group(&[1, 2, 3, 4, 5], 0, 3));
         node.answers.handle_answer(now, &address(5), Answer::Refusing);
-        assert_eq!(node.company(now, &[]), None);
+        assert_eq!(node.formation_group(now, &[]), None);
     }
 
     #[test]
     fn the_first_of_those_that_return_forms_a_cluster_and_only_if_there_is_none() {
-        let (mut node, now) = returning();
-        node.answers.handle_answer(now, &address(1), Answer::Free);
-        node.answers.handle_answer(now, &address(3), Answer::Returning(OLD));
-        assert_eq!(node.company(now, &[]), company(&[1, 2, 3], 0, 3));
+        let (mut node, now) = rejoin_state();
+        node.answers.handle_answer(now, &address(1), Answer::Unjoined);
+        node.answers.handle_answer(now, &address(3), Answer::Rejoining(OLD));
+        assert_eq!(node.formation_group(now, &[]), group(&[1, 2, 3], 0, 3));
         let mut with_first = node.clone();
-        with_first.answers.handle_answer(now, &address(1), Answer::Returning(OLD));
-        assert_eq!(with_first.company(now, &[]), company(&[1, 2, 3], 1, 3));
-        let mut with_card = node.clone();
-        with_card.answers.handle_card(now, card(NEW, 3, &[1]));
-        assert_eq!(with_card.company(now, &[]), None, "it was sent to that cluster");
+        with_first.answers.handle_answer(now, &address(1), Answer::Rejoining(OLD));
+        assert_eq!(with_first.formation_group(now, &[]), group(&[1, 2, 3], 1, 3));
+        let mut with_summary = node.clone();
+        with_summary.answers.handle_summary(now, summary(NEW, 3, &[1]));
+        assert_eq!(with_summary.formation_group(now, &[]), None, "it was sent to that cluster");
         node.answers.handle_answer(now, &address(4), member(4, NEW));
-        assert_eq!(node.company(now, &[]), None);
+        assert_eq!(node.formation_group(now, &[]), None);
     }
 }

@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 
-/// Returns the members that `own` monitors: its successors on the ring, until `count` reachable
+/// Returns the members that `observer` monitors: its successors on the ring, until `count` reachable
 /// members are found.
 ///
 /// Unreachable members along the way are included too, while fewer than `count` members have been
@@ -34,14 +34,14 @@ use crate::hash::fnv1a;
 /// ```
 #[must_use]
 pub fn monitored_by(
-    own: &UniqueAddress,
+    observer: &UniqueAddress,
     members: &BTreeSet<UniqueAddress>,
     unreachable: &BTreeSet<UniqueAddress>,
     count: NonZeroUsize,
 ) -> BTreeSet<UniqueAddress> {
     let mut ring = Ring::default();
     ring.update(members);
-    ring.monitored_by(own, unreachable, count)
+    ring.monitored_by(observer, unreachable, count)
 }
 
 /// The members with their cached ring positions, so that an update only has to handle added and
@@ -50,43 +50,44 @@ pub fn monitored_by(
 pub(super) struct Ring {
     members: BTreeSet<UniqueAddress>,
     /// The members and their positions, sorted by position.
-    places: Vec<(u64, UniqueAddress)>,
+    positions: Vec<(u64, UniqueAddress)>,
 }
 
 impl Ring {
     /// Updates the ring to contain exactly `members`.
     pub(super) fn update(&mut self, members: &BTreeSet<UniqueAddress>) {
         if self.members.difference(members).next().is_some() {
-            self.places.retain(|(_, member)| members.contains(member));
+            self.positions.retain(|(_, member)| members.contains(member));
         }
-        let before = self.places.len();
-        let new = members.difference(&self.members);
-        self.places.extend(new.map(|new| (place(new), new.clone())));
-        if self.places.len() > before {
-            self.places.sort_unstable();
+        let old_len = self.positions.len();
+        let added = members.difference(&self.members);
+        self.positions.extend(added.map(|member| (position(member), member.clone())));
+        if self.positions.len() > old_len {
+            self.positions.sort_unstable();
         }
         self.members.clone_from(members);
     }
 
-    /// Returns the members that `own` monitors; see [`monitored_by`].
+    /// Returns the members that `observer` monitors; see [`monitored_by`].
     pub(super) fn monitored_by(
         &self,
-        own: &UniqueAddress,
+        observer: &UniqueAddress,
         unreachable: &BTreeSet<UniqueAddress>,
         count: NonZeroUsize,
     ) -> BTreeSet<UniqueAddress> {
-        let here = (place(own), own.clone());
-        let (before, after) = self.places.split_at(self.places.partition_point(|it| *it < here));
-        let after = after.strip_prefix(std::slice::from_ref(&here)).unwrap_or(after);
+        let start = (position(observer), observer.clone());
+        let (before, after) =
+            self.positions.split_at(self.positions.partition_point(|entry| *entry < start));
+        let after = after.strip_prefix(std::slice::from_ref(&start)).unwrap_or(after);
         let clockwise = after.iter().chain(before).map(|(_, member)| member);
         let others = after.len() + before.len();
-        choose(clockwise, others, unreachable, count.get()).into_iter().cloned().collect()
+        select_monitored(clockwise, others, unreachable, count.get()).into_iter().cloned().collect()
     }
 }
 
 /// Selects the members to monitor. `clockwise` yields the other members in ring order, starting
 /// after the monitoring node, and `others` is their number.
-fn choose<'a>(
+fn select_monitored<'a>(
     clockwise: impl Iterator<Item = &'a UniqueAddress>,
     others: usize,
     unreachable: &BTreeSet<UniqueAddress>,
@@ -95,39 +96,39 @@ fn choose<'a>(
     if others <= count {
         return clockwise.collect();
     }
-    let mut chosen = Vec::new();
+    let mut selected = Vec::new();
     let mut reachable = 0;
     for member in clockwise {
         let is_reachable = !unreachable.contains(member);
         if reachable == count {
             break;
         }
-        if is_reachable || chosen.len() < count {
-            chosen.push(member);
+        if is_reachable || selected.len() < count {
+            selected.push(member);
         }
         reachable += usize::from(is_reachable);
     }
-    chosen
+    selected
 }
 
 /// Returns a member's position on the ring: the FNV-1a hash of the formatted unique address,
 /// followed by a mixing step. The result must be the same on every node and in every version.
-fn place(member: &UniqueAddress) -> u64 {
+fn position(member: &UniqueAddress) -> u64 {
     let uid = member.uid().get();
-    let digits = (0..16).rev().filter_map(|place| {
-        let digit = u32::try_from((uid >> (4 * place)) & 0xf).ok()?;
+    let digits = (0..16).rev().filter_map(|index| {
+        let digit = u32::try_from((uid >> (4 * index)) & 0xf).ok()?;
         u8::try_from(char::from_digit(digit, 16)?).ok()
     });
     let text = member.address().as_str().bytes().chain([b'#']).chain(digits);
     let hash = fnv1a(text);
     // In FNV-1a, the last input bytes affect only the low bits, whereas the order depends on the
     // high bits.
-    let folded = (hash ^ (hash >> 32)).wrapping_mul(FOLD);
+    let folded = (hash ^ (hash >> 32)).wrapping_mul(GOLDEN_RATIO);
     folded ^ (folded >> 29)
 }
 
 /// The fractional part of the golden ratio: an odd multiplier whose bits have no pattern.
-const FOLD: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]
 mod tests {
@@ -147,13 +148,13 @@ mod tests {
             ("e", "fabc"),
             ("f", "abc"),
         ];
-        for (own, golden) in table {
-            let (before, after) = ("abcdef".split_once(own)).unwrap();
+        for (observer, golden) in table {
+            let (before, after) = ("abcdef".split_once(observer)).unwrap();
             let clockwise: Vec<_> = after.chars().chain(before.chars()).map(node).collect();
             let unreachable = "ade".chars().map(node).collect();
-            let chosen = choose(clockwise.iter(), clockwise.len(), &unreachable, 3);
+            let selected = select_monitored(clockwise.iter(), clockwise.len(), &unreachable, 3);
             let golden: Vec<_> = golden.chars().map(node).collect();
-            assert_eq!(chosen, golden.iter().collect::<Vec<_>>(), "of {own}");
+            assert_eq!(selected, golden.iter().collect::<Vec<_>>(), "of {observer}");
         }
     }
 
@@ -161,9 +162,9 @@ mod tests {
     fn the_order_of_the_ring_is_frozen() {
         // If two versions disagreed on the order, some members of a mixed cluster would be
         // unmonitored.
-        assert_eq!(place(&node('a')), GOLDEN_PLACE_OF_A);
+        assert_eq!(position(&node('a')), GOLDEN_POSITION_OF_A);
         let mut ring: Vec<_> = ('a'..='f').collect();
-        ring.sort_by_key(|name| place(&node(*name)));
+        ring.sort_by_key(|name| position(&node(*name)));
         assert_eq!(ring.into_iter().collect::<String>(), GOLDEN_RING);
     }
 
@@ -173,9 +174,9 @@ mod tests {
             let members: BTreeSet<_> = numbered(size).collect();
             let count = NonZeroUsize::new(count).unwrap();
             let mut monitors: BTreeMap<_, usize> = BTreeMap::new();
-            for own in &members {
-                let monitored = monitored_by(own, &members, &BTreeSet::new(), count);
-                assert!(!monitored.contains(own));
+            for observer in &members {
+                let monitored = monitored_by(observer, &members, &BTreeSet::new(), count);
+                assert!(!monitored.contains(observer));
                 for member in monitored {
                     *monitors.entry(member).or_default() += 1;
                 }
@@ -193,10 +194,10 @@ mod tests {
             let members: BTreeSet<_> = numbered(lost.len()).collect();
             let unreachable: BTreeSet<_> = (members.iter().zip(&lost))
                 .filter(|(_, lost)| **lost).map(|(member, _)| member.clone()).collect();
-            for own in &members {
-                let count_of = NonZeroUsize::new(count).unwrap();
-                let monitored = monitored_by(own, &members, &unreachable, count_of);
-                let others = members.iter().filter(|member| *member != own);
+            for observer in &members {
+                let nonzero_count = NonZeroUsize::new(count).unwrap();
+                let monitored = monitored_by(observer, &members, &unreachable, nonzero_count);
+                let others = members.iter().filter(|member| *member != observer);
                 let available = others.filter(|member| !unreachable.contains(*member)).count();
                 let reachable = monitored.difference(&unreachable).count();
                 assert_eq!(reachable, available.min(count));
@@ -212,10 +213,10 @@ mod tests {
         for (first, last) in [(0, 10), (5, 30), (20, 40), (0, 40), (7, 8), (0, 0), (1, 12)] {
             let members: BTreeSet<_> = all[first..last].iter().cloned().collect();
             ring.update(&members);
-            for own in &all {
-                let kept = ring.monitored_by(own, &BTreeSet::new(), three);
-                assert_eq!(kept, monitored_by(own, &members, &BTreeSet::new(), three));
-                assert!(kept.is_subset(&members));
+            for observer in &all {
+                let monitored = ring.monitored_by(observer, &BTreeSet::new(), three);
+                assert_eq!(monitored, monitored_by(observer, &members, &BTreeSet::new(), three));
+                assert!(monitored.is_subset(&members));
             }
         }
     }
@@ -229,6 +230,6 @@ mod tests {
         format!("tcp://Ring@{name}:2551#{:016x}", u32::from(name)).parse().unwrap()
     }
 
-    const GOLDEN_PLACE_OF_A: u64 = 0x3be8_e698_5732_630d;
+    const GOLDEN_POSITION_OF_A: u64 = 0x3be8_e698_5732_630d;
     const GOLDEN_RING: &str = "acfedb";
 }

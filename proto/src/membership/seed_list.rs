@@ -21,10 +21,12 @@ impl SeedList {
     /// The first seed may form a cluster. A join command never changes which node has this right,
     /// because a command to form a cluster applies only once, whereas seeds persist.
     #[must_use]
-    pub fn all(&self, own: &Address) -> Vec<Address> {
-        let begun = self.begun.iter().take(MAX_SEEDS.saturating_sub(self.told.len()));
-        let would_be_first = self.begun.is_empty() && self.is_told_to_form(own);
-        each_once(begun.chain(self.told.get(usize::from(would_be_first)..).unwrap_or_default()))
+    pub fn all(&self, self_address: &Address) -> Vec<Address> {
+        let original = self.begun.iter().take(MAX_SEEDS.saturating_sub(self.told.len()));
+        let would_be_first = self.begun.is_empty() && self.is_formation_requested(self_address);
+        deduplicate(
+            original.chain(self.told.get(usize::from(would_be_first)..).unwrap_or_default()),
+        )
     }
 
     /// Returns the seeds of the latest join command, or the original seeds if there was no command.
@@ -34,19 +36,19 @@ impl SeedList {
 
     /// Returns whether the latest join command tells this node to form a cluster if no member
     /// admits the node.
-    pub(super) fn is_told_to_form(&self, own: &Address) -> bool {
-        self.told.first() == Some(own)
+    pub(super) fn is_formation_requested(&self, self_address: &Address) -> bool {
+        self.told.first() == Some(self_address)
     }
 }
 
-fn each_once<'a>(seeds: impl Iterator<Item = &'a Address>) -> Vec<Address> {
-    let mut once = Vec::new();
+fn deduplicate<'a>(seeds: impl Iterator<Item = &'a Address>) -> Vec<Address> {
+    let mut unique = Vec::new();
     for seed in seeds {
-        if !once.contains(seed) {
-            once.push(seed.clone());
+        if !unique.contains(seed) {
+            unique.push(seed.clone());
         }
     }
-    once
+    unique
 }
 
 #[cfg(test)]
@@ -55,8 +57,8 @@ mod tests {
     use crate::membership::tests::unique;
 
     fn all(begun: &[u16], told: &[u16]) -> Vec<u16> {
-        let [begun, told] =
-            [begun, told].map(|of| of.iter().map(|n| unique(*n).address().clone()).collect());
+        let [begun, told] = [begun, told]
+            .map(|numbers| numbers.iter().map(|n| unique(*n).address().clone()).collect());
         let all = SeedList { begun, told }.all(unique(3).address());
         all.iter().map(Address::port).collect()
     }
@@ -72,8 +74,8 @@ mod tests {
 
     #[test]
     fn what_was_told_has_room_beside_as_many_seeds_as_a_node_may_have() {
-        let most: Vec<u16> = (1..=64).collect();
-        let all = all(&most, &[99]);
+        let full_list: Vec<u16> = (1..=64).collect();
+        let all = all(&full_list, &[99]);
         assert_eq!((all.len(), all[0], all[63]), (64, 1, 99));
     }
 }

@@ -25,7 +25,7 @@ pub(super) enum PendingSend {
 
 /// The kinds of PDU that are built when dequeued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum BuiltLate {
+enum LazyPdu {
     Welcome,
     Status,
     State,
@@ -33,12 +33,12 @@ enum BuiltLate {
 
 impl PendingSend {
     /// Returns the deduplication key of the entry, or `None` if the entry is never deduplicated.
-    fn key(&self) -> Option<(BuiltLate, UniqueAddress)> {
+    fn key(&self) -> Option<(LazyPdu, UniqueAddress)> {
         match self {
             Self::Pdu(..) => None,
-            Self::Welcome(to) => Some((BuiltLate::Welcome, to.clone())),
-            Self::Status(to) => Some((BuiltLate::Status, to.clone())),
-            Self::State(to) => Some((BuiltLate::State, to.clone())),
+            Self::Welcome(to) => Some((LazyPdu::Welcome, to.clone())),
+            Self::Status(to) => Some((LazyPdu::Status, to.clone())),
+            Self::State(to) => Some((LazyPdu::State, to.clone())),
         }
     }
 }
@@ -49,10 +49,10 @@ impl PendingSend {
 /// compensates for any delay or loss.
 #[derive(Debug)]
 pub(super) struct SendQueue {
-    pressing: VecDeque<PendingSend>,
+    urgent: VecDeque<PendingSend>,
     gossip: VecDeque<PendingSend>,
     /// The deduplication keys of the queued entries.
-    waiting: LiteMap<(BuiltLate, UniqueAddress), ()>,
+    queued_keys: LiteMap<(LazyPdu, UniqueAddress), ()>,
     limit: usize,
     dropped: u64,
 }
@@ -60,8 +60,8 @@ pub(super) struct SendQueue {
 impl SendQueue {
     /// Creates a queue that holds at most `limit` entries.
     pub(super) fn new(limit: usize) -> Self {
-        let (pressing, gossip) = (VecDeque::new(), VecDeque::new());
-        Self { pressing, gossip, waiting: LiteMap::new(), limit, dropped: 0 }
+        let (urgent, gossip) = (VecDeque::new(), VecDeque::new());
+        Self { urgent, gossip, queued_keys: LiteMap::new(), limit, dropped: 0 }
     }
 
     /// Enqueues an entry, unless an entry with the same deduplication key is already queued.
@@ -69,24 +69,24 @@ impl SendQueue {
     /// If the queue is full, the oldest gossip entry is dropped, or the oldest entry if no gossip
     /// is queued.
     pub(super) fn push(&mut self, entry: PendingSend) {
-        if entry.key().is_some_and(|key| self.waiting.insert(key, ()).is_some()) {
+        if entry.key().is_some_and(|key| self.queued_keys.insert(key, ()).is_some()) {
             return;
         }
-        if self.pressing.len() + self.gossip.len() >= self.limit {
-            let oldest = self.gossip.pop_front().or_else(|| self.pressing.pop_front());
-            oldest.into_iter().for_each(|entry| self.forget(&entry));
+        if self.urgent.len() + self.gossip.len() >= self.limit {
+            let oldest = self.gossip.pop_front().or_else(|| self.urgent.pop_front());
+            oldest.into_iter().for_each(|entry| self.remove_key(&entry));
             self.dropped = self.dropped.saturating_add(1);
         }
         match entry {
-            PendingSend::Pdu(..) | PendingSend::Welcome(_) => self.pressing.push_back(entry),
+            PendingSend::Pdu(..) | PendingSend::Welcome(_) => self.urgent.push_back(entry),
             PendingSend::Status(_) | PendingSend::State(_) => self.gossip.push_back(entry),
         }
     }
 
     /// Dequeues the next entry.
     pub(super) fn pop(&mut self) -> Option<PendingSend> {
-        let entry = self.pressing.pop_front().or_else(|| self.gossip.pop_front())?;
-        self.forget(&entry);
+        let entry = self.urgent.pop_front().or_else(|| self.gossip.pop_front())?;
+        self.remove_key(&entry);
         Some(entry)
     }
 
@@ -95,9 +95,9 @@ impl SendQueue {
         self.dropped
     }
 
-    fn forget(&mut self, entry: &PendingSend) {
+    fn remove_key(&mut self, entry: &PendingSend) {
         if let Some(key) = entry.key() {
-            self.waiting.remove(&key);
+            self.queued_keys.remove(&key);
         }
     }
 }
@@ -119,8 +119,8 @@ mod tests {
         for entry in [PendingSend::Status(unique(2)), nack(3), nack(4), nack(5)] {
             send_queue.push(entry);
         }
-        let left: Vec<_> = std::iter::from_fn(|| send_queue.pop()).collect();
-        assert_eq!((left, send_queue.dropped()), (vec![nack(4), nack(5)], 2));
+        let remaining: Vec<_> = std::iter::from_fn(|| send_queue.pop()).collect();
+        assert_eq!((remaining, send_queue.dropped()), (vec![nack(4), nack(5)], 2));
     }
 
     #[test]
@@ -129,8 +129,8 @@ mod tests {
         for _ in 0..2 {
             send_queue.push(PendingSend::State(unique(2)));
             send_queue.push(PendingSend::State(unique(2)));
-            let left: Vec<_> = std::iter::from_fn(|| send_queue.pop()).collect();
-            assert_eq!(left, [PendingSend::State(unique(2))]);
+            let remaining: Vec<_> = std::iter::from_fn(|| send_queue.pop()).collect();
+            assert_eq!(remaining, [PendingSend::State(unique(2))]);
         }
     }
 }

@@ -171,30 +171,35 @@ impl ClusterSettings {
     /// # Errors
     /// [`ClusterSettingsError`] names the first that is out of range.
     pub fn check(&self) -> Result<(), ClusterSettingsError> {
-        let round = LEAST_ROUND..=LONGEST_ROUND;
+        let interval_range = MIN_INTERVAL..=MAX_INTERVAL;
         let pause = match &self.detector {
             // Brought into its range by the detector.
-            DetectorSettings::Phi(_) => LEAST_PAUSE,
+            DetectorSettings::Phi(_) => MIN_ACCEPTABLE_PAUSE,
             DetectorSettings::Deadline { acceptable_pause } => *acceptable_pause,
         };
-        let knobs = [
-            ("gossip_interval", self.gossip_interval, round.clone()),
-            ("leader_interval", self.leader_interval, round.clone()),
-            ("heartbeat.interval", self.heartbeat.interval, round.clone()),
-            ("detector.acceptable_pause", pause, LEAST_PAUSE..=Duration::MAX),
-            ("join.seed_timeout", self.join.seed_timeout, round.clone()),
-            ("join.ask_interval", self.join.ask_interval, round.clone()),
-            ("join.retry_after", self.join.retry_after, round.clone()),
-            ("join.probe_interval", self.join.probe_interval, round),
-            ("tombstone_age", self.tombstone_age, LEAST_AGE..=LONGEST_AGE),
+        let ranges = [
+            ("gossip_interval", self.gossip_interval, interval_range.clone()),
+            ("leader_interval", self.leader_interval, interval_range.clone()),
+            ("heartbeat.interval", self.heartbeat.interval, interval_range.clone()),
+            ("detector.acceptable_pause", pause, MIN_ACCEPTABLE_PAUSE..=Duration::MAX),
+            ("join.seed_timeout", self.join.seed_timeout, interval_range.clone()),
+            ("join.ask_interval", self.join.ask_interval, interval_range.clone()),
+            ("join.retry_after", self.join.retry_after, interval_range.clone()),
+            ("join.probe_interval", self.join.probe_interval, interval_range),
+            ("tombstone_age", self.tombstone_age, MIN_TOMBSTONE_AGE..=MAX_TOMBSTONE_AGE),
         ];
-        if let Some((knob, value, range)) =
-            knobs.into_iter().find(|(_, v, range)| !range.contains(v))
+        if let Some((setting, value, range)) =
+            ranges.into_iter().find(|(_, value, range)| !range.contains(value))
         {
-            let (least, most) = range.into_inner();
-            return Err(ClusterSettingsError::OutOfRange { knob, value, least, most });
+            let (min, max) = range.into_inner();
+            return Err(ClusterSettingsError::OutOfRange {
+                knob: setting,
+                value,
+                least: min,
+                most: max,
+            });
         }
-        if self.max_queued < LEAST_QUEUED {
+        if self.max_queued < MIN_QUEUED {
             return Err(ClusterSettingsError::QueueTooShort { length: self.max_queued });
         }
         Ok(())
@@ -205,11 +210,11 @@ impl ClusterSettings {
     #[must_use]
     #[doc(hidden)]
     pub fn shared(&self, strategy: &dyn DowningStrategy) -> SharedSettings {
-        let interval = spelled(self.heartbeat.interval);
+        let interval = format_duration(self.heartbeat.interval);
         let monitored = self.heartbeat.monitored.to_string();
         let stable_after = match self.downing.stable_after {
             StableAfter::Scaled => "Scaled".to_owned(),
-            StableAfter::Fixed(wait) => format!("Fixed({})", spelled(wait)),
+            StableAfter::Fixed(wait) => format!("Fixed({})", format_duration(wait)),
         };
         let unstable = match self.downing.unstable {
             Unstable::DownAll => "DownAll",
@@ -218,7 +223,7 @@ impl ClusterSettings {
         let texts = [
             ("heartbeat.interval", interval.clone()),
             ("heartbeat.monitored", monitored.clone()),
-            ("detector", self.detector.text()),
+            ("detector", self.detector.legacy_text()),
             ("downing.strategy", strategy.identity()),
             ("downing.stable-after", stable_after.clone()),
             ("downing.unstable", unstable.to_owned()),
@@ -228,7 +233,7 @@ impl ClusterSettings {
             ("downing.stable-after+time", stable_after),
             ("downing.unstable+is", unstable.to_owned()),
         ];
-        let values = self.detector.values();
+        let values = self.detector.shared_values();
         let label = |(name, text): (&str, String)| (label(name), label(&text));
         let mut shared = BTreeMap::new();
         shared.extend(texts.into_iter().chain(values).map(label));
@@ -240,7 +245,7 @@ impl ClusterSettings {
     }
 }
 
-knobs! {
+settings_serde! {
     ClusterSettings {
         gossip_interval: Time, leader_interval: Time, heartbeat: Nested, detector: Plain, downing: Nested,
         minimum: Nested, weakly_up_after: TimeOrNever, join: Nested, islands: Plain, tombstone_age: Time,
@@ -293,35 +298,35 @@ impl Default for DetectorSettings {
 
 impl DetectorSettings {
     /// Writes the settings as nodes of the first version do, which compare this text.
-    fn text(&self) -> String {
+    fn legacy_text(&self) -> String {
         match self {
             Self::Phi(phi) => format!(
                 "Phi(PhiSettings {{ threshold: {:?}, max_samples: {}, min_deviation: {}, \
                  acceptable_pause: {}, first_estimate: {} }})",
                 phi.threshold,
                 phi.max_samples,
-                spelled(phi.min_deviation),
-                spelled(phi.acceptable_pause),
-                spelled(phi.first_estimate),
+                format_duration(phi.min_deviation),
+                format_duration(phi.acceptable_pause),
+                format_duration(phi.first_estimate),
             ),
             Self::Deadline { acceptable_pause } => {
-                format!("Deadline {{ acceptable_pause: {} }}", spelled(*acceptable_pause))
+                format!("Deadline {{ acceptable_pause: {} }}", format_duration(*acceptable_pause))
             }
         }
     }
 
     /// Returns what decides when a member counts as unreachable.
-    fn values(&self) -> Vec<(&'static str, String)> {
+    fn shared_values(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Phi(phi) => vec![
                 ("detector+kind", "phi".to_owned()),
                 ("detector+threshold", format!("{:.3}", phi.threshold)),
-                ("detector+deviation", spelled(phi.min_deviation)),
-                ("detector+pause", spelled(phi.acceptable_pause)),
+                ("detector+deviation", format_duration(phi.min_deviation)),
+                ("detector+pause", format_duration(phi.acceptable_pause)),
             ],
             Self::Deadline { acceptable_pause } => vec![
                 ("detector+kind", "deadline".to_owned()),
-                ("detector+pause", spelled(*acceptable_pause)),
+                ("detector+pause", format_duration(*acceptable_pause)),
             ],
         }
     }
@@ -401,7 +406,7 @@ pub enum ClusterSettingsError {
         most: Duration,
     },
     /// A queue in which not even one round has room.
-    #[error("max_queued is {length}, which is less than {LEAST_QUEUED}")]
+    #[error("max_queued is {length}, which is less than {MIN_QUEUED}")]
     QueueTooShort {
         /// PDUs that could wait.
         length: usize,
@@ -412,8 +417,8 @@ debug_in_words!(ClusterSettingsError);
 
 /// Writes a time in its largest unit, with the fraction that is left: `1.5s`. Nodes of the first
 /// version compare such texts, so this may never change.
-fn spelled(time: Duration) -> String {
-    let nanos = time.as_nanos();
+fn format_duration(duration: Duration) -> String {
+    let nanos = duration.as_nanos();
     let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs")];
     let (unit, name) = units.into_iter().find(|(unit, _)| nanos >= *unit).unwrap_or((1, "ns"));
     let width = unit.ilog10() as usize;
@@ -428,42 +433,42 @@ fn spelled(time: Duration) -> String {
 /// its hash.
 fn label(text: &str) -> Label {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._+-".contains(c));
-    let mut plain = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
-    if plain.len() > LONGEST_LABEL || plain.is_empty() {
+    let mut sanitized = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    if sanitized.len() > MAX_LABEL_BYTES || sanitized.is_empty() {
         let hash = fnv1a(text.bytes());
-        plain.truncate(LONGEST_LABEL - 17);
-        plain = format!("{plain}-{hash:016x}");
+        sanitized.truncate(MAX_LABEL_BYTES - 17);
+        sanitized = format!("{sanitized}-{hash:016x}");
     }
-    plain.parse().unwrap_or_else(|_| unreachable!("only allowed characters are left"))
+    sanitized.parse().unwrap_or_else(|_| unreachable!("only allowed characters are left"))
 }
 
 /// Least time between rounds: shorter ones would only make load.
-const LEAST_ROUND: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest time between rounds: longer ones are a mistake.
-const LONGEST_ROUND: Duration = Duration::from_secs(60 * 60);
+const MAX_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Least pause of a detector with a fixed time-out.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_ACCEPTABLE_PAUSE: Duration = Duration::from_millis(1);
 /// Least age of tombstones, which must outlive what is still under way.
-const LEAST_AGE: Duration = Duration::from_secs(60);
+const MIN_TOMBSTONE_AGE: Duration = Duration::from_secs(60);
 /// Longest age of tombstones: longer ones only make every state larger.
-const LONGEST_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const MAX_TOMBSTONE_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Room for one round of heartbeats and gossip.
-const LEAST_QUEUED: usize = 64;
+const MIN_QUEUED: usize = 64;
 /// Bytes in a label.
-const LONGEST_LABEL: usize = 64;
+const MAX_LABEL_BYTES: usize = 64;
 
 #[cfg(test)]
 mod tests {
     use std::num::NonZeroUsize;
 
     use super::{
-        BTreeMap, ClusterSettings, ClusterSettingsError, DetectorSettings, Duration, Label, label,
-        spelled,
+        BTreeMap, ClusterSettings, ClusterSettingsError, DetectorSettings, Duration, Label,
+        format_duration, label,
     };
     use crate::membership::downing::{
         Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
     };
-    use crate::membership::shared_settings::{Admission, VALUE};
+    use crate::membership::shared_settings::{Admission, VALUE_SEPARATOR};
 
     #[test]
     fn the_defaults_are_within_their_ranges() {
@@ -490,7 +495,7 @@ mod tests {
     fn the_texts_that_nodes_compare_are_frozen() {
         let texts = |settings: ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let shared: BTreeMap<Label, Label> = settings.shared(strategy).into();
-            let texts = shared.iter().filter(|(name, _)| !name.as_str().contains(VALUE));
+            let texts = shared.iter().filter(|(name, _)| !name.as_str().contains(VALUE_SEPARATOR));
             texts.map(|(_, text)| text.to_string()).collect::<Vec<_>>()
         };
         let deadline = DetectorSettings::Deadline { acceptable_pause: Duration::from_secs(3) };
@@ -539,7 +544,7 @@ mod tests {
             [0, 1, 999, 1_000, 1_500, 200_000_000, 999_999_999, 1_500_000_000, 90_000_000_001]
         {
             let time = Duration::from_nanos(nanos);
-            assert_eq!(spelled(time), format!("{time:?}"));
+            assert_eq!(format_duration(time), format!("{time:?}"));
         }
     }
 
@@ -547,11 +552,11 @@ mod tests {
     fn a_knob_out_of_its_range_is_named() {
         let mut settings = ClusterSettings::default();
         settings.join.ask_interval = Duration::ZERO;
-        let refused = settings.check();
-        let Err(ClusterSettingsError::OutOfRange { knob, value, .. }) = refused else {
-            panic!("{refused:?}");
+        let result = settings.check();
+        let Err(ClusterSettingsError::OutOfRange { knob: setting, value, .. }) = result else {
+            panic!("{result:?}");
         };
-        assert_eq!((knob, value), ("join.ask_interval", Duration::ZERO));
+        assert_eq!((setting, value), ("join.ask_interval", Duration::ZERO));
         let settings = ClusterSettings { max_queued: 3, ..ClusterSettings::default() };
         assert_eq!(settings.check(), Err(ClusterSettingsError::QueueTooShort { length: 3 }));
     }
@@ -561,15 +566,19 @@ mod tests {
         let base = ClusterSettings::default();
         let names = |other: &ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let required = base.shared(&KeepMajority::default());
-            let names = |asked: super::SharedSettings| match asked.check(&required) {
+            let names = |joining: super::SharedSettings| match joining.check(&required) {
                 Admission::Incompatible { names } => {
                     names.iter().map(ToString::to_string).collect::<Vec<_>>()
                 }
                 _ => Vec::new(),
             };
-            let asked = other.shared(strategy);
-            assert_eq!(names(asked.clone()), names(asked.clone().marked()), "by text and by value");
-            names(asked)
+            let joining = other.shared(strategy);
+            assert_eq!(
+                names(joining.clone()),
+                names(joining.clone().with_version()),
+                "by text and by value"
+            );
+            names(joining)
         };
         let mut other = base.clone();
         other.gossip_interval *= 2;

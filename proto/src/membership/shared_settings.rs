@@ -22,7 +22,7 @@ impl SharedSettings {
     /// Returns the names of the settings in `other` whose strings are missing from `self` or
     /// differ.
     pub fn mismatches<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Label> {
-        let texts = other.0.iter().filter(|(name, _)| !name.as_str().contains(VALUE));
+        let texts = other.0.iter().filter(|(name, _)| !name.as_str().contains(VALUE_SEPARATOR));
         let differs = |(name, text): &(&Label, &Label)| self.0.get(*name) != Some(*text);
         texts.filter(differs).map(|(name, _)| name)
     }
@@ -30,21 +30,21 @@ impl SharedSettings {
     /// Returns the individual values that are present on both sides but differ, as tuples of the
     /// key, the value in `self` and the value in `other`.
     fn different_values<'a>(&'a self, other: &'a Self) -> Vec<(&'a str, &'a Label, &'a Label)> {
-        let mut all = Vec::new();
-        for (name, that) in &other.0 {
+        let mut differences = Vec::new();
+        for (name, theirs) in &other.0 {
             match self.0.get(name) {
-                Some(this) if this != that && name.as_str().contains(VALUE) => {
-                    all.push((name.as_str(), this, that));
+                Some(ours) if ours != theirs && name.as_str().contains(VALUE_SEPARATOR) => {
+                    differences.push((name.as_str(), ours, theirs));
                 }
                 _ => {}
             }
         }
-        all
+        differences
     }
 
     /// Returns the names of the settings that have differing individual values.
     fn different_settings(&self, other: &Self) -> Vec<Label> {
-        let setting = |(name, ..): (&str, _, _)| name.split(VALUE).next()?.parse().ok();
+        let setting = |(name, ..): (&str, _, _)| name.split(VALUE_SEPARATOR).next()?.parse().ok();
         let mut names: Vec<_> =
             self.different_values(other).into_iter().filter_map(setting).collect();
         // The values of a setting are adjacent, because the keys are sorted.
@@ -56,24 +56,28 @@ impl SharedSettings {
     ///
     /// Returns `None` if no individual values differ. This is always the case for a node of the
     /// first version, which sends no individual values.
-    pub(super) fn contrast(&self, required: &Self) -> Option<String> {
-        let mut said = Vec::new();
-        for (name, this, that) in self.different_values(required) {
-            said.push(match name.split_once(VALUE)? {
+    pub(super) fn describe_differences(&self, required: &Self) -> Option<String> {
+        let mut parts = Vec::new();
+        for (name, ours, theirs) in self.different_values(required) {
+            parts.push(match name.split_once(VALUE_SEPARATOR)? {
                 // `detector` is the only setting with several values.
-                (setting @ "detector", value) => format!("{setting} {value} {this}, not {that}"),
-                (setting, _) => format!("{setting} {}, not {}", as_typed(this), as_typed(that)),
+                (setting @ "detector", value) => format!("{setting} {value} {ours}, not {theirs}"),
+                (setting, _) => format!(
+                    "{setting} {}, not {}",
+                    to_config_syntax(ours),
+                    to_config_syntax(theirs)
+                ),
             });
         }
-        (!said.is_empty()).then(|| said.join("; "))
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
 
     /// Adds the marker announcing that the node supports every PDU of this version, if the entry
     /// limit allows.
     #[must_use]
-    pub(super) fn marked(mut self) -> Self {
+    pub(super) fn with_version(mut self) -> Self {
         if let (Ok(name), Ok(value), true) =
-            (MARK.parse(), "2".parse(), self.0.len() < MAX_SETTINGS)
+            (VERSION_KEY.parse(), "2".parse(), self.0.len() < MAX_SETTINGS)
         {
             self.0.insert(name, value);
         }
@@ -82,15 +86,15 @@ impl SharedSettings {
 
     /// Returns whether the node supports every PDU of this version.
     #[must_use]
-    pub(super) fn is_marked(&self) -> bool {
-        self.0.keys().any(|name| name.as_str() == MARK)
+    pub(super) fn has_version(&self) -> bool {
+        self.0.keys().any(|name| name.as_str() == VERSION_KEY)
     }
 
     /// Checks the settings of a joining node (`self`) against the settings `required` by the
     /// cluster.
     #[must_use]
     pub fn check(&self, required: &Self) -> Admission {
-        let names = match self.is_marked() {
+        let names = match self.has_version() {
             true => self.different_settings(required),
             false => self.mismatches(required).cloned().collect(),
         };
@@ -100,10 +104,10 @@ impl SharedSettings {
 
 /// Converts a value from its wire form to the configuration syntax. The wire form cannot change,
 /// because the first version depends on the exact spelling.
-fn as_typed(value: &Label) -> String {
+fn to_config_syntax(value: &Label) -> String {
     let mut text = value.as_str().to_owned();
-    for (sent, typed) in SPELLINGS {
-        text = text.replace(sent, typed);
+    for (wire, config) in CONFIG_SYNTAX {
+        text = text.replace(wire, config);
     }
     text
 }
@@ -152,7 +156,7 @@ pub enum Admission {
 }
 
 /// Substrings of values in their wire form, each paired with the equivalent configuration syntax.
-const SPELLINGS: &[(&str, &str)] = &[
+const CONFIG_SYNTAX: &[(&str, &str)] = &[
     ("KeepMajority", "keep-majority"),
     ("KeepOldest-alone-Down", "keep-oldest"),
     ("KeepOldest-alone-Keep", "keep-oldest=alone"),
@@ -169,9 +173,9 @@ const SPELLINGS: &[(&str, &str)] = &[
 pub(super) const MAX_SETTINGS: usize = 32;
 /// The key in an `InitJoin` that announces which PDUs the node supports. The first version ignores
 /// this key, because the first version checks only the keys that it requires.
-const MARK: &str = "version";
+const VERSION_KEY: &str = "version";
 /// The separator between a setting's name and a value's name.
-pub(super) const VALUE: char = '+';
+pub(super) const VALUE_SEPARATOR: char = '+';
 
 #[cfg(test)]
 mod tests {
@@ -188,30 +192,33 @@ mod tests {
     #[test]
     fn settings_are_compared_by_what_the_cluster_requires() {
         let required = settings(&[("codec", "v1"), ("downing", "majority")]);
-        let fits = settings(&[("codec", "v1"), ("downing", "majority"), ("own", "x")]);
-        assert_eq!(fits.check(&required), Admission::Granted);
-        let differs = settings(&[("codec", "v2")]);
+        let compatible = settings(&[("codec", "v1"), ("downing", "majority"), ("own", "x")]);
+        assert_eq!(compatible.check(&required), Admission::Granted);
+        let incompatible = settings(&[("codec", "v2")]);
         let names = vec![label("codec"), label("downing")];
-        assert_eq!(differs.check(&required), Admission::Incompatible { names });
+        assert_eq!(incompatible.check(&required), Admission::Incompatible { names });
     }
 
     #[test]
     fn later_versions_compare_the_values_that_both_know() {
         let required = settings(&[("a", "old-text"), ("a+x", "1"), ("a+y", "2"), ("b+x", "3")]);
-        let fits = settings(&[("a", "new-text"), ("a+x", "1"), ("a+z", "9")]).marked();
-        assert_eq!(fits.check(&required), Admission::Granted);
-        let differs = settings(&[("a+x", "7"), ("a+y", "7"), ("b+x", "3")]).marked();
-        assert_eq!(differs.check(&required), Admission::Incompatible { names: vec![label("a")] });
+        let compatible = settings(&[("a", "new-text"), ("a+x", "1"), ("a+z", "9")]).with_version();
+        assert_eq!(compatible.check(&required), Admission::Granted);
+        let incompatible = settings(&[("a+x", "7"), ("a+y", "7"), ("b+x", "3")]).with_version();
+        assert_eq!(
+            incompatible.check(&required),
+            Admission::Incompatible { names: vec![label("a")] }
+        );
         let old = settings(&[("a", "old-text")]);
         assert_eq!(old.check(&required), Admission::Granted);
     }
 
     #[test]
     fn values_that_differ_are_named_as_they_are_typed() {
-        let of = |strategy: &dyn DowningStrategy| ClusterSettings::default().shared(strategy);
-        let oldest = of(&KeepOldest::new(Alone::Keep).with_role("db"));
-        let said = oldest.contrast(&of(&KeepMajority::default())).unwrap();
-        assert_eq!(said, "downing.strategy keep-oldest=alone role=db, not keep-majority");
+        let shared = |strategy: &dyn DowningStrategy| ClusterSettings::default().shared(strategy);
+        let oldest = shared(&KeepOldest::new(Alone::Keep).with_role("db"));
+        let description = oldest.describe_differences(&shared(&KeepMajority::default())).unwrap();
+        assert_eq!(description, "downing.strategy keep-oldest=alone role=db, not keep-majority");
     }
 
     #[test]

@@ -18,12 +18,12 @@ pub struct ClusterState(Arc<StateParts>);
 /// The data that clones of a [`ClusterState`] share.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StateParts {
-    pub(super) own: UniqueAddress,
+    pub(super) self_node: UniqueAddress,
     pub(super) cluster: Option<ClusterId>,
     pub(super) members: Vec<Member>,
     pub(super) unreachable: BTreeSet<UniqueAddress>,
     /// The members that this node itself cannot reach.
-    pub(super) lost: BTreeSet<UniqueAddress>,
+    pub(super) locally_unreachable: BTreeSet<UniqueAddress>,
     pub(super) unreachable_centres: BTreeSet<Label>,
     pub(super) leader: Option<UniqueAddress>,
     pub(super) seen: BTreeSet<UniqueAddress>,
@@ -56,7 +56,7 @@ impl ClusterState {
     /// Returns the unique address of this node.
     #[must_use]
     pub fn own(&self) -> &UniqueAddress {
-        &self.0.own
+        &self.0.self_node
     }
 
     /// Returns the id of this node's cluster, or `None` before the node becomes a member.
@@ -75,15 +75,15 @@ impl ClusterState {
     /// removal.
     #[must_use]
     pub fn self_member(&self) -> Option<&Member> {
-        self.member(&self.0.own)
+        self.member(&self.0.self_node)
     }
 
     /// Returns the member entry of the given incarnation, or `None` if the incarnation is not a
     /// member.
     #[must_use]
     pub fn member(&self, node: &UniqueAddress) -> Option<&Member> {
-        let place = self.0.members.binary_search_by(|member| member.node().cmp(node)).ok()?;
-        self.0.members.get(place)
+        let index = self.0.members.binary_search_by(|member| member.node().cmp(node)).ok()?;
+        self.0.members.get(index)
     }
 
     /// Returns the members reported as unreachable by an observer in their own data centre or in
@@ -96,7 +96,7 @@ impl ClusterState {
     /// Returns whether this node itself has detected `node` as unreachable.
     #[doc(hidden)]
     pub fn has_lost(&self, node: &UniqueAddress) -> bool {
-        self.0.lost.contains(node)
+        self.0.locally_unreachable.contains(node)
     }
 
     /// Returns the other data centres in which no monitored member responds.

@@ -53,10 +53,10 @@ pub(crate) fn gossip(nodes: &[u16]) -> Gossip {
 }
 
 /// Advances member `n` to `status` through valid transitions.
-pub(crate) fn bring(state: &mut Gossip, n: u16, status: MemberStatus) {
+pub(crate) fn advance_to(state: &mut Gossip, n: u16, status: MemberStatus) {
     let node = unique(n);
-    let now = state.member(&node).unwrap().status();
-    if status == MemberStatus::Exiting && now != MemberStatus::Leaving {
+    let current = state.member(&node).unwrap().status();
+    if status == MemberStatus::Exiting && current != MemberStatus::Leaving {
         state.advance(&node, MemberStatus::Leaving).unwrap();
     }
     state.advance(&node, status).unwrap();
@@ -79,12 +79,12 @@ pub(crate) fn join(state: &mut Gossip, n: u16, profile: Profile, status: MemberS
     state.add(Member::joining(node.clone(), profile)).unwrap();
     match status {
         MemberStatus::Joining => {}
-        MemberStatus::WeaklyUp => bring(state, n, status),
+        MemberStatus::WeaklyUp => advance_to(state, n, status),
         _ => {
             let youngest = state.members().filter_map(Member::up_number).max();
             state.promote(&node, youngest.map_or(UpNumber::FIRST, UpNumber::next)).unwrap();
             if status != MemberStatus::Up {
-                bring(state, n, status);
+                advance_to(state, n, status);
             }
         }
     }
@@ -93,15 +93,15 @@ pub(crate) fn join(state: &mut Gossip, n: u16, profile: Profile, status: MemberS
 /// Generates a state over five nodes, with arbitrary members, tombstones, reachability reports and
 /// stamps.
 pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
-    let fates = vec(any_fate(), 5);
-    let words = vec((1..6u16, 1..6u16, any_reachability()), 0..8);
+    let conditions = vec(any_condition(), 5);
+    let reports = vec((1..6u16, 1..6u16, any_reachability()), 0..8);
     let stamps = vec((1..6u16, any_mark()), 0..8);
-    (fates, words, stamps).prop_map(|(fates, words, stamps)| {
+    (conditions, reports, stamps).prop_map(|(conditions, reports, stamps)| {
         let mut state = Gossip::default();
-        for (fate, n) in fates.into_iter().zip(1..) {
-            suffer(&mut state, n, fate);
+        for (condition, n) in conditions.into_iter().zip(1..) {
+            apply_condition(&mut state, n, condition);
         }
-        for (observer, subject, status) in words {
+        for (observer, subject, status) in reports {
             // Reports by or about non-members are rejected, which is the same as making no report.
             state.observe(&unique(observer), &unique(subject), status).unwrap_or_default();
         }
@@ -112,25 +112,25 @@ pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
 
 /// The condition of a node in a generated state.
 #[derive(Debug, Clone)]
-enum Fate {
+enum NodeCondition {
     Unknown,
     Member { profile: Profile, up: Option<u32>, status: MemberStatus },
     Removed { at: u64 },
 }
 
-fn any_fate() -> impl Strategy<Value = Fate> {
+fn any_condition() -> impl Strategy<Value = NodeCondition> {
     let member = (any::<bool>(), 1..4u32, 0..9usize).prop_map(|(is_backend, up, choice)| {
         use MemberStatus::{Down, Exiting, Joining, Leaving, Up, WeaklyUp};
         let statuses = [Joining, WeaklyUp, Leaving, Exiting, Down, Up, Leaving, Exiting, Down];
         let roles = is_backend.then(|| label("backend"));
-        Fate::Member {
+        NodeCondition::Member {
             profile: Profile::default().with_roles(roles).unwrap(),
             up: (choice >= 5).then_some(up),
             status: statuses[choice],
         }
     });
-    let removed = (0..5u64).prop_map(|at| Fate::Removed { at });
-    prop_oneof![1 => Just(Fate::Unknown), 4 => member, 1 => removed]
+    let removed = (0..5u64).prop_map(|at| NodeCondition::Removed { at });
+    prop_oneof![1 => Just(NodeCondition::Unknown), 4 => member, 1 => removed]
 }
 
 fn any_reachability() -> impl Strategy<Value = ReachabilityStatus> {
@@ -145,20 +145,20 @@ fn any_mark() -> impl Strategy<Value = OwnMark> {
     prop_oneof![Just(OwnMark::Give), Just(OwnMark::Withhold)]
 }
 
-fn suffer(state: &mut Gossip, n: u16, fate: Fate) {
+fn apply_condition(state: &mut Gossip, n: u16, condition: NodeCondition) {
     let node = unique(n);
-    match fate {
-        Fate::Unknown => {}
-        Fate::Member { profile, up, status } => {
+    match condition {
+        NodeCondition::Unknown => {}
+        NodeCondition::Member { profile, up, status } => {
             state.add(Member::joining(node.clone(), profile)).unwrap();
             if let Some(up) = up {
                 state.promote(&node, number(up)).unwrap();
             }
             if state.member(&node).unwrap().status() != status {
-                bring(state, n, status);
+                advance_to(state, n, status);
             }
         }
-        Fate::Removed { at } => {
+        NodeCondition::Removed { at } => {
             state.add(Member::joining(node.clone(), Profile::default())).unwrap();
             state.remove(&node, RemovalTime::since_1970(Duration::from_secs(at))).unwrap();
         }
@@ -177,7 +177,7 @@ enum Event {
     /// The first node removes the second, if the second node's membership is ending.
     Remove(u16, u16),
     /// The node admits node 5.
-    LetIn(u16),
+    Admit(u16),
     /// The first node promotes the second to `Up`.
     Promote(u16, u16),
 }
@@ -189,15 +189,15 @@ fn any_event() -> impl Strategy<Value = Event> {
         Just(MemberStatus::Exiting),
         Just(MemberStatus::Down),
     ];
-    let found =
+    let reachability =
         prop_oneof![Just(ReachabilityStatus::Reachable), Just(ReachabilityStatus::Unreachable)];
     let pair = || (1..6u16, 1..6u16);
     prop_oneof![
         8 => pair().prop_map(|(a, b)| Event::Gossip(a, b)),
         3 => (pair(), status).prop_map(|((a, b), status)| Event::Advance(a, b, status)),
-        2 => (pair(), found).prop_map(|((a, b), found)| Event::Observe(a, b, found)),
+        2 => (pair(), reachability).prop_map(|((a, b), reachability)| Event::Observe(a, b, reachability)),
         2 => pair().prop_map(|(a, b)| Event::Remove(a, b)),
-        1 => (1..6u16).prop_map(Event::LetIn),
+        1 => (1..6u16).prop_map(Event::Admit),
         1 => pair().prop_map(|(a, b)| Event::Promote(a, b)),
     ]
 }
@@ -217,11 +217,11 @@ impl Cluster {
         Self { states: (1..5).map(|n| (n, state.clone())).collect(), clock: 0 }
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn apply(&mut self, event: &Event) {
         self.clock += 1;
         let now = RemovalTime::since_1970(Duration::from_secs(self.clock));
         match event {
-            Event::Gossip(from, to) => self.converse(*from, *to),
+            Event::Gossip(from, to) => self.exchange_gossip(*from, *to),
             Event::Advance(by, n, status) => {
                 self.change(*by, |state| state.advance(&unique(*n), *status).is_ok());
             }
@@ -232,7 +232,7 @@ impl Cluster {
                 let is_ending = state.member(&unique(*n)).is_some_and(|m| m.status().is_ending());
                 is_ending && state.remove(&unique(*n), now).is_ok()
             }),
-            Event::LetIn(by) => self.let_in(*by),
+            Event::Admit(by) => self.admit(*by),
             Event::Promote(by, n) => {
                 let age = u32::try_from(self.clock).unwrap() + 4;
                 self.change(*by, |state| state.promote(&unique(*n), number(age)).is_ok());
@@ -241,7 +241,7 @@ impl Cluster {
         }
     }
 
-    fn let_in(&mut self, by: u16) {
+    fn admit(&mut self, by: u16) {
         let member = Member::joining(unique(5), Profile::default());
         self.change(by, |state| state.add(member).is_ok());
         let Some(welcome) = self.states.get(&by).filter(|state| state.contains(&unique(5))) else {
@@ -261,7 +261,7 @@ impl Cluster {
     }
 
     /// Exchanges gossip between two nodes until neither replies.
-    fn converse(&mut self, mut from: u16, mut to: u16) {
+    fn exchange_gossip(&mut self, mut from: u16, mut to: u16) {
         if from == to || !self.states.contains_key(&from) {
             return;
         }
@@ -273,7 +273,7 @@ impl Cluster {
                 Envelope { from: unique(from), to: unique(to), cluster: ClusterId::new(7), gossip };
             let received = match receiver.receive(envelope) {
                 Ok(received) => received,
-                Err(refusal) => return assert!(is_harmless(&refusal), "{refusal}"),
+                Err(refusal) => return assert!(is_benign(&refusal), "{refusal}"),
             };
             assert_ne!(received.outcome, Outcome::Corrected, "no node here lies");
             self.set(to, received.gossip);
@@ -288,7 +288,7 @@ impl Cluster {
     fn set(&mut self, n: u16, after: Gossip) {
         let before = self.states.insert(n, after);
         if let Some(before) = before {
-            assert_forward(&before, &self.states[&n]);
+            assert_monotonic(&before, &self.states[&n]);
         }
         self.assert_one_state_per_version();
     }
@@ -308,12 +308,12 @@ impl Cluster {
         let alive = self.alive();
         for by in &alive {
             for n in 1..6 {
-                self.happen(&Event::Observe(*by, n, ReachabilityStatus::Reachable));
+                self.apply(&Event::Observe(*by, n, ReachabilityStatus::Reachable));
             }
         }
         for _ in 0..3 {
             for from in &alive {
-                alive.iter().for_each(|to| self.converse(*from, *to));
+                alive.iter().for_each(|to| self.exchange_gossip(*from, *to));
             }
         }
         alive
@@ -322,9 +322,10 @@ impl Cluster {
     /// Returns the nodes that have no tombstone in any state. Node 5 is excluded if only removed
     /// nodes know about node 5.
     fn alive(&self) -> BTreeSet<u16> {
-        let is_gone = |n: &u16| self.states.values().any(|state| state.has_tombstone(&unique(*n)));
+        let is_removed =
+            |n: &u16| self.states.values().any(|state| state.has_tombstone(&unique(*n)));
         let mut alive: BTreeSet<u16> =
-            self.states.keys().copied().filter(|n| !is_gone(n)).collect();
+            self.states.keys().copied().filter(|n| !is_removed(n)).collect();
         let knows_5 = |n: &u16| *n != 5 && self.states[n].contains(&unique(5));
         if !alive.iter().any(knows_5) {
             alive.remove(&5);
@@ -334,7 +335,7 @@ impl Cluster {
 }
 
 /// Returns whether the refusal can occur between correctly behaving nodes.
-fn is_harmless(refusal: &Refusal) -> bool {
+fn is_benign(refusal: &Refusal) -> bool {
     matches!(
         refusal,
         Refusal::UnknownSender { .. }
@@ -344,10 +345,12 @@ fn is_harmless(refusal: &Refusal) -> bool {
     )
 }
 
-fn assert_forward(before: &Gossip, after: &Gossip) {
+fn assert_monotonic(before: &Gossip, after: &Gossip) {
     for member in before.members() {
         match after.member(member.node()) {
-            Some(now) => assert!(now.status() >= member.status(), "a status went backwards"),
+            Some(current) => {
+                assert!(current.status() >= member.status(), "a status went backwards")
+            }
             None => assert!(after.has_tombstone(member.node()), "a member got lost"),
         }
     }
@@ -364,7 +367,7 @@ proptest! {
         events in vec(any_event(), 0..60),
     ) {
         let mut cluster = Cluster::new();
-        events.iter().for_each(|event| cluster.happen(event));
+        events.iter().for_each(|event| cluster.apply(event));
         let alive = cluster.heal();
         let states: Vec<_> = alive.iter().map(|n| &cluster.states[n]).collect();
         for pair in states.windows(2) {

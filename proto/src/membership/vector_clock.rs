@@ -14,7 +14,7 @@ use std::fmt;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use super::map_union::united;
+use super::map_union::union_with;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 
@@ -32,7 +32,7 @@ impl NodeKey {
     pub fn of(node: &UniqueAddress) -> Self {
         let text = node.address().as_str().bytes();
         let bytes = text.chain(node.uid().get().to_le_bytes());
-        Self(spread(fnv1a(bytes)))
+        Self(mix(fnv1a(bytes)))
     }
 
     /// Returns the key as an integer.
@@ -84,7 +84,7 @@ impl VectorClock {
     /// Returns the smallest version that contains the changes of both versions.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
-        Self { counts: united(&self.counts, &other.counts, |ours, theirs| *ours.max(theirs)) }
+        Self { counts: union_with(&self.counts, &other.counts, |ours, theirs| *ours.max(theirs)) }
     }
 
     /// Returns the causal order of this version relative to `other`.
@@ -175,7 +175,7 @@ pub enum ClockError {
 }
 
 /// Mixes the hash so that every input bit affects every output bit (the SplitMix64 finalizer).
-const fn spread(hash: u64) -> u64 {
+const fn mix(hash: u64) -> u64 {
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     hash ^ (hash >> 31)
@@ -241,15 +241,15 @@ mod tests {
     fn counts_that_nobody_can_have_made_are_refused() {
         let [a, b] = [NodeKey(1), NodeKey(2)];
         for count in [0, MAX_COUNT + 1, u64::MAX] {
-            let refused = ClockError::CountOutOfRange { node: a, count };
-            assert_eq!(VectorClock::try_from(vec![(a, count)]), Err(refused));
+            let error = ClockError::CountOutOfRange { node: a, count };
+            assert_eq!(VectorClock::try_from(vec![(a, count)]), Err(error));
         }
         for counts in [vec![(b, 1), (a, 1)], vec![(a, 1), (a, 2)]] {
             assert_eq!(VectorClock::try_from(counts), Err(ClockError::NotAscending));
         }
         let many: Vec<_> = (0..=MAX_NODES as u64).map(|n| (NodeKey(n), 1)).collect();
-        let refused = ClockError::TooManyNodes { count: MAX_NODES + 1 };
-        assert_eq!(VectorClock::try_from(many), Err(refused));
+        let error = ClockError::TooManyNodes { count: MAX_NODES + 1 };
+        assert_eq!(VectorClock::try_from(many), Err(error));
     }
 
     fn any_clock() -> impl Strategy<Value = VectorClock> {
@@ -278,7 +278,7 @@ mod tests {
             let mirrored = match a.compare(&b) {
                 ClockOrder::Before => ClockOrder::After,
                 ClockOrder::After => ClockOrder::Before,
-                alike => alike,
+                other => other,
             };
             prop_assert_eq!(b.compare(&a), mirrored);
         }

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::{DEFAULT_LIMIT, FrameError, FrameKind, PREFIX, PlainTells};
+use super::{DEFAULT_LIMIT, FrameError, FrameKind, PREFIX_BYTES, PlainTells};
 
 /// The read buffer of a link, which splits the received bytes into frames.
 ///
@@ -79,7 +79,7 @@ impl FrameDecoder {
     pub fn space(&mut self) -> &mut [u8] {
         self.rewind();
         if self.was_filled || self.buffer.len() - self.end <= self.buffer.len() / 4 {
-            self.make_room();
+            self.compact_and_grow();
         }
         self.buffer.get_mut(self.end..).unwrap_or_default()
     }
@@ -88,9 +88,9 @@ impl FrameDecoder {
     /// the length of the space.
     #[inline]
     pub fn filled(&mut self, n: usize) {
-        let room = self.buffer.len() - self.end;
-        self.was_filled = n >= room;
-        self.end += n.min(room);
+        let available = self.buffer.len() - self.end;
+        self.was_filled = n >= available;
+        self.end += n.min(available);
     }
 
     /// Takes the next complete frame, or returns `None` if more bytes are needed.
@@ -101,7 +101,7 @@ impl FrameDecoder {
     #[inline]
     pub fn next_frame(&mut self) -> Result<Option<RawFrame<'_>>, FrameError> {
         let unread = self.buffer.get(self.start..self.end).unwrap_or_default();
-        let Some((prefix, rest)) = unread.split_first_chunk::<PREFIX>() else {
+        let Some((prefix, rest)) = unread.split_first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
         let length = checked_length(*prefix, self.limit)?;
@@ -109,20 +109,24 @@ impl FrameDecoder {
             return Ok(None);
         };
         let (kind, body) = frame.split_first().ok_or(FrameError::ZeroLength)?;
-        self.start += PREFIX + length;
+        self.start += PREFIX_BYTES + length;
         Ok(Some(RawFrame { kind: FrameKind(*kind), body }))
     }
 
-    /// Takes the next run of plain tells with identical headers: at most `most` tells, each with at
-    /// most `largest` bytes of payload.
+    /// Takes the next run of plain tells with identical headers: at most `max_count` tells, each with at
+    /// most `max_payload` bytes of payload.
     ///
     /// Returns `None` if the next frame is not such a tell. Use [`next_frame`](Self::next_frame) to
     /// take the frame in this case.
     #[inline]
-    pub fn next_plain_tells(&mut self, most: usize, largest: usize) -> Option<PlainTells<'_>> {
+    pub fn next_plain_tells(
+        &mut self,
+        max_count: usize,
+        max_payload: usize,
+    ) -> Option<PlainTells<'_>> {
         let unread = self.buffer.get(self.start..self.end)?;
-        let largest = largest.min(self.limit.saturating_sub(PlainTells::FRONT));
-        let tells = PlainTells::at(unread, most, largest)?;
+        let max_payload = max_payload.min(self.limit.saturating_sub(PlainTells::FRONT));
+        let tells = PlainTells::parse(unread, max_count, max_payload)?;
         self.start += tells.frames.len();
         Some(tells)
     }
@@ -133,8 +137,8 @@ impl FrameDecoder {
             return;
         }
         (self.start, self.end, self.was_filled) = (0, 0, false);
-        self.buffer.truncate(FIRST_BUFFER);
-        self.buffer.shrink_to(FIRST_BUFFER);
+        self.buffer.truncate(INITIAL_BUFFER_BYTES);
+        self.buffer.shrink_to(INITIAL_BUFFER_BYTES);
     }
 
     /// Returns whether the buffered input ends in the middle of a frame. Call this method only
@@ -157,15 +161,15 @@ impl FrameDecoder {
     }
 
     #[cold]
-    fn make_room(&mut self) {
+    fn compact_and_grow(&mut self) {
         self.compact();
         let (len, read_ahead) = (self.buffer.len(), self.read_ahead());
         if self.was_filled && len < read_ahead {
-            self.resize((len * 2).clamp(FIRST_BUFFER, read_ahead));
+            self.resize((len * 2).clamp(INITIAL_BUFFER_BYTES, read_ahead));
         } else if self.end == len {
             // The first frame fills the entire buffer. Grow to at most twice the bytes received.
-            let wanted = (len * 2).min(self.front().saturating_add(self.front_frame()));
-            self.resize(wanted.max(len + FIRST_BUFFER));
+            let wanted = (len * 2).min(self.front_offset().saturating_add(self.first_frame_size()));
+            self.resize(wanted.max(len + INITIAL_BUFFER_BYTES));
         }
         self.was_filled = false;
         self.rewind();
@@ -174,7 +178,7 @@ impl FrameDecoder {
     /// Resets the positions to the front of the buffer if there are no unread bytes.
     fn rewind(&mut self) {
         if self.start == self.end {
-            (self.start, self.end) = (self.front(), self.front());
+            (self.start, self.end) = (self.front_offset(), self.front_offset());
         }
     }
 
@@ -183,7 +187,7 @@ impl FrameDecoder {
     /// The bytes belong to a single frame, which is taken before the bytes could be moved again.
     /// Each byte is therefore copied at most once.
     fn compact(&mut self) {
-        let front = self.front();
+        let front = self.front_offset();
         if self.start > front {
             self.buffer.copy_within(self.start..self.end, front);
             self.end -= self.start - front;
@@ -197,7 +201,7 @@ impl FrameDecoder {
     /// page. Some processors copy twenty times more slowly if the low 12 bits of the destination
     /// address are up to 31 bytes past the source (`rep movsb` on Zen 3). The gap avoids this
     /// aliasing.
-    fn front(&self) -> usize {
+    fn front_offset(&self) -> usize {
         if self.buffer.len() >= READ_AHEAD { FRONT_GAP } else { 0 }
     }
 
@@ -209,15 +213,15 @@ impl FrameDecoder {
     /// Returns the preferred maximum size of a read. A small frame limit keeps the memory cost of
     /// unknown peers low.
     fn read_ahead(&self) -> usize {
-        self.limit.saturating_add(PREFIX).clamp(FIRST_BUFFER, READ_AHEAD)
+        self.limit.saturating_add(PREFIX_BYTES).clamp(INITIAL_BUFFER_BYTES, READ_AHEAD)
     }
 
     /// Returns the size of the first frame including its length prefix, or 0 if the length is
     /// incomplete or above the limit.
-    fn front_frame(&self) -> usize {
+    fn first_frame_size(&self) -> usize {
         let unread = self.buffer.get(self.start..self.end).unwrap_or_default();
         let length = unread.first_chunk().and_then(|p| checked_length(*p, self.limit).ok());
-        length.map_or(0, |length| length.saturating_add(PREFIX))
+        length.map_or(0, |length| length.saturating_add(PREFIX_BYTES))
     }
 }
 
@@ -225,7 +229,7 @@ impl FrameDecoder {
 /// and the remaining bytes, or `None` if no complete frame is left.
 #[must_use]
 pub fn split_frame(bytes: &[u8]) -> Option<(RawFrame<'_>, &[u8])> {
-    let (prefix, rest) = bytes.split_first_chunk::<PREFIX>()?;
+    let (prefix, rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     let length = usize::try_from(u32::from_be_bytes(*prefix)).ok()?;
     let (frame, rest) = rest.split_at_checked(length)?;
     let (kind, body) = frame.split_first()?;
@@ -251,7 +255,7 @@ impl fmt::Debug for FrameDecoder {
 }
 
 #[inline]
-fn checked_length(prefix: [u8; PREFIX], limit: usize) -> Result<usize, FrameError> {
+fn checked_length(prefix: [u8; PREFIX_BYTES], limit: usize) -> Result<usize, FrameError> {
     let length = usize::try_from(u32::from_be_bytes(prefix)).unwrap_or(usize::MAX);
     if length > limit {
         return Err(FrameError::TooLarge { length, limit });
@@ -261,7 +265,7 @@ fn checked_length(prefix: [u8; PREFIX], limit: usize) -> Result<usize, FrameErro
 
 /// The initial buffer size of a link: one page, enough for a handshake or a few hundred small
 /// tells.
-const FIRST_BUFFER: usize = 4 * 1024;
+const INITIAL_BUFFER_BYTES: usize = 4 * 1024;
 /// The number of bytes left unused at the front of a large buffer; see `FrameDecoder::front`.
 const FRONT_GAP: usize = 512;
 /// The maximum size of a read, unless a longer frame needs more. At this size, the data is still in
@@ -271,8 +275,8 @@ const READ_AHEAD: usize = 64 * 1024;
 #[cfg(test)]
 mod tests {
     use super::{
-        DEFAULT_LIMIT, FIRST_BUFFER, FRONT_GAP, FrameDecoder, FrameError, PREFIX, READ_AHEAD,
-        split_frame,
+        DEFAULT_LIMIT, FRONT_GAP, FrameDecoder, FrameError, INITIAL_BUFFER_BYTES, PREFIX_BYTES,
+        READ_AHEAD, split_frame,
     };
 
     /// Feeds all of `bytes` to the decoder, in pieces as large as the space allows, without taking
@@ -280,10 +284,10 @@ mod tests {
     fn feed(decoder: &mut FrameDecoder, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let space = decoder.space();
-            let (now, later) = bytes.split_at(bytes.len().min(space.len()));
-            space.split_at_mut(now.len()).0.copy_from_slice(now);
-            decoder.filled(now.len());
-            bytes = later;
+            let (chunk, rest) = bytes.split_at(bytes.len().min(space.len()));
+            space.split_at_mut(chunk.len()).0.copy_from_slice(chunk);
+            decoder.filled(chunk.len());
+            bytes = rest;
         }
     }
 
@@ -334,9 +338,9 @@ mod tests {
         feed(&mut decoder, &frame(&[7; 10]));
         assert_eq!(decoder.next_frame().unwrap().unwrap().body, [7; 10]);
         feed(&mut decoder, &frame(&[7; 11]));
-        let refused = Err(FrameError::TooLarge { length: 12, limit: 11 });
-        assert_eq!(decoder.next_frame(), refused);
-        assert_eq!(decoder.next_frame(), refused);
+        let expected = Err(FrameError::TooLarge { length: 12, limit: 11 });
+        assert_eq!(decoder.next_frame(), expected);
+        assert_eq!(decoder.next_frame(), expected);
     }
 
     #[test]
@@ -344,9 +348,9 @@ mod tests {
         let mut decoder = FrameDecoder::default();
         feed(&mut decoder, &[0xff; 4]);
         let length = usize::try_from(u32::MAX).unwrap();
-        let refused = FrameError::TooLarge { length, limit: DEFAULT_LIMIT };
-        assert_eq!(decoder.next_frame(), Err(refused));
-        assert_eq!(decoder.capacity(), FIRST_BUFFER);
+        let expected = FrameError::TooLarge { length, limit: DEFAULT_LIMIT };
+        assert_eq!(decoder.next_frame(), Err(expected));
+        assert_eq!(decoder.capacity(), INITIAL_BUFFER_BYTES);
     }
 
     #[test]
@@ -366,7 +370,7 @@ mod tests {
         feed(&mut decoder, &announced);
         assert_eq!(decoder.next_frame(), Ok(None));
         decoder.space();
-        assert_eq!(decoder.capacity(), FIRST_BUFFER);
+        assert_eq!(decoder.capacity(), INITIAL_BUFFER_BYTES);
     }
 
     #[test]
@@ -391,7 +395,7 @@ mod tests {
         for piece in bytes.chunks(1000) {
             feed(&mut decoder, piece);
             arrived += piece.len();
-            assert!(decoder.capacity() <= FIRST_BUFFER.max(2 * arrived), "after {arrived}");
+            assert!(decoder.capacity() <= INITIAL_BUFFER_BYTES.max(2 * arrived), "after {arrived}");
         }
         assert_eq!(decoder.capacity(), FRONT_GAP + bytes.len());
         assert_eq!(lengths_of_all_frames(&mut decoder), [3_000_000]);
@@ -402,8 +406,8 @@ mod tests {
         let limit = 16 * 1024;
         let mut decoder = FrameDecoder::new(limit);
         let sizes = [(); 5].map(|()| read_one_filling_frame(&mut decoder));
-        assert_eq!(sizes, [4096, 8192, limit, limit + PREFIX, limit + PREFIX]);
-        assert_eq!(decoder.capacity(), limit + PREFIX);
+        assert_eq!(sizes, [4096, 8192, limit, limit + PREFIX_BYTES, limit + PREFIX_BYTES]);
+        assert_eq!(decoder.capacity(), limit + PREFIX_BYTES);
     }
 
     #[test]
@@ -416,13 +420,13 @@ mod tests {
     #[test]
     fn frames_in_a_large_buffer_do_not_begin_where_allocations_do() {
         let mut decoder = FrameDecoder::default();
-        let begins = [(); 3].map(|()| {
+        let offsets = [(); 3].map(|()| {
             feed(&mut decoder, &frame(&[0; READ_AHEAD]));
             let body = decoder.next_frame().unwrap().unwrap().body.as_ptr() as usize;
-            body - decoder.buffer.as_ptr() as usize - PREFIX - 1
+            body - decoder.buffer.as_ptr() as usize - PREFIX_BYTES - 1
         });
         assert_eq!(
-            begins,
+            offsets,
             [0, FRONT_GAP, FRONT_GAP],
             "the first came into a small buffer that grew"
         );
@@ -438,7 +442,7 @@ mod tests {
             feed(&mut decoder, piece);
             taken += lengths_of_all_frames(&mut decoder).len();
         }
-        assert_eq!((taken, decoder.capacity()), (1000, FIRST_BUFFER));
+        assert_eq!((taken, decoder.capacity()), (1000, INITIAL_BUFFER_BYTES));
     }
 
     #[test]
@@ -449,7 +453,7 @@ mod tests {
             assert!(size > 0);
             decoder.filled(size);
         }
-        assert_eq!(decoder.buffered(), 10 * FIRST_BUFFER);
+        assert_eq!(decoder.buffered(), 10 * INITIAL_BUFFER_BYTES);
     }
 
     #[test]
@@ -483,7 +487,7 @@ mod tests {
         assert!(decoder.capacity() >= bytes.len());
         assert_eq!(lengths_of_all_frames(&mut decoder), [1_000_000]);
         decoder.shrink();
-        assert_eq!(decoder.capacity(), FIRST_BUFFER);
+        assert_eq!(decoder.capacity(), INITIAL_BUFFER_BYTES);
         feed(&mut decoder, &frame(&[1]));
         assert_eq!(lengths_of_all_frames(&mut decoder), [1]);
     }
@@ -492,7 +496,7 @@ mod tests {
     fn debug_output_shows_no_payload() {
         let mut decoder = FrameDecoder::new(100);
         feed(&mut decoder, &frame(b"secret"));
-        let shown = format!("{decoder:?}");
-        assert_eq!(shown, "FrameDecoder { buffered: 11, capacity: 4096, limit: 100, .. }");
+        let output = format!("{decoder:?}");
+        assert_eq!(output, "FrameDecoder { buffered: 11, capacity: 4096, limit: 100, .. }");
     }
 }

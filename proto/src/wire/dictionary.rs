@@ -71,10 +71,10 @@ impl<'a> TextRef<'a> {
     #[inline]
     pub(super) fn parse(
         input: &mut BodyReader<'a>,
-        what: &'static str,
+        field: &'static str,
     ) -> Result<Self, FrameError> {
-        match input.u16(what)? {
-            0 => parse_literal(input, what).map(Self::Literal),
+        match input.u16(field)? {
+            0 => parse_literal(input, field).map(Self::Literal),
             id => TextId::parse(id).map(Self::Id),
         }
     }
@@ -278,13 +278,13 @@ fn encode_literal(text: &str, out: &mut Vec<u8>) -> Result<(), FrameError> {
 
 fn parse_literal<'a>(
     input: &mut BodyReader<'a>,
-    what: &'static str,
+    field: &'static str,
 ) -> Result<&'a str, FrameError> {
-    let len = usize::from(input.u16(what)?);
+    let len = usize::from(input.u16(field)?);
     // Check the length before taking the bytes: a length above the limit is invalid regardless of
     // the body's size.
     checked_len(len)?;
-    utf8(input.bytes(len, what)?, what)
+    utf8(input.bytes(len, field)?, field)
 }
 
 fn checked_text(text: &[u8]) -> Result<&[u8], FrameError> {
@@ -295,8 +295,8 @@ fn checked_len(len: usize) -> Result<(), FrameError> {
     if len == 0 || len > TEXT_LIMIT { Err(FrameError::TextLength { len }) } else { Ok(()) }
 }
 
-fn utf8<'a>(text: &'a [u8], what: &'static str) -> Result<&'a str, FrameError> {
-    str::from_utf8(text).map_err(|_| FrameError::NotUtf8 { what })
+fn utf8<'a>(text: &'a [u8], field: &'static str) -> Result<&'a str, FrameError> {
+    str::from_utf8(text).map_err(|_| FrameError::NotUtf8 { what: field })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! [`finish`] fills in the length. Frames are contiguous in the buffer, so a whole batch can be
 //! sent in a single write.
 
-use super::{FrameError, FrameKind, PREFIX};
+use super::{FrameError, FrameKind, PREFIX_BYTES};
 
 /// The buffer offset at which an unfinished frame starts.
 #[derive(Clone, Copy, Debug)]
@@ -28,11 +28,11 @@ pub fn begin(out: &mut Vec<u8>, kind: FrameKind) -> FrameMark {
 #[inline]
 pub fn finish(out: &mut Vec<u8>, mark: FrameMark, limit: usize) -> Result<usize, FrameError> {
     let size = out.len().saturating_sub(mark.0);
-    let closed = close(out.get_mut(mark.0..).unwrap_or_default(), limit);
-    if closed.is_err() {
+    let result = write_length(out.get_mut(mark.0..).unwrap_or_default(), limit);
+    if result.is_err() {
         abandon(out, mark);
     }
-    closed.map(|()| size)
+    result.map(|()| size)
 }
 
 /// Removes the frame started at `mark`. Call this function if encoding fails partway through a
@@ -42,15 +42,16 @@ pub fn abandon(out: &mut Vec<u8>, mark: FrameMark) {
 }
 
 #[inline]
-fn close(frame: &mut [u8], limit: usize) -> Result<(), FrameError> {
-    let (prefix, rest) = frame.split_first_chunk_mut::<PREFIX>().ok_or(FrameError::ZeroLength)?;
+fn write_length(frame: &mut [u8], limit: usize) -> Result<(), FrameError> {
+    let (prefix, rest) =
+        frame.split_first_chunk_mut::<PREFIX_BYTES>().ok_or(FrameError::ZeroLength)?;
     let length = rest.len();
     let too_large = FrameError::TooLarge { length, limit };
-    let written = u32::try_from(length).map_err(|_| too_large)?;
+    let length_field = u32::try_from(length).map_err(|_| too_large)?;
     if length > limit {
         return Err(too_large);
     }
-    *prefix = written.to_be_bytes();
+    *prefix = length_field.to_be_bytes();
     Ok(())
 }
 
@@ -72,8 +73,8 @@ mod tests {
         let mut out = vec![0xaa];
         let mark = begin(&mut out, FrameKind::GOSSIP);
         out.extend_from_slice(b"xyz");
-        let refused = FrameError::TooLarge { length: 4, limit: 3 };
-        assert_eq!(finish(&mut out, mark, 3), Err(refused));
+        let error = FrameError::TooLarge { length: 4, limit: 3 };
+        assert_eq!(finish(&mut out, mark, 3), Err(error));
         assert_eq!(out, [0xaa]);
     }
 

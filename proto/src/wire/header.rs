@@ -7,8 +7,8 @@
 use std::iter;
 
 use super::{
-    BodyReader, EXTENSIONS_LIMIT, FAILURE_TEXT_LIMIT, FrameError, FrameKind, MAGIC, PREFIX, TextId,
-    TextRef,
+    BodyReader, EXTENSIONS_LIMIT, FAILURE_TEXT_LIMIT, FrameError, FrameKind, MAGIC, PREFIX_BYTES,
+    TextId, TextRef,
 };
 
 /// The start of a `HELLO` body: the range of protocol versions that the sender supports.
@@ -106,8 +106,8 @@ impl<'a> TellHeader<'a> {
         out: &mut Vec<u8>,
     ) -> Result<(), FrameError> {
         let ([t0, t1], [m0, m1]) = (target.get().to_be_bytes(), manifest.get().to_be_bytes());
-        let front = [0, 0, 0, 0, FrameKind::TELL.0, 0, t0, t1, m0, m1];
-        one_piece(front, &[], payload, out)
+        let header = [0, 0, 0, 0, FrameKind::TELL.0, 0, t0, t1, m0, m1];
+        append_frame(header, &[], payload, out)
     }
 
     /// Appends a complete frame with the most common header of an ask: a target id, a manifest id,
@@ -132,11 +132,11 @@ impl<'a> TellHeader<'a> {
         // The length was validated when the extensions were created, so the conversion cannot fail.
         let [e0, e1] = u16::try_from(records.len()).unwrap_or(0).to_be_bytes();
         #[rustfmt::skip]
-        let front = [
+        let header = [
             0, 0, 0, 0, FrameKind::TELL.0, ASK | EXT, t0, t1, m0, m1,
             c0, c1, c2, c3, c4, c5, c6, c7, e0, e1,
         ];
-        one_piece(front, records, payload, out)
+        append_frame(header, records, payload, out)
     }
 
     /// Parses the most common header, and returns the target id, the manifest id and the payload.
@@ -229,8 +229,8 @@ impl<'a> ReplyHeader<'a> {
         let [c0, c1, c2, c3, c4, c5, c6, c7] = correlation.to_be_bytes();
         let [m0, m1] = manifest.get().to_be_bytes();
         let kind = FrameKind::REPLY.0;
-        let front = [0, 0, 0, 0, kind, 0, c0, c1, c2, c3, c4, c5, c6, c7, m0, m1];
-        one_piece(front, &[], payload, out)
+        let header = [0, 0, 0, 0, kind, 0, c0, c1, c2, c3, c4, c5, c6, c7, m0, m1];
+        append_frame(header, &[], payload, out)
     }
 
     /// Parses a `REPLY` body into the header and the payload.
@@ -338,7 +338,7 @@ impl<'a> Extensions<'a> {
         checked_extensions(records.len())?;
         let mut input = BodyReader(records);
         while !input.0.is_empty() {
-            record(&mut input)?;
+            read_record(&mut input)?;
         }
         Ok(Self(records))
     }
@@ -355,7 +355,7 @@ impl<'a> Extensions<'a> {
     /// Returns the id and value of each record, in wire order.
     pub fn records(self) -> impl Iterator<Item = (u8, &'a [u8])> {
         let mut input = BodyReader(self.0);
-        iter::from_fn(move || record(&mut input).ok())
+        iter::from_fn(move || read_record(&mut input).ok())
     }
 
     /// Returns the value of the first record with the given id.
@@ -402,7 +402,7 @@ impl<'a> Failure<'a> {
     /// Appends the body to `out`. An overlong message is truncated at a character boundary.
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut ends = (0..=self.text.len().min(FAILURE_TEXT_LIMIT)).rev();
-        let end = ends.find(|at| self.text.is_char_boundary(*at)).unwrap_or_default();
+        let end = ends.find(|index| self.text.is_char_boundary(*index)).unwrap_or_default();
         out.extend_from_slice(&self.correlation.to_be_bytes());
         out.extend_from_slice(self.text.get(..end).unwrap_or_default().as_bytes());
     }
@@ -454,7 +454,7 @@ impl Flags {
     }
 }
 
-fn record<'a>(input: &mut BodyReader<'a>) -> Result<(u8, &'a [u8]), FrameError> {
+fn read_record<'a>(input: &mut BodyReader<'a>) -> Result<(u8, &'a [u8]), FrameError> {
     let id = input.u8("extension id")?;
     let len = usize::from(input.u16("extension length")?);
     Ok((id, input.bytes(len, "extension value")?))
@@ -464,23 +464,23 @@ fn checked_extensions(len: usize) -> Result<u16, FrameError> {
     u16::try_from(len).map_err(|_| FrameError::ExtensionsLength { len })
 }
 
-/// Appends a complete frame consisting of `front`, `records` and `payload`. `front` must start with
+/// Appends a complete frame consisting of `header`, `records` and `payload`. `header` must start with
 /// a placeholder for the length prefix.
 #[inline]
-fn one_piece<const FRONT: usize>(
-    mut front: [u8; FRONT],
+fn append_frame<const FRONT: usize>(
+    mut header: [u8; FRONT],
     records: &[u8],
     payload: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), FrameError> {
-    let length = FRONT - PREFIX + records.len() + payload.len();
+    let length = FRONT - PREFIX_BYTES + records.len() + payload.len();
     let too_large = FrameError::TooLarge { length, limit: usize::MAX };
     let prefix = u32::try_from(length).map_err(|_| too_large)?.to_be_bytes();
-    if let Some(room) = front.first_chunk_mut() {
-        *room = prefix;
+    if let Some(placeholder) = header.first_chunk_mut() {
+        *placeholder = prefix;
     }
-    out.reserve(PREFIX + length);
-    out.extend_from_slice(&front);
+    out.reserve(PREFIX_BYTES + length);
+    out.extend_from_slice(&header);
     out.extend_from_slice(records);
     out.extend_from_slice(payload);
     Ok(())

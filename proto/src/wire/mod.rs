@@ -258,7 +258,7 @@ pub enum FrameError {
     ZeroLength,
     /// A frame exceeds the size limit. When decoding, the peer is at fault and the link must be
     /// closed. When encoding, the caller may retry with a smaller message.
-    #[error("{}", too_large(*length, *limit))]
+    #[error("{}", too_large_message(*length, *limit))]
     TooLarge {
         /// The length of the frame's kind and body, in bytes.
         length: usize,
@@ -334,9 +334,9 @@ pub enum FrameError {
     },
 }
 
-fn too_large(length: usize, limit: usize) -> String {
-    let otherwise = || format!("frame of {length} bytes exceeds the limit of {limit}");
-    other_protocol(length).map_or_else(otherwise, str::to_owned)
+fn too_large_message(length: usize, limit: usize) -> String {
+    let default_message = || format!("frame of {length} bytes exceeds the limit of {limit}");
+    other_protocol(length).map_or_else(default_message, str::to_owned)
 }
 
 /// Detects a foreign protocol from the four bytes that were read as a frame length. Returns a
@@ -346,10 +346,10 @@ fn too_large(length: usize, limit: usize) -> String {
 pub fn other_protocol(length: usize) -> Option<&'static str> {
     Some(match u32::try_from(length).unwrap_or_default().to_be_bytes() {
         _ if is_tls_record(length) => "the peer speaks TLS, and this side plain text",
-        first if HTTP.contains(&&first) => {
+        first if HTTP_PREFIXES.contains(&&first) => {
             "the peer speaks HTTP, and this side the protocol of nodes"
         }
-        first if PROXY.contains(&&first) => {
+        first if PROXY_PREFIXES.contains(&&first) => {
             "a proxy in between begins with the PROXY protocol, which has to be turned off there"
         }
         _ => return None,
@@ -362,11 +362,11 @@ pub(crate) fn is_tls_record(length: usize) -> bool {
 }
 
 /// The first four bytes of HTTP requests and responses.
-const HTTP: [&[u8; 4]; 10] =
+const HTTP_PREFIXES: [&[u8; 4]; 10] =
     [b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ", b"HTTP"];
 /// The first four bytes of versions 1 and 2 of the PROXY protocol, which load balancers use to
 /// forward the client's address.
-const PROXY: [&[u8; 4]; 2] = [b"PROX", b"\r\n\r\n"];
+const PROXY_PREFIXES: [&[u8; 4]; 2] = [b"PROX", b"\r\n\r\n"];
 
 /// A cursor over the unread part of a frame body. Each read takes the field's name for use in
 /// errors.
@@ -374,37 +374,39 @@ struct BodyReader<'a>(&'a [u8]);
 
 impl<'a> BodyReader<'a> {
     #[inline]
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], FrameError> {
-        let (field, rest) = self.0.split_first_chunk().ok_or(FrameError::Truncated { what })?;
+    fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], FrameError> {
+        let (bytes, rest) =
+            self.0.split_first_chunk().ok_or(FrameError::Truncated { what: field })?;
         self.0 = rest;
-        Ok(*field)
+        Ok(*bytes)
     }
 
     #[inline]
-    fn bytes(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], FrameError> {
-        let (field, rest) = self.0.split_at_checked(len).ok_or(FrameError::Truncated { what })?;
+    fn bytes(&mut self, len: usize, field: &'static str) -> Result<&'a [u8], FrameError> {
+        let (bytes, rest) =
+            self.0.split_at_checked(len).ok_or(FrameError::Truncated { what: field })?;
         self.0 = rest;
-        Ok(field)
+        Ok(bytes)
     }
 
     #[inline]
-    fn u8(&mut self, what: &'static str) -> Result<u8, FrameError> {
-        self.array(what).map(u8::from_be_bytes)
+    fn u8(&mut self, field: &'static str) -> Result<u8, FrameError> {
+        self.array(field).map(u8::from_be_bytes)
     }
 
     #[inline]
-    fn u16(&mut self, what: &'static str) -> Result<u16, FrameError> {
-        self.array(what).map(u16::from_be_bytes)
+    fn u16(&mut self, field: &'static str) -> Result<u16, FrameError> {
+        self.array(field).map(u16::from_be_bytes)
     }
 
     #[inline]
-    fn u32(&mut self, what: &'static str) -> Result<u32, FrameError> {
-        self.array(what).map(u32::from_be_bytes)
+    fn u32(&mut self, field: &'static str) -> Result<u32, FrameError> {
+        self.array(field).map(u32::from_be_bytes)
     }
 
     #[inline]
-    fn u64(&mut self, what: &'static str) -> Result<u64, FrameError> {
-        self.array(what).map(u64::from_be_bytes)
+    fn u64(&mut self, field: &'static str) -> Result<u64, FrameError> {
+        self.array(field).map(u64::from_be_bytes)
     }
 }
 
@@ -434,4 +436,4 @@ pub const DICTIONARY_BYTES: usize = 64 * 1024;
 pub const EXTENSIONS_LIMIT: usize = 65_535;
 
 /// The size of a frame's length prefix, in bytes. The length does not include the prefix.
-const PREFIX: usize = 4;
+const PREFIX_BYTES: usize = 4;

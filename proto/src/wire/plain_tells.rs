@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::{FrameKind, PREFIX, TellHeader, TextId};
+use super::{FrameKind, PREFIX_BYTES, TellHeader, TextId};
 
 /// A run of consecutive plain tells with the same target and manifest.
 #[derive(Clone, Copy, Debug)]
@@ -23,26 +23,30 @@ pub struct PlainTells<'a> {
 
 impl<'a> PlainTells<'a> {
     /// The number of bytes in a frame before the payload.
-    pub const FRONT: usize = PREFIX + HEADER;
+    pub const FRONT: usize = PREFIX_BYTES + HEADER_BYTES;
 
-    /// Returns the run at the start of `bytes`: at most `most` tells, each with at most `largest`
+    /// Returns the run at the start of `bytes`: at most `max_count` tells, each with at most `max_payload`
     /// bytes of payload.
     #[inline]
-    pub(super) fn at(bytes: &'a [u8], most: usize, largest: usize) -> Option<Self> {
-        let header: [u8; HEADER] = *bytes.get(PREFIX..)?.first_chunk()?;
+    pub(super) fn parse(bytes: &'a [u8], max_count: usize, max_payload: usize) -> Option<Self> {
+        let header: [u8; HEADER_BYTES] = *bytes.get(PREFIX_BYTES..)?.first_chunk()?;
         let (kind, body) = header.split_first()?;
         if *kind != FrameKind::TELL.0 {
             return None;
         }
         let (target, manifest, _) = TellHeader::parse_plain(body)?;
         let (mut rest, mut count) = (bytes, 0);
-        while let Some((prefix, behind)) = rest.split_first_chunk::<PREFIX>() {
+        while let Some((prefix, after_prefix)) = rest.split_first_chunk::<PREFIX_BYTES>() {
             let length = u32::from_be_bytes(*prefix) as usize;
-            let is_alike = behind.first_chunk() == Some(&header);
-            if !is_alike || length < HEADER || length - HEADER > largest || count == most {
+            let is_same_header = after_prefix.first_chunk() == Some(&header);
+            if !is_same_header
+                || length < HEADER_BYTES
+                || length - HEADER_BYTES > max_payload
+                || count == max_count
+            {
                 break;
             }
-            let Some(next) = behind.get(length..) else { break };
+            let Some(next) = after_prefix.get(length..) else { break };
             (rest, count) = (next, count + 1);
         }
         let frames = bytes.get(..bytes.len() - rest.len()).filter(|_| count > 0)?;
@@ -58,38 +62,38 @@ impl<'a> PlainTells<'a> {
 
     /// Returns an iterator over the payloads.
     pub fn payloads(self) -> impl Iterator<Item = &'a [u8]> {
-        let mut begin = 0;
+        let mut offset = 0;
         (0..self.count).map(move |_| {
-            let payload = Self::payload(self.frames, begin);
-            begin = payload.end;
+            let payload = Self::payload(self.frames, offset);
+            offset = payload.end;
             self.frames.get(payload).unwrap_or_default()
         })
     }
 
-    /// Returns the byte range of the payload of the frame that starts at offset `begin`. The end of
+    /// Returns the byte range of the payload of the frame that starts at offset `offset`. The end of
     /// the range is also the end of the frame.
     #[must_use]
     #[inline]
-    pub fn payload(frames: &[u8], begin: usize) -> Range<usize> {
-        let prefix = frames.get(begin..).and_then(|rest| rest.first_chunk().copied());
-        let length = prefix.map_or(HEADER, |prefix| u32::from_be_bytes(prefix) as usize);
-        begin + Self::FRONT..begin + PREFIX + length
+    pub fn payload(frames: &[u8], offset: usize) -> Range<usize> {
+        let prefix = frames.get(offset..).and_then(|rest| rest.first_chunk().copied());
+        let length = prefix.map_or(HEADER_BYTES, |prefix| u32::from_be_bytes(prefix) as usize);
+        offset + Self::FRONT..offset + PREFIX_BYTES + length
     }
 
     /// Appends a frame with a zeroed header, intended to be read only by
     /// [`payload`](Self::payload). The frame's length must fit in a `u32`.
     #[inline]
     pub fn append_nameless(payload: &[u8], frames: &mut Vec<u8>) {
-        let length = u32::try_from(payload.len() + HEADER).unwrap_or(u32::MAX);
+        let length = u32::try_from(payload.len() + HEADER_BYTES).unwrap_or(u32::MAX);
         let [a, b, c, d] = length.to_be_bytes();
-        let front = [a, b, c, d, 0, 0, 0, 0, 0, 0];
-        frames.extend_from_slice(&front);
+        let header = [a, b, c, d, 0, 0, 0, 0, 0, 0];
+        frames.extend_from_slice(&header);
         frames.extend_from_slice(payload);
     }
 }
 
 /// The combined size in bytes of the kind, the flags, the target id and the manifest id.
-const HEADER: usize = 6;
+const HEADER_BYTES: usize = 6;
 
 #[cfg(test)]
 #[expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
@@ -130,26 +134,26 @@ mod tests {
     fn what_is_no_plain_tell_or_too_much_is_left_for_the_next_call() {
         let mut bytes = Vec::new();
         (0..3).for_each(|_| tell(7, b"four", &mut bytes));
-        let whole = bytes.len();
+        let tells_len = bytes.len();
         let mark = begin(&mut bytes, FrameKind::GOSSIP);
         bytes.extend_from_slice(b"something else");
         finish(&mut bytes, mark, 100).unwrap();
-        for (end, most, largest, expected) in [
+        for (end, max_count, max_payload, expected) in [
             (bytes.len(), 9, 4, Some(3)),
             (bytes.len(), 2, 4, Some(2)),
             (bytes.len(), 9, 3, None),
-            (whole - 1, 9, 4, Some(2)),
+            (tells_len - 1, 9, 4, Some(2)),
             (13, 9, 4, None),
             (5, 9, 4, None),
             (0, 9, 4, None),
         ] {
             let mut decoder = decoder(&bytes[..end]);
-            let found = decoder.next_plain_tells(most, largest).map(|tells| tells.count);
-            assert_eq!(found, expected, "{end} {most} {largest}");
+            let found = decoder.next_plain_tells(max_count, max_payload).map(|tells| tells.count);
+            assert_eq!(found, expected, "{end} {max_count} {max_payload}");
             let rest = decoder.buffered();
             assert_eq!(rest, end - expected.unwrap_or(0) * (PlainTells::FRONT + 4));
         }
-        let mut gossip = decoder(&bytes[whole..]);
+        let mut gossip = decoder(&bytes[tells_len..]);
         assert!(gossip.next_plain_tells(9, 99).is_none());
         assert_eq!(gossip.next_frame().unwrap().unwrap().kind, FrameKind::GOSSIP);
     }

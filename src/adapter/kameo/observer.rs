@@ -18,41 +18,46 @@ use ::kameo::mailbox::{self, MailboxReceiver, Signal};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{LOOK_EVERY, LOOKS, StandIn};
+use super::{MAX_POLLS, POLL_INTERVAL, Proxy};
 
 /// An actor reference and mailbox that are linked to the observed actor. The witness never runs, so
 /// the observed actor receives no link notification from the witness.
-pub(super) struct Witness {
-    own: ActorRef<StandIn>,
-    heard: Mutex<MailboxReceiver<StandIn>>,
+pub(super) struct TerminationObserver {
+    actor_ref: ActorRef<Proxy>,
+    signals: Mutex<MailboxReceiver<Proxy>>,
     /// The number of times that the witness has been linked.
     links: AtomicU64,
     /// The value of `links` for the latest link to a restarted run that survived a full poll
     /// interval, or 0 if there is none.
-    lasting: AtomicU64,
+    stable_link: AtomicU64,
 }
 
-impl Witness {
+impl TerminationObserver {
     pub(super) fn new() -> Self {
-        let (sender, heard) = mailbox::bounded(1);
+        let (sender, signals) = mailbox::bounded(1);
         let (_, unused) = mailbox::bounded(1);
-        let own = PreparedActor::new((sender, unused)).actor_ref().clone();
-        Self { own, heard: Mutex::new(heard), links: AtomicU64::new(0), lasting: AtomicU64::new(0) }
+        let actor_ref = PreparedActor::new((sender, unused)).actor_ref().clone();
+        Self {
+            actor_ref,
+            signals: Mutex::new(signals),
+            links: AtomicU64::new(0),
+            stable_link: AtomicU64::new(0),
+        }
     }
 
     /// Keeps the witness linked to `actor` until the actor's mailbox closes. The mailbox persists
     /// across restarts.
-    pub(super) async fn attend<A: Actor>(&self, actor: &ActorRef<A>) {
+    pub(super) async fn keep_linked<A: Actor>(&self, actor: &ActorRef<A>) {
         loop {
             self.link(actor).await;
             let links = self.links.load(Ordering::Acquire);
-            let is_later = actor.with_shutdown_result(|_| ()).is_some();
+            let is_restarted = actor.with_shutdown_result(|_| ()).is_some();
             tokio::select! { biased;
                 () = actor.wait_for_shutdown() => return,
-                () = sleep(LOOK_AT_LEAST_EVERY) => {}
+                () = sleep(LINK_POLL_INTERVAL) => {}
             }
-            if is_later && self.is_linked() {
-                self.lasting.store(links, Ordering::Release);
+            if is_restarted && self.is_linked() {
+                self.stable_link.store(links, Ordering::Release);
             }
         }
     }
@@ -60,22 +65,22 @@ impl Witness {
     /// Returns whether the most recently linked run was a restart that survived a full poll
     /// interval. The outcome of the first run is then irrelevant.
     pub(super) fn has_recovered(&self) -> bool {
-        let lasting = self.lasting.load(Ordering::Acquire);
-        lasting > 0 && lasting == self.links.load(Ordering::Acquire)
+        let stable_link = self.stable_link.load(Ordering::Acquire);
+        stable_link > 0 && stable_link == self.links.load(Ordering::Acquire)
     }
 
     /// Returns the stop reason of the last run, or `None` if the run ended before the witness was
     /// linked.
-    pub(super) async fn end(&self) -> Option<ActorStopReason> {
-        for _ in 0..LOOKS {
+    pub(super) async fn stop_reason(&self) -> Option<ActorStopReason> {
+        for _ in 0..MAX_POLLS {
             let is_linked = self.is_linked();
-            if let Ok(Signal::LinkDied { reason, .. }) = self.heard.lock().try_recv() {
+            if let Ok(Signal::LinkDied { reason, .. }) = self.signals.lock().try_recv() {
                 return Some(reason);
             }
             if !is_linked {
                 return None;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -84,7 +89,7 @@ impl Witness {
     /// the link, because any message may end the run.
     pub(super) async fn link<A: Actor>(&self, actor: &ActorRef<A>) {
         if !self.is_linked() {
-            actor.link(&self.own).await;
+            actor.link(&self.actor_ref).await;
             self.links.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -92,12 +97,12 @@ impl Witness {
     /// Returns whether the actor holds the link or is currently reporting its termination. This
     /// check is very cheap.
     pub(super) fn is_linked(&self) -> bool {
-        self.own.mailbox_sender().weak_count() > 0
+        self.actor_ref.mailbox_sender().weak_count() > 0
     }
 }
 
 /// The interval for checking the link to an actor that receives no messages.
-const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+const LINK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -109,25 +114,25 @@ mod tests {
     use super::*;
 
     #[derive(Clone)]
-    struct Till;
+    struct TestActor;
 
-    impl Actor for Till {
+    impl Actor for TestActor {
         type Args = Self;
         type Error = Infallible;
 
-        async fn on_start(till: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
-            Ok(till)
+        async fn on_start(actor: Self, _: ActorRef<Self>) -> Result<Self, Infallible> {
+            Ok(actor)
         }
     }
 
     /// Stops the actor, with a panic if the flag is set.
     struct Close(bool);
 
-    impl Message<Close> for Till {
+    impl Message<Close> for TestActor {
         type Reply = ();
 
-        async fn handle(&mut self, Close(in_panic): Close, cx: &mut Context<Self, ()>) {
-            assert!(!in_panic, "as told");
+        async fn handle(&mut self, Close(should_panic): Close, cx: &mut Context<Self, ()>) {
+            assert!(!should_panic, "as told");
             cx.stop();
         }
     }
@@ -135,21 +140,26 @@ mod tests {
     #[tokio::test]
     async fn the_last_run_says_how_an_actor_has_ended() {
         // The supervisor restarts the actor exactly once, regardless of the stop reason.
-        for ends in [[true, false], [false, true], [true, true], [false, false]] {
-            let supervisor = Till::spawn(Till);
-            let till = Till::supervise(&supervisor, Till).restart_policy(RestartPolicy::Permanent);
-            let till = till.restart_limit(1, Duration::from_secs(3_600)).spawn().await;
-            let witness = Witness::new();
-            for in_panic in ends {
-                witness.link(&till).await;
-                till.tell(Close(in_panic)).await.unwrap();
-                while witness.is_linked() {
+        for panics in [[true, false], [false, true], [true, true], [false, false]] {
+            let supervisor = TestActor::spawn(TestActor);
+            let actor = TestActor::supervise(&supervisor, TestActor)
+                .restart_policy(RestartPolicy::Permanent);
+            let actor = actor.restart_limit(1, Duration::from_secs(3_600)).spawn().await;
+            let observer = TerminationObserver::new();
+            for should_panic in panics {
+                observer.link(&actor).await;
+                actor.tell(Close(should_panic)).await.unwrap();
+                while observer.is_linked() {
                     tokio::task::yield_now().await;
                 }
             }
-            till.wait_for_shutdown().await;
-            let end = witness.end().await.unwrap();
-            assert_eq!(matches!(end, ActorStopReason::Panicked(_)), ends[1], "{ends:?}: {end:?}");
+            actor.wait_for_shutdown().await;
+            let reason = observer.stop_reason().await.unwrap();
+            assert_eq!(
+                matches!(reason, ActorStopReason::Panicked(_)),
+                panics[1],
+                "{panics:?}: {reason:?}"
+            );
         }
     }
 }

@@ -21,52 +21,52 @@ use crate::transport::LinkErrorKind;
 
 /// The failures that an operator needs to know about, until they are resolved or expire.
 #[derive(Default)]
-pub(in crate::admin) struct Troubles {
+pub(in crate::admin) struct RecentFailures {
     /// The unresolved failures, each with the time at which it was recorded.
-    lately: Mutex<VecDeque<(Instant, Trouble)>>,
+    entries: Mutex<VecDeque<(Instant, Failure)>>,
     /// The time at which this node saw each member join.
-    joined: Mutex<HashMap<Address, Instant>>,
+    joined_at: Mutex<HashMap<Address, Instant>>,
     /// The members that are leaving. Such a member is never reported as missing, even if it is
     /// downed.
     leaving: Mutex<HashSet<Address>>,
     /// The time of this node's latest rejoin. The node missed the membership changes that happened
     /// while the node was outside the cluster.
-    renewed: Mutex<Option<Instant>>,
+    rejoined_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, PartialEq)]
-enum Trouble {
-    /// A member was downed. `heard` is the time of the last contact with the member. `others` holds
+enum Failure {
+    /// A member was downed. `last_contact` is the time of the last contact with the member. `others` holds
     /// the other nodes on the member's host, which do not count as its replacement.
-    Lost {
+    Downed {
         member: Member,
-        heard: Option<Instant>,
+        last_contact: Option<Instant>,
         others: HashSet<Address>,
         /// The member's cluster, until the cluster has removed the member. Before the removal, the
         /// downing may be the decision of only one side of a partition.
-        open_in: Option<ClusterId>,
+        unconfirmed_in: Option<ClusterId>,
     },
     /// An actor panicked.
     Panicked(ActorPath),
 }
 
-impl Troubles {
-    pub(super) fn changed(&self, event: &ClusterEvent, node: &WeakNode) {
+impl RecentFailures {
+    pub(super) fn handle_cluster_event(&self, event: &ClusterEvent, node: &WeakNode) {
         match event {
             ClusterEvent::Joined(member)
             | ClusterEvent::WeaklyUp(member)
             | ClusterEvent::Up(member) => {
-                self.joined.lock().entry(member.node().address().clone()).or_insert_with(now);
+                self.joined_at.lock().entry(member.node().address().clone()).or_insert_with(now);
                 self.leaving.lock().remove(member.node().address());
             }
             ClusterEvent::Leaving(member) | ClusterEvent::Exited(member) => {
                 self.leaving.lock().insert(member.node().address().clone());
             }
-            ClusterEvent::Renewed { .. } => *self.renewed.lock() = Some(now()),
+            ClusterEvent::Renewed { .. } => *self.rejoined_at.lock() = Some(now()),
             ClusterEvent::Removed { member, .. } => {
-                self.joined.lock().remove(member.node().address());
+                self.joined_at.lock().remove(member.node().address());
                 self.leaving.lock().remove(member.node().address());
-                self.confirm(member);
+                self.confirm_downing(member);
             }
             _ => {}
         }
@@ -75,10 +75,13 @@ impl Troubles {
                 if !self.leaving.lock().contains(member.node().address()) =>
             {
                 let node = node.upgrade();
-                let heard = node.as_ref().and_then(|node| last_heard(node, member));
-                let open_in = node.as_ref().and_then(|node| node.cluster().state().cluster());
-                let others = node.map(|node| self.neighbours(&node, heard)).unwrap_or_default();
-                self.lose((member, open_in), heard, others);
+                let last_contact = node.as_ref().and_then(|node| last_contact_with(node, member));
+                let unconfirmed_in =
+                    node.as_ref().and_then(|node| node.cluster().state().cluster());
+                let others = node
+                    .map(|node| self.coexisting_members(&node, last_contact))
+                    .unwrap_or_default();
+                self.record_downing((member, unconfirmed_in), last_contact, others);
             }
             // This includes a downed node that appears in another cluster than the cluster that
             // downed it. The failure is resolved immediately, because the node may have left
@@ -89,7 +92,7 @@ impl Troubles {
             | ClusterEvent::Leaving(member)
             | ClusterEvent::Exited(member)
             | ClusterEvent::Removed { member, previous: MemberStatus::Exiting } => {
-                self.mend(std::slice::from_ref(member));
+                self.resolve(std::slice::from_ref(member));
             }
             _ => {}
         }
@@ -98,92 +101,111 @@ impl Troubles {
     /// Returns the members that already ran alongside a downed member, and so cannot be its
     /// replacement.
     ///
-    /// A member that joined after the last contact (`heard`) may be the replacement. If this node
+    /// A member that joined after the last contact (`last_contact`) may be the replacement. If this node
     /// never had contact with the downed member, any member may be.
-    fn neighbours(&self, node: &Node, heard: Option<Instant>) -> HashSet<Address> {
+    fn coexisting_members(&self, node: &Node, last_contact: Option<Instant>) -> HashSet<Address> {
         let members = node.cluster().members();
-        let addresses = members.iter().map(|it| it.node().address());
-        addresses.filter(|it| self.was_there(it, heard)).cloned().collect()
+        let addresses = members.iter().map(|member| member.node().address());
+        addresses.filter(|address| self.had_joined_by(address, last_contact)).cloned().collect()
     }
 
-    /// Returns whether a member had already joined at `heard`, the time of the last contact with a
+    /// Returns whether a member had already joined at `last_contact`, the time of the last contact with a
     /// downed member.
-    fn was_there(&self, member: &Address, heard: Option<Instant>) -> bool {
-        let joined = self.joined.lock();
-        heard.is_some_and(|heard| joined.get(member).is_none_or(|joined| *joined <= heard))
+    fn had_joined_by(&self, member: &Address, last_contact: Option<Instant>) -> bool {
+        let joined_at = self.joined_at.lock();
+        last_contact.is_some_and(|last_contact| {
+            joined_at.get(member).is_none_or(|joined_at| *joined_at <= last_contact)
+        })
     }
 
     /// Returns whether a member with another address has answered at the address of a downed node.
     /// A member that already ran alongside the downed node does not count, because a host name may
     /// simply resolve to the wrong host.
-    fn is_back_elsewhere(&self, node: &Node, lost: &Address, heard: Option<Instant>) -> bool {
-        let answered = node.core().peers.view(lost, |peer| peer.view().replaced_by.clone());
+    fn is_back_at_new_address(
+        &self,
+        node: &Node,
+        downed: &Address,
+        last_contact: Option<Instant>,
+    ) -> bool {
+        let responder = node.core().peers.view(downed, |peer| peer.view().replaced_by.clone());
         let members = node.cluster().members();
-        answered.flatten().is_some_and(|it| {
-            members.iter().any(|member| lives_at(member, &it)) && !self.was_there(&it, heard)
+        responder.flatten().is_some_and(|address| {
+            members.iter().any(|member| is_live_at(member, &address))
+                && !self.had_joined_by(&address, last_contact)
         })
     }
 
-    fn lose(
+    fn record_downing(
         &self,
-        (member, open_in): (&Member, Option<ClusterId>),
-        heard: Option<Instant>,
+        (member, unconfirmed_in): (&Member, Option<ClusterId>),
+        last_contact: Option<Instant>,
         mut others: HashSet<Address>,
     ) {
-        others.extend(self.lately.lock().iter().filter_map(|(_, it)| it.of_node()).cloned());
+        others.extend(
+            self.entries.lock().iter().filter_map(|(_, failure)| failure.downed_address()).cloned(),
+        );
         others.retain(|other| other.host() == member.node().address().host());
-        self.note(Trouble::Lost { member: member.clone(), heard, others, open_in });
+        self.record(Failure::Downed {
+            member: member.clone(),
+            last_contact,
+            others,
+            unconfirmed_in,
+        });
     }
 
     /// Records the removal of a downed member, which shows that all members agree on the downing.
-    fn confirm(&self, removed: &Member) {
-        for (_, trouble) in self.lately.lock().iter_mut() {
-            match trouble {
-                Trouble::Lost { member, open_in, .. } if member.node() == removed.node() => {
-                    *open_in = None;
+    fn confirm_downing(&self, removed: &Member) {
+        for (_, failure) in self.entries.lock().iter_mut() {
+            match failure {
+                Failure::Downed { member, unconfirmed_in, .. }
+                    if member.node() == removed.node() =>
+                {
+                    *unconfirmed_in = None;
                 }
                 _ => {}
             }
         }
     }
 
-    pub(super) fn panicked(&self, path: &ActorPath) {
-        self.note(Trouble::Panicked(path.clone()));
+    pub(super) fn record_panic(&self, path: &ActorPath) {
+        self.record(Failure::Panicked(path.clone()));
     }
 
     /// Clears the panic recorded for a path, after a replacement actor at the path has stopped
     /// normally.
-    pub(super) fn stopped(&self, local: &str) {
-        let is_mended =
-            |it: &Trouble| matches!(it, Trouble::Panicked(path) if path.local() == local);
-        self.lately.lock().retain(|(_, trouble)| !is_mended(trouble));
+    pub(super) fn clear_panic(&self, local_path: &str) {
+        let is_resolved = |failure: &Failure| matches!(failure, Failure::Panicked(path) if path.local() == local_path);
+        self.entries.lock().retain(|(_, failure)| !is_resolved(failure));
     }
 
-    fn note(&self, trouble: Trouble) {
-        let mut lately = self.lately.lock();
-        lately.retain(|(_, known)| !known.is_covered_by(&trouble));
-        lately.push_back((now(), trouble));
-        if lately.len() > MOST_TROUBLES {
-            lately.pop_front();
+    fn record(&self, failure: Failure) {
+        let mut entries = self.entries.lock();
+        entries.retain(|(_, existing)| !existing.is_superseded_by(&failure));
+        entries.push_back((now(), failure));
+        if entries.len() > MAX_FAILURES {
+            entries.pop_front();
         }
     }
 
     /// Clears the failures of nodes that are members again, or that other members have replaced.
-    pub(super) fn mend(&self, members: &[Member]) {
-        let mut lately = self.lately.lock();
-        lately.retain(|(_, trouble)| {
-            trouble.of_node().is_none_or(|node| !members.iter().any(|it| lives_at(it, node)))
+    pub(super) fn resolve(&self, members: &[Member]) {
+        let mut entries = self.entries.lock();
+        entries.retain(|(_, failure)| {
+            failure
+                .downed_address()
+                .is_none_or(|node| !members.iter().any(|member| is_live_at(member, node)))
         });
         for member in members {
             // The node may have been restarted several times before it became `Up`.
-            lately.retain(|(_, it)| !(it.is_of_newcomer() && it.is_mended_by(member)));
-            let replaced = lately.iter().position(|(_, trouble)| trouble.is_mended_by(member));
-            if replaced.and_then(|place| lately.remove(place)).is_none() {
+            entries
+                .retain(|(_, failure)| !(failure.was_never_up() && failure.is_replaced_by(member)));
+            let replaced = entries.iter().position(|(_, failure)| failure.is_replaced_by(member));
+            if replaced.and_then(|index| entries.remove(index)).is_none() {
                 continue;
             }
             // A member replaces only a single downed member.
-            for (_, trouble) in lately.iter_mut() {
-                if let Trouble::Lost { others, .. } = trouble {
+            for (_, failure) in entries.iter_mut() {
+                if let Failure::Downed { others, .. } = failure {
                     others.insert(member.node().address().clone());
                 }
             }
@@ -200,93 +222,98 @@ impl Troubles {
         explanation: Option<&Explanation>,
     ) -> Vec<Diagnostic> {
         // The latest cluster events may not have been processed yet.
-        self.mend(&node.cluster().members());
+        self.resolve(&node.cluster().members());
         // `is_replaced` must run without the lock, because the code that stops an actor takes the
         // same lock.
-        let known = self.lately.lock().clone();
-        let replaced = |(_, trouble): &(Instant, Trouble)| match trouble {
-            Trouble::Panicked(path) => is_replaced(node, path),
-            Trouble::Lost { .. } => false,
+        let snapshot = self.entries.lock().clone();
+        let replaced = |(_, failure): &(Instant, Failure)| match failure {
+            Failure::Panicked(path) => is_replaced(node, path),
+            Failure::Downed { .. } => false,
         };
-        let replaced: Vec<_> = known.into_iter().filter(replaced).collect();
-        let (now, renewed, state) = (now(), *self.renewed.lock(), node.cluster().state());
-        let was_back_unseen = |lost: &Member, at: Instant| {
-            Some(at) <= renewed
-                && state.member(lost.node()).is_none()
-                && explanation.is_some_and(|known| known.was_back(lost.node()))
+        let replaced: Vec<_> = snapshot.into_iter().filter(replaced).collect();
+        let (now, rejoined_at, state) = (now(), *self.rejoined_at.lock(), node.cluster().state());
+        let returned_unobserved = |downed: &Member, recorded_at: Instant| {
+            Some(recorded_at) <= rejoined_at
+                && state.member(downed.node()).is_none()
+                && explanation.is_some_and(|explanation| explanation.was_back(downed.node()))
         };
-        let mut lately = self.lately.lock();
-        lately.retain(|it| !replaced.contains(it));
-        lately.retain(|(at, trouble)| {
-            let is_recent = now.saturating_duration_since(*at) <= LATELY;
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| !replaced.contains(entry));
+        entries.retain(|(recorded_at, failure)| {
+            let is_recent = now.saturating_duration_since(*recorded_at) <= RETENTION;
             is_recent
-                && match trouble {
+                && match failure {
                     // This node does not report its own downing here, because a downed node handles
                     // that case itself.
-                    Trouble::Lost { member, heard, open_in, .. } => {
-                        let lost = member.node().address();
-                        let is_own = lost == node.core().address();
+                    Failure::Downed { member, last_contact, unconfirmed_in, .. } => {
+                        let downed = member.node().address();
+                        let is_self = downed == node.core().address();
                         // After this node has rejoined the same cluster, the surviving side's view
                         // of the member overrides an unconfirmed downing.
-                        let is_overruled = Some(*at) <= renewed
-                            && open_in.is_some()
-                            && *open_in == state.cluster();
-                        !is_own
+                        let is_overruled = Some(*recorded_at) <= rejoined_at
+                            && unconfirmed_in.is_some()
+                            && *unconfirmed_in == state.cluster();
+                        !is_self
                             && !is_overruled
-                            && !was_back_unseen(member, *at)
-                            && !self.is_back_elsewhere(node, lost, *heard)
+                            && !returned_unobserved(member, *recorded_at)
+                            && !self.is_back_at_new_address(node, downed, *last_contact)
                     }
-                    Trouble::Panicked(_) => true,
+                    Failure::Panicked(_) => true,
                 }
         });
-        let counts = |trouble: &Trouble| match (trouble.of_node(), explanation) {
-            (Some(lost), Some(known)) => {
-                !known.is_outside() && !known.is_turned_away(lost) && !known.is_elsewhere(lost)
+        let is_reportable = |failure: &Failure| match (failure.downed_address(), explanation) {
+            (Some(downed), Some(explanation)) => {
+                !explanation.is_outside()
+                    && !explanation.is_turned_away(downed)
+                    && !explanation.is_elsewhere(downed)
             }
-            (None, Some(known)) => !trouble.is_failed_start(known),
+            (None, Some(explanation)) => !failure.is_failed_start(explanation),
             (_, None) => true,
         };
-        let lately = lately.iter().filter(|(_, trouble)| counts(trouble));
-        lately.map(|(at, trouble)| trouble.diagnostic(*at, node)).collect()
+        let entries = entries.iter().filter(|(_, failure)| is_reportable(failure));
+        entries.map(|(recorded_at, failure)| failure.diagnostic(*recorded_at, node)).collect()
     }
 }
 
-impl Trouble {
+impl Failure {
     /// Returns the address of the downed node, or `None` for a panic.
-    fn of_node(&self) -> Option<&Address> {
+    fn downed_address(&self) -> Option<&Address> {
         match self {
-            Self::Lost { member, .. } => Some(member.node().address()),
+            Self::Downed { member, .. } => Some(member.node().address()),
             Self::Panicked(_) => None,
         }
     }
 
-    fn is_of_newcomer(&self) -> bool {
-        matches!(self, Self::Lost { member, .. } if member.up_number().is_none())
+    fn was_never_up(&self) -> bool {
+        matches!(self, Self::Downed { member, .. } if member.up_number().is_none())
     }
 
     /// Returns whether the failure is the panic of a singleton that fails to start. Such a
     /// singleton has its own diagnostic with the reason.
-    fn is_failed_start(&self, known: &Explanation) -> bool {
+    fn is_failed_start(&self, explanation: &Explanation) -> bool {
         let Self::Panicked(path) = self else { return false };
         let Some(name) = path.local().strip_prefix("/singleton/") else { return false };
         let subject = Subject::singleton(name);
-        let is_reported =
-            |next: &Diagnostic| next.code == Code::SingletonStartFailed && next.subject == subject;
-        known.diagnostics().iter().any(is_reported)
+        let is_reported = |diagnostic: &Diagnostic| {
+            diagnostic.code == Code::SingletonStartFailed && diagnostic.subject == subject
+        };
+        explanation.diagnostics().iter().any(is_reported)
     }
 
     /// Returns whether `later` reports the same failure.
-    fn is_covered_by(&self, later: &Self) -> bool {
+    fn is_superseded_by(&self, later: &Self) -> bool {
         match (self, later) {
-            (Self::Lost { member, .. }, Self::Lost { member: again, .. }) => member == again,
+            (Self::Downed { member, .. }, Self::Downed { member: later_member, .. }) => {
+                member == later_member
+            }
             _ => self == later,
         }
     }
 
     /// Returns whether `newcomer` has replaced the downed member, as when the same program is
     /// restarted on the same host with another port.
-    fn is_mended_by(&self, newcomer: &Member) -> bool {
-        let Self::Lost { member, others, .. } = self else { return false };
+    fn is_replaced_by(&self, newcomer: &Member) -> bool {
+        let Self::Downed { member, others, .. } = self else { return false };
         let (node, (old, new)) = (newcomer.node(), (member.profile(), newcomer.profile()));
         matches!(newcomer.status(), MemberStatus::WeaklyUp | MemberStatus::Up)
             && node.address().host() == member.node().address().host()
@@ -297,7 +324,7 @@ impl Trouble {
 
     fn diagnostic(&self, since: Instant, node: &Node) -> Diagnostic {
         let member = match self {
-            Self::Lost { member, .. } => member,
+            Self::Downed { member, .. } => member,
             Self::Panicked(path) => {
                 let subject = Subject::new(SubjectKind::Actor, path);
                 let message = "panicked, and no other actor has taken its place";
@@ -316,8 +343,9 @@ impl Trouble {
             .view(address, |peer| {
                 let view = peer.view();
                 // The link to the downed incarnation may outlast the membership.
-                let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
-                let runs_again = view.up_since.is_some_and(is_new) && !view.is_outsider();
+                let is_new =
+                    |up_since| up_since > since || view.peer.as_ref() != Some(member.node());
+                let runs_again = view.up_since.is_some_and(is_new) && !view.is_client_only();
                 (runs_again, view.state == AssociationState::Quarantined)
             })
             .unwrap_or_default();
@@ -325,12 +353,12 @@ impl Trouble {
         // away.
         match link_error(node.core(), address) {
             Some(error) if error.code() == Code::LinkQuarantined => {
-                downed.caused_by(error.code()).with_detail(RUNS)
+                downed.caused_by(error.code()).with_detail(PROCESS_RUNNING)
             }
             Some(error) if is_quarantined && error.kind() == LinkErrorKind::Closed => {
-                downed.with_detail(MAY_RUN)
+                downed.with_detail(PROCESS_MAY_BE_RUNNING)
             }
-            None if runs_again => downed.with_detail(RUNS),
+            None if runs_again => downed.with_detail(PROCESS_RUNNING),
             error => downed.with_link_error(error.as_ref()),
         }
     }
@@ -345,27 +373,27 @@ fn is_replaced(node: &Node, path: &ActorPath) -> bool {
 }
 
 /// Returns the time of the last contact with a member, or `None` if this node never had contact.
-fn last_heard(node: &Node, member: &Member) -> Option<Instant> {
-    let heard = node.core().peers.view(member.node().address(), |peer| {
+fn last_contact_with(node: &Node, member: &Member) -> Option<Instant> {
+    let last_contact = node.core().peers.view(member.node().address(), |peer| {
         let view = peer.view();
-        view.up_since.or(view.down_since).map(|_| peer.heard_at())
+        view.up_since.or(view.down_since).map(|_| peer.last_read_at())
     });
-    heard.flatten()
+    last_contact.flatten()
 }
 
 /// Returns whether a member has the given address and is not `Down`. Downed members stay in the
 /// member list for a while.
-fn lives_at(member: &Member, node: &Address) -> bool {
+fn is_live_at(member: &Member, node: &Address) -> bool {
     member.status() != MemberStatus::Down && member.node().address() == node
 }
 
 /// The detail for a downed member whose process has been in contact since the downing.
-const RUNS: &str = "the process runs; `explain` there says why it stays away";
+const PROCESS_RUNNING: &str = "the process runs; `explain` there says why it stays away";
 /// The detail for a downed member that has not been dialled since its link was closed.
-const MAY_RUN: &str =
+const PROCESS_MAY_BE_RUNNING: &str =
     "not heard since; if the process runs, `explain` there says why it stays away";
 /// The maximum number of retained failures.
-const MOST_TROUBLES: usize = 32;
+const MAX_FAILURES: usize = 32;
 /// How long an unresolved failure is reported. The period is long enough for an on-call operator to
 /// respond.
-pub(super) const LATELY: Duration = Duration::from_secs(15 * 60);
+pub(super) const RETENTION: Duration = Duration::from_secs(15 * 60);

@@ -15,53 +15,53 @@ use axum::response::sse::{Event, KeepAlive};
 use futures_core::Stream;
 use tokio_util::sync::ReusableBoxFuture;
 
-use super::overview::Shown;
-use crate::node::admission::{Seat, Seats};
+use super::overview::OverviewCache;
+use crate::node::admission::{ConnectionSlot, ConnectionSlots};
 
 /// The connection slots for live streams.
 #[derive(Clone)]
-pub(super) struct OpenPages(Arc<Seats>);
+pub(super) struct StreamSlots(Arc<ConnectionSlots>);
 
 /// The update stream of an open dashboard.
-pub(super) struct Live {
-    shown: Arc<Shown>,
+pub(super) struct LiveStream {
+    overviews: Arc<OverviewCache>,
     next: ReusableBoxFuture<'static, Option<Arc<str>>>,
     /// The stream's slot. Losing the slot closes the connection.
-    _seat: Seat,
+    _slot: ConnectionSlot,
 }
 
-impl OpenPages {
+impl StreamSlots {
     /// Limits live streams to half of `connections`. The other half stays available for page loads
     /// and orchestrator probes.
     pub(super) fn new(connections: usize, log_lines: u32) -> Self {
-        Self(Seats::new("the page", connections / 2, "open pages", log_lines))
+        Self(ConnectionSlots::new("the page", connections / 2, "open pages", log_lines))
     }
 }
 
 pub(super) async fn live(
-    State(shown): State<Arc<Shown>>,
-    Extension(open): Extension<OpenPages>,
-    Extension(connection): Extension<Arc<Seat>>,
+    State(overviews): State<Arc<OverviewCache>>,
+    Extension(slots): Extension<StreamSlots>,
+    Extension(connection): Extension<Arc<ConnectionSlot>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
-    let seat = open.0.take_beside(&connection).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-    let next = ReusableBoxFuture::new(following(Arc::clone(&shown), true));
-    Ok(Sse::new(Live { shown, next, _seat: seat }).keep_alive(KeepAlive::default()))
+    let slot = slots.0.acquire_linked(&connection).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+    let next = ReusableBoxFuture::new(next_overview(Arc::clone(&overviews), true));
+    Ok(Sse::new(LiveStream { overviews, next, _slot: slot }).keep_alive(KeepAlive::default()))
 }
 
-async fn following(shown: Arc<Shown>, is_first: bool) -> Option<Arc<str>> {
+async fn next_overview(overviews: Arc<OverviewCache>, is_first: bool) -> Option<Arc<str>> {
     if !is_first {
-        tokio::time::sleep(shown.every()).await;
+        tokio::time::sleep(overviews.refresh_interval()).await;
     }
-    shown.latest().await
+    overviews.latest().await
 }
 
-impl Stream for Live {
+impl Stream for LiveStream {
     type Item = Result<Event, Infallible>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(overview) = ready!(self.next.poll(cx)) else { return Poll::Ready(None) };
-        let shown = Arc::clone(&self.shown);
-        self.next.set(following(shown, false));
+        let overviews = Arc::clone(&self.overviews);
+        self.next.set(next_overview(overviews, false));
         Poll::Ready(Some(Ok(Event::default().data(&*overview))))
     }
 }

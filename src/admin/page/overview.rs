@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::admin::compat::{AdminErrorKind, from_line, kind_of};
-use crate::admin::forward::pass_on;
-use crate::admin::handlers::{self, members, report};
-use crate::admin::history::Records;
-use crate::admin::query::{Question, Since, misread};
+use crate::admin::forward::forward_query;
+use crate::admin::handlers::{self, members, node_report};
+use crate::admin::history::History;
+use crate::admin::query::{Cursor, Query, describe_json_error};
 use crate::admin::report::{
     Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, RecentEntry, StoreReport,
 };
@@ -25,11 +25,11 @@ use crate::membership::MemberStatus;
 use crate::node::{Node, WeakNode};
 
 /// A cache of the most recent overview of the cluster.
-pub(super) struct Shown {
+pub(super) struct OverviewCache {
     pub(super) node: WeakNode,
-    records: Arc<Records>,
+    history: Arc<History>,
     latest: Mutex<Option<(Instant, Arc<str>)>>,
-    every: Lock<Duration>,
+    refresh_interval: Lock<Duration>,
 }
 
 /// All data that the dashboard displays.
@@ -61,15 +61,20 @@ struct MemberView {
     diagnostics: Vec<Diagnostic>,
 }
 
-impl Shown {
+impl OverviewCache {
     pub(super) fn new(node: &Node) -> Self {
-        let every = Lock::new(MIN_REFRESH_INTERVAL);
-        Self { node: node.downgrade(), records: Records::of(node), latest: Mutex::default(), every }
+        let refresh_interval = Lock::new(MIN_REFRESH_INTERVAL);
+        Self {
+            node: node.downgrade(),
+            history: History::of(node),
+            latest: Mutex::default(),
+            refresh_interval,
+        }
     }
 
     /// Returns the refresh interval, which grows with the size of the cluster.
-    pub(super) fn every(&self) -> Duration {
-        *self.every.lock()
+    pub(super) fn refresh_interval(&self) -> Duration {
+        *self.refresh_interval.lock()
     }
 
     /// Returns the overview as JSON, after refreshing a stale overview. Returns `None` once the
@@ -77,38 +82,39 @@ impl Shown {
     pub(super) async fn latest(&self) -> Option<Arc<str>> {
         // The lock is held during a refresh, so that all pages share a single refresh.
         let mut latest = self.latest.lock().await;
-        if let Some((at, overview)) = &*latest {
-            if at.elapsed() < self.every() {
+        if let Some((refreshed_at, overview)) = &*latest {
+            if refreshed_at.elapsed() < self.refresh_interval() {
                 return Some(Arc::clone(overview));
             }
         }
-        let overview = self.gather().await?;
+        let overview = self.collect().await?;
         let members = u32::try_from(overview.node.members.len()).unwrap_or(u32::MAX);
-        *self.every.lock() = MIN_REFRESH_INTERVAL.max(INTERVAL_PER_MEMBER * members);
+        *self.refresh_interval.lock() = MIN_REFRESH_INTERVAL.max(INTERVAL_PER_MEMBER * members);
         let overview: Arc<str> = serde_json::to_string(&overview).ok()?.into();
         *latest = Some((Instant::now(), Arc::clone(&overview)));
         Some(overview)
     }
 
-    async fn gather(&self) -> Option<Overview> {
+    async fn collect(&self) -> Option<Overview> {
         // A member that has just crashed delays this step, so the local view is taken afterwards.
         // No `Node` handle is held meanwhile, because a node stops only when its last handle is
         // dropped.
-        let mut seen = self.ask_members().await?;
+        let mut views = self.query_members().await?;
         let cluster = self.node.upgrade()?.cluster();
         let explanation = cluster.explain().await.ok();
         let node = self.node.upgrade()?;
-        let report = report(&node, explanation.as_ref()).await;
+        let report = node_report(&node, explanation.as_ref()).await;
 
         // A leaving member may stop before answering.
-        let is_expected = |next: &&Diagnostic| {
+        let is_expected = |diagnostic: &&Diagnostic| {
             let mut members = report.members.iter();
-            next.code != Code::NodeNoAnswer
-                || members.any(|member| member.status == "Up" && next.is_about(member.address()))
+            diagnostic.code != Code::NodeNoAnswer
+                || members
+                    .any(|member| member.status == "Up" && diagnostic.is_about(member.address()))
         };
-        let others = seen.iter().flat_map(|member| &member.diagnostics).filter(is_expected);
+        let others = views.iter().flat_map(|member| &member.diagnostics).filter(is_expected);
         let problems = group(&deduplicate(report.diagnostics.iter().chain(others)));
-        seen.push(MemberView {
+        views.push(MemberView {
             by: node.address().to_string(),
             links: handlers::links(&node),
             entities: entities::list(&node),
@@ -116,22 +122,24 @@ impl Shown {
             has_answered: true,
             ..MemberView::default()
         });
-        seen.sort_by(|one, other| one.by.cmp(&other.by));
-        let events = self.records.events.after(NOW).await.entries;
+        views.sort_by(|one, other| one.by.cmp(&other.by));
+        let events = self.history.events.after(ALL_ENTRIES).await.entries;
         Some(Overview {
             node: report,
             problems,
-            explanation: explanation.map(|known| known.to_string()).unwrap_or_default(),
+            explanation: explanation.map(|explanation| explanation.to_string()).unwrap_or_default(),
             counts: handlers::counts(&node),
-            seen,
+            seen: views,
             groups: handlers::groups(&node),
             events: events.into_iter().rev().take(MAX_ENTRIES).collect(),
-            dead_letters: grouped(self.records.dead_letters.after(NOW).await.entries),
+            dead_letters: group_dead_letters(
+                self.history.dead_letters.after(ALL_ENTRIES).await.entries,
+            ),
         })
     }
 
     /// Queries the other reachable members, up to `MAX_CONCURRENT_QUERIES` at a time.
-    async fn ask_members(&self) -> Option<Vec<MemberView>> {
+    async fn query_members(&self) -> Option<Vec<MemberView>> {
         use MemberStatus::{Leaving, Up, WeaklyUp};
         let node = self.node.upgrade()?;
         let state = node.cluster().state();
@@ -149,7 +157,8 @@ impl Shown {
             if queries.len() >= MAX_CONCURRENT_QUERIES {
                 views.extend(queries.join_next().await.and_then(Result::ok));
             }
-            queries.spawn_on(view_of(self.node.clone(), member.node().address().clone()), &runtime);
+            queries
+                .spawn_on(fetch_view(self.node.clone(), member.node().address().clone()), &runtime);
         }
         while let Some(view) = queries.join_next().await {
             views.extend(view.ok());
@@ -159,48 +168,48 @@ impl Shown {
     }
 }
 
-async fn view_of(node: WeakNode, member: Address) -> MemberView {
+async fn fetch_view(node: WeakNode, member: Address) -> MemberView {
     let mut view = MemberView { by: member.to_string(), ..MemberView::default() };
     let queries = async {
-        view.links = ask(&node, &member, Question::Links).await?;
+        view.links = query_member(&node, &member, Query::Links).await?;
         // A member that runs an older version may not support these queries.
-        view.entities = ask(&node, &member, Question::Entities).await.unwrap_or_default();
-        view.stores = ask(&node, &member, Question::Stores).await.unwrap_or_default();
-        view.diagnostics = match ask(&node, &member, Question::Diagnostics).await {
+        view.entities = query_member(&node, &member, Query::Entities).await.unwrap_or_default();
+        view.stores = query_member(&node, &member, Query::Stores).await.unwrap_or_default();
+        view.diagnostics = match query_member(&node, &member, Query::Diagnostics).await {
             Err(error) if kind_of(&error) == AdminErrorKind::UnknownQuery => {
-                let lines: Vec<String> = ask(&node, &member, Question::Problems).await?;
+                let lines: Vec<String> = query_member(&node, &member, Query::Problems).await?;
                 lines.iter().map(|line| from_line(line)).collect()
             }
             answer => answer?,
         };
         Ok(())
     };
-    let late = || Err(format!("no answer within {QUERY_TIMEOUT:?}"));
-    match timeout(QUERY_TIMEOUT, queries).await.unwrap_or_else(|_| late()) {
+    let timed_out = || Err(format!("no answer within {QUERY_TIMEOUT:?}"));
+    match timeout(QUERY_TIMEOUT, queries).await.unwrap_or_else(|_| timed_out()) {
         Ok(()) => view.has_answered = true,
         Err(error) => match kind_of(&error) {
             AdminErrorKind::NotAllowed => view.is_closed = true,
             AdminErrorKind::Stopping => {}
             _ => {
-                let silent = Diagnostic::new(Code::NodeNoAnswer, &member, "does not answer");
-                view.diagnostics = vec![silent.with_detail(error)];
+                let diagnostic = Diagnostic::new(Code::NodeNoAnswer, &member, "does not answer");
+                view.diagnostics = vec![diagnostic.with_detail(error)];
             }
         },
     }
     view
 }
 
-async fn ask<A: DeserializeOwned>(
+async fn query_member<A: DeserializeOwned>(
     node: &WeakNode,
     member: &Address,
-    question: Question,
+    query: Query,
 ) -> Result<A, String> {
-    let answer = pass_on(node, member, &question, "the page").await?;
-    serde_json::from_str(&answer).map_err(|error| misread(&error))
+    let answer = forward_query(node, member, &query, "the page").await?;
+    serde_json::from_str(&answer).map_err(|error| describe_json_error(&error))
 }
 
 /// Merges dead letters with the same reason, type, recipient and peer into the most recent entry.
-fn grouped(letters: Vec<RecentEntry>) -> Vec<RecentEntry> {
+fn group_dead_letters(letters: Vec<RecentEntry>) -> Vec<RecentEntry> {
     let mut groups: Vec<RecentEntry> = Vec::new();
     for letter in letters.into_iter().rev() {
         let is_same = |group: &RecentEntry| {
@@ -216,7 +225,7 @@ fn grouped(letters: Vec<RecentEntry>) -> Vec<RecentEntry> {
     groups
 }
 
-const NOW: Since = Since { after: None, wait_ms: 0 };
+const ALL_ENTRIES: Cursor = Cursor { after: None, wait_ms: 0 };
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(50);
 const MAX_CONCURRENT_QUERIES: usize = 16;

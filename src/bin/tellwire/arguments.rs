@@ -12,10 +12,10 @@ use tellwire::event::Reason;
 
 /// Inspects and manages running tellwire nodes.
 #[derive(Debug, Parser)]
-#[command(version, after_help = CODES)]
+#[command(version, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) place: ConnectOptions,
     /// Print JSON: a single document, or a document per line with --follow
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -25,9 +25,9 @@ pub(crate) struct Arguments {
 
 /// The node to connect to, and the credentials for it.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct ConnectOptions {
     /// The node to connect to: HOST:PORT, tls://HOST:PORT, or a full node address
-    #[arg(short, long, global = true, env = "TELLWIRE_NODE", default_value = USUAL_NODE)]
+    #[arg(short, long, global = true, env = "TELLWIRE_NODE", default_value = DEFAULT_NODE)]
     pub(crate) node: String,
     /// File containing the cluster's shared secret
     #[arg(
@@ -60,13 +60,13 @@ pub(crate) struct Place {
     #[arg(long, global = true, env = "TELLWIRE_ALLOW", value_name = "NAMES")]
     pub(crate) allow: Option<String>,
     /// Timeout for the reply to `ask`, in seconds
-    #[arg(long, global = true, default_value = "5", value_parser = seconds, value_name = "SECONDS")]
+    #[arg(long, global = true, default_value = "5", value_parser = parse_seconds, value_name = "SECONDS")]
     pub(crate) wait: Duration,
 }
 
 /// A message and its recipient.
 #[derive(Debug, Args)]
-pub(crate) struct Letter {
+pub(crate) struct MessageArgs {
     /// The actor's path, such as /user/cart, optionally preceded by a node address
     pub(crate) path: String,
     /// The message type, such as shop.v1.AddItem or 'Option<shop.v1.AddItem>'
@@ -137,9 +137,9 @@ pub(crate) enum Command {
         rounds: Option<u32>,
     },
     /// Send a message to an actor
-    Tell(Letter),
+    Tell(MessageArgs),
     /// Send a message to an actor and print the reply
-    Ask(Letter),
+    Ask(MessageArgs),
     /// Show the messages between a node and a peer until Ctrl-C
     Record {
         /// The peer, as listed by `tellwire associations`
@@ -151,7 +151,7 @@ pub(crate) enum Command {
         #[arg(long)]
         payloads: bool,
         /// Stop after this many seconds
-        #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+        #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
         seconds: Option<Duration>,
     },
     /// Send recorded messages to a node and compare the replies with the recording
@@ -217,15 +217,15 @@ pub(crate) enum Command {
     Man,
 }
 
-impl Place {
+impl ConnectOptions {
     /// Returns what helps if no node answers a command, and this is why.
-    pub(crate) fn advice(&self, command: &Command, cause: Option<Code>) -> &'static str {
+    pub(crate) fn hint(&self, command: &Command, cause: Option<Code>) -> &'static str {
         if self.ca.is_none() && cause == Some(Code::TlsMismatch) {
             "; to ask it over TLS, give --ca, and mostly --cert and --key too, or TELLWIRE_CA, \
              TELLWIRE_CERT and TELLWIRE_KEY"
         } else if cause == Some(Code::TlsNameMismatch) {
             "; to trust such a name, give --allow NAME, or TELLWIRE_ALLOW"
-        } else if command.address().is_none() && self.node == USUAL_NODE {
+        } else if command.address().is_none() && self.node == DEFAULT_NODE {
             "; if the node listens at another address, name it: --node HOST:PORT, or TELLWIRE_NODE"
         } else {
             ""
@@ -235,7 +235,7 @@ impl Place {
 
 impl Arguments {
     /// Reads the command line, or ends the program. A variable that is empty counts as not set.
-    pub(crate) fn read() -> Self {
+    pub(crate) fn parse_or_exit() -> Self {
         let value = |argument: &Arg| argument.get_env().and_then(std::env::var_os);
         let without_empty = |argument: Arg| match value(&argument) {
             Some(value) if value.to_string_lossy().trim().is_empty() => argument.env(None),
@@ -246,10 +246,10 @@ impl Arguments {
     }
 }
 
-impl Letter {
+impl MessageArgs {
     /// Returns advice for a message to an entity that has failed for a reason, or with a text.
-    pub(crate) fn advice(&self, reason: Option<Reason>, text: &str) -> &'static str {
-        let local = split(&self.path).map_or(&*self.path, |(_, local)| local);
+    pub(crate) fn hint(&self, reason: Option<Reason>, text: &str) -> &'static str {
+        let local = split_address(&self.path).map_or(&*self.path, |(_, local)| local);
         match self.entity {
             _ if !local.starts_with("/entity/") => "",
             None if lacks_entity_key(text) => ": add --entity KEY",
@@ -264,28 +264,28 @@ impl Letter {
 impl Command {
     /// Returns the address that the path of an actor names, which is then the node to talk to.
     pub(crate) fn address(&self) -> Option<String> {
-        let (Self::Tell(letter) | Self::Ask(letter)) = self else { return None };
-        Some(split(&letter.path)?.0.to_owned())
+        let (Self::Tell(args) | Self::Ask(args)) = self else { return None };
+        Some(split_address(&args.path)?.0.to_owned())
     }
 }
 
 /// Splits the address of a node from the path of an actor there.
-pub(crate) fn split(path: &str) -> Option<(&str, &str)> {
-    let scheme = path.find("://").map_or(0, |at| at + 3);
+pub(crate) fn split_address(path: &str) -> Option<(&str, &str)> {
+    let scheme = path.find("://").map_or(0, |index| index + 3);
     let end = scheme + path[scheme..].find('/')?;
     // Without a port it is no address, but a path without its first slash.
     path[scheme..end].contains(':').then(|| path.split_at(end))
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+fn parse_seconds(text: &str) -> Result<Duration, String> {
     let number = text.trim().trim_end_matches('s').trim_end();
     let seconds = number.parse().map_err(|_| "write a number of seconds")?;
     Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())
 }
 
 /// Where a node of this machine answers, if nothing else is said.
-const USUAL_NODE: &str = "127.0.0.1:2551";
-const CODES: &str = "\
+const DEFAULT_NODE: &str = "127.0.0.1:2551";
+const EXIT_CODES: &str = "\
 Exit codes:
   0  success; explain: no problem was found
   1  explain: a problem was found; replay: a reply differs from the recording

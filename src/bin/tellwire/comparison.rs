@@ -6,9 +6,9 @@ use serde::Serialize;
 use tellwire::admin::{MessageKind, RecordedMessage};
 use tellwire::node::{AskError, Encoded, TellError};
 
-use crate::error::Trouble;
+use crate::error::CliError;
 use crate::output::{json, line};
-use crate::recording_file::shown;
+use crate::recording_file::format_message;
 
 /// The summary of a replay.
 #[derive(Default, Serialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Comparison {
     /// (`ms_before`).
     ms: u64,
     ms_before: u64,
-    /// The first `MOST_DIFFERENCES` asks whose outcome differs from the recording.
+    /// The first `MAX_DIFFERENCES` asks whose outcome differs from the recording.
     differences: Vec<Difference>,
     #[serde(skip)]
     as_json: bool,
@@ -48,15 +48,15 @@ struct Difference {
 }
 
 /// A completed ask, with its recorded request and outcome.
-pub(crate) struct Answered {
-    pub(crate) asked: RecordedMessage,
-    pub(crate) before: Option<RecordedMessage>,
-    pub(crate) now: Result<Encoded, AskError>,
-    pub(crate) took: Duration,
+pub(crate) struct CompletedAsk {
+    pub(crate) request: RecordedMessage,
+    pub(crate) recorded: Option<RecordedMessage>,
+    pub(crate) result: Result<Encoded, AskError>,
+    pub(crate) latency: Duration,
 }
 
 /// The outcome of an ask.
-enum End {
+enum Outcome {
     Reply(Encoded),
     /// No reply, with the reason.
     Failure(String),
@@ -68,76 +68,79 @@ impl Comparison {
     }
 
     /// Counts a tell, and prints the reason if the tell was refused.
-    pub(crate) fn note_tell(
+    pub(crate) fn record_tell(
         &mut self,
         message: &RecordedMessage,
         refused: Option<TellError>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), CliError> {
         self.tells += 1;
         let Some(error) = refused else { return Ok(()) };
         self.refused += 1;
-        self.say(message, &[format!("    now:    refused: {error}")])
+        self.print_message(message, &[format!("    now:    refused: {error}")])
     }
 
     /// Compares the outcome of an ask with the recorded outcome.
-    pub(crate) fn note_ask(&mut self, answered: &Answered) -> Result<(), Trouble> {
-        let Answered { asked, before, now, took } = answered;
+    pub(crate) fn record_ask(&mut self, completed: &CompletedAsk) -> Result<(), CliError> {
+        let CompletedAsk { request, recorded, result, latency } = completed;
         self.asks += 1;
-        let Some(before) = before else {
-            *(if now.is_ok() { &mut self.unknown } else { &mut self.missing }) += 1;
+        let Some(recorded) = recorded else {
+            *(if result.is_ok() { &mut self.unknown } else { &mut self.missing }) += 1;
             return Ok(());
         };
-        self.ms += u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        self.ms_before += before.time_ms.saturating_sub(asked.time_ms);
-        let (before, now) = (End::before(before), End::now(now));
+        self.ms += u64::try_from(latency.as_millis()).unwrap_or(u64::MAX);
+        self.ms_before += recorded.time_ms.saturating_sub(request.time_ms);
+        let (before, now) = (Outcome::from_recording(recorded), Outcome::from_result(result));
         match (&before, &now) {
             _ if before.is_same(&now) => {
                 self.same += 1;
                 return Ok(());
             }
-            (End::Reply(_), End::Failure(_)) => self.missing += 1,
+            (Outcome::Reply(_), Outcome::Failure(_)) => self.missing += 1,
             _ => self.changed += 1,
         }
-        let (before, now) = (before.shown(), now.shown());
-        self.say(asked, &[format!("    before: {before}"), format!("    now:    {now}")])?;
-        if self.differences.len() < MOST_DIFFERENCES {
-            let (target, message) = (target(asked).to_owned(), readable(&encoded(asked)));
+        let (before, now) = (before.describe(), now.describe());
+        self.print_message(
+            request,
+            &[format!("    before: {before}"), format!("    now:    {now}")],
+        )?;
+        if self.differences.len() < MAX_DIFFERENCES {
+            let (target, message) = (target(request).to_owned(), format_payload(&encoded(request)));
             self.differences.push(Difference { target, message, before, now });
         }
         Ok(())
     }
 
     /// Prints a message followed by `lines`, unless the output is JSON.
-    fn say(&self, message: &RecordedMessage, lines: &[String]) -> Result<(), Trouble> {
+    fn print_message(&self, message: &RecordedMessage, lines: &[String]) -> Result<(), CliError> {
         if self.as_json {
             return Ok(());
         }
-        line(&shown(message))?;
+        line(&format_message(message))?;
         lines.iter().try_for_each(|text| line(text))
     }
 
     /// Prints the summary. Returns an error if the replay was incomplete, lost messages or changed
     /// an outcome.
-    pub(crate) fn report(&self) -> Result<(), Trouble> {
+    pub(crate) fn report(&self) -> Result<(), CliError> {
         if self.as_json {
             json(self)?
         } else {
-            self.show()?
+            self.print_summary()?
         }
         match self.refused + self.missing {
-            _ if self.is_cut_short => Err(Trouble::Silent(
+            _ if self.is_cut_short => Err(CliError::NoAnswer(
                 "the node was gone, or stuck, before it had taken all".to_owned(),
             )),
-            0 if self.changed > 0 => Err(Trouble::Found),
+            0 if self.changed > 0 => Err(CliError::ProblemsFound),
             0 => Ok(()),
-            lost => Err(Trouble::Refused(format!("messages without effect that had one: {lost}"))),
+            lost => Err(CliError::Refused(format!("messages without effect that had one: {lost}"))),
         }
     }
 
-    fn show(&self) -> Result<(), Trouble> {
+    fn print_summary(&self) -> Result<(), CliError> {
         let Self { tells, refused, asks, same, changed, missing, unknown, left_out, .. } = self;
-        let of_each = |ms| ms / asks.max(&1);
-        let (ms, before) = (of_each(self.ms), of_each(self.ms_before));
+        let average = |ms| ms / asks.max(&1);
+        let (ms, before) = (average(self.ms), average(self.ms_before));
         line(&format!("tells: {tells}, {refused} of them refused"))?;
         line(&format!(
             "asks:  {asks}, {same} as before, {changed} changed, {missing} without a reply; {ms} ms each, \
@@ -153,18 +156,18 @@ impl Comparison {
     }
 }
 
-impl End {
-    fn before(recorded: &RecordedMessage) -> Self {
+impl Outcome {
+    fn from_recording(recorded: &RecordedMessage) -> Self {
         match recorded.kind {
             MessageKind::Reply => Self::Reply(encoded(recorded)),
             _ => Self::Failure(recorded.text.clone().unwrap_or_default()),
         }
     }
 
-    fn now(answer: &Result<Encoded, AskError>) -> Self {
+    fn from_result(answer: &Result<Encoded, AskError>) -> Self {
         match answer {
             Ok(reply) => Self::Reply(reply.clone()),
-            Err(AskError::ActorFailed(why)) => Self::Failure(why.clone()),
+            Err(AskError::ActorFailed(reason)) => Self::Failure(reason.clone()),
             Err(AskError::Failed(reason)) => Self::Failure(reason.to_string()),
             Err(error) => Self::Failure(error.to_string()),
         }
@@ -182,19 +185,19 @@ impl End {
         }
     }
 
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         match self {
-            Self::Reply(reply) => readable(reply),
-            Self::Failure(why) => format!("no reply: {why}"),
+            Self::Reply(reply) => format_payload(reply),
+            Self::Failure(reason) => format!("no reply: {reason}"),
         }
     }
 }
 
 /// Formats a payload as JSON if possible, and otherwise in hexadecimal.
-fn readable(message: &Encoded) -> String {
+fn format_payload(message: &Encoded) -> String {
     let bytes = || {
         let hex: String =
-            message.payload.iter().take(LONGEST).map(|it| format!("{it:02x}")).collect();
+            message.payload.iter().take(MAX_HEX_BYTES).map(|byte| format!("{byte:02x}")).collect();
         format!("{hex} ({} bytes of {})", message.payload.len(), message.wire_name)
     };
     message.to_json().map_or_else(bytes, |value| value.to_string())
@@ -214,6 +217,6 @@ pub(crate) fn wire_name(message: &RecordedMessage) -> &str {
 }
 
 /// The maximum number of differences listed in the JSON output.
-const MOST_DIFFERENCES: usize = 1_000;
+const MAX_DIFFERENCES: usize = 1_000;
 /// The maximum number of payload bytes shown in hexadecimal.
-const LONGEST: usize = 100;
+const MAX_HEX_BYTES: usize = 100;

@@ -9,10 +9,10 @@ use tellwire::transport::{Identity, LinkError, Tls};
 use tellwire::{Address, AssociationState, Endpoint, Node, RemoteRef, SharedSecret};
 use tokio::time::{Instant, sleep};
 
-use crate::arguments::{Command, Place, split};
-use crate::error::Trouble;
+use crate::arguments::{Command, ConnectOptions, split_address};
+use crate::error::CliError;
 use crate::output::notice;
-use crate::transports::Ways;
+use crate::transports::Transports;
 
 /// A client node, connected to the node that receives the queries.
 pub(crate) struct Connection {
@@ -20,75 +20,94 @@ pub(crate) struct Connection {
     pub(crate) address: Address,
     pub(crate) admin: Admin,
     pub(crate) wait: Duration,
-    ways: Ways,
+    transports: Transports,
     /// The scheme of the dialled address, which may differ from the node's advertised address.
     scheme: String,
 }
 
 /// The transports and credentials with which the client connects.
-struct Pass {
-    ways: Ways,
+struct Credentials {
+    transports: Transports,
     secret: Option<SharedSecret>,
 }
 
 impl Connection {
     /// Connects to the node that the subcommand names, or otherwise to the node in the global
     /// options.
-    pub(crate) async fn open(place: &Place, command: &Command) -> Result<Self, Trouble> {
-        let mut pass = Pass::read(place)?;
-        pass.ways.is_for_actors =
+    pub(crate) async fn open(
+        options: &ConnectOptions,
+        command: &Command,
+    ) -> Result<Self, CliError> {
+        let mut credentials = Credentials::load(options)?;
+        credentials.transports.is_for_actors =
             matches!(command, Command::Tell(_) | Command::Ask(_) | Command::Replay { .. });
-        let named = command.address().unwrap_or_else(|| place.node.clone());
-        let advise = |trouble, link: Option<LinkError>| match trouble {
-            Trouble::Silent(why) => {
-                Trouble::Silent(why + place.advice(command, link.map(|link| link.code())))
+        let name = command.address().unwrap_or_else(|| options.node.clone());
+        let add_hint = |error, link: Option<LinkError>| match error {
+            CliError::NoAnswer(reason) => {
+                CliError::NoAnswer(reason + options.hint(command, link.map(|link| link.code())))
             }
-            trouble => trouble,
+            error => error,
         };
         let mut link = None;
-        let at =
-            address(&named, &pass, &mut link).await.map_err(|trouble| advise(trouble, link))?;
-        let scheme = at.scheme().to_owned();
-        let builder = pass.begin(Node::builder(at.system()).client(), &scheme);
+        let dial_address = resolve_address(&name, &credentials, &mut link)
+            .await
+            .map_err(|error| add_hint(error, link))?;
+        let scheme = dial_address.scheme().to_owned();
+        let builder = credentials.configure(Node::builder(dial_address.system()).client(), &scheme);
         let builder = match command {
             Command::Replay { .. } => builder.replies_in_any_format(),
             _ => builder.replies_in_json(),
         };
-        let node = builder.start().await.map_err(Trouble::usage)?;
-        let link = || Admin::new(&node, &at).ok()?.link_error();
-        let met = pass.ways.meet(&node, at.clone()).await;
-        let address = met.map_err(|trouble| advise(trouble, link()))?;
-        let admin = Admin::new(&node, &address).map_err(Trouble::usage)?;
-        Ok(Self { node, address, admin, wait: place.wait, ways: pass.ways, scheme })
+        let node = builder.start().await.map_err(CliError::usage)?;
+        let link = || Admin::new(&node, &dial_address).ok()?.link_error();
+        let discovered = credentials.transports.discover(&node, dial_address.clone()).await;
+        let address = discovered.map_err(|error| add_hint(error, link()))?;
+        let admin = Admin::new(&node, &address).map_err(CliError::usage)?;
+        Ok(Self {
+            node,
+            address,
+            admin,
+            wait: options.wait,
+            transports: credentials.transports,
+            scheme,
+        })
     }
 
     /// Returns an admin client for another node. Queries to a member are forwarded by the connected
     /// node, and any other node is dialled directly.
-    pub(crate) async fn to(&self, named: &str, members: &[MemberReport]) -> Result<Admin, Trouble> {
-        let wanted = tidy(named);
-        let at: Address = match find(named, members) {
+    pub(crate) async fn admin_for(
+        &self,
+        name: &str,
+        members: &[MemberReport],
+    ) -> Result<Admin, CliError> {
+        let normalized = normalize(name);
+        let dial_address: Address = match find_member(name, members) {
             Some(member) if member == self.address => return Ok(self.admin.clone()),
             Some(member) => return Ok(self.admin.of(&member)),
-            None if wanted.contains('@') => wanted.parse().map_err(Trouble::usage)?,
+            None if normalized.contains('@') => normalized.parse().map_err(CliError::usage)?,
             None => {
                 let endpoint: Endpoint =
-                    with_scheme(&wanted, &self.scheme).parse().map_err(Trouble::usage)?;
-                endpoint.with_system(self.address.system()).map_err(Trouble::usage)?
+                    with_scheme(&normalized, &self.scheme).parse().map_err(CliError::usage)?;
+                endpoint.with_system(self.address.system()).map_err(CliError::usage)?
             }
         };
         // If the node does not answer, the next query reports the error.
-        let address = self.ways.meet(&self.node, at.clone()).await.unwrap_or(at);
-        Admin::new(&self.node, &address).map_err(Trouble::usage)
+        let address = self
+            .transports
+            .discover(&self.node, dial_address.clone())
+            .await
+            .unwrap_or(dial_address);
+        Admin::new(&self.node, &address).map_err(CliError::usage)
     }
 
     /// Returns a reference to an actor on the connected node. The path may include a node address,
     /// which is ignored.
-    pub(crate) fn actor(&self, path: &str, entity: Option<&str>) -> Result<RemoteRef, Trouble> {
-        let local = split(path).map_or(path, |(_, local)| local).trim_start_matches('/');
+    pub(crate) fn actor(&self, path: &str, entity: Option<&str>) -> Result<RemoteRef, CliError> {
+        let local = split_address(path).map_or(path, |(_, local)| local).trim_start_matches('/');
         let actor =
-            self.node.resolve(format!("{}/{local}", self.address)).map_err(Trouble::usage)?;
+            self.node.resolve(format!("{}/{local}", self.address)).map_err(CliError::usage)?;
         match entity {
-            Some(key) => tellwire::admin::entity_at(actor, key).map_err(Trouble::usage),
+            Some(key) => tellwire::admin::entity_at(actor, key).map_err(CliError::usage),
             None => Ok(actor),
         }
     }
@@ -98,18 +117,18 @@ impl Connection {
     ///
     /// The owner replies in JSON to a directly connected client, but not to an ask that another
     /// node relays.
-    pub(crate) async fn home(&self, path: &str, key: &str) -> Option<RemoteRef> {
-        let local = split(path).map_or(path, |(_, local)| local).trim_start_matches('/');
-        let home = self.admin.home(local.strip_prefix("entity/")?, key).await.ok()??;
-        let admin = self.to(&home, &[]).await.ok()?;
+    pub(crate) async fn resolve_on_host(&self, path: &str, key: &str) -> Option<RemoteRef> {
+        let local = split_address(path).map_or(path, |(_, local)| local).trim_start_matches('/');
+        let host = self.admin.home(local.strip_prefix("entity/")?, key).await.ok()??;
+        let admin = self.admin_for(&host, &[]).await.ok()?;
         admin.ping().await.ok()?;
-        self.node.resolve(format!("{home}/{local}")).ok()
+        self.node.resolve(format!("{host}/{local}")).ok()
     }
 
     /// Waits until a link is up, so that each side knows which message types the other side
     /// accepts.
-    pub(crate) async fn greet(&self) -> Result<(), Trouble> {
-        self.ways.greet(&self.node, &self.address).await
+    pub(crate) async fn wait_for_link(&self) -> Result<(), CliError> {
+        self.transports.wait_for_link(&self.node, &self.address).await
     }
 
     pub(crate) fn link(&self) -> Option<AssociationSnapshot> {
@@ -122,14 +141,16 @@ impl Connection {
 
     /// Waits until all messages queued for the node are sent. Returns `false` if the link goes
     /// down, or if the queue makes no progress for `self.wait`.
-    pub(crate) async fn all_sent(&self) -> bool {
-        let (mut waiting, mut since) = (usize::MAX, Instant::now());
+    pub(crate) async fn flush(&self) -> bool {
+        let (mut queued, mut last_progress) = (usize::MAX, Instant::now());
         loop {
             let Some(link) = self.link().filter(|_| self.is_up()) else { return false };
             match link.queued_frames {
                 0 => return true,
-                now if now < waiting => (waiting, since) = (now, Instant::now()),
-                _ if since.elapsed() > self.wait => return false,
+                remaining if remaining < queued => {
+                    (queued, last_progress) = (remaining, Instant::now())
+                }
+                _ if last_progress.elapsed() > self.wait => return false,
                 _ => {}
             }
             sleep(Duration::from_millis(5)).await;
@@ -141,104 +162,106 @@ impl Connection {
     }
 }
 
-/// Runs a query, and retries failures for up to `PERSISTENCE`. Returns the response, and whether a
+/// Runs a query, and retries failures for up to `RETRY_TIMEOUT`. Returns the response, and whether a
 /// retry was needed.
 ///
 /// A node may be rejoining its cluster, and thus briefly unavailable, just when the interesting
 /// events occur.
-pub(crate) async fn persist<T>(
-    ask: impl AsyncFn() -> Result<T, AdminError>,
+pub(crate) async fn with_retry<T>(
+    query: impl AsyncFn() -> Result<T, AdminError>,
 ) -> Result<(T, bool), AdminError> {
-    let (begin, mut was_away) = (Instant::now(), false);
+    let (start, mut retried) = (Instant::now(), false);
     loop {
-        match ask().await {
+        match query().await {
             // `Refused` comes from the forwarding member, if there is one. Retrying after `Unknown`
             // is safe, because repeating a recording query only continues the recording.
             Err(
                 error @ (AdminError::Ask { .. }
                 | AdminError::Refused { .. }
                 | AdminError::Unknown { .. }),
-            ) if begin.elapsed() < PERSISTENCE => {
-                if !was_away {
-                    notice(&format!("trying again for {PERSISTENCE:?}: {error}"));
-                    was_away = true;
+            ) if start.elapsed() < RETRY_TIMEOUT => {
+                if !retried {
+                    notice(&format!("trying again for {RETRY_TIMEOUT:?}: {error}"));
+                    retried = true;
                 }
                 sleep(Duration::from_secs(1)).await;
             }
-            answered => return answered.map(|answer| (answer, was_away)),
+            result => return result.map(|answer| (answer, retried)),
         }
     }
 }
 
 /// Finds the member named by a full address, or by host and port.
-pub(crate) fn find(named: &str, members: &[MemberReport]) -> Option<Address> {
-    let member = members.iter().find(|member| is_named(named, &member.node))?;
+pub(crate) fn find_member(name: &str, members: &[MemberReport]) -> Option<Address> {
+    let member = members.iter().find(|member| matches_node(name, &member.node))?;
     member.address().parse().ok()
 }
 
-/// Returns whether `named` refers to `node`. If `named` includes an incarnation, the incarnation
+/// Returns whether `name` refers to `node`. If `name` includes an incarnation, the incarnation
 /// must match too.
-pub(crate) fn is_named(named: &str, node: &str) -> bool {
+pub(crate) fn matches_node(name: &str, node: &str) -> bool {
     let (address, uid) = node.split_once('#').unwrap_or((node, ""));
-    let wanted = named.split_once('#').map(|(_, uid)| tidy(uid));
-    is_meant(named, address) && wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(uid))
+    let expected_uid = name.split_once('#').map(|(_, uid)| normalize(uid));
+    matches_address(name, address)
+        && expected_uid.is_none_or(|expected| expected.eq_ignore_ascii_case(uid))
 }
 
-/// Returns whether `named` matches `address`, either as a full address or by host and port.
-pub(crate) fn is_meant(named: &str, address: &str) -> bool {
-    let wanted = tidy(named);
-    let place = wanted.rsplit("://").next().unwrap_or(&wanted);
-    address == wanted || address.ends_with(&format!("@{place}"))
+/// Returns whether `name` matches `address`, either as a full address or by host and port.
+pub(crate) fn matches_address(name: &str, address: &str) -> bool {
+    let normalized = normalize(name);
+    let host_port = normalized.rsplit("://").next().unwrap_or(&normalized);
+    address == normalized || address.ends_with(&format!("@{host_port}"))
 }
 
 /// Resolves a node's name to a full address. If the name has only a host and port, probes the node
 /// for its system name.
-async fn address(
-    named: &str,
-    pass: &Pass,
+async fn resolve_address(
+    name: &str,
+    credentials: &Credentials,
     link: &mut Option<LinkError>,
-) -> Result<Address, Trouble> {
-    let named = tidy(named);
-    if named.contains('@') {
-        let address: Address = named.parse().map_err(Trouble::usage)?;
-        return pass.ways.check(address.scheme()).map(|()| address);
+) -> Result<Address, CliError> {
+    let name = normalize(name);
+    if name.contains('@') {
+        let address: Address = name.parse().map_err(CliError::usage)?;
+        return credentials.transports.check_scheme(address.scheme()).map(|()| address);
     }
-    let scheme = pass.ways.scheme();
-    let endpoint: Endpoint = with_scheme(&named, scheme).parse().map_err(Trouble::usage)?;
-    pass.ways.check(endpoint.scheme())?;
-    let begin = |builder| pass.begin(builder, endpoint.scheme());
-    let system = probe_system(&endpoint, begin, link).await?;
-    endpoint.with_system(&system).map_err(Trouble::usage)
+    let scheme = credentials.transports.default_scheme();
+    let endpoint: Endpoint = with_scheme(&name, scheme).parse().map_err(CliError::usage)?;
+    credentials.transports.check_scheme(endpoint.scheme())?;
+    let configure = |builder| credentials.configure(builder, endpoint.scheme());
+    let system = probe_system(&endpoint, configure, link).await?;
+    endpoint.with_system(&system).map_err(CliError::usage)
 }
 
-fn with_scheme(named: &str, scheme: &str) -> String {
-    if named.contains("://") { named.to_owned() } else { format!("{scheme}://{named}") }
+fn with_scheme(name: &str, scheme: &str) -> String {
+    if name.contains("://") { name.to_owned() } else { format!("{scheme}://{name}") }
 }
 
 /// Strips the characters that tend to be copied along with an address, and the incarnation.
-fn tidy(named: &str) -> String {
-    let is_around =
+fn normalize(name: &str) -> String {
+    let is_stray =
         |letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '\u{feff}' | '/');
-    named.trim_matches(is_around).split('#').next().unwrap_or_default().to_owned()
+    name.trim_matches(is_stray).split('#').next().unwrap_or_default().to_owned()
 }
 
-impl Pass {
-    fn read(place: &Place) -> Result<Self, Trouble> {
-        let identity = match (&place.ca, &place.cert, &place.key) {
+impl Credentials {
+    fn load(options: &ConnectOptions) -> Result<Self, CliError> {
+        let identity = match (&options.ca, &options.cert, &options.key) {
             (Some(ca), Some(cert), Some(key)) => Some(Identity::from_pem_files(cert, key, ca)),
             (Some(ca), None, None) => Some(Identity::anonymous(ca)),
             (None, None, None) => None,
-            _ => return Err(Trouble::usage("--cert and --key need each other, and --ca as well")),
+            _ => return Err(CliError::usage("--cert and --key need each other, and --ca as well")),
         };
-        let identity = identity.transpose().map_err(Trouble::usage)?;
-        let allowed = place.allow.as_deref().unwrap_or_default().split(',').map(str::trim);
-        let identity = identity.map(|it| it.allow(allowed.filter(|name| !name.is_empty())));
-        let secret = place.secret_file.as_deref().map(secret).transpose()?;
-        Ok(Self { ways: Ways::new(identity.map(Tls::new)), secret })
+        let identity = identity.transpose().map_err(CliError::usage)?;
+        let allowed = options.allow.as_deref().unwrap_or_default().split(',').map(str::trim);
+        let identity =
+            identity.map(|identity| identity.allow(allowed.filter(|name| !name.is_empty())));
+        let secret = options.secret_file.as_deref().map(read_secret).transpose()?;
+        Ok(Self { transports: Transports::new(identity.map(Tls::new)), secret })
     }
 
-    fn begin(&self, builder: NodeBuilder, scheme: &str) -> NodeBuilder {
-        let builder = self.ways.begin(builder, scheme);
+    fn configure(&self, builder: NodeBuilder, scheme: &str) -> NodeBuilder {
+        let builder = self.transports.configure(builder, scheme);
         match &self.secret {
             Some(secret) => builder.shared_secret(secret.clone()),
             None => builder,
@@ -248,12 +271,12 @@ impl Pass {
 
 /// Reads the shared secret from a file. The error omits the argument, because the user may have
 /// passed the secret instead of a path.
-fn secret(file: &Path) -> Result<SharedSecret, Trouble> {
-    let refused = |error| {
+fn read_secret(file: &Path) -> Result<SharedSecret, CliError> {
+    let describe = |error| {
         format!("--secret-file, or TELLWIRE_SECRET_FILE, names no file that can be read: {error}")
     };
-    Ok(std::fs::read(file).map_err(|error| Trouble::usage(refused(error)))?.into())
+    Ok(std::fs::read(file).map_err(|error| CliError::usage(describe(error)))?.into())
 }
 
-/// How long `persist` retries a node that does not answer.
-const PERSISTENCE: Duration = Duration::from_secs(30);
+/// How long `with_retry` retries a node that does not answer.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,31 +8,31 @@ use tellwire::admin::{AdminError, AdminErrorKind, FindError};
 use tellwire::event::{OneLine, Reason};
 use tellwire::node::{AskError, TellError};
 
-pub(crate) enum Trouble {
+pub(crate) enum CliError {
     /// The command found a problem, and has already printed the problem.
-    Found,
+    ProblemsFound,
     /// The user's input is invalid.
     Usage(String),
     /// The node or actor did not answer.
-    Silent(String),
+    NoAnswer(String),
     Refused(String),
     /// A command or an ask may or may not have been carried out.
-    Unknown(String),
+    Indeterminate(String),
     /// Stdout was closed, for example by `head`.
-    Closed,
+    StdoutClosed,
     /// The user pressed Ctrl-C.
     Interrupted,
 }
 
-impl Trouble {
+impl CliError {
     pub(crate) fn report(self) -> ExitCode {
         let (code, text) = match self {
-            Self::Found => (1, None),
-            Self::Usage(why) => (2, Some(why)),
-            Self::Silent(why) => (3, Some(why)),
-            Self::Refused(why) => (4, Some(why)),
-            Self::Unknown(why) => (5, Some(why)),
-            Self::Closed => (0, None),
+            Self::ProblemsFound => (1, None),
+            Self::Usage(message) => (2, Some(message)),
+            Self::NoAnswer(message) => (3, Some(message)),
+            Self::Refused(message) => (4, Some(message)),
+            Self::Indeterminate(message) => (5, Some(message)),
+            Self::StdoutClosed => (0, None),
             Self::Interrupted => (130, None),
         };
         if let Some(text) = text {
@@ -43,33 +43,33 @@ impl Trouble {
     }
 
     /// Creates a usage error about a file that the user has named.
-    pub(crate) fn in_file(file: &Path, why: impl std::fmt::Display) -> Self {
-        Self::usage(format!("{}: {why}", file.display()))
+    pub(crate) fn in_file(file: &Path, message: impl std::fmt::Display) -> Self {
+        Self::usage(format!("{}: {message}", file.display()))
     }
 
     /// Creates a usage error with the given message.
-    pub(crate) fn usage(why: impl std::fmt::Display) -> Self {
-        Self::Usage(why.to_string())
+    pub(crate) fn usage(message: impl std::fmt::Display) -> Self {
+        Self::Usage(message.to_string())
     }
 }
 
-impl From<AdminError> for Trouble {
+impl From<AdminError> for CliError {
     fn from(error: AdminError) -> Self {
         match (error.kind(), &error) {
-            (AdminErrorKind::Stopping, AdminError::Ask { node, .. }) => Self::Silent(format!(
+            (AdminErrorKind::Stopping, AdminError::Ask { node, .. }) => Self::NoAnswer(format!(
                 "{node} is shutting down, and takes no more questions; if that takes long, \
                  another member knows whom it waits for"
             )),
             (AdminErrorKind::Stopping | AdminErrorKind::Unreached, _) => {
-                Self::Silent(error.to_string())
+                Self::NoAnswer(error.to_string())
             }
-            (AdminErrorKind::Indeterminate, _) => Self::Unknown(error.to_string()),
+            (AdminErrorKind::Indeterminate, _) => Self::Indeterminate(error.to_string()),
             _ => Self::Refused(error.to_string()),
         }
     }
 }
 
-impl From<FindError> for Trouble {
+impl From<FindError> for CliError {
     fn from(error: FindError) -> Self {
         match error {
             FindError::Ask(error) => error.into(),
@@ -78,7 +78,7 @@ impl From<FindError> for Trouble {
     }
 }
 
-impl From<TellError> for Trouble {
+impl From<TellError> for CliError {
     fn from(error: TellError) -> Self {
         match error {
             TellError::WireName { .. } => Self::usage(error),
@@ -87,23 +87,23 @@ impl From<TellError> for Trouble {
     }
 }
 
-impl From<AskError> for Trouble {
+impl From<AskError> for CliError {
     fn from(error: AskError) -> Self {
         match error {
             AskError::Tell(error) => error.into(),
-            AskError::Timeout(_) | AskError::Unreached { .. } => Self::Silent(error.to_string()),
-            AskError::Failed(Reason::LinkLost | Reason::NewIncarnation) => {
-                Self::Unknown(format!("{error}; the actor may have done what it was asked for"))
-            }
+            AskError::Timeout(_) | AskError::Unreached { .. } => Self::NoAnswer(error.to_string()),
+            AskError::Failed(Reason::LinkLost | Reason::NewIncarnation) => Self::Indeterminate(
+                format!("{error}; the actor may have done what it was asked for"),
+            ),
             _ => Self::Refused(error.to_string()),
         }
     }
 }
 
-impl From<io::Error> for Trouble {
+impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            ErrorKind::BrokenPipe => Self::Closed,
+            ErrorKind::BrokenPipe => Self::StdoutClosed,
             _ => Self::usage(error),
         }
     }

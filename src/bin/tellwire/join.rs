@@ -6,10 +6,10 @@ use tellwire::admin::{Admin, AdminError, AdminErrorKind, MemberReport, NodeRepor
 use tellwire::diagnostic::{Code, Diagnostic, deduplicate, lines};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::{Connection, is_meant};
-use crate::error::Trouble;
+use crate::connection::{Connection, matches_address};
+use crate::error::CliError;
 use crate::output::{json, line};
-use crate::query_failure::about;
+use crate::query_failure::node_diagnostic;
 
 /// Tells the connected node to join a cluster. If the node does not join promptly, prints the
 /// reasons.
@@ -17,12 +17,12 @@ pub(crate) async fn join(
     connection: &Connection,
     seeds: &[String],
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let admin = &connection.admin;
     let before = admin.node().await?;
     admin.join(seeds).await.map_err(|error| {
         if error.kind() == AdminErrorKind::Repeated && !before.problems.is_empty() {
-            return Trouble::Refused(format!("{error}; {}", before.problems.join("; ")));
+            return CliError::Refused(format!("{error}; {}", before.problems.join("; ")));
         }
         error.into()
     })?;
@@ -30,67 +30,79 @@ pub(crate) async fn join(
     if as_json && before.cluster.is_none() {
         return json(&true);
     }
-    let (state, obstacles) = match unchanged(admin, &before).await? {
+    let (state, blockers) = match wait_for_change(admin, &before).await? {
         // A node whose membership has ended still reports its former cluster, so the member list is
         // checked instead.
-        Some(now) if !now.members.is_empty() => {
-            ("it stays in its cluster", apart(connection, seeds, &now).await?)
+        Some(report) if !report.members.is_empty() => {
+            ("it stays in its cluster", seed_blockers(connection, seeds, &report).await?)
         }
-        now => ("it is not in yet", now.map(|now| now.diagnostics).unwrap_or_default()),
+        report => ("it is not in yet", report.map(|report| report.diagnostics).unwrap_or_default()),
     };
     // The node may have been told to leave in the meantime.
     let latest = admin.node().await.ok();
     let mut problems = latest.iter().flat_map(|report| &report.diagnostics);
     if let Some(problem) = problems.find(|problem| problem.code == Code::NodeStaysOut) {
-        return Err(Trouble::Refused(problem.to_string()));
+        return Err(CliError::Refused(problem.to_string()));
     }
     if as_json {
         return json(&true);
     }
-    if obstacles.is_empty() {
-        if latest.is_some_and(|now| now.cluster != before.cluster && is_founder(&now)) {
+    if blockers.is_empty() {
+        if latest.is_some_and(|report| report.cluster != before.cluster && is_founder(&report)) {
             return line("it has formed a cluster of its own; `tellwire members` shows who joins");
         }
         return line("it joins; `tellwire members` shows how far it is");
     }
     line(&format!("{state}, and goes on trying:"))?;
-    lines(&obstacles).iter().try_for_each(|why| line(&format!("- {why}")))?;
-    let is_to_form = seeds.first().is_some_and(|seed| is_meant(seed, before.address()));
-    let may_form = obstacles.iter().all(|next| next.cause != Some(Code::ClusterFormationBlocked));
-    if is_to_form && may_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
+    lines(&blockers).iter().try_for_each(|reason| line(&format!("- {reason}")))?;
+    let is_first_seed = seeds.first().is_some_and(|seed| matches_address(seed, before.address()));
+    let may_form =
+        blockers.iter().all(|blocker| blocker.cause != Some(Code::ClusterFormationBlocked));
+    if is_first_seed && may_form && before.cluster.is_none() {
+        line(FIRST_SEED_NOTICE)
+    } else {
+        Ok(())
+    }
 }
 
-const FORMS: &str = "unless a member would let it in, it forms a cluster of its own within \
+const FIRST_SEED_NOTICE: &str = "unless a member would let it in, it forms a cluster of its own within \
     seconds, also beside one that refuses it; if it has a lease, only if it gets that within 20 s, \
     and its log says if not; `tellwire join` with another node takes that back";
 
 /// Returns whether a node formed its cluster. Other nodes may have joined immediately afterwards.
 fn is_founder(node: &NodeReport) -> bool {
-    node.members.len() == 1 || node.members.iter().any(|it| it.is_oldest && it.node == node.node)
+    node.members.len() == 1
+        || node.members.iter().any(|member| member.is_oldest && member.node == node.node)
 }
 
 /// Waits until the node is in another cluster or has new members, and then returns `None`. Returns
-/// the node's report if nothing has changed after `JOINING`.
-async fn unchanged(admin: &Admin, before: &NodeReport) -> Result<Option<NodeReport>, Trouble> {
-    let until = Instant::now() + JOINING;
-    let is_new = |it: &MemberReport| before.members.iter().all(|known| known.node != it.node);
+/// the node's report if nothing has changed after `JOIN_TIMEOUT`.
+async fn wait_for_change(
+    admin: &Admin,
+    before: &NodeReport,
+) -> Result<Option<NodeReport>, CliError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let is_new =
+        |member: &MemberReport| before.members.iter().all(|known| known.node != member.node);
     loop {
         match admin.node().await {
-            Ok(now) if now.cluster != before.cluster || now.members.iter().any(is_new) => {
+            Ok(report) if report.cluster != before.cluster || report.members.iter().any(is_new) => {
                 return Ok(None);
             }
-            Ok(now) if Instant::now() >= until => return Ok(Some(now)),
-            Err(error) if Instant::now() >= until + JOINING => return Err(unseen(before, &error)),
+            Ok(report) if Instant::now() >= deadline => return Ok(Some(report)),
+            Err(error) if Instant::now() >= deadline + JOIN_TIMEOUT => {
+                return Err(unknown_outcome(before, &error));
+            }
             // Errors are retried, because a node that rejoins in order to enter another cluster
             // closes its links.
-            _ => sleep(LOOK_EVERY).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Returns the error for a command that was accepted but whose outcome is unknown.
-fn unseen(node: &NodeReport, error: &AdminError) -> Trouble {
-    Trouble::Unknown(format!(
+fn unknown_outcome(node: &NodeReport, error: &AdminError) -> CliError {
+    CliError::Indeterminate(format!(
         "{} has taken the order, and has not answered since ({error}); if it was started again, \
          give the order again",
         node.address()
@@ -101,60 +113,70 @@ fn unseen(node: &NodeReport, error: &AdminError) -> Trouble {
 ///
 /// Fails if all seeds are already in the member's cluster. The member cannot detect this case
 /// itself when a seed is spelled differently from its advertised address.
-async fn apart(
+async fn seed_blockers(
     connection: &Connection,
     seeds: &[String],
     member: &NodeReport,
-) -> Result<Vec<Diagnostic>, Trouble> {
-    let mut obstacles = Vec::new();
+) -> Result<Vec<Diagnostic>, CliError> {
+    let mut blockers = Vec::new();
     let clusters = connection.admin.other_clusters().await.unwrap_or_default();
-    let is_between = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';');
-    for seed in seeds.iter().flat_map(|text| text.split(is_between)).filter(|it| !it.is_empty()) {
-        let asked = async {
-            connection.to(seed, &member.members).await?.node().await.map_err(Trouble::from)
+    let is_separator = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';');
+    for seed in
+        seeds.iter().flat_map(|text| text.split(is_separator)).filter(|seed| !seed.is_empty())
+    {
+        let query = async {
+            connection.admin_for(seed, &member.members).await?.node().await.map_err(CliError::from)
         };
-        let asked = timeout(JOINING, asked).await;
-        obstacles.extend(between(seed, asked.ok().and_then(Result::ok), member, &clusters));
+        let response = timeout(JOIN_TIMEOUT, query).await;
+        blockers.extend(blockers_for_seed(
+            seed,
+            response.ok().and_then(Result::ok),
+            member,
+            &clusters,
+        ));
     }
-    let obstacles = deduplicate(obstacles);
-    if obstacles.is_empty() {
-        let why =
+    let blockers = deduplicate(blockers);
+    if blockers.is_empty() {
+        let reason =
             format!("{} and {} are in one cluster already", member.address(), seeds.join(", "));
-        return Err(Trouble::Refused(why));
+        return Err(CliError::Refused(reason));
     }
-    if obstacles.iter().all(|next| next.code == Code::ClusterKeptApart) {
-        return Err(Trouble::Refused(lines(&obstacles).join("; ")));
+    if blockers.iter().all(|blocker| blocker.code == Code::ClusterKeptApart) {
+        return Err(CliError::Refused(lines(&blockers).join("; ")));
     }
-    Ok(obstacles)
+    Ok(blockers)
 }
 
 /// Returns the reasons why a member and a seed are not in the same cluster, or an empty list if
 /// they are. `seed` is the seed's report, if this tool was able to query the seed.
-fn between(
-    named: &str,
+fn blockers_for_seed(
+    seed_name: &str,
     seed: Option<NodeReport>,
     member: &NodeReport,
     clusters: &[Diagnostic],
 ) -> Vec<Diagnostic> {
-    let name = seed.as_ref().map_or(named, NodeReport::address);
+    let name = seed.as_ref().map_or(seed_name, NodeReport::address);
     if let Some(seed) = &seed {
-        if member.members.iter().any(|it| it.node == seed.node) {
+        if member.members.iter().any(|other| other.node == seed.node) {
             return Vec::new();
         }
         if seed.members.is_empty() {
             let message = format!("is in no cluster; it says: {}", seed.phase);
-            return vec![about(Code::NodeNotJoined, name, &message)];
+            return vec![node_diagnostic(Code::NodeNotJoined, name, &message)];
         }
     }
-    let is_about_seed =
-        |problem: &&Diagnostic| problem.is_about(name) || is_meant(name, &problem.subject.name);
+    let is_about_seed = |problem: &&Diagnostic| {
+        problem.is_about(name) || matches_address(name, &problem.subject.name)
+    };
     match (member.diagnostics.iter().find(is_about_seed), &seed) {
         (Some(problem), _) => vec![problem.clone()],
         // The member may know the seed's cluster through another node of the cluster.
         _ if !clusters.is_empty() => clusters.to_vec(),
-        (_, Some(_)) => vec![about(Code::ClusterSeparate, name, "belongs to another cluster")],
+        (_, Some(_)) => {
+            vec![node_diagnostic(Code::ClusterSeparate, name, "belongs to another cluster")]
+        }
         (_, None) => {
-            vec![about(
+            vec![node_diagnostic(
                 Code::SeedUnreachable,
                 name,
                 "has told neither it nor this command of a cluster",
@@ -164,9 +186,9 @@ fn between(
 }
 
 /// The time within which a node joins if there is no obstacle.
-const JOINING: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for the node to join.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {

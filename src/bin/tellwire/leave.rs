@@ -8,8 +8,8 @@ use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport};
 use tellwire::membership::explain::list;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{Connection, find, is_named};
-use crate::error::Trouble;
+use crate::connection::{Connection, find_member, matches_node};
+use crate::error::CliError;
 use crate::explain::is_leaving;
 use crate::output::{json, line, notice};
 
@@ -18,90 +18,96 @@ pub(crate) async fn leave(
     connection: &Connection,
     member: &str,
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let report = connection.admin.node().await?;
-    may_leave(member, &report)?;
-    let leaver = connection.to(member, &report.members).await?;
-    let said = tokio::select! {
-        said = leaver.leave() => said,
-        never = say_why_it_stays(&connection.admin, &leaver, member) => match never {},
+    check_can_leave(member, &report)?;
+    let leaver = connection.admin_for(member, &report.members).await?;
+    let result = tokio::select! {
+        result = leaver.leave() => result,
+        never = report_progress(&connection.admin, &leaver, member) => match never {},
     };
-    let said = match said {
+    let outcome = match result {
         // The member responds only after leaving, which can take longer than the timeout.
-        Err(AdminError::Unknown { .. }) if is_on_its_way(&leaver).await => {
-            let why = "has taken the order, and has not left yet; `tellwire explain` says why";
-            return Err(Trouble::Unknown(format!("{member} {why}")));
+        Err(AdminError::Unknown { .. }) if reports_leaving(&leaver).await => {
+            let reason = "has taken the order, and has not left yet; `tellwire explain` says why";
+            return Err(CliError::Indeterminate(format!("{member} {reason}")));
         }
         Err(error @ AdminError::Unknown { .. }) => {
-            let or = match without(&connection.admin, member).await {
-                Some(own) => format!(
-                    "{member} is no member any more, as {own} sees it; if it was declared dead \
+            let hint = match confirm_absence(&connection.admin, member).await {
+                Some(local) => format!(
+                    "{member} is no member any more, as {local} sees it; if it was declared dead \
                      without the order, it may come back"
                 ),
                 None => format!(
                     "if it was not, {member} stays a member, or comes back as one: give it again"
                 ),
             };
-            return Err(Trouble::Unknown(format!("{error}; {or}")));
+            return Err(CliError::Indeterminate(format!("{error}; {hint}")));
         }
-        said => said?,
+        result => result?,
     };
-    if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
+    if as_json { json(&outcome) } else { line(&format!("{member}: {outcome}")) }
 }
 
 /// Returns whether a node reports itself as leaving.
-async fn is_on_its_way(admin: &Admin) -> bool {
-    let Ok(Ok(report)) = timeout(SOON, admin.node()).await else { return false };
-    report.members.iter().any(|it| it.node == report.node && is_leaving(it))
+async fn reports_leaving(admin: &Admin) -> bool {
+    let Ok(Ok(report)) = timeout(EXPECTED_LEAVE_TIME, admin.node()).await else { return false };
+    report.members.iter().any(|member| member.node == report.node && is_leaving(member))
 }
 
 /// Returns the queried node's address if the node is ready and its cluster does not contain
 /// `member`.
-async fn without(admin: &Admin, member: &str) -> Option<String> {
-    let report = timeout(SOON, admin.node()).await.ok()?.ok()?;
-    let is_gone = report.is_ready && find(member, &report.members).is_none();
+async fn confirm_absence(admin: &Admin, member: &str) -> Option<String> {
+    let report = timeout(EXPECTED_LEAVE_TIME, admin.node()).await.ok()?.ok()?;
+    let is_gone = report.is_ready && find_member(member, &report.members).is_none();
     is_gone.then(|| report.address().to_string())
 }
 
-/// Prints the reason why a member has not left after `SOON`, and again whenever the reason changes.
-async fn say_why_it_stays(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
-    sleep(SOON).await;
+/// Prints the reason why a member has not left after `EXPECTED_LEAVE_TIME`, and again whenever the reason changes.
+async fn report_progress(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
+    sleep(EXPECTED_LEAVE_TIME).await;
     notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
-    let mut said = None;
+    let mut last_printed = None;
     loop {
         // Errors are ignored here, because the response to the command reports a silent node.
-        let mut why = admin.node().await.ok().and_then(|report| obstacle(member, &report));
-        if why.as_deref() == Some(HANDS_OVER) && !is_on_its_way(leaver).await {
-            why = Some(SILENT.to_owned());
+        let mut reason =
+            admin.node().await.ok().and_then(|report| blocking_reason(member, &report));
+        if reason.as_deref() == Some(HANDING_OFF) && !reports_leaving(leaver).await {
+            reason = Some(NOT_ANSWERING.to_owned());
         }
-        if let Some(why) = why.filter(|why| said.as_ref() != Some(why)) {
-            notice(&format!("- {why}"));
-            said = Some(why);
+        if let Some(reason) = reason.filter(|reason| last_printed.as_ref() != Some(reason)) {
+            notice(&format!("- {reason}"));
+            last_printed = Some(reason);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the reason why a leaving member is still waiting, as far as `report` shows.
-fn obstacle(named: &str, report: &NodeReport) -> Option<String> {
-    let leaver = report.members.iter().find(|it| is_named(named, &it.node))?;
+fn blocking_reason(name: &str, report: &NodeReport) -> Option<String> {
+    let leaver = report.members.iter().find(|member| matches_node(name, &member.node))?;
     if leaver.status == "Exiting" {
-        return Some(HANDS_OVER.to_owned());
+        return Some(HANDING_OFF.to_owned());
     }
-    let blocks = |it: &&MemberReport| {
-        let is_going = matches!(&*it.status, "Exiting" | "Down");
-        !it.is_reachable && !is_going && it.data_centre == leaver.data_centre
+    let blocks = |member: &&MemberReport| {
+        let is_departing = matches!(&*member.status, "Exiting" | "Down");
+        !member.is_reachable && !is_departing && member.data_centre == leaver.data_centre
     };
-    let missed = Vec::from_iter(report.members.iter().filter(blocks).map(MemberReport::address));
-    (!missed.is_empty()).then(|| {
-        format!("nobody leaves until these are reached again, or declared dead: {}", list(&missed))
+    let unreachable =
+        Vec::from_iter(report.members.iter().filter(blocks).map(MemberReport::address));
+    (!unreachable.is_empty()).then(|| {
+        format!(
+            "nobody leaves until these are reached again, or declared dead: {}",
+            list(&unreachable)
+        )
     })
 }
 
 /// Downs a member, and prints warnings about the consequences.
-pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
+pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), CliError> {
     let report = admin.node().await?;
-    let address = find(member, &report.members).ok_or_else(|| no_member(member, &report))?;
+    let address =
+        find_member(member, &report.members).ok_or_else(|| not_a_member(member, &report))?;
     let warnings = admin.down_with_warnings(&address).await?;
     if as_json {
         return json(&true);
@@ -112,37 +118,40 @@ pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(
 
 /// Checks that the named node can be told to leave. A node that is outside the cluster, or about to
 /// be, would refuse commands from its former fellow members.
-fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
-    let member = report.members.iter().find(|it| is_named(named, &it.node));
-    match member.map(|it| &*it.status) {
-        Some("Exiting") => Err(Trouble::Refused(format!(
-            "{named} is Exiting already: it goes when it has handed over its work; see `tellwire members`"
+fn check_can_leave(name: &str, report: &NodeReport) -> Result<(), CliError> {
+    let member = report.members.iter().find(|member| matches_node(name, &member.node));
+    match member.map(|member| &*member.status) {
+        Some("Exiting") => Err(CliError::Refused(format!(
+            "{name} is Exiting already: it goes when it has handed over its work; see `tellwire \
+             members`"
         ))),
-        Some("Down") => Err(Trouble::Refused(format!(
-            "{named} is Down already; see `tellwire members`. One that was declared dead may come back: it takes the order itself, with `--node`, as does a new process there"
+        Some("Down") => Err(CliError::Refused(format!(
+            "{name} is Down already; see `tellwire members`. One that was declared dead may come \
+             back: it takes the order itself, with `--node`, as does a new process there"
         ))),
         // The connected node is exempt, because it may still be looking for its cluster.
-        None if !is_named(named, &report.node) => Err(no_member(named, report)),
+        None if !matches_node(name, &report.node) => Err(not_a_member(name, report)),
         _ => Ok(()),
     }
 }
 
-fn no_member(named: &str, report: &NodeReport) -> Trouble {
-    let (own, named) = (report.address(), Excerpt::before_secrets(named));
-    Trouble::Refused(match report.members.iter().find(|it| it.node == report.node) {
-        Some(it) if it.status != "Down" && report.cluster.is_some() => {
-            format!("{named} is no member, as {own} sees it; see `tellwire members`")
+fn not_a_member(name: &str, report: &NodeReport) -> CliError {
+    let (local, name) = (report.address(), Excerpt::before_secrets(name));
+    CliError::Refused(match report.members.iter().find(|member| member.node == report.node) {
+        Some(member) if member.status != "Down" && report.cluster.is_some() => {
+            format!("{name} is no member, as {local} sees it; see `tellwire members`")
         }
-        _ => format!("{own} is in no cluster, and cannot tell whether {named} is: ask a member"),
+        _ => format!("{local} is in no cluster, and cannot tell whether {name} is: ask a member"),
     })
 }
 
 /// The message for an `Exiting` member that is still handing off its work.
-const HANDS_OVER: &str = "it hands over states and entities, lets its singletons finish, and waits \
+const HANDING_OFF: &str = "it hands over states and entities, lets its singletons finish, and waits \
     until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
 /// The message for an `Exiting` member that does not answer.
-const SILENT: &str = "the others have let it go, but it does not answer: it may have left already";
+const NOT_ANSWERING: &str =
+    "the others have let it go, but it does not answer: it may have left already";
 /// The time within which a member leaves if there is no obstacle.
-const SOON: Duration = Duration::from_secs(3);
+const EXPECTED_LEAVE_TIME: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for the member to leave.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,70 +29,71 @@ use clap_complete::Shell;
 
 use self::arguments::{Arguments, Command};
 use self::connection::Connection;
-use self::error::Trouble;
-use self::record::Wanted;
-use self::recording_file::Recorded;
-use self::replay::Manner;
+use self::error::CliError;
+use self::record::RecordOptions;
+use self::recording_file::RecordingFile;
+use self::replay::ReplayOptions;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match run(Arguments::read()).await {
+    match run(Arguments::parse_or_exit()).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(trouble) => trouble.report(),
+        Err(error) => error.report(),
     }
 }
 
-async fn run(arguments: Arguments) -> Result<(), Trouble> {
-    let Arguments { place, json, command } = arguments;
+async fn run(arguments: Arguments) -> Result<(), CliError> {
+    let Arguments { place: options, json, command } = arguments;
     // Subcommands that need no node run before connecting, and a recording file is read before
     // connecting too.
-    let recorded = match &command {
+    let recording = match &command {
         Command::Completions { shell } => return print_completions(*shell),
         Command::Man => {
             return Ok(clap_mangen::Man::new(Arguments::command()).render(&mut stdout())?);
         }
-        Command::Replay { file, show: true, .. } => return Recorded::read(file)?.show(json),
-        Command::Replay { file, .. } => Some(Recorded::read(file)?),
+        Command::Replay { file, show: true, .. } => return RecordingFile::read(file)?.print(json),
+        Command::Replay { file, .. } => Some(RecordingFile::read(file)?),
         _ => None,
     };
-    let connection = Connection::open(&place, &command).await?;
+    let connection = Connection::open(&options, &command).await?;
     // Ctrl-C is the normal way to stop following events, so the connection is still closed
     // gracefully.
-    let done = tokio::select! { biased;
-        done = carry_out(&connection, command, recorded, json) => done,
-        _ = tokio::signal::ctrl_c() => Err(Trouble::Interrupted),
+    let result = tokio::select! { biased;
+        result = dispatch(&connection, command, recording, json) => result,
+        _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted),
     };
     connection.close().await;
-    done
+    result
 }
 
-fn print_completions(shell: Shell) -> Result<(), Trouble> {
+fn print_completions(shell: Shell) -> Result<(), CliError> {
     // The script is buffered, because `clap_complete` panics if stdout is closed.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "tellwire", &mut script);
     Ok(stdout().write_all(&script)?)
 }
 
-async fn carry_out(
+async fn dispatch(
     connection: &Connection,
     command: Command,
-    recorded: Option<Recorded>,
+    recording: Option<RecordingFile>,
     json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     match command {
-        Command::Tell(letter) => tell::tell(connection, &letter).await,
-        Command::Ask(letter) => tell::ask(connection, &letter, json).await,
+        Command::Tell(args) => tell::tell(connection, &args).await,
+        Command::Ask(args) => tell::ask(connection, &args, json).await,
         Command::Record { peer, to, payloads, seconds } => {
-            let wanted = Wanted { peer, payloads, seconds };
-            record::record(connection, wanted, to.as_deref(), json).await
+            let options = RecordOptions { peer, payloads, seconds };
+            record::record(connection, options, to.as_deref(), json).await
         }
-        Command::Replay { sent, fast, again, .. } => match &recorded {
-            Some(recorded) => {
-                replay::replay(connection, recorded, Manner { sent, fast, again }, json).await
+        Command::Replay { sent, fast, again, .. } => match &recording {
+            Some(recording) => {
+                replay::replay(connection, recording, ReplayOptions { sent, fast, again }, json)
+                    .await
             }
             None => Ok(()),
         },
         Command::Top { rounds } => top::top(connection, json, rounds).await,
-        command => query::ask(connection, command, json).await,
+        command => query::run(connection, command, json).await,
     }
 }

@@ -5,28 +5,28 @@ use std::io::{self, Write};
 use serde::Serialize;
 use tellwire::event::OneLine;
 
-use crate::error::Trouble;
+use crate::error::CliError;
 
 /// Prints a line, escaped so that untrusted text can neither start another line nor control the
 /// terminal.
-pub(crate) fn line(text: &str) -> Result<(), Trouble> {
-    Ok(writeln!(io::stdout(), "{}", clean(text))?)
+pub(crate) fn line(text: &str) -> Result<(), CliError> {
+    Ok(writeln!(io::stdout(), "{}", escape(text))?)
 }
 
 /// Prints multi-line text. Newlines in any untrusted parts must already be escaped.
-pub(crate) fn lines(text: &str) -> Result<(), Trouble> {
+pub(crate) fn lines(text: &str) -> Result<(), CliError> {
     text.split('\n').try_for_each(line)
 }
 
 /// Prints a progress notice to stderr.
 pub(crate) fn notice(text: &str) {
     // A failure to write to stderr must not affect the main output.
-    drop(writeln!(io::stderr(), "tellwire: {}", clean(text)));
+    drop(writeln!(io::stderr(), "tellwire: {}", escape(text)));
 }
 
 /// Prints a JSON document on a single line.
-pub(crate) fn json(document: &impl Serialize) -> Result<(), Trouble> {
-    let text = serde_json::to_string(document).map_err(Trouble::usage)?;
+pub(crate) fn json(document: &impl Serialize) -> Result<(), CliError> {
+    let text = serde_json::to_string(document).map_err(CliError::usage)?;
     // JSON leaves some terminal control characters unescaped.
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -39,9 +39,9 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), Trouble> {
 }
 
 /// Prints a table. A heading that starts with `>` marks a numeric column, which is right-aligned.
-pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), Trouble> {
+pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), CliError> {
     let rows: Vec<Vec<String>> =
-        rows.iter().map(|row| row.iter().map(|cell| clean(cell)).collect()).collect();
+        rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();
     let title = |heading: &&str| heading.trim_start_matches('>').to_owned();
     let titles: Vec<String> = headings.iter().map(title).collect();
     let width = |column: usize| {
@@ -64,12 +64,12 @@ pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), Troub
 }
 
 /// Escapes newlines and other control characters, so that the text prints on a single line.
-pub(crate) fn clean(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     format!("{:#}", OneLine(text))
 }
 
 /// Formats a timestamp as the time of day in UTC.
-pub(crate) fn time(time_ms: u64) -> String {
+pub(crate) fn format_time(time_ms: u64) -> String {
     let (seconds, ms) = (time_ms / 1_000 % 86_400, time_ms % 1_000);
     let (hours, minutes, seconds) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
     format!("{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z")

@@ -7,19 +7,19 @@ use tellwire::admin::{
 };
 
 use crate::arguments::Command;
-use crate::connection::{Connection, persist};
-use crate::error::Trouble;
+use crate::connection::{Connection, with_retry};
+use crate::error::CliError;
 use crate::explain::explain;
 use crate::join::join;
 use crate::leave::{down, leave};
-use crate::output::{json, line, lines, table, time};
-use crate::query_failure::{closed_outsider, is_outside};
+use crate::output::{format_time, json, line, lines, table};
+use crate::query_failure::{is_non_member, refused_by_non_member};
 
-pub(crate) async fn ask(
+pub(crate) async fn run(
     connection: &Connection,
     command: Command,
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let admin = &connection.admin;
     match command {
         Command::Members => members(&admin.node().await?, as_json),
@@ -27,22 +27,32 @@ pub(crate) async fn ask(
             explain(connection, &nodes, (full, expect), as_json).await
         }
         Command::Associations { member } => {
-            associations(&of(connection, member).await?, as_json).await
+            associations(&select_admin(connection, member).await?, as_json).await
         }
         Command::Groups => groups(admin, as_json).await,
-        Command::Entities { member } => entities(&of(connection, member).await?, as_json).await,
-        Command::Where { kind, entity } => home(admin, &kind, &entity, as_json).await,
+        Command::Entities { member } => {
+            entities(&select_admin(connection, member).await?, as_json).await
+        }
+        Command::Where { kind, entity } => locate(admin, &kind, &entity, as_json).await,
         Command::DeadLetters { member, follow } => {
-            let admin = of(connection, member).await?;
-            recent(async |after, wait| admin.dead_letters(after, wait).await, follow, as_json).await
+            let admin = select_admin(connection, member).await?;
+            print_history(
+                async |after, wait| admin.dead_letters(after, wait).await,
+                follow,
+                as_json,
+            )
+            .await
         }
         Command::Events { member, follow } => {
-            let admin = of(connection, member).await?;
-            recent(async |after, wait| admin.events(after, wait).await, follow, as_json).await
+            let admin = select_admin(connection, member).await?;
+            print_history(async |after, wait| admin.events(after, wait).await, follow, as_json)
+                .await
         }
-        Command::Ping { member } => ping(&of(connection, member).await?, as_json).await,
-        Command::SetAside => set_aside(admin, as_json).await,
-        Command::TryAgain { journal, number } => try_again(admin, &journal, number, as_json).await,
+        Command::Ping { member } => ping(&select_admin(connection, member).await?, as_json).await,
+        Command::SetAside => list_parked(admin, as_json).await,
+        Command::TryAgain { journal, number } => {
+            retry_parked(admin, &journal, number, as_json).await
+        }
         Command::Forget { journal, follower } => forget(admin, &journal, &follower, as_json).await,
         Command::Join { seeds } => join(connection, &seeds, as_json).await,
         Command::Leave { member } => leave(connection, &member, as_json).await,
@@ -58,20 +68,20 @@ pub(crate) async fn ask(
     }
 }
 
-async fn ping(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
-    let took = admin.ping().await?.as_secs_f64() * 1e3;
+async fn ping(admin: &Admin, as_json: bool) -> Result<(), CliError> {
+    let elapsed_ms = admin.ping().await?.as_secs_f64() * 1e3;
     match as_json {
-        true => json(&serde_json::json!({ "ms": took })),
-        false => line(&format!("{took:.2} ms")),
+        true => json(&serde_json::json!({ "ms": elapsed_ms })),
+        false => line(&format!("{elapsed_ms:.2} ms")),
     }
 }
 
-async fn try_again(
+async fn retry_parked(
     admin: &Admin,
     journal: &str,
     number: Option<u64>,
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let count = admin.try_again(journal, number).await?;
     match (count, number) {
         _ if as_json => json(&count),
@@ -91,7 +101,7 @@ async fn forget(
     journal: &str,
     follower: &str,
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     admin.forget(journal, follower).await?;
     match as_json {
         true => json(&true),
@@ -100,14 +110,14 @@ async fn forget(
 }
 
 /// Returns an admin client for the named node, or for the connected node if no node is named.
-async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trouble> {
+async fn select_admin(connection: &Connection, node: Option<String>) -> Result<Admin, CliError> {
     let Some(node) = node else { return Ok(connection.admin.clone()) };
     let report = connection.admin.node().await?;
-    let admin = connection.to(&node, &report.members).await?;
-    if is_outside(&node, &report) {
+    let admin = connection.admin_for(&node, &report.members).await?;
+    if is_non_member(&node, &report) {
         admin.ping().await.map_err(|error| match error {
             AdminError::NotAllowed { node } => {
-                Trouble::Refused(closed_outsider(&node, &report).to_string())
+                CliError::Refused(refused_by_non_member(&node, &report).to_string())
             }
             error => error.into(),
         })?;
@@ -115,7 +125,7 @@ async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trou
     Ok(admin)
 }
 
-fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
+fn members(report: &NodeReport, as_json: bool) -> Result<(), CliError> {
     if as_json {
         return json(report);
     }
@@ -123,13 +133,13 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
         .members
         .iter()
         .map(|member| {
-            let leads = if Some(&member.node) == report.leader.as_ref() { "leader" } else { "" };
-            let is_missed = !member.is_reachable && member.status != "Down";
-            let status = if is_missed { "unreachable" } else { &*member.status };
+            let leader = if Some(&member.node) == report.leader.as_ref() { "leader" } else { "" };
+            let is_unreachable = !member.is_reachable && member.status != "Down";
+            let status = if is_unreachable { "unreachable" } else { &*member.status };
             vec![
                 member.address().to_owned(),
                 status.to_owned(),
-                leads.to_owned(),
+                leader.to_owned(),
                 member.roles.join(","),
                 member.app_version.clone(),
                 member.data_centre.clone(),
@@ -148,7 +158,7 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
     }
 }
 
-async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+async fn associations(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let links = admin.associations().await?;
     if as_json {
         return json(&links);
@@ -156,11 +166,11 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
     let rows: Vec<_> = links
         .iter()
         .map(|link| {
-            let trip = link.round_trip_ms.map_or_else(String::new, |ms| format!("{ms:.1}"));
+            let round_trip = link.round_trip_ms.map_or_else(String::new, |ms| format!("{ms:.1}"));
             vec![
                 link.peer.clone(),
                 link.state.clone(),
-                trip,
+                round_trip,
                 link.sent.to_string(),
                 link.received.to_string(),
                 link.queued.to_string(),
@@ -186,11 +196,11 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
 
 /// Returns the last failure of an association, with a prefix if the link has since recovered.
 fn last_failure(link: &tellwire::admin::LinkReport) -> String {
-    let over = if link.state == "up" { "over: " } else { "" };
-    link.last_failure.as_ref().map_or_else(String::new, |why| format!("{over}{why}"))
+    let prefix = if link.state == "up" { "over: " } else { "" };
+    link.last_failure.as_ref().map_or_else(String::new, |error| format!("{prefix}{error}"))
 }
 
-async fn groups(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+async fn groups(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let groups = admin.groups().await?;
     if as_json {
         return json(&groups);
@@ -201,46 +211,47 @@ async fn groups(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
     table(&["GROUP", ">MEMBERS", "WHO"], &groups.iter().map(row).collect::<Vec<_>>())
 }
 
-async fn entities(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+async fn entities(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let entities = admin.entities().await?;
     if as_json {
         return json(&entities);
     }
-    let row = |it: &EntitiesReport| {
-        let numbers = [it.here, it.shards, it.all_shards, it.moving, it.waiting];
-        [it.kind.clone()].into_iter().chain(numbers.map(|it| it.to_string())).collect()
+    let row = |report: &EntitiesReport| {
+        let numbers =
+            [report.here, report.shards, report.all_shards, report.moving, report.waiting];
+        [report.kind.clone()].into_iter().chain(numbers.map(|number| number.to_string())).collect()
     };
     let headings = ["KIND", ">HERE", ">SHARDS", ">OF", ">MOVING AWAY", ">WAITING"];
     table(&headings, &entities.iter().map(row).collect::<Vec<_>>())
 }
 
-async fn home(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(), Trouble> {
+async fn locate(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(), CliError> {
     match admin.home(kind, key).await? {
-        home if as_json => json(&home),
-        Some(home) => line(&home),
+        location if as_json => json(&location),
+        Some(location) => line(&location),
         None => line(&format!("`{key}` has no home at the moment; see `tellwire explain`")),
     }
 }
 
-async fn set_aside(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
+async fn list_parked(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let records = admin.set_aside().await?;
     if as_json {
         return json(&records);
     }
     let row = |record: &AsideReport| {
-        let AsideReport { journal, follower, number, why, .. } = record;
-        vec![journal.clone(), number.to_string(), follower.clone(), why.clone()]
+        let AsideReport { journal, follower, number, why: error, .. } = record;
+        vec![journal.clone(), number.to_string(), follower.clone(), error.clone()]
     };
     table(&["JOURNAL", ">RECORD", "FOLLOWER", "WHY"], &records.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Prints the entries in a node's history. With `follow`, keeps printing new entries.
-async fn recent(
-    ask: impl AsyncFn(Option<u64>, Duration) -> Result<Recent, AdminError>,
+async fn print_history(
+    fetch: impl AsyncFn(Option<u64>, Duration) -> Result<Recent, AdminError>,
     follow: bool,
     as_json: bool,
-) -> Result<(), Trouble> {
-    let mut latest = ask(None, Duration::ZERO).await?;
+) -> Result<(), CliError> {
+    let mut latest = fetch(None, Duration::ZERO).await?;
     if as_json && !follow {
         return json(&latest);
     }
@@ -249,21 +260,21 @@ async fn recent(
             line(&format!("… {} more", latest.missed))?;
         }
         for entry in &latest.entries {
-            if as_json { json(entry)? } else { line(&said(entry))? }
+            if as_json { json(entry)? } else { line(&format_entry(entry))? }
         }
         if !follow {
             return Ok(());
         }
-        latest = persist(async || ask(Some(latest.last), FOLLOWING).await).await?.0;
+        latest = with_retry(async || fetch(Some(latest.last), POLL_WAIT).await).await?.0;
     }
 }
 
-fn said(entry: &RecentEntry) -> String {
-    format!("{}  {}", time(entry.time_ms), entry.text)
+fn format_entry(entry: &RecentEntry) -> String {
+    format!("{}  {}", format_time(entry.time_ms), entry.text)
 }
 
 /// The duration of each long poll. The wait is short, so that a dead node is noticed soon.
-const FOLLOWING: Duration = Duration::from_secs(3);
+const POLL_WAIT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {
@@ -271,10 +282,10 @@ mod tests {
 
     #[test]
     fn a_failure_is_over_once_the_link_is_up() {
-        let said = |state: &str| {
+        let describe = |state: &str| {
             let link = serde_json::json!({ "state": state, "last_failure": "refused" });
             last_failure(&serde_json::from_value(link).unwrap())
         };
-        assert_eq!(["up", "backoff"].map(said), ["over: refused", "refused"]);
+        assert_eq!(["up", "backoff"].map(describe), ["over: refused", "refused"]);
     }
 }

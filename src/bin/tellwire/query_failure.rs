@@ -3,10 +3,10 @@
 use tellwire::admin::{Admin, AdminError, AdminErrorKind, NodeReport};
 use tellwire::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 
-use crate::connection::find;
+use crate::connection::find_member;
 
 /// The reason why a node did not answer `explain`.
-pub(crate) enum Silence {
+pub(crate) enum QueryFailure {
     /// The node accepts no forwarded queries, and did not answer a direct query. This is not
     /// necessarily a problem.
     Closed(Diagnostic),
@@ -14,32 +14,30 @@ pub(crate) enum Silence {
     Failed(Diagnostic, AdminErrorKind),
 }
 
-impl Silence {
+impl QueryFailure {
     /// Classifies a failed query.
-    pub(crate) fn of_query(admin: &Admin, error: &AdminError) -> Self {
+    pub(crate) fn from_query(admin: &Admin, error: &AdminError) -> Self {
         let node = admin.address();
         let problem = match (error.kind(), admin.link_error()) {
-            (AdminErrorKind::NotAllowed, _) => cannot_ask(&node, &error.reason()),
-            (_, Some(link)) => {
-                about(Code::NodeNoAnswer, &node, "does not answer").with_link_error(Some(&link))
-            }
-            (_, None) => {
-                about(Code::NodeNoAnswer, &node, "does not answer").with_detail(error.reason())
-            }
+            (AdminErrorKind::NotAllowed, _) => query_refused(&node, &error.reason()),
+            (_, Some(link)) => node_diagnostic(Code::NodeNoAnswer, &node, "does not answer")
+                .with_link_error(Some(&link)),
+            (_, None) => node_diagnostic(Code::NodeNoAnswer, &node, "does not answer")
+                .with_detail(error.reason()),
         };
         Self::Failed(problem, error.kind())
     }
 
     /// Classifies a failed direct query to a member that accepts no forwarded queries.
-    pub(crate) fn of_dial(admin: &Admin, error: &AdminError) -> Self {
+    pub(crate) fn from_direct_query(admin: &Admin, error: &AdminError) -> Self {
         let node = admin.address();
         if error.kind() == AdminErrorKind::NotAllowed {
             let reason = "`.admin(…)` there does not let this command ask, nor members, unless the \
                           node that was asked is none of them any more";
-            return Self::Closed(cannot_ask(&node, reason));
+            return Self::Closed(query_refused(&node, reason));
         }
         let Some(link) = admin.link_error() else {
-            return Self::Closed(cannot_ask(&node, &error.reason()));
+            return Self::Closed(query_refused(&node, &error.reason()));
         };
         // Link errors are worded from a node's point of view, so they are adapted to the
         // command-line tool.
@@ -49,7 +47,7 @@ impl Silence {
             }
             _ => link.summary().replace("this node", "this command"),
         };
-        let problem = cannot_ask(&node, &reason).caused_by(link.code());
+        let problem = query_refused(&node, &reason).caused_by(link.code());
         let problem = link.detail().into_iter().fold(problem, Diagnostic::with_detail);
         let is_untrusted = link.code() == Code::TlsNameMismatch
             || link.kind() == tellwire::transport::LinkErrorKind::PeerCertificate;
@@ -62,26 +60,26 @@ impl Silence {
 }
 
 /// Creates a diagnostic about the node with this address.
-pub(crate) fn about(code: Code, node: &str, message: &str) -> Diagnostic {
+pub(crate) fn node_diagnostic(code: Code, node: &str, message: &str) -> Diagnostic {
     Diagnostic::new(code, Subject::new(SubjectKind::Node, node), message)
 }
 
-pub(crate) fn cannot_ask(node: &str, reason: &str) -> Diagnostic {
-    about(Code::NodeQueryRefused, node, &format!("this command cannot ask it: {reason}"))
+pub(crate) fn query_refused(node: &str, reason: &str) -> Diagnostic {
+    node_diagnostic(Code::NodeQueryRefused, node, &format!("this command cannot ask it: {reason}"))
 }
 
 /// Returns whether a node is not a member of the connected node's cluster.
-pub(crate) fn is_outside(named: &str, report: &NodeReport) -> bool {
-    !report.members.is_empty() && find(named, &report.members).is_none()
+pub(crate) fn is_non_member(name: &str, report: &NodeReport) -> bool {
+    !report.members.is_empty() && find_member(name, &report.members).is_none()
 }
 
 /// Reports that a node outside the cluster has refused this tool's query. While the node was a
 /// member, queries were forwarded to the node, so the lost membership is the more useful reason.
-pub(crate) fn closed_outsider(node: &str, report: &NodeReport) -> Diagnostic {
+pub(crate) fn refused_by_non_member(node: &str, report: &NodeReport) -> Diagnostic {
     let message = format!(
         "not a member, as {} sees it, so no question is passed on to it; it runs, and takes none \
          from here: on that machine, `tellwire --node HOST:PORT explain` says why it is out",
         report.address()
     );
-    about(Code::NodeQueryRefused, node, &message)
+    node_diagnostic(Code::NodeQueryRefused, node, &message)
 }

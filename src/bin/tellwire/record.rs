@@ -8,13 +8,13 @@ use tellwire::address::Excerpt;
 use tellwire::admin::{Admin, RecordedMessage, RecordingHead};
 use tokio::time::timeout;
 
-use crate::connection::{Connection, is_meant, persist};
-use crate::error::Trouble;
+use crate::connection::{Connection, matches_address, with_retry};
+use crate::error::CliError;
 use crate::output::{json, line};
-use crate::recording_file::{Written, create, shown, write};
+use crate::recording_file::{RecordingWriter, create, format_message, write};
 
 /// The options of a recording: the peer, whether to include payloads, and the duration.
-pub(crate) struct Wanted {
+pub(crate) struct RecordOptions {
     pub(crate) peer: String,
     pub(crate) payloads: bool,
     pub(crate) seconds: Option<Duration>,
@@ -23,9 +23,9 @@ pub(crate) struct Wanted {
 /// A recording in progress.
 struct Recorder<'a> {
     admin: &'a Admin,
-    with: Address,
+    peer_address: Address,
     payloads: bool,
-    file: Option<Written<'a>>,
+    file: Option<RecordingWriter<'a>>,
     as_json: bool,
     /// The sequence number of the last message received.
     last: u64,
@@ -36,33 +36,33 @@ struct Recorder<'a> {
 /// Records until the requested duration has passed or the user interrupts the command.
 pub(crate) async fn record(
     connection: &Connection,
-    Wanted { peer, payloads, seconds }: Wanted,
-    to: Option<&Path>,
+    RecordOptions { peer, payloads, seconds }: RecordOptions,
+    path: Option<&Path>,
     as_json: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let admin = &connection.admin;
     let node = admin.node().await?;
     let links = admin.associations().await?;
-    let Some(link) = links.iter().find(|link| is_meant(&peer, &link.peer)) else {
-        let (own, peer) = (node.address(), Excerpt::before_secrets(&peer));
-        let why = format!("{own} has no association with {peer}; see `tellwire associations`");
-        return Err(Trouble::Refused(why));
+    let Some(link) = links.iter().find(|link| matches_address(&peer, &link.peer)) else {
+        let (local, peer) = (node.address(), Excerpt::before_secrets(&peer));
+        let reason = format!("{local} has no association with {peer}; see `tellwire associations`");
+        return Err(CliError::Refused(reason));
     };
-    let with = link.peer.parse().map_err(Trouble::usage)?;
+    let peer_address = link.peer.parse().map_err(CliError::usage)?;
     // Skips the messages that the node has already recorded.
-    let last = admin.messages(&with, payloads, None, Duration::ZERO).await?.last;
-    let head = RecordingHead::new(&node.node, &link.peer);
-    let mut file = to.map(create).transpose()?;
-    write(file.as_mut(), [&head])?;
+    let last = admin.messages(&peer_address, payloads, None, Duration::ZERO).await?.last;
+    let header = RecordingHead::new(&node.node, &link.peer);
+    let mut file = path.map(create).transpose()?;
+    write(file.as_mut(), [&header])?;
     match as_json {
-        true => json(&head)?,
-        false => line(&format!("what {} exchanges with {}", head.address(), head.with))?,
+        true => json(&header)?,
+        false => line(&format!("what {} exchanges with {}", header.address(), header.with))?,
     }
     let state = "up".to_owned();
-    let mut recorder = Recorder { admin, with, payloads, file, as_json, last, state };
+    let mut recorder = Recorder { admin, peer_address, payloads, file, as_json, last, state };
     let recording = async {
         loop {
-            recorder.take().await?;
+            recorder.record_batch().await?;
         }
     };
     match seconds {
@@ -73,42 +73,42 @@ pub(crate) async fn record(
 
 impl Recorder<'_> {
     /// Waits for the next batch of messages, writes the batch to the file, and prints the batch.
-    async fn take(&mut self) -> Result<(), Trouble> {
-        let Self { admin, with, payloads, last, .. } = &*self;
-        let ask = async || admin.messages(with, *payloads, Some(*last), AT_A_TIME).await;
-        let (mut carried, was_away) = persist(ask).await?;
-        self.last = carried.last;
-        if was_away {
-            carried.messages.insert(0, RecordedMessage::gap(0));
+    async fn record_batch(&mut self) -> Result<(), CliError> {
+        let Self { admin, peer_address, payloads, last, .. } = &*self;
+        let query = async || admin.messages(peer_address, *payloads, Some(*last), POLL_WAIT).await;
+        let (mut batch, retried) = with_retry(query).await?;
+        self.last = batch.last;
+        if retried {
+            batch.messages.insert(0, RecordedMessage::gap(0));
         }
-        if carried.missed > 0 {
-            carried.messages.insert(0, RecordedMessage::gap(carried.missed));
+        if batch.missed > 0 {
+            batch.messages.insert(0, RecordedMessage::gap(batch.missed));
         }
-        write(self.file.as_mut(), &carried.messages)?;
-        for message in &carried.messages {
-            if self.as_json { json(message)? } else { line(&shown(message))? }
+        write(self.file.as_mut(), &batch.messages)?;
+        for message in &batch.messages {
+            if self.as_json { json(message)? } else { line(&format_message(message))? }
         }
         // A link that is down would otherwise be indistinguishable from an idle link.
-        let is_quiet = carried.messages.is_empty() && !self.as_json;
-        if is_quiet { self.look_at_link().await } else { Ok(()) }
+        let is_idle = batch.messages.is_empty() && !self.as_json;
+        if is_idle { self.report_link_state().await } else { Ok(()) }
     }
 
     /// Prints the state of the association if the state has changed.
-    async fn look_at_link(&mut self) -> Result<(), Trouble> {
-        let (links, _) = persist(async || self.admin.associations().await).await?;
-        let with = self.with.to_string();
-        let link = links.into_iter().find(|link| link.peer == with);
+    async fn report_link_state(&mut self) -> Result<(), CliError> {
+        let (links, _) = with_retry(async || self.admin.associations().await).await?;
+        let peer = self.peer_address.to_string();
+        let link = links.into_iter().find(|link| link.peer == peer);
         let link = link.map(|link| (link.state, link.last_failure));
-        let (now, why) = link.unwrap_or_else(|| ("forgotten".to_owned(), None));
-        if now != self.state {
-            let why = why.filter(|_| now != "up");
-            let why = why.map_or_else(String::new, |why| format!(": {why}"));
-            line(&format!("the association is {now}{why}"))?;
-            self.state = now;
+        let (state, error) = link.unwrap_or_else(|| ("forgotten".to_owned(), None));
+        if state != self.state {
+            let error = error.filter(|_| state != "up");
+            let detail = error.map_or_else(String::new, |error| format!(": {error}"));
+            line(&format!("the association is {state}{detail}"))?;
+            self.state = state;
         }
         Ok(())
     }
 }
 
 /// The duration of each long poll.
-const AT_A_TIME: Duration = Duration::from_secs(3);
+const POLL_WAIT: Duration = Duration::from_secs(3);

@@ -8,59 +8,67 @@ use serde::Serialize;
 use tellwire::admin::{MessageKind, RecordedMessage, RecordingHead, Way};
 use tellwire::node::Encoded;
 
-use crate::error::Trouble;
-use crate::output::{json, line, time};
+use crate::error::CliError;
+use crate::output::{format_time, json, line};
 
 /// The parsed contents of a recording file.
-pub(crate) struct Recorded {
-    pub(crate) head: RecordingHead,
+pub(crate) struct RecordingFile {
+    pub(crate) header: RecordingHead,
     pub(crate) messages: Vec<RecordedMessage>,
     /// Whether the last line is truncated.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 /// A recording file that is open for writing.
-pub(crate) struct Written<'a> {
+pub(crate) struct RecordingWriter<'a> {
     path: &'a Path,
     file: File,
 }
 
-impl Recorded {
-    pub(crate) fn read(path: &Path) -> Result<Self, Trouble> {
-        let at = |why: String| Trouble::in_file(path, why);
-        let text = std::fs::read_to_string(path).map_err(|error| at(error.to_string()))?;
+impl RecordingFile {
+    pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
+        let file_error = |reason: String| CliError::in_file(path, reason);
+        let text = std::fs::read_to_string(path).map_err(|error| file_error(error.to_string()))?;
         let lines = text.trim_start_matches('\u{feff}').lines().enumerate();
         let mut lines = lines.filter(|(_, line)| !line.trim().is_empty()).peekable();
-        let head = lines.next().and_then(|(_, line)| serde_json::from_str(line).ok());
-        let head: RecordingHead = head.unwrap_or_default();
-        match head.recording {
-            0 => return Err(at("no recording; `tellwire record --to FILE` makes one".to_owned())),
+        let header = lines.next().and_then(|(_, line)| serde_json::from_str(line).ok());
+        let header: RecordingHead = header.unwrap_or_default();
+        match header.recording {
+            0 => {
+                return Err(file_error(
+                    "no recording; `tellwire record --to FILE` makes one".to_owned(),
+                ));
+            }
             1 => {}
-            version => return Err(at(format!("a recording of version {version}, and not of 1"))),
+            version => {
+                return Err(file_error(format!("a recording of version {version}, and not of 1")));
+            }
         }
-        let (mut messages, mut is_cut) = (Vec::new(), false);
+        let (mut messages, mut is_truncated) = (Vec::new(), false);
         while let Some((number, line)) = lines.next() {
             match serde_json::from_str(line) {
                 Ok(message) => messages.push(message),
-                Err(_) if lines.peek().is_none() => is_cut = true,
+                Err(_) if lines.peek().is_none() => is_truncated = true,
                 // The parser's error text is omitted, because the text may quote a payload.
                 Err(error) => {
                     let (line, column) = (number + 1, error.column());
-                    return Err(at(format!("line {line} is no message, at column {column}")));
+                    return Err(file_error(format!(
+                        "line {line} is no message, at column {column}"
+                    )));
                 }
             }
         }
-        Ok(Self { head, messages, is_cut })
+        Ok(Self { header, messages, is_truncated })
     }
 
     /// Prints the contents of the file.
-    pub(crate) fn show(&self, as_json: bool) -> Result<(), Trouble> {
+    pub(crate) fn print(&self, as_json: bool) -> Result<(), CliError> {
         if as_json {
             return self.messages.iter().try_for_each(json);
         }
-        line(&format!("what {} exchanged with {}", self.head.address(), self.head.with))?;
-        self.messages.iter().try_for_each(|message| line(&shown(message)))?;
-        match self.is_cut {
+        line(&format!("what {} exchanged with {}", self.header.address(), self.header.with))?;
+        self.messages.iter().try_for_each(|message| line(&format_message(message)))?;
+        match self.is_truncated {
             true => line("the last line of the file is cut off"),
             false => Ok(()),
         }
@@ -71,21 +79,21 @@ impl Recorded {
     pub(crate) fn gaps(&self) -> u64 {
         let missed = self.messages.iter().filter_map(|message| message.missed);
         let missed: u64 = missed.map(|missed| missed.max(1)).sum();
-        missed + u64::from(self.is_cut)
+        missed + u64::from(self.is_truncated)
     }
 }
 
 /// Formats a message as a human-readable line.
-pub(crate) fn shown(message: &RecordedMessage) -> String {
+pub(crate) fn format_message(message: &RecordedMessage) -> String {
     if message.kind == MessageKind::Gap {
         return match message.missed.unwrap_or_default() {
             0 => "the node was away, and messages may be missing".to_owned(),
             missed => format!("{missed} messages came too fast, and are missing"),
         };
     }
-    let way = if message.way == Way::Sent { "sent    " } else { "received" };
+    let direction = if message.way == Way::Sent { "sent    " } else { "received" };
     let ask = message.ask.as_deref().map(|ask| format!(" {}", last_digits(ask)));
-    let what = match message.kind {
+    let kind = match message.kind {
         MessageKind::Tell => "tell",
         MessageKind::Ask => "ask",
         MessageKind::Reply => "reply",
@@ -94,7 +102,8 @@ pub(crate) fn shown(message: &RecordedMessage) -> String {
     };
     let parts =
         [message.target.as_deref(), message.entity.as_deref(), message.wire_name.as_deref()];
-    let mut line = format!("{}  {way} {what}{}", time(message.time_ms), ask.unwrap_or_default());
+    let mut line =
+        format!("{}  {direction} {kind}{}", format_time(message.time_ms), ask.unwrap_or_default());
     for part in parts.into_iter().flatten() {
         line += "  ";
         line += part;
@@ -105,7 +114,10 @@ pub(crate) fn shown(message: &RecordedMessage) -> String {
     if let Some(content) = content(message) {
         line += "  ";
         line.extend(
-            content.chars().map(|letter| if letter == '\n' { ' ' } else { letter }).take(LONGEST),
+            content
+                .chars()
+                .map(|letter| if letter == '\n' { ' ' } else { letter })
+                .take(MAX_PAYLOAD_CHARS),
         );
     }
     line
@@ -127,29 +139,29 @@ fn content(message: &RecordedMessage) -> Option<String> {
 }
 
 /// Creates a file that only its owner can read, because payloads may contain user data.
-pub(crate) fn create(path: &Path) -> Result<Written<'_>, Trouble> {
+pub(crate) fn create(path: &Path) -> Result<RecordingWriter<'_>, CliError> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options.open(path).map_err(|error| Trouble::in_file(path, error))?;
-    Ok(Written { path, file })
+    let file = options.open(path).map_err(|error| CliError::in_file(path, error))?;
+    Ok(RecordingWriter { path, file })
 }
 
 /// Writes a JSON document per line in a single write, so that an interrupted recording leaves only
 /// complete lines.
 pub(crate) fn write<'a, T: Serialize + 'a>(
-    to: Option<&mut Written<'_>>,
+    writer: Option<&mut RecordingWriter<'_>>,
     documents: impl IntoIterator<Item = &'a T>,
-) -> Result<(), Trouble> {
-    let Some(Written { path, file }) = to else { return Ok(()) };
+) -> Result<(), CliError> {
+    let Some(RecordingWriter { path, file }) = writer else { return Ok(()) };
     let mut lines = Vec::new();
     for document in documents {
-        serde_json::to_writer(&mut lines, document).map_err(Trouble::usage)?;
+        serde_json::to_writer(&mut lines, document).map_err(CliError::usage)?;
         lines.push(b'\n');
     }
-    file.write_all(&lines).map_err(|error| Trouble::in_file(path, error))
+    file.write_all(&lines).map_err(|error| CliError::in_file(path, error))
 }
 
 /// The maximum number of payload characters shown.
-const LONGEST: usize = 500;
+const MAX_PAYLOAD_CHARS: usize = 500;

@@ -11,14 +11,14 @@ use tellwire::node::{AskError, Encoded, TellError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::comparison::{Answered, Comparison, target, wire_name};
+use crate::comparison::{Comparison, CompletedAsk, target, wire_name};
 use crate::connection::Connection;
-use crate::error::Trouble;
-use crate::recording_file::Recorded;
+use crate::error::CliError;
+use crate::recording_file::RecordingFile;
 
 /// The options of a replay.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Manner {
+pub(crate) struct ReplayOptions {
     /// Whether to replay the messages that the recorded node sent, instead of the messages that it
     /// received.
     pub(crate) sent: bool,
@@ -34,30 +34,30 @@ struct Script<'a> {
     /// The recorded replies and failures, by correlation number.
     replies: HashMap<&'a str, &'a RecordedMessage>,
     /// The number of messages that are missing from the file or were recorded without a payload.
-    left_out: u64,
+    omitted: u64,
 }
 
 /// Sends the recorded messages to the same paths on the connected node, in their original order
 /// and, unless `manner.fast` is set, with their original timing.
 pub(crate) async fn replay(
     connection: &Connection,
-    recorded: &Recorded,
-    manner: Manner,
+    recording: &RecordingFile,
+    options: ReplayOptions,
     as_json: bool,
-) -> Result<(), Trouble> {
-    let way = if manner.sent { Way::Sent } else { Way::Received };
-    let script = Script::read(recorded, way)?;
-    connection.greet().await?;
-    if !manner.again && is_at_work(connection, &recorded.head).await {
-        return Err(Trouble::Refused(format!(
+) -> Result<(), CliError> {
+    let direction = if options.sent { Way::Sent } else { Way::Received };
+    let script = Script::from_recording(recording, direction)?;
+    connection.wait_for_link().await?;
+    if !options.again && is_live_node(connection, &recording.header).await {
+        return Err(CliError::Refused(format!(
             "{} is the node that was recorded, or works in a cluster: start another one alone, or say --again",
             connection.address
         )));
     }
-    let mut comparison = Comparison::new(script.left_out, as_json);
-    send_all(connection, &script, manner.fast, &mut comparison).await?;
-    comparison.is_cut_short |= !connection.all_sent().await;
-    comparison.refused += refused(connection).await;
+    let mut comparison = Comparison::new(script.omitted, as_json);
+    send_all(connection, &script, options.fast, &mut comparison).await?;
+    comparison.is_cut_short |= !connection.flush().await;
+    comparison.refused += settled_refusal_count(connection).await;
     comparison.report()
 }
 
@@ -68,14 +68,14 @@ async fn send_all(
     script: &Script<'_>,
     is_fast: bool,
     comparison: &mut Comparison,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let activations = || connection.link().map(|link| link.activations);
     let first_link = activations();
-    let most_asks = if is_fast { MOST_FAST_ASKS } else { MOST_ASKS };
-    let (begin, mut asks) = (Instant::now(), JoinSet::new());
+    let max_asks = if is_fast { MAX_FAST_ASKS } else { MAX_ASKS };
+    let (start, mut asks) = (Instant::now(), JoinSet::new());
     for (message, payload) in &script.messages {
         if !is_fast {
-            sleep_until(begin + script.since_first(message)).await;
+            sleep_until(start + script.since_first(message)).await;
         }
         // A new link may mean that the node has restarted, and so has lost the earlier messages.
         if !connection.is_up() || activations() != first_link {
@@ -83,40 +83,46 @@ async fn send_all(
             break;
         }
         if let Some(ask) = &message.ask {
-            let before = script.replies.get(ask.as_str()).map(|reply| (*reply).clone());
-            let (asked, begin) = ((*message).clone(), Instant::now());
-            let asking = begin_ask(connection, message, payload).await?;
+            let recorded = script.replies.get(ask.as_str()).map(|reply| (*reply).clone());
+            let (request, sent_at) = ((*message).clone(), Instant::now());
+            let pending_ask = start_ask(connection, message, payload).await?;
             asks.spawn(async move {
-                let now = asking.await;
-                Answered { asked, before, now, took: begin.elapsed() }
+                let result = pending_ask.await;
+                CompletedAsk { request, recorded, result, latency: sent_at.elapsed() }
             });
         } else {
-            let told = tell(connection, message, payload).await?;
-            comparison.note_tell(message, told.err())?;
+            let result = tell(connection, message, payload).await?;
+            comparison.record_tell(message, result.err())?;
         }
-        while let Some(answered) = next(&mut asks, most_asks).await {
-            comparison.note_ask(&answered)?;
+        while let Some(completed) = next_completed(&mut asks, max_asks).await {
+            comparison.record_ask(&completed)?;
         }
     }
-    while let Some(answered) = asks.join_next().await {
-        comparison.note_ask(&answered.map_err(Trouble::usage)?)?;
+    while let Some(completed) = asks.join_next().await {
+        comparison.record_ask(&completed.map_err(CliError::usage)?)?;
     }
     Ok(())
 }
 
 impl<'a> Script<'a> {
-    /// Selects the messages in the direction `way`, and the replies in the opposite direction.
-    fn read(recorded: &'a Recorded, way: Way) -> Result<Self, Trouble> {
-        let wanted = recorded.messages.iter().filter(|it| it.way == way && is_for_actor(it));
-        let messages: Vec<_> = wanted.clone().filter_map(|it| Some((it, it.payload()?))).collect();
+    /// Selects the messages in the direction `direction`, and the replies in the opposite direction.
+    fn from_recording(recording: &'a RecordingFile, direction: Way) -> Result<Self, CliError> {
+        let selected = recording
+            .messages
+            .iter()
+            .filter(|message| message.way == direction && is_for_actor(message));
+        let messages: Vec<_> =
+            selected.clone().filter_map(|message| Some((message, message.payload()?))).collect();
         if messages.is_empty() {
-            return Err(nothing_to_send(recorded, way));
+            return Err(nothing_to_send(recording, direction));
         }
-        let is_reply = |it: &&RecordedMessage| it.way != way && it.target.is_none();
-        let replies = recorded.messages.iter().filter(is_reply);
-        let replies = replies.filter_map(|it| Some((it.ask.as_deref()?, it))).collect();
-        let left_out = (wanted.count() - messages.len()) as u64 + recorded.gaps();
-        Ok(Self { messages, replies, left_out })
+        let is_reply =
+            |message: &&RecordedMessage| message.way != direction && message.target.is_none();
+        let replies = recording.messages.iter().filter(is_reply);
+        let replies =
+            replies.filter_map(|message| Some((message.ask.as_deref()?, message))).collect();
+        let omitted = (selected.count() - messages.len()) as u64 + recording.gaps();
+        Ok(Self { messages, replies, omitted })
     }
 
     /// Returns the time between the first message and `message` in the recording.
@@ -127,15 +133,15 @@ impl<'a> Script<'a> {
 }
 
 /// Returns the error for a recording without any message to replay.
-fn nothing_to_send(recorded: &Recorded, way: Way) -> Trouble {
-    let (way, other) = match way {
+fn nothing_to_send(recording: &RecordingFile, direction: Way) -> CliError {
+    let (direction, hint) = match direction {
         Way::Sent => ("sent", "without --sent, it sends what that node had received"),
         Way::Received => ("received", "with --sent, it sends what that node had sent"),
     };
-    Trouble::usage(match recorded.messages.iter().any(is_for_actor) {
+    CliError::usage(match recording.messages.iter().any(is_for_actor) {
         true => format!(
-            "nothing that {} has {way} can be sent again: record with --payloads; {other}",
-            recorded.head.address()
+            "nothing that {} has {direction} can be sent again: record with --payloads; {hint}",
+            recording.header.address()
         ),
         false => "there are no messages to actors in the file".to_owned(),
     })
@@ -144,16 +150,16 @@ fn nothing_to_send(recorded: &Recorded, way: Way) -> Trouble {
 /// Returns the number of tells that the node has refused, once the count is stable. Refusals can be
 /// delayed, because an actor detects an undecodable tell only when taking the tell from its
 /// mailbox.
-async fn refused(connection: &Connection) -> u64 {
-    let mut known = None;
+async fn settled_refusal_count(connection: &Connection) -> u64 {
+    let mut previous = None;
     loop {
         // If the node does not answer, the current count is the best available.
-        let is_there = connection.greet().await.is_ok();
-        let now = connection.link().map_or(0, |link| link.refused);
-        if known == Some(now) || !is_there {
-            return now;
+        let is_reachable = connection.wait_for_link().await.is_ok();
+        let current = connection.link().map_or(0, |link| link.refused);
+        if previous == Some(current) || !is_reachable {
+            return current;
         }
-        known = Some(now);
+        previous = Some(current);
         sleep(Duration::from_millis(200)).await;
     }
 }
@@ -163,47 +169,47 @@ async fn tell(
     connection: &Connection,
     message: &RecordedMessage,
     payload: &[u8],
-) -> Result<Result<(), TellError>, Trouble> {
+) -> Result<Result<(), TellError>, CliError> {
     let actor = connection.actor(target(message), message.entity.as_deref())?;
     loop {
         match actor.tell_encoded(wire_name(message), payload) {
             // Without a link, the outbox would never drain.
             Err(TellError::Full) if connection.is_up() => sleep(Duration::from_millis(1)).await,
-            told => return Ok(told),
+            result => return Ok(result),
         }
     }
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Encoded, AskError>> + Send>>;
+type PendingAsk = Pin<Box<dyn Future<Output = Result<Encoded, AskError>> + Send>>;
 
 /// Queues an ask immediately, so that later messages are ordered after the ask. Returns a future
 /// for the reply.
-async fn begin_ask(
+async fn start_ask(
     connection: &Connection,
     message: &RecordedMessage,
     payload: &[u8],
-) -> Result<Asking, Trouble> {
+) -> Result<PendingAsk, CliError> {
     let actor = connection.actor(target(message), message.entity.as_deref())?;
     let (name, payload, wait) = (wire_name(message).to_owned(), payload.to_vec(), connection.wait);
-    let mut asking: Asking =
+    let mut pending_ask: PendingAsk =
         Box::pin(async move { actor.ask_encoded(&name, &payload, wait).await });
-    match poll_fn(|cx| Poll::Ready(asking.as_mut().poll(cx))).await {
-        Poll::Ready(answered) => Ok(Box::pin(async { answered })),
-        Poll::Pending => Ok(asking),
+    match poll_fn(|cx| Poll::Ready(pending_ask.as_mut().poll(cx))).await {
+        Poll::Ready(result) => Ok(Box::pin(async { result })),
+        Poll::Pending => Ok(pending_ask),
     }
 }
 
-/// Returns a completed ask, if any. Waits only if at least `most` asks are pending.
-async fn next(asks: &mut JoinSet<Answered>, most: usize) -> Option<Answered> {
-    let next = if asks.len() < most { asks.try_join_next() } else { asks.join_next().await };
+/// Returns a completed ask, if any. Waits only if at least `limit` asks are pending.
+async fn next_completed(asks: &mut JoinSet<CompletedAsk>, limit: usize) -> Option<CompletedAsk> {
+    let next = if asks.len() < limit { asks.try_join_next() } else { asks.join_next().await };
     next?.ok()
 }
 
 /// Returns whether the connected node is the recorded process itself, or a member of a cluster with
 /// other members. Returns `false` if the query fails.
-async fn is_at_work(connection: &Connection, head: &RecordingHead) -> bool {
+async fn is_live_node(connection: &Connection, header: &RecordingHead) -> bool {
     let report = connection.admin.node().await;
-    report.is_ok_and(|report| report.node == head.node || report.members.len() > 1)
+    report.is_ok_and(|report| report.node == header.node || report.members.len() > 1)
 }
 
 /// Returns whether a message can be replayed. Messages between the nodes' built-in services cannot.
@@ -213,7 +219,7 @@ fn is_for_actor(message: &RecordedMessage) -> bool {
 }
 
 /// The maximum number of concurrent asks.
-const MOST_ASKS: usize = 1_000;
+const MAX_ASKS: usize = 1_000;
 /// The maximum number of concurrent asks with `--fast`. With more asks, the latency would measure
 /// queueing instead of handling.
-const MOST_FAST_ASKS: usize = 8;
+const MAX_FAST_ASKS: usize = 8;

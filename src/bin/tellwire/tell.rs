@@ -10,28 +10,28 @@ use tellwire::codec::{Bincode, Codec, RemoteMessage};
 use tellwire::node::{AskError, Encoded, Observed};
 use tokio::time::timeout;
 
-use crate::arguments::Letter;
+use crate::arguments::MessageArgs;
 use crate::connection::Connection;
-use crate::error::Trouble;
+use crate::error::CliError;
 use crate::output::{json, lines};
 
-pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(), Trouble> {
-    let (actor, (name, message)) = (actor(connection, letter)?, encode(letter)?);
+pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<(), CliError> {
+    let (actor, (name, message)) = (resolve_actor(connection, args)?, encode(args)?);
     let mut dead_letters = connection.node.dead_letters();
-    connection.greet().await?;
+    connection.wait_for_link().await?;
     actor.tell_encoded(&name, &message)?;
-    if !connection.all_sent().await {
-        return Err(Trouble::Silent(format!("{} does not take the message", letter.path)));
+    if !connection.flush().await {
+        return Err(CliError::NoAnswer(format!("{} does not take the message", args.path)));
     }
     // The node answers the ping only after reporting any refusal of earlier messages.
-    connection.greet().await?;
-    while let Ok(Some(dead)) = timeout(Duration::ZERO, dead_letters.next()).await {
-        if let Observed::Item(dead) = dead {
-            if dead.target.as_ref() == Some(actor.path()) {
-                let text = dead.to_string();
-                return Err(Trouble::Refused(format!(
+    connection.wait_for_link().await?;
+    while let Ok(Some(letter)) = timeout(Duration::ZERO, dead_letters.next()).await {
+        if let Observed::Item(letter) = letter {
+            if letter.target.as_ref() == Some(actor.path()) {
+                let text = letter.to_string();
+                return Err(CliError::Refused(format!(
                     "{text}{}",
-                    letter.advice(Some(dead.reason), &text)
+                    args.hint(Some(letter.reason), &text)
                 )));
             }
         }
@@ -41,67 +41,67 @@ pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(),
 
 pub(crate) async fn ask(
     connection: &Connection,
-    letter: &Letter,
+    args: &MessageArgs,
     as_json: bool,
-) -> Result<(), Trouble> {
-    let (mut actor, (name, message)) = (actor(connection, letter)?, encode(letter)?);
-    connection.greet().await?;
-    if let Some(key) = &letter.entity {
-        if let Some(home) = connection.home(&letter.path, key).await {
-            actor = entity_at(home, key).map_err(Trouble::usage)?;
+) -> Result<(), CliError> {
+    let (mut actor, (name, message)) = (resolve_actor(connection, args)?, encode(args)?);
+    connection.wait_for_link().await?;
+    if let Some(key) = &args.entity {
+        if let Some(kind_on_host) = connection.resolve_on_host(&args.path, key).await {
+            actor = entity_at(kind_on_host, key).map_err(CliError::usage)?;
         }
     }
     let reply = actor.ask_encoded(&name, &message, connection.wait).await.map_err(|error| {
         let reason = if let AskError::Failed(reason) = error { Some(reason) } else { None };
-        match Trouble::from(error) {
-            Trouble::Refused(text) => {
-                Trouble::Refused(format!("{text}{}", letter.advice(reason, &text)))
+        match CliError::from(error) {
+            CliError::Refused(text) => {
+                CliError::Refused(format!("{text}{}", args.hint(reason, &text)))
             }
-            trouble => trouble,
+            error => error,
         }
     })?;
-    let Some(value) = reply.to_json() else { return Err(unreadable(&reply)) };
+    let Some(value) = reply.to_json() else { return Err(non_json_reply_error(&reply)) };
     match as_json {
         true => json(&value),
-        false => lines(&serde_json::to_string_pretty(&value).map_err(Trouble::usage)?),
+        false => lines(&serde_json::to_string_pretty(&value).map_err(CliError::usage)?),
     }
 }
 
-fn actor(connection: &Connection, letter: &Letter) -> Result<RemoteRef, Trouble> {
-    connection.actor(&letter.path, letter.entity.as_deref())
+fn resolve_actor(connection: &Connection, args: &MessageArgs) -> Result<RemoteRef, CliError> {
+    connection.actor(&args.path, args.entity.as_deref())
 }
 
-fn unreadable(reply: &Encoded) -> Trouble {
+fn non_json_reply_error(reply: &Encoded) -> CliError {
     let (name, size) = (&reply.wire_name, reply.payload.len());
-    let cure = match name.contains(".made.") {
+    let remedy = match name.contains(".made.") {
         true => "update that node, or build it with the feature `admin`",
         false => "add Json to the `codecs` of that type",
     };
-    Trouble::Refused(format!("the reply is no JSON, but {size} bytes of {name}: {cure}"))
+    CliError::Refused(format!("the reply is no JSON, but {size} bytes of {name}: {remedy}"))
 }
 
 /// Returns the wire name and the encoded payload of a message. Primitive values use bincode,
 /// because they have no JSON format on the wire.
-fn encode(letter: &Letter) -> Result<(String, Vec<u8>), Trouble> {
-    let (manifest, message) = (&letter.manifest, read(&letter.message)?);
-    macro_rules! plain {
+fn encode(args: &MessageArgs) -> Result<(String, Vec<u8>), CliError> {
+    let (manifest, message) = (&args.manifest, read_json(&args.message)?);
+    macro_rules! encode_primitive {
         ($($type:ty),*) => {
             $(if manifest == stringify!($type) {
                 let value = serde_json::from_str(message.get());
-                let value: $type = value.map_err(Trouble::usage)?;
+                let value: $type = value.map_err(CliError::usage)?;
                 let mut bytes = Vec::new();
-                tellwire::codec::encode(&value, &mut bytes).map_err(Trouble::usage)?;
+                tellwire::codec::encode(&value, &mut bytes).map_err(CliError::usage)?;
                 let format = <Bincode as Codec<$type>>::NAME;
                 return Ok((format!("{format}:{}", <$type>::MANIFEST), bytes));
             })*
         };
     }
-    plain!(bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
+    encode_primitive!(bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
     let name = if manifest.contains(':') { manifest.clone() } else { format!("json:{manifest}") };
     Ok((name, message.get().into()))
 }
 
-fn read(message: &str) -> Result<Box<RawValue>, Trouble> {
+fn read_json(message: &str) -> Result<Box<RawValue>, CliError> {
     let mut text = message.to_owned();
     if message == "-" {
         text.clear();
@@ -109,5 +109,5 @@ fn read(message: &str) -> Result<Box<RawValue>, Trouble> {
     }
     let text = text.trim_start_matches('\u{feff}').trim();
     serde_json::from_str(text)
-        .map_err(|error| Trouble::usage(format!("the message is no JSON: {error}")))
+        .map_err(|error| CliError::usage(format!("the message is no JSON: {error}")))
 }

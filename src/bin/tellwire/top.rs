@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::connection::Connection;
-use crate::error::Trouble;
+use crate::error::CliError;
 use crate::output::{json, table};
 
 /// A member's metrics in a single refresh.
@@ -32,7 +32,7 @@ struct Row {
 /// A member's counters, and the time at which they arrived.
 struct Answer {
     node: String,
-    at: Instant,
+    received_at: Instant,
     counts: Result<Counts, AdminError>,
 }
 
@@ -40,8 +40,8 @@ pub(crate) async fn top(
     connection: &Connection,
     as_json: bool,
     rounds: Option<u32>,
-) -> Result<(), Trouble> {
-    let mut before: HashMap<String, (Instant, Counts)> = HashMap::new();
+) -> Result<(), CliError> {
+    let mut previous: HashMap<String, (Instant, Counts)> = HashMap::new();
     let mut ticks = interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut round = 0;
@@ -49,57 +49,65 @@ pub(crate) async fn top(
         ticks.tick().await;
         round += 1;
         let mut rows = Vec::new();
-        for Answer { node, at, counts } in ask_all(connection).await? {
+        for Answer { node, received_at, counts } in query_all(connection).await? {
             rows.push(match counts {
                 Ok(counts) => {
-                    let row = row(&node, &counts, at, before.get(&node));
-                    before.insert(node, (at, counts));
+                    let row = row(&node, &counts, received_at, previous.get(&node));
+                    previous.insert(node, (received_at, counts));
                     row
                 }
                 Err(error) => Row { trouble: Some(error.to_string()), node, ..Row::default() },
             });
         }
         rows.sort_by(|one, other| one.node.cmp(&other.node));
-        if as_json { json(&rows)? } else { show(&rows)? }
+        if as_json { json(&rows)? } else { print_rows(&rows)? }
     }
     Ok(())
 }
 
 /// Queries all reachable members, or only the connected node if the node is not in a cluster.
-async fn ask_all(connection: &Connection) -> Result<Vec<Answer>, Trouble> {
+async fn query_all(connection: &Connection) -> Result<Vec<Answer>, CliError> {
     let report = connection.admin.node().await?;
-    let mut asked = JoinSet::new();
-    let mut ask = |node: &str, admin: Admin| {
+    let mut queries = JoinSet::new();
+    let mut spawn_query = |node: &str, admin: Admin| {
         let node = node.to_owned();
-        asked.spawn(async move {
+        queries.spawn(async move {
             let counts = admin.counts().await;
-            Answer { node, at: Instant::now(), counts }
+            Answer { node, received_at: Instant::now(), counts }
         });
     };
-    for member in report.members.iter().filter(|it| it.is_reachable).take(MOST_SHOWN) {
-        ask(member.address(), connection.to(member.address(), &report.members).await?);
+    for member in report.members.iter().filter(|member| member.is_reachable).take(MAX_MEMBERS) {
+        spawn_query(
+            member.address(),
+            connection.admin_for(member.address(), &report.members).await?,
+        );
     }
     if report.members.is_empty() {
-        ask(report.address(), connection.admin.clone());
+        spawn_query(report.address(), connection.admin.clone());
     }
     let mut answers = Vec::new();
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = queries.join_next().await {
         answers.extend(answer.ok());
     }
     Ok(answers)
 }
 
-fn row(node: &str, now: &Counts, at: Instant, before: Option<&(Instant, Counts)>) -> Row {
-    let rate = |of: fn(&Counts) -> u64| {
-        let (then, counts) = before?;
-        let seconds = at.duration_since(*then).as_secs_f64();
-        let grown = of(now).saturating_sub(of(counts));
+fn row(
+    node: &str,
+    current: &Counts,
+    received_at: Instant,
+    previous: Option<&(Instant, Counts)>,
+) -> Row {
+    let rate = |counter: fn(&Counts) -> u64| {
+        let (previous_at, counts) = previous?;
+        let seconds = received_at.duration_since(*previous_at).as_secs_f64();
+        let increase = counter(current).saturating_sub(counter(counts));
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "it is not negative"
         )]
-        Some((grown as f64 / seconds.max(0.001)).round() as u64)
+        Some((increase as f64 / seconds.max(0.001)).round() as u64)
     };
     Row {
         node: node.to_owned(),
@@ -107,15 +115,15 @@ fn row(node: &str, now: &Counts, at: Instant, before: Option<&(Instant, Counts)>
         tells_in: rate(|counts| counts.tells_received + counts.replies_received),
         bytes_out: rate(|counts| counts.bytes_sent),
         bytes_in: rate(|counts| counts.bytes_received),
-        waiting: Some(now.queued),
-        waiting_asks: Some(now.waiting_asks),
-        round_trip_ms: now.slowest_round_trip_ms,
-        dead_letters: Some(now.dead_letters.values().sum()),
+        waiting: Some(current.queued),
+        waiting_asks: Some(current.waiting_asks),
+        round_trip_ms: current.slowest_round_trip_ms,
+        dead_letters: Some(current.dead_letters.values().sum()),
         trouble: None,
     }
 }
 
-fn show(rows: &[Row]) -> Result<(), Trouble> {
+fn print_rows(rows: &[Row]) -> Result<(), CliError> {
     if io::stdout().is_terminal() {
         // Moves the cursor to the top and clears the screen.
         write!(io::stdout(), "\x1b[H\x1b[J")?;
@@ -152,4 +160,4 @@ fn show(rows: &[Row]) -> Result<(), Trouble> {
 }
 
 /// The maximum number of members queried per refresh.
-const MOST_SHOWN: usize = 200;
+const MAX_MEMBERS: usize = 200;

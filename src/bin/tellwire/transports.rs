@@ -18,16 +18,16 @@ use tellwire::transport::{Link, Listener, Privacy, TcpTransport, Tls, Transport,
 use tellwire::{Address, Endpoint, Node};
 use tokio::time::timeout;
 
-use crate::error::Trouble;
+use crate::error::CliError;
 
 /// The available transports, and the addresses at which nodes were found.
 #[derive(Debug, Clone)]
-pub(crate) struct Ways {
+pub(crate) struct Transports {
     tcp: TcpTransport,
     /// The TLS transport, or `None` if no certificates were given.
     tls: Option<Tls>,
     /// Maps a node's advertised address to the address to dial.
-    found: Arc<Mutex<HashMap<Address, Address>>>,
+    dial_addresses: Arc<Mutex<HashMap<Address, Address>>>,
     /// Whether the subcommand only sends messages to actors, which does not require operator
     /// access.
     pub(crate) is_for_actors: bool,
@@ -36,85 +36,98 @@ pub(crate) struct Ways {
 /// The transport for advertised addresses with a given scheme. The node may also listen on other
 /// schemes, and is dialled by the scheme where it was found.
 #[derive(Debug)]
-struct Scheme {
+struct SchemeTransport {
     name: &'static str,
-    ways: Ways,
+    transports: Transports,
 }
 
-impl Ways {
+impl Transports {
     pub(crate) fn new(tls: Option<Tls>) -> Self {
-        Self { tcp: TcpTransport::new(), tls, found: Arc::default(), is_for_actors: false }
+        Self { tcp: TcpTransport::new(), tls, dial_addresses: Arc::default(), is_for_actors: false }
     }
 
     /// Returns the default scheme, for node names without a scheme.
-    pub(crate) fn scheme(&self) -> &'static str {
+    pub(crate) fn default_scheme(&self) -> &'static str {
         if self.tls.is_some() { "tls" } else { "tcp" }
     }
 
     /// Returns an error if the tool cannot dial the scheme.
-    pub(crate) fn check(&self, scheme: &str) -> Result<(), Trouble> {
+    pub(crate) fn check_scheme(&self, scheme: &str) -> Result<(), CliError> {
         match scheme {
             "tcp" => Ok(()),
             "tls" if self.tls.is_some() => Ok(()),
-            "tls" => Err(Trouble::usage("tls:// needs --ca, and mostly --cert and --key too")),
+            "tls" => Err(CliError::usage("tls:// needs --ca, and mostly --cert and --key too")),
             other => {
-                Err(Trouble::usage(format!("no way to {other}://; there are tcp:// and tls://")))
+                Err(CliError::usage(format!("no way to {other}://; there are tcp:// and tls://")))
             }
         }
     }
 
-    /// Adds the transports to a client's builder. The scheme `of` comes first, so that the client's
+    /// Adds the transports to a client's builder. The scheme `target_scheme` comes first, so that the client's
     /// own address has the same scheme as the target node.
-    pub(crate) fn begin(&self, mut builder: NodeBuilder, of: &str) -> NodeBuilder {
-        let (first, others): (Vec<_>, Vec<_>) = SCHEMES.into_iter().partition(|name| *name == of);
+    pub(crate) fn configure(&self, mut builder: NodeBuilder, target_scheme: &str) -> NodeBuilder {
+        let (first, others): (Vec<_>, Vec<_>) =
+            SCHEMES.into_iter().partition(|name| *name == target_scheme);
         for name in first.into_iter().chain(others) {
-            builder = builder.transport(Scheme { name, ways: self.clone() });
+            builder = builder.transport(SchemeTransport { name, transports: self.clone() });
         }
         // The user has chosen the transport explicitly.
         builder.allow_plaintext()
     }
 
-    /// Returns the advertised address of the node that answers at `at`, and routes later dials of
-    /// the advertised address to `at`.
-    pub(crate) async fn meet(&self, node: &Node, at: Address) -> Result<Address, Trouble> {
-        let answered = self.who_answers(node, &at).await?;
-        if answered == at {
-            return Ok(at);
+    /// Returns the advertised address of the node that answers at `address`, and routes later dials of
+    /// the advertised address to `address`.
+    pub(crate) async fn discover(
+        &self,
+        node: &Node,
+        address: Address,
+    ) -> Result<Address, CliError> {
+        let advertised = self.advertised_address(node, &address).await?;
+        if advertised == address {
+            return Ok(address);
         }
         // A host name may resolve to several nodes, but all later queries must reach the same node.
-        let places = self.tcp.places(&at).await;
-        for place in places.into_iter().filter(|place| *place != at) {
-            if let Ok(answered) = self.who_answers(node, &place).await {
-                self.found.lock().insert(answered.clone(), place);
-                return Ok(answered);
+        let candidates = self.tcp.places(&address).await;
+        for candidate in candidates.into_iter().filter(|candidate| *candidate != address) {
+            if let Ok(advertised) = self.advertised_address(node, &candidate).await {
+                self.dial_addresses.lock().insert(advertised.clone(), candidate);
+                return Ok(advertised);
             }
         }
-        self.found.lock().insert(answered.clone(), at);
-        Ok(answered)
+        self.dial_addresses.lock().insert(advertised.clone(), address);
+        Ok(advertised)
     }
 
-    /// Returns the advertised address of the node at `at`. A node reports its advertised address
+    /// Returns the advertised address of the node at `address`. A node reports its advertised address
     /// when it is dialled by another address.
-    async fn who_answers(&self, node: &Node, at: &Address) -> Result<Address, Trouble> {
+    async fn advertised_address(
+        &self,
+        node: &Node,
+        address: &Address,
+    ) -> Result<Address, CliError> {
         let mut events = node.events();
-        let answer = self.greet(node, at).await;
+        let answer = self.wait_for_link(node, address).await;
         while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
-            if let Observed::Item(NodeEvent::Introduced { asked, answered }) = event {
-                if asked == *at {
-                    return Ok(answered);
+            if let Observed::Item(NodeEvent::Introduced { asked, answered: advertised }) = event {
+                if asked == *address {
+                    return Ok(advertised);
                 }
             }
         }
-        answer.map(|()| at.clone())
+        answer.map(|()| address.clone())
     }
 
     /// Waits until a link is up and the node has processed all earlier messages.
-    pub(crate) async fn greet(&self, node: &Node, at: &Address) -> Result<(), Trouble> {
+    pub(crate) async fn wait_for_link(
+        &self,
+        node: &Node,
+        address: &Address,
+    ) -> Result<(), CliError> {
         // `of_no_service` pings a path without a service, which a node does not treat as an
         // unauthorized admin query. The path is used only where needed, because older versions turn
         // such a ping into a dead letter.
         let admin = if self.is_for_actors { Admin::of_no_service } else { Admin::new };
-        match admin(node, at).map_err(Trouble::usage)?.ping().await {
+        match admin(node, address).map_err(CliError::usage)?.ping().await {
             Err(error @ AdminError::Ask { .. }) => Err(error.into()),
             // Any response, including a refusal, shows that the node is running.
             _ => Ok(()),
@@ -123,7 +136,7 @@ impl Ways {
 }
 
 #[async_trait]
-impl Transport for Scheme {
+impl Transport for SchemeTransport {
     fn scheme(&self) -> &'static str {
         self.name
     }
@@ -137,10 +150,10 @@ impl Transport for Scheme {
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        let to = self.ways.found.lock().get(to).unwrap_or(to).clone();
-        match &self.ways.tls {
+        let to = self.transports.dial_addresses.lock().get(to).unwrap_or(to).clone();
+        match &self.transports.tls {
             Some(tls) if to.scheme() == "tls" => tls.dial(&to).await,
-            _ => self.ways.tcp.dial(&to).await,
+            _ => self.transports.tcp.dial(&to).await,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::node::error::{AskError, ResolveError, TellError};
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::TellSource;
 #[cfg(feature = "store")]
-use crate::node::peer::reply_to::Handling;
+use crate::node::peer::reply_to::CompletionCallback;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::remote_ref::RemoteRef;
 use crate::path::{ActorPath, IntoActorPath};
@@ -34,14 +34,14 @@ pub struct Context {
     pub(super) core: Arc<Core>,
     pub(super) path: ActorPath,
     /// The number of the actor's registration.
-    number: u64,
+    registration: u64,
     sender: Option<Arc<ActorPath>>,
     pub(super) reply: Option<ReplyTo>,
     /// The route of the message, if the message is a tell that arrived already decoded.
     pub(super) source: Option<Arc<TellSource>>,
     /// Whether the latest message had a bare envelope, so that `sender`, `reply` and `source` are
     /// all `None`.
-    is_of_bare: bool,
+    is_bare: bool,
     pub(super) is_stopping: bool,
     /// Whether the current message was not handled, although the handler returned.
     pub(super) is_unhandled: bool,
@@ -52,7 +52,7 @@ pub struct Context {
     pub(super) entity: Option<super::Entity>,
     /// The effects of the current message that wait for the commit of the entity's state.
     #[cfg(feature = "entities")]
-    pub(super) held: super::entity::HeldReply,
+    pub(super) staged: super::entity::StagedEffects,
 }
 
 /// The error returned when a reply cannot be sent.
@@ -74,22 +74,22 @@ pub enum ReplyError {
 debug_in_words!(ReplyError);
 
 impl Context {
-    pub(super) fn new(core: Arc<Core>, path: ActorPath, number: u64) -> Self {
+    pub(super) fn new(core: Arc<Core>, path: ActorPath, registration: u64) -> Self {
         Self {
             core,
             path,
-            number,
+            registration,
             sender: None,
             reply: None,
             source: None,
-            is_of_bare: true,
+            is_bare: true,
             is_stopping: false,
             is_unhandled: false,
             span: HandlingSpan::none(),
             #[cfg(feature = "entities")]
             entity: None,
             #[cfg(feature = "entities")]
-            held: super::entity::HeldReply::default(),
+            staged: super::entity::StagedEffects::default(),
         }
     }
 
@@ -108,7 +108,7 @@ impl Context {
     /// Returns whether the message is an ask that is still waiting for a reply.
     #[must_use]
     pub fn is_ask(&self) -> bool {
-        self.reply.as_ref().is_some_and(|reply| reply.handling().is_none())
+        self.reply.as_ref().is_some_and(|reply| reply.callback().is_none())
     }
 
     /// Takes the reply handle, in order to reply later or from another task.
@@ -128,8 +128,8 @@ impl Context {
     /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is
     /// then notified immediately that there is no reply.
     pub fn reply<R: RemoteMessage>(&mut self, reply: &R) -> Result<(), ReplyError> {
-        if let Some(asker) = self.reply.take() {
-            return Ok(asker.reply(reply)?);
+        if let Some(reply_to) = self.reply.take() {
+            return Ok(reply_to.reply(reply)?);
         }
         let sender = self.sender.as_deref().ok_or(ReplyError::Nobody)?;
         Ok(self.tell_after_commit(&self.resolve(sender)?, self.path.local(), reply)?)
@@ -144,10 +144,10 @@ impl Context {
     ///
     /// If the message is a journal record, the record counts as failed and is delivered again. In a
     /// persistent entity, the error is sent after the state is committed, like a reply.
-    pub fn fail(&mut self, why: impl fmt::Display) {
+    pub fn fail(&mut self, reason: impl fmt::Display) {
         self.mark_failed();
-        if let Some(asker) = self.reply.take() {
-            asker.fail_with(why);
+        if let Some(reply_to) = self.reply.take() {
+            reply_to.fail_with(reason);
         }
     }
 
@@ -186,16 +186,16 @@ impl Context {
             Some(sender) if is_local => sender.to_string(),
             _ => self.path.local().to_owned(),
         };
-        let Some(asker) = self.reply.take_if(|reply| reply.handling().is_none()) else {
+        let Some(reply_to) = self.reply.take_if(|reply| reply.callback().is_none()) else {
             return Ok(self.tell_after_commit(to, &sender, message)?);
         };
         #[cfg(feature = "entities")]
-        if self.held.turn().is_some() {
+        if self.staged.turn().is_some() {
             let prepared = to.prepare(&sender, message)?;
-            asker.after_commit(move |asker| prepared.relay(asker));
+            reply_to.after_commit(move |reply_to| prepared.relay(reply_to));
             return Ok(());
         }
-        to.relay(&sender, message, asker)
+        to.relay(&sender, message, reply_to)
     }
 
     /// Sends a tell: after the commit for a persistent entity, and immediately for any other actor.
@@ -206,7 +206,7 @@ impl Context {
         message: &M,
     ) -> Result<(), TellError> {
         #[cfg(feature = "entities")]
-        if let Some(turn) = self.held.turn() {
+        if let Some(turn) = self.staged.turn() {
             let prepared = to.prepare(sender, message)?;
             turn.stage(move |outcome| {
                 if outcome.is_ok() {
@@ -235,7 +235,7 @@ impl Context {
 
     /// Stops the actor, and marks the current message as unhandled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn stop_unhandled(&mut self) {
         (self.is_stopping, self.is_unhandled) = (true, true);
     }
 
@@ -245,52 +245,56 @@ impl Context {
     }
 
     /// Returns the number of the actor's registration.
-    pub(crate) fn number(&self) -> u64 {
-        self.number
+    pub(crate) fn registration(&self) -> u64 {
+        self.registration
     }
 
     /// Prepares the context for the next message, whose type name is `message`. Returns the span in
     /// which to handle the message.
     #[inline(always)]
-    pub(super) fn open(&mut self, envelope: Envelope, message: &'static str) -> HandlingSpan {
+    pub(super) fn begin_message(
+        &mut self,
+        envelope: Envelope,
+        message: &'static str,
+    ) -> HandlingSpan {
         let span = HandlingSpan::new(&envelope.trace, &self.path, message);
         self.span.clone_from(&span);
-        if self.is_of_bare && envelope.is_bare() {
+        if self.is_bare && envelope.is_bare() {
             // A bare envelope owns no resources. Forgetting it saves two no-op drops per message.
             std::mem::forget(envelope);
         } else {
-            self.take(envelope);
+            self.load_envelope(envelope);
         }
         span
     }
 
-    fn take(&mut self, envelope: Envelope) {
-        self.is_of_bare = envelope.is_bare();
+    fn load_envelope(&mut self, envelope: Envelope) {
+        self.is_bare = envelope.is_bare();
         self.source = envelope.source.filter(|_| envelope.reply.is_none());
         (self.sender, self.reply) = (envelope.sender, envelope.reply);
     }
 
     /// Finishes the current message after the handler has returned.
     #[inline]
-    pub(super) fn close(&mut self) {
+    pub(super) fn finish_message(&mut self) {
         self.span = HandlingSpan::none();
-        if !self.is_of_bare {
-            self.end(!self.is_unhandled);
+        if !self.is_bare {
+            self.report_outcome(!self.is_unhandled);
         }
     }
 
     /// Returns the callback for the outcome of the current message, if a service of the node
     /// delivered the message.
     #[cfg(feature = "store")]
-    pub(crate) fn handling(&self) -> Option<&Arc<dyn Handling>> {
-        self.reply.as_ref()?.handling()
+    pub(crate) fn handling(&self) -> Option<&Arc<dyn CompletionCallback>> {
+        self.reply.as_ref()?.callback()
     }
 
     /// Reports to the waiting caller or service whether the message was handled.
-    pub(super) fn end(&mut self, is_handled: bool) {
+    pub(super) fn report_outcome(&mut self, is_handled: bool) {
         match self.reply.take() {
             Some(reply) if is_handled => reply.confirm(),
-            Some(reply) if reply.handling().is_some() => reply.fail(Reason::ActorStopped),
+            Some(reply) if reply.callback().is_some() => reply.fail(Reason::ActorStopped),
             // Dropping the handle fails an unanswered ask with `NoReply`.
             reply => drop(reply),
         }
@@ -300,14 +304,14 @@ impl Context {
     ///
     /// The caller gets `NoReply` instead of `ActorStopped`, because the ask may have taken effect.
     #[cold]
-    pub(crate) fn break_off(&mut self) {
-        let Some(asker) = self.reply.take_if(|reply| !reply.is_of_record()) else { return };
-        self.report_broken_off();
-        asker.fail(Reason::NoReply);
+    pub(crate) fn fail_interrupted(&mut self) {
+        let Some(reply_to) = self.reply.take_if(|reply| !reply.is_of_record()) else { return };
+        self.report_interrupted();
+        reply_to.fail(Reason::NoReply);
     }
 
     /// Reports the ask whose handler was interrupted as a dead letter.
-    pub(super) fn report_broken_off(&self) {
+    pub(super) fn report_interrupted(&self) {
         self.core.observers.dead_letter(Reason::ActorStopped, 1, || {
             let mut letter = DeadLetter::new(Reason::ActorStopped);
             letter.target = Some(self.path.clone());
@@ -323,10 +327,10 @@ impl Context {
 
     /// Logs the error that a closure handler returned, if any, and reports the error to the service
     /// that delivered the message.
-    pub(crate) fn note(&mut self, failure: Option<String>) {
+    pub(crate) fn log_failure(&mut self, failure: Option<String>) {
         let Some(error) = failure else { return };
         self.mark_failed();
-        if let Some(reply) = self.reply.take_if(|reply| reply.handling().is_some()) {
+        if let Some(reply) = self.reply.take_if(|reply| reply.callback().is_some()) {
             reply.fail_with(&error);
         }
         if let Some(held_back) = self.core.log.admit() {
@@ -335,4 +339,4 @@ impl Context {
     }
 }
 
-debug_by!(Context, |it| path: it.path.to_string());
+debug_by!(Context, |context| path: context.path.to_string());

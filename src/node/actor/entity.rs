@@ -35,10 +35,10 @@ pub struct Entity {
 /// The outcome of handling a message, which determines whether the entity continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handled {
-    GoesOn,
-    /// The entity stops. If `forgets` is set, its persisted state is deleted too.
+    Continues,
+    /// The entity stops. If `deletes_state` is set, its persisted state is deleted too.
     Stops {
-        forgets: bool,
+        deletes_state: bool,
     },
     /// The handler panicked.
     Failed,
@@ -46,11 +46,11 @@ pub(crate) enum Handled {
 
 /// The effects of the current message that wait for the commit of the entity's state.
 #[derive(Debug, Default)]
-pub(crate) struct HeldReply {
+pub(crate) struct StagedEffects {
     /// Whether the entity is persistent. If so, the caller of [`Context::handle`] must call
     /// [`release`](Self::release) after each handler returns.
-    pub(crate) is_wanted: bool,
-    is_forgotten: bool,
+    pub(crate) is_persistent: bool,
+    deletes_state: bool,
     open: Option<OpenTurn>,
 }
 
@@ -63,7 +63,7 @@ struct OpenTurn {
     source: Option<Arc<TellSource>>,
 }
 
-impl HeldReply {
+impl StagedEffects {
     /// Ends the turn with the result of its commit, and runs the staged effects.
     ///
     /// After a failed commit an ask fails with the error, and a tell becomes a dead letter.
@@ -90,7 +90,7 @@ impl HeldReply {
     }
 }
 
-impl Drop for HeldReply {
+impl Drop for StagedEffects {
     fn drop(&mut self) {
         // A taken `ReplyTo` outlives the context, and must not wait for the turn forever.
         self.abort(Reason::ActorStopped);
@@ -98,16 +98,21 @@ impl Drop for HeldReply {
 }
 
 impl Entity {
-    pub(crate) fn new(kind: Arc<str>, key: Arc<str>, number: u64) -> Self {
-        Self { kind, key, number }
+    pub(crate) fn new(kind: Arc<str>, key: Arc<str>, epoch: u64) -> Self {
+        Self { kind, key, number: epoch }
     }
 }
 
 impl Context {
     /// Creates the context of an entity. The entity's kind is registered at `path`, with the
-    /// registration number `number`.
-    pub(crate) fn of_entity(core: Arc<Core>, path: ActorPath, number: u64, entity: Entity) -> Self {
-        let mut cx = Self::new(core, path, number);
+    /// registration number `registration`.
+    pub(crate) fn for_entity(
+        core: Arc<Core>,
+        path: ActorPath,
+        registration: u64,
+        entity: Entity,
+    ) -> Self {
+        let mut cx = Self::new(core, path, registration);
         cx.entity = Some(entity);
         cx
     }
@@ -121,7 +126,7 @@ impl Context {
     /// Stops the entity after the current message, and deletes its state if the entity is
     /// [persistent](crate::service::entity::EntitiesBuilder::kept_in).
     pub fn forget(&mut self) {
-        (self.is_stopping, self.held.is_forgotten) = (true, true);
+        (self.is_stopping, self.staged.deletes_state) = (true, true);
     }
 
     /// Runs an entity's handler for a message, and returns whether the entity continues.
@@ -133,72 +138,76 @@ impl Context {
     ) -> impl Future<Output = Handled> + Send + 'a {
         // The envelope is taken immediately, so that the message is accounted for even if the
         // future is dropped before its first poll.
-        let span = self.open(envelope, std::any::type_name::<T>());
-        let turn = self.held.is_wanted.then(|| self.begin_turn());
+        let span = self.begin_message(envelope, std::any::type_name::<T>());
+        let turn = self.staged.is_persistent.then(|| self.begin_turn());
         async move {
             let has_panicked = {
-                let receiving = pin!(Turn::scope(turn, span.around(actor.receive(message, self))));
+                let receiving =
+                    pin!(Turn::scope(turn, span.instrument(actor.receive(message, self))));
                 panics(receiving).await
             };
             if has_panicked {
                 if let Some(held_back) = self.core().log.admit() {
                     tracing::error!(entity = ?self.entity, held_back, "an entity panicked");
                 }
-                self.give_up_on(Reason::Panicked, "the entity panicked while it handled it");
+                self.fail_current(Reason::Panicked, "the entity panicked while it handled it");
                 return Handled::Failed;
             }
             if std::mem::take(&mut self.is_unhandled) {
                 self.is_stopping = false;
-                self.give_up_on(Reason::ActorStopped, "the actor has ended before it");
-                return Handled::Stops { forgets: false };
+                self.fail_current(Reason::ActorStopped, "the actor has ended before it");
+                return Handled::Stops { deletes_state: false };
             }
-            self.close();
+            self.finish_message();
             match std::mem::take(&mut self.is_stopping) {
-                true => Handled::Stops { forgets: std::mem::take(&mut self.held.is_forgotten) },
-                false => Handled::GoesOn,
+                true => {
+                    Handled::Stops { deletes_state: std::mem::take(&mut self.staged.deletes_state) }
+                }
+                false => Handled::Continues,
             }
         }
     }
 
     fn begin_turn(&mut self) -> Arc<Turn> {
-        self.held.abort(Reason::ActorStopped);
+        self.staged.abort(Reason::ActorStopped);
         let turn = Turn::begin();
-        if let Some(asker) = &mut self.reply {
-            asker.join(&turn);
+        if let Some(reply_to) = &mut self.reply {
+            reply_to.join(&turn);
         }
         let source = self.source.clone();
-        self.held.open = Some(OpenTurn { turn: Arc::clone(&turn), is_ask: self.is_ask(), source });
+        self.staged.open =
+            Some(OpenTurn { turn: Arc::clone(&turn), is_ask: self.is_ask(), source });
         turn
     }
 
     /// Returns the effects that wait for the commit of the entity's state.
-    pub(crate) fn held(&mut self) -> &mut HeldReply {
-        &mut self.held
+    pub(crate) fn staged(&mut self) -> &mut StagedEffects {
+        &mut self.staged
     }
 
     /// Fails the current message of an entity that stops before its handler completes.
     #[cold]
-    pub(crate) fn end_early(&mut self, has_begun: bool) {
-        if !has_begun {
-            return self.give_up_on(Reason::ActorStopped, "the entity has ended before it");
+    pub(crate) fn fail_unfinished(&mut self, has_started: bool) {
+        if !has_started {
+            return self.fail_current(Reason::ActorStopped, "the entity has ended before it");
         }
-        if self.reply.is_none() && self.held.open.as_ref().is_some_and(|open| open.is_ask) {
-            self.report_broken_off();
+        if self.reply.is_none() && self.staged.open.as_ref().is_some_and(|open| open.is_ask) {
+            self.report_interrupted();
         }
-        self.break_off();
-        self.give_up_on(Reason::ActorStopped, "the entity had begun to handle it");
+        self.fail_interrupted();
+        self.fail_current(Reason::ActorStopped, "the entity had begun to handle it");
     }
 
     /// Fails the current message as unhandled, and reports the reason to the sender.
     #[cold]
-    pub(crate) fn give_up_on(&mut self, reason: Reason, why: &str) {
+    pub(crate) fn fail_current(&mut self, reason: Reason, detail: &str) {
         self.mark_failed();
-        self.held.abort(reason);
-        if let Some(asker) = self.reply.take() {
-            asker.fail(reason);
+        self.staged.abort(reason);
+        if let Some(reply_to) = self.reply.take() {
+            reply_to.fail(reason);
         } else if let Some(source) = self.source.take() {
-            let why = DeliverError { reason, detail: Some(why.to_owned()) };
-            source.reject(why, Envelope::default());
+            let error = DeliverError { reason, detail: Some(detail.to_owned()) };
+            source.reject(error, Envelope::default());
         }
     }
 }

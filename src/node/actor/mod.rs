@@ -26,7 +26,7 @@ use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
-use crate::node::mailbox::bounded::{Inbox, MailboxSender, bounded_by};
+use crate::node::mailbox::bounded::{Inbox, MailboxSender, bounded_with_bytes};
 use crate::node::mailbox::decode::Convert;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::paused::Paused;
@@ -67,7 +67,7 @@ pub trait ActorFn<'a, M>: FnMut(M, &'a mut Context) -> Self::Future {
 #[derive(Debug)]
 pub struct LocalActor {
     path: ActorPath,
-    stop: Arc<Stop>,
+    stop: Arc<StopSignal>,
     stopped: CancellationToken,
     /// A token that is cancelled when the adapted framework actor has started, or `None` if there
     /// is no adapted actor.
@@ -76,9 +76,9 @@ pub struct LocalActor {
 
 /// The stop signal of an actor, which can be checked without a lock.
 #[derive(Debug)]
-struct Stop {
-    is_asked: AtomicBool,
-    asked: Notify,
+struct StopSignal {
+    is_requested: AtomicBool,
+    requested: Notify,
     /// Whether the actor stops because the adapted framework actor has panicked.
     has_panicked: AtomicBool,
     /// Interrupts the actor even in the middle of a message, as the shutdown of the node does.
@@ -97,7 +97,7 @@ pub struct ActorBuilder<T, A> {
     mailbox: MailboxSender<T>,
     acceptors: Vec<Box<dyn Acceptor>>,
     when_full: WhenFull,
-    from: Option<Peers>,
+    allowed_peers: Option<Peers>,
 }
 
 impl LocalActor {
@@ -110,8 +110,8 @@ impl LocalActor {
     /// Stops the actor after its current message. Messages that remain in the mailbox become dead
     /// letters.
     pub fn stop(&self) {
-        self.stop.is_asked.store(true, Ordering::Release);
-        self.stop.asked.notify_one();
+        self.stop.is_requested.store(true, Ordering::Release);
+        self.stop.requested.notify_one();
     }
 
     /// Stops the actor at its next await point. The current message becomes a dead letter too.
@@ -122,7 +122,7 @@ impl LocalActor {
 
     /// Stops the actor because the adapted framework actor has panicked.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) fn stop_by_panic(&self) {
+    pub(crate) fn stop_after_panic(&self) {
         self.stop.has_panicked.store(true, Ordering::Release);
         self.stop();
     }
@@ -137,9 +137,9 @@ impl LocalActor {
     /// Waits until a stop is requested. The method also works after the actor has ended, for an
     /// adapted actor that keeps running.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) async fn told_to_stop(&self) {
-        while !self.stop.is_asked.load(Ordering::Acquire) {
-            self.stop.asked.notified().await;
+    pub(crate) async fn stop_requested(&self) {
+        while !self.stop.is_requested.load(Ordering::Acquire) {
+            self.stop.requested.notified().await;
         }
     }
 
@@ -152,7 +152,11 @@ impl LocalActor {
     /// Returns another handle to the same actor. The new handle regards the actor as started and as
     /// stopped when the respective token is cancelled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) fn between(&self, started: CancellationToken, stopped: CancellationToken) -> Self {
+    pub(crate) fn with_lifecycle(
+        &self,
+        started: CancellationToken,
+        stopped: CancellationToken,
+    ) -> Self {
         let (path, stop) = (self.path.clone(), Arc::clone(&self.stop));
         Self { path, stop, stopped, started: Some(started) }
     }
@@ -161,9 +165,9 @@ impl LocalActor {
 impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     pub(crate) fn new(core: Arc<Core>, path: Result<ActorPath, RegisterError>, actor: A) -> Self {
         let inbound = &core.settings.inbound;
-        let (mailbox, inbox) = bounded_by(inbound.mailbox_capacity, inbound.mailbox_bytes);
-        let (when_full, from) = (WhenFull::default(), None);
-        Self { core, path, actor, inbox, mailbox, acceptors: Vec::new(), when_full, from }
+        let (mailbox, inbox) = bounded_with_bytes(inbound.mailbox_capacity, inbound.mailbox_bytes);
+        let (when_full, allowed_peers) = (WhenFull::default(), None);
+        Self { core, path, actor, inbox, mailbox, acceptors: Vec::new(), when_full, allowed_peers }
     }
 
     /// Accepts messages of type `M`. Messages of all accepted types share a mailbox, and keep their
@@ -180,7 +184,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
 
     /// Adds an acceptor that represents the adapted framework actor.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) fn behind(mut self, acceptor: Box<dyn Acceptor>) -> Self {
+    pub(crate) fn with_adapter(mut self, acceptor: Box<dyn Acceptor>) -> Self {
         self.acceptors.push(acceptor);
         self
     }
@@ -194,7 +198,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Accepts messages only from the given peers. Actors on this node can always send to the
     /// actor.
     pub fn only_from(mut self, peers: Peers) -> Self {
-        self.from = Some(peers);
+        self.allowed_peers = Some(peers);
         self
     }
 
@@ -204,24 +208,24 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Returns `RegisterError` if the actor cannot be registered at its path. The actor is then not
     /// started.
     pub fn spawn(self) -> Result<LocalActor, RegisterError> {
-        let Self { core, path, actor, inbox, mailbox, acceptors, when_full, from } = self;
+        let Self { core, path, actor, inbox, mailbox, acceptors, when_full, allowed_peers } = self;
         drop(mailbox);
         let path = path?;
-        let (place, life) = core.register(&path, acceptors, when_full, from)?;
-        let stop = Arc::new(Stop {
-            is_asked: AtomicBool::new(false),
-            asked: Notify::new(),
+        let (registration, life) = core.register(&path, acceptors, when_full, allowed_peers)?;
+        let stop = Arc::new(StopSignal {
+            is_requested: AtomicBool::new(false),
+            requested: Notify::new(),
             has_panicked: AtomicBool::new(false),
             interrupted: core.tasks.interrupted.child_token(),
         });
         let stopped = CancellationToken::new();
         let task = Task {
-            context: Context::new(Arc::clone(&core), path.clone(), place.number),
+            context: Context::new(Arc::clone(&core), path.clone(), registration.number),
             actor,
             inbox,
             paused: Paused::new(),
             is_handling: false,
-            place,
+            registration,
             stop: Arc::clone(&stop),
             _stopped: stopped.clone().drop_guard(),
             life,
@@ -248,7 +252,7 @@ where
 {
     async fn receive(&mut self, message: M, cx: &mut Context) {
         let failure = self(message, cx).await.failure();
-        cx.note(failure);
+        cx.log_failure(failure);
     }
 }
 
@@ -264,4 +268,4 @@ impl<E: fmt::Display + Send> Outcome for Result<(), E> {
     }
 }
 
-debug_by!(ActorBuilder<T, A>, |it| accepts: it.acceptors.len());
+debug_by!(ActorBuilder<T, A>, |builder| accepts: builder.acceptors.len());

@@ -25,7 +25,7 @@ impl HandlingSpan {
     }
 
     #[inline(always)]
-    pub(super) fn around<F: Future>(self, future: F) -> F {
+    pub(super) fn instrument<F: Future>(self, future: F) -> F {
         future
     }
 
@@ -46,7 +46,7 @@ impl HandlingSpan {
     }
 
     /// Instruments a future with the span.
-    pub(super) fn around<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+    pub(super) fn instrument<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         future.instrument(self.0)
     }
 

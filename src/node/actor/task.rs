@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::DropGuard;
 
-use super::{Actor, Context, Stop};
+use super::{Actor, Context, StopSignal};
 use crate::event::{NodeEvent, Reason};
 use crate::node::mailbox::bounded::Inbox;
-use crate::node::mailbox::directory::{Life, Registered};
+use crate::node::mailbox::directory::{RegistrationGuard, RegistrationState};
 use crate::node::mailbox::paused::Paused;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
-use crate::node::schedule::coop_budget::{CoopBudget, noting_wait};
+use crate::node::schedule::coop_budget::{CoopBudget, track_pending};
 use crate::node::schedule::panics::panics;
 
 /// The state of the task that runs an actor.
@@ -25,27 +25,27 @@ pub(super) struct Task<T, A> {
     pub(super) context: Context,
     /// Whether a handler is currently running.
     pub(super) is_handling: bool,
-    pub(super) place: Arc<Registered>,
-    pub(super) stop: Arc<Stop>,
+    pub(super) registration: Arc<RegistrationState>,
+    pub(super) stop: Arc<StopSignal>,
     /// Signals `LocalActor::stopped`, regardless of how the task ends.
     pub(super) _stopped: DropGuard,
     /// Dropped last, so that watchers are notified only after all messages that the actor has sent.
-    pub(super) life: Arc<Life>,
+    pub(super) life: Arc<RegistrationGuard>,
 }
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     pub(super) async fn run(mut self) {
-        self.place.note_task();
+        self.registration.record_task();
         let interrupted = self.stop.interrupted.clone();
         if interrupted.run_until_cancelled(self.serve()).await.is_none() {
             tracing::trace!(path = %self.context.path, "the node ended its actor");
         }
-        self.end();
+        self.shut_down();
     }
 
     /// Handles messages until the actor stops or panics, or its mailbox is closed.
     async fn serve(&mut self) {
-        let mut turn = CoopBudget::default();
+        let mut budget = CoopBudget::default();
         while !self.is_stopping() {
             let mut message = None;
             let Some(envelope) = self.pop(&mut message) else {
@@ -56,30 +56,30 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 };
                 match refill {
                     Refill::Ended => return,
-                    Refill::Waited => turn = CoopBudget::default(),
+                    Refill::Waited => budget = CoopBudget::default(),
                     Refill::Ready => {}
                 }
                 continue;
             };
             if let Some(message) = message {
-                let span = self.context.open(envelope, std::any::type_name::<T>());
+                let span = self.context.begin_message(envelope, std::any::type_name::<T>());
                 self.is_handling = true;
                 let has_panicked = {
                     // The future is pinned where it is created, because each intermediate function
                     // would move the message.
                     let cx = &mut self.context;
-                    let receiving = pin!(span.around(self.actor.receive(message, cx)));
+                    let receiving = pin!(span.instrument(self.actor.receive(message, cx)));
                     panics(receiving).await
                 };
                 self.is_handling = false;
                 if has_panicked {
                     return self.report_panic();
                 }
-                self.context.close();
+                self.context.finish_message();
             }
-            if turn.is_over() {
+            if budget.consume() {
                 tokio::task::yield_now().await;
-                turn = CoopBudget::default();
+                budget = CoopBudget::default();
             }
         }
     }
@@ -116,8 +116,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     fn screen(&mut self, mut envelope: Envelope, message: &mut Option<T>) -> Envelope {
         let Some(decoded) = message.take() else { return envelope };
         envelope.source = envelope.source.or(self.inbox.take_source_of_last());
-        let has_room = |peer: &_| self.context.core.may_hold_more(peer);
-        match self.paused.admit(Delivery::new(decoded, envelope), has_room) {
+        let has_capacity = |peer: &_| self.context.core.may_hold_more(peer);
+        match self.paused.admit(Delivery::new(decoded, envelope), has_capacity) {
             Some(delivery) => unless_expired(delivery, message),
             None => Envelope::default(),
         }
@@ -135,7 +135,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         // The actor is unregistered, but still has to handle the paused messages.
         tokio::select! { biased;
-            () = self.stop.asked.notified() => {}
+            () = self.stop.requested.notified() => {}
             () = resumed => {}
         }
         Refill::Ready
@@ -144,9 +144,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Takes more messages from the mailbox, and waits if the mailbox is empty.
     async fn refill(&mut self) -> Refill {
         // The select is biased, so that a stopped actor takes no more messages.
-        let refilled = noting_wait(async {
+        let refilled = track_pending(async {
             tokio::select! { biased;
-                () = self.stop.asked.notified() => true,
+                () = self.stop.requested.notified() => true,
                 is_open = self.inbox.refill() => is_open,
             }
         });
@@ -159,58 +159,58 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     fn is_stopping(&self) -> bool {
         self.context.is_stopping
-            || self.stop.is_asked.load(Ordering::Acquire)
+            || self.stop.is_requested.load(Ordering::Acquire)
             || self.context.core.tasks.is_interrupted()
     }
 
     #[cold]
     fn report_panic(&mut self) {
         self.context.mark_failed();
-        if let Some(asker) = self.context.reply.take() {
-            asker.fail(Reason::Panicked);
+        if let Some(reply_to) = self.context.reply.take() {
+            reply_to.fail(Reason::Panicked);
         }
         tracing::error!(path = %self.context.path, "the actor panicked and is stopped");
-        self.interrupted(Reason::Panicked, "the actor panicked while it handled it");
-        self.note_panic();
+        self.reject_current(Reason::Panicked, "the actor panicked while it handled it");
+        self.record_panic();
     }
 
-    fn note_panic(&self) {
-        self.life.note_panic();
+    fn record_panic(&self) {
+        self.life.record_panic();
         let path = self.context.path.clone();
         self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
     }
 
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
     /// and their senders are notified.
-    fn end(mut self) {
-        self.context.core.unregister_exactly(&self.place);
+    fn shut_down(mut self) {
+        self.context.core.unregister_exactly(&self.registration);
         if self.stop.has_panicked.load(Ordering::Acquire) {
-            self.note_panic();
+            self.record_panic();
         }
         if self.is_handling {
-            self.context.break_off();
+            self.context.fail_interrupted();
         }
         if self.is_handling || self.context.is_unhandled {
-            self.context.end(false);
+            self.context.report_outcome(false);
             let detail = match self.is_handling {
                 true => "the actor had begun to handle it",
                 false => "the actor had ended before it got it",
             };
-            self.interrupted(Reason::ActorStopped, detail);
+            self.reject_current(Reason::ActorStopped, detail);
         }
-        let mut left = self.inbox.close();
+        let mut remaining = self.inbox.close();
         self.paused.drain().for_each(|paused| paused.envelope.reject(Reason::ActorStopped));
-        while let Some(envelope) = left.pop_unread() {
+        while let Some(envelope) = remaining.pop_undecoded() {
             envelope.reject(Reason::ActorStopped);
         }
     }
 
     /// Reports the tell that the actor was handling as a dead letter.
-    fn interrupted(&self, reason: Reason, detail: &str) {
+    fn reject_current(&self, reason: Reason, detail: &str) {
         let source = self.context.source.as_ref().or_else(|| self.inbox.source_of_last());
         if let Some(source) = source {
-            let why = DeliverError { reason, detail: Some(detail.to_owned()) };
-            source.reject(why, Envelope::default());
+            let error = DeliverError { reason, detail: Some(detail.to_owned()) };
+            source.reject(error, Envelope::default());
         }
     }
 }

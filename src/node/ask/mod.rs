@@ -28,11 +28,11 @@ use tokio::sync::Notify;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
-#[cfg(feature = "admin")]
-use crate::node::ask::unanswered::SilentActor;
 use crate::node::ask::unanswered::Unanswered;
+#[cfg(feature = "admin")]
+use crate::node::ask::unanswered::UnresponsiveActor;
 use crate::node::clock::now;
-use crate::node::outbox::acks::{Passed, Position};
+use crate::node::outbox::acks::{LaneCounts, Position};
 
 /// The callback that completes an ask. The callback is called once, with the encoded reply or with
 /// the reason for the failure.
@@ -51,7 +51,7 @@ pub(crate) enum Answer<'a> {
     /// The actor failed the ask with an error message.
     ActorFailed(&'a str),
     /// The ask timed out.
-    Late,
+    TimedOut,
 }
 
 /// The pending asks to a peer, at most `limit` at a time.
@@ -60,7 +60,7 @@ pub(crate) struct Asks {
     inner: Mutex<AskTable>,
     limit: usize,
     /// Wakes the deadline task when a new deadline is earlier than the task's timer.
-    sooner: Arc<Notify>,
+    earlier_deadline: Arc<Notify>,
 }
 
 /// A newly registered ask.
@@ -74,19 +74,19 @@ pub(crate) struct Opened {
 
 #[derive(Debug, Default)]
 struct AskTable {
-    waiting: HashMap<u64, PendingAsk, BuildHasherDefault<CorrelationHasher>>,
-    last: u64,
+    pending: HashMap<u64, PendingAsk, BuildHasherDefault<CorrelationHasher>>,
+    last_correlation: u64,
     /// The deadlines of pending asks and, until they are pruned, of completed asks.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
     /// The time at which the deadline task next checks the deadlines, or `None` if no task is
     /// running.
-    next_look: Option<Instant>,
+    next_check: Option<Instant>,
     /// The last two ranges of frames to the peer that were lost or discarded, with the reasons.
     /// Asks in these ranges fail.
     ///
     /// Two ranges are kept because the frames that were written when a link ended can be followed
     /// immediately by the unwritten frames, which have another reason.
-    ended: [Option<(Passed, Reason)>; 2],
+    failed_ranges: [Option<(LaneCounts, Reason)>; 2],
     unanswered: Unanswered,
 }
 
@@ -106,125 +106,127 @@ impl Asks {
     /// `first` is random, so that a late reply to a former incarnation of this node does not match
     /// an ask of the current incarnation.
     pub(crate) fn new(limit: usize, first: u64) -> Self {
-        let inner = AskTable { last: first, ..AskTable::default() };
-        Self { inner: Mutex::new(inner), limit, sooner: Arc::default() }
+        let inner = AskTable { last_correlation: first, ..AskTable::default() };
+        Self { inner: Mutex::new(inner), limit, earlier_deadline: Arc::default() }
     }
 
-    /// Registers an ask to `target` with the deadline `until`. Returns `None` if too many asks are
+    /// Registers an ask to `target` with the deadline `deadline`. Returns `None` if too many asks are
     /// pending.
     pub(crate) fn open(
         &self,
         target: Arc<str>,
         completion: Arc<dyn Completion>,
-        until: Instant,
+        deadline: Instant,
     ) -> Option<Opened> {
         let mut inner = self.inner.lock();
-        if inner.waiting.len() >= self.limit {
+        if inner.pending.len() >= self.limit {
             return None;
         }
-        inner.last = inner.last.wrapping_add(1);
-        let correlation = inner.last;
+        inner.last_correlation = inner.last_correlation.wrapping_add(1);
+        let correlation = inner.last_correlation;
         let ask = PendingAsk { target, completion, position: None, has_reply: false };
-        inner.waiting.insert(correlation, ask);
-        inner.add_deadline(until, correlation);
-        let is_sooner = inner.next_look.is_none_or(|next| until < next);
-        if !is_sooner {
+        inner.pending.insert(correlation, ask);
+        inner.add_deadline(deadline, correlation);
+        let is_earlier = inner.next_check.is_none_or(|next| deadline < next);
+        if !is_earlier {
             return Some(Opened { correlation, is_unwatched: false });
         }
-        let is_unwatched = inner.next_look.replace(until).is_none();
+        let is_unwatched = inner.next_check.replace(deadline).is_none();
         drop(inner);
         if !is_unwatched {
-            self.sooner.notify_one();
+            self.earlier_deadline.notify_one();
         }
         Some(Opened { correlation, is_unwatched })
     }
 
     /// Fails the asks whose deadline has passed, and returns the next deadline. Returns `None` if
     /// no ask is pending, so that the deadline task can end.
-    fn look(&self, now: Instant) -> Option<Instant> {
-        let mut late = Vec::new();
+    fn expire(&self, now: Instant) -> Option<Instant> {
+        let mut expired = Vec::new();
         let mut inner = self.inner.lock();
-        while let Some(Reverse((until, correlation))) = inner.deadlines.peek().copied() {
-            if until > now && inner.waiting.contains_key(&correlation) {
+        while let Some(Reverse((deadline, correlation))) = inner.deadlines.peek().copied() {
+            if deadline > now && inner.pending.contains_key(&correlation) {
                 break;
             }
             inner.deadlines.pop();
-            late.extend(inner.end(correlation, Answer::Late));
+            expired.extend(inner.remove(correlation, Answer::TimedOut));
         }
-        inner.next_look = inner.deadlines.peek().map(|Reverse((until, _))| *until);
-        let next = inner.next_look;
+        inner.next_check = inner.deadlines.peek().map(|Reverse((deadline, _))| *deadline);
+        let next = inner.next_check;
         drop(inner);
-        late.into_iter().for_each(|waiting| waiting.end(Answer::Late));
+        expired.into_iter().for_each(|ask| ask.complete(Answer::TimedOut));
         next
     }
 
     /// Fails all pending asks with [`Reason::NodeStopped`].
-    fn abandon(&self) {
+    fn fail_all(&self) {
         let mut inner = self.inner.lock();
-        inner.next_look = None;
+        inner.next_check = None;
         inner.deadlines.clear();
         let failed = Answer::Failed(Reason::NodeStopped);
-        let waiting = std::mem::take(&mut inner.waiting);
-        waiting.values().for_each(|ask| inner.unanswered.note(&ask.target, failed));
+        let pending = std::mem::take(&mut inner.pending);
+        pending.values().for_each(|ask| inner.unanswered.record(&ask.target, failed));
         drop(inner);
-        waiting.into_values().for_each(|waiting| waiting.end(failed));
+        pending.into_values().for_each(|ask| ask.complete(failed));
     }
 
     /// Records the position of an ask among the frames to the peer. Fails the ask if its frame has
     /// been lost or discarded in the meantime.
-    pub(crate) fn sent(&self, correlation: u64, position: Position) {
+    pub(crate) fn mark_sent(&self, correlation: u64, position: Position) {
         let mut inner = self.inner.lock();
-        match inner.waiting.get_mut(&correlation) {
+        match inner.pending.get_mut(&correlation) {
             // An ask whose reply has arrived must not fail when its link breaks.
-            Some(waiting) if waiting.has_reply => return,
-            Some(waiting) => waiting.position = Some(position),
+            Some(ask) if ask.has_reply => return,
+            Some(ask) => ask.position = Some(position),
             None => {}
         }
-        let ended = inner.ended.into_iter().flatten().find(|(passed, _)| passed.covers(position));
+        let failed_range =
+            inner.failed_ranges.into_iter().flatten().find(|(passed, _)| passed.covers(position));
         drop(inner);
-        if let Some((_, reason)) = ended {
+        if let Some((_, reason)) = failed_range {
             self.complete(correlation, Answer::Failed(reason));
         }
     }
 
     /// Clears the positions of asks that were removed from their lane. The asks get new positions
     /// later.
-    pub(crate) fn take_back(&self, correlations: &[u64]) {
+    pub(crate) fn clear_positions(&self, correlations: &[u64]) {
         let mut inner = self.inner.lock();
         for correlation in correlations {
-            if let Some(waiting) = inner.waiting.get_mut(correlation) {
-                waiting.position = None;
+            if let Some(ask) = inner.pending.get_mut(correlation) {
+                ask.position = None;
             }
         }
     }
 
     /// Removes an ask whose caller has stopped waiting.
-    pub(crate) fn forget(&self, correlation: u64) {
+    pub(crate) fn cancel(&self, correlation: u64) {
         let mut inner = self.inner.lock();
-        let forgotten = inner.waiting.remove(&correlation);
-        if let Some(ask) = forgotten.as_ref().filter(|ask| ask.position.is_some()) {
-            inner.unanswered.note_given_up(&ask.target);
+        let cancelled = inner.pending.remove(&correlation);
+        if let Some(ask) = cancelled.as_ref().filter(|ask| ask.position.is_some()) {
+            inner.unanswered.record_cancelled(&ask.target);
         }
         drop(inner);
-        drop(forgotten);
+        drop(cancelled);
     }
 
     /// Completes an ask, and returns its position among the frames to the peer. An unknown
     /// correlation number is ignored, because the caller has stopped waiting.
     pub(crate) fn complete(&self, correlation: u64, answer: Answer<'_>) -> Option<Position> {
-        let (position, asker) = self.answer(correlation, answer)?;
-        asker.into_iter().for_each(Waker::wake);
+        let (position, waker) = self.complete_without_wake(correlation, answer)?;
+        waker.into_iter().for_each(Waker::wake);
         position
     }
 
     /// Completes an ask like `complete`, but returns the asker's waker, if any, instead of waking
     /// the asker.
-    pub(crate) fn answer(
+    pub(crate) fn complete_without_wake(
         &self,
         correlation: u64,
         answer: Answer<'_>,
     ) -> Option<(Option<Position>, Option<Waker>)> {
-        let PendingAsk { completion, position, .. } = self.inner.lock().end(correlation, answer)?;
+        let PendingAsk { completion, position, .. } =
+            self.inner.lock().remove(correlation, answer)?;
         Some((position, completion.complete(answer)))
     }
 
@@ -233,48 +235,48 @@ impl Asks {
     ///
     /// Returns the ask's position among the frames to the peer, if known. The outer `None` means
     /// that the ask is not pending, or that a reply has already arrived.
-    pub(crate) fn reached(&self, correlation: u64) -> Option<Option<Position>> {
+    pub(crate) fn mark_replied(&self, correlation: u64) -> Option<Option<Position>> {
         let mut inner = self.inner.lock();
-        let waiting = inner.waiting.get_mut(&correlation).filter(|waiting| !waiting.has_reply)?;
-        waiting.has_reply = true;
-        Some(waiting.position.take())
+        let ask = inner.pending.get_mut(&correlation).filter(|ask| !ask.has_reply)?;
+        ask.has_reply = true;
+        Some(ask.position.take())
     }
 
     /// Fails every ask whose frame is covered by `passed`, and returns the positions of the frames.
-    pub(crate) fn fail_passed(&self, passed: Passed, reason: Reason) -> Vec<Position> {
-        let ended: Vec<(u64, Position)> = {
+    pub(crate) fn fail_passed(&self, passed: LaneCounts, reason: Reason) -> Vec<Position> {
+        let failed: Vec<(u64, Position)> = {
             let mut inner = self.inner.lock();
-            inner.ended.rotate_left(1);
-            inner.ended[1] = Some((passed, reason));
-            let waiting = inner.waiting.iter();
-            let sent = waiting.filter_map(|(correlation, ask)| Some((*correlation, ask.position?)));
+            inner.failed_ranges.rotate_left(1);
+            inner.failed_ranges[1] = Some((passed, reason));
+            let pending = inner.pending.iter();
+            let sent = pending.filter_map(|(correlation, ask)| Some((*correlation, ask.position?)));
             sent.filter(|(_, position)| passed.covers(*position)).collect()
         };
-        for (correlation, _) in &ended {
+        for (correlation, _) in &failed {
             self.complete(*correlation, Answer::Failed(reason));
         }
-        ended.into_iter().map(|(_, position)| position).collect()
+        failed.into_iter().map(|(_, position)| position).collect()
     }
 
     /// Returns the number of pending asks.
     pub(crate) fn len(&self) -> usize {
-        self.inner.lock().waiting.len()
+        self.inner.lock().pending.len()
     }
 
-    /// Adds this peer's counts of unanswered asks to `to`.
-    pub(crate) fn add_unanswered(&self, to: &mut Unanswered) {
-        to.add(&self.inner.lock().unanswered);
+    /// Adds this peer's counts of unanswered asks to `total`.
+    pub(crate) fn add_unanswered(&self, total: &mut Unanswered) {
+        total.add(&self.inner.lock().unanswered);
     }
 
     /// Clears the list of unresponsive actors.
-    pub(crate) fn forget_silence(&self) {
-        self.inner.lock().unanswered.forget_silence();
+    pub(crate) fn clear_unresponsive(&self) {
+        self.inner.lock().unanswered.clear_unresponsive();
     }
 
     /// Returns the actors whose recent asks have timed out.
     #[cfg(feature = "admin")]
-    pub(crate) fn silent(&self) -> Vec<SilentActor> {
-        self.inner.lock().unanswered.silent(now())
+    pub(crate) fn unresponsive(&self) -> Vec<UnresponsiveActor> {
+        self.inner.lock().unanswered.unresponsive(now())
     }
 }
 
@@ -286,7 +288,7 @@ impl<F: Fn(Answer<'_>) + Send + Sync> Completion for F {
 }
 
 impl PendingAsk {
-    fn end(self, answer: Answer<'_>) {
+    fn complete(self, answer: Answer<'_>) {
         self.completion.complete(answer).into_iter().for_each(Waker::wake);
     }
 }
@@ -294,24 +296,24 @@ impl PendingAsk {
 impl Drop for Asks {
     fn drop(&mut self) {
         // Wakes the deadline task, which then finds the table gone and ends.
-        self.sooner.notify_one();
+        self.earlier_deadline.notify_one();
     }
 }
 
 impl AskTable {
     /// Removes an ask and counts its outcome.
-    fn end(&mut self, correlation: u64, answer: Answer<'_>) -> Option<PendingAsk> {
-        let ask = self.waiting.remove(&correlation)?;
-        self.unanswered.note(&ask.target, answer);
+    fn remove(&mut self, correlation: u64, answer: Answer<'_>) -> Option<PendingAsk> {
+        let ask = self.pending.remove(&correlation)?;
+        self.unanswered.record(&ask.target, answer);
         Some(ask)
     }
 
     /// Adds a deadline, and prunes the deadlines of completed asks once they are the majority.
-    fn add_deadline(&mut self, until: Instant, correlation: u64) {
-        self.deadlines.push(Reverse((until, correlation)));
-        if self.deadlines.len() > 2 * self.waiting.len() + SPARE_DEADLINES {
-            let waiting = &self.waiting;
-            self.deadlines.retain(|Reverse((_, correlation))| waiting.contains_key(correlation));
+    fn add_deadline(&mut self, deadline: Instant, correlation: u64) {
+        self.deadlines.push(Reverse((deadline, correlation)));
+        if self.deadlines.len() > 2 * self.pending.len() + SPARE_DEADLINES {
+            let pending = &self.pending;
+            self.deadlines.retain(|Reverse((_, correlation))| pending.contains_key(correlation));
         }
     }
 }
@@ -319,17 +321,17 @@ impl AskTable {
 /// Enforces the deadlines for as long as asks are pending. If the future is dropped early, even
 /// before its first poll, all pending asks fail.
 pub(crate) fn watch(asks: &Arc<Asks>) -> impl Future<Output = ()> + Send + use<> {
-    let sooner = Arc::clone(&asks.sooner);
-    let watch = DeadlineWatch { asks: Arc::downgrade(asks), is_over: false };
+    let earlier_deadline = Arc::clone(&asks.earlier_deadline);
+    let watch = DeadlineWatch { asks: Arc::downgrade(asks), is_disarmed: false };
     async move {
-        while let Some(next) = watch.asks.upgrade().and_then(|asks| asks.look(now())) {
+        while let Some(next) = watch.asks.upgrade().and_then(|asks| asks.expire(now())) {
             // The select is biased, because an earlier deadline makes the current timer obsolete.
             tokio::select! { biased;
-                () = sooner.notified() => {}
+                () = earlier_deadline.notified() => {}
                 () = tokio::time::sleep_until(next.into()) => {}
             }
         }
-        watch.end();
+        watch.disarm();
     }
 }
 
@@ -337,19 +339,19 @@ pub(crate) fn watch(asks: &Arc<Asks>) -> impl Future<Output = ()> + Send + use<>
 /// runtime shutdown. The asks would otherwise never complete.
 struct DeadlineWatch {
     asks: Weak<Asks>,
-    is_over: bool,
+    is_disarmed: bool,
 }
 
 impl DeadlineWatch {
-    fn end(mut self) {
-        self.is_over = true;
+    fn disarm(mut self) {
+        self.is_disarmed = true;
     }
 }
 
 impl Drop for DeadlineWatch {
     fn drop(&mut self) {
-        if let Some(asks) = self.asks.upgrade().filter(|_| !self.is_over) {
-            asks.abandon();
+        if let Some(asks) = self.asks.upgrade().filter(|_| !self.is_disarmed) {
+            asks.fail_all();
         }
     }
 }
@@ -376,7 +378,7 @@ impl Hasher for CorrelationHasher {
     }
 }
 
-debug_by!(PendingAsk, |it| position: it.position);
+debug_by!(PendingAsk, |ask| position: ask.position);
 
 #[cfg(test)]
 mod tests {
@@ -408,13 +410,13 @@ mod tests {
             }))
         };
         let (written, waiting, large) = (open("written"), open("waiting"), open("large"));
-        asks.sent(written, Position::Ordinary(1));
-        asks.sent(waiting, Position::Ordinary(2));
-        asks.sent(large, Position::Bulk(1));
-        asks.fail_passed(Passed { ordinary: 1, bulk: 0 }, Reason::LinkLost);
+        asks.mark_sent(written, Position::Ordinary(1));
+        asks.mark_sent(waiting, Position::Ordinary(2));
+        asks.mark_sent(large, Position::Bulk(1));
+        asks.fail_passed(LaneCounts { ordinary: 1, bulk: 0 }, Reason::LinkLost);
         assert_eq!(rx.try_recv(), Ok(("written", Some(Reason::LinkLost))));
         assert!(rx.try_recv().is_err());
-        asks.fail_passed(Passed { ordinary: 1, bulk: 1 }, Reason::LinkLost);
+        asks.fail_passed(LaneCounts { ordinary: 1, bulk: 1 }, Reason::LinkLost);
         assert_eq!(rx.try_recv(), Ok(("large", Some(Reason::LinkLost))));
         asks.complete(waiting, REPLY);
         assert_eq!(rx.try_recv(), Ok(("waiting", None)));
@@ -430,10 +432,10 @@ mod tests {
                 tx.send(reason).unwrap();
             }
         }));
-        asks.fail_passed(Passed { ordinary: 1, bulk: 0 }, Reason::LinkLost);
-        asks.fail_passed(Passed { ordinary: 2, bulk: 0 }, Reason::NodeStopped);
+        asks.fail_passed(LaneCounts { ordinary: 1, bulk: 0 }, Reason::LinkLost);
+        asks.fail_passed(LaneCounts { ordinary: 2, bulk: 0 }, Reason::NodeStopped);
         assert_eq!(asks.len(), 1);
-        asks.sent(late, Position::Ordinary(1));
+        asks.mark_sent(late, Position::Ordinary(1));
         assert_eq!(rx.try_recv(), Ok(Reason::LinkLost));
         assert_eq!(asks.len(), 0);
     }
@@ -446,28 +448,28 @@ mod tests {
         let correlation =
             asks.open_unwatched(Arc::new(move |_: Answer<'_>| assert_eq!(*inside, ())));
         assert!(asks.open("/user/a".into(), Arc::new(|_: Answer<'_>| {}), now()).is_none());
-        asks.forget(correlation);
+        asks.cancel(correlation);
         assert_eq!(Arc::strong_count(&held), 1);
     }
 
     #[derive(Debug, PartialEq, Eq)]
-    enum End {
+    enum Outcome {
         Replied,
         Failed(Reason),
-        Late,
+        TimedOut,
     }
 
     /// Registers an ask. Returns a receiver for its outcome, and the registration.
-    fn open(asks: &Asks, wait: Duration) -> (mpsc::Receiver<End>, Opened) {
+    fn open(asks: &Asks, wait: Duration) -> (mpsc::Receiver<Outcome>, Opened) {
         let (tx, rx) = mpsc::channel();
         let completion = Arc::new(move |answer: Answer<'_>| {
-            let end = match answer {
-                Answer::Reply { .. } => End::Replied,
-                Answer::Failed(reason) => End::Failed(reason),
-                Answer::Late => End::Late,
+            let outcome = match answer {
+                Answer::Reply { .. } => Outcome::Replied,
+                Answer::Failed(reason) => Outcome::Failed(reason),
+                Answer::TimedOut => Outcome::TimedOut,
                 Answer::ActorFailed(text) => panic!("{text}"),
             };
-            tx.send(end).unwrap();
+            tx.send(outcome).unwrap();
         });
         (rx, asks.open("/user/a".into(), completion, now() + wait).unwrap())
     }
@@ -483,14 +485,14 @@ mod tests {
         assert!(!opened.is_unwatched);
         let (answered, opened) = open(&asks, WAIT);
         asks.complete(opened.correlation, Answer::Failed(Reason::NoReply));
-        assert_eq!(answered.try_recv(), Ok(End::Failed(Reason::NoReply)));
+        assert_eq!(answered.try_recv(), Ok(Outcome::Failed(Reason::NoReply)));
         tokio::time::sleep(WAIT - Duration::from_millis(1)).await;
         assert!(short.try_recv().is_err());
         tokio::time::sleep(Duration::from_millis(2)).await;
-        assert_eq!(short.try_recv(), Ok(End::Late));
+        assert_eq!(short.try_recv(), Ok(Outcome::TimedOut));
         assert!(long.try_recv().is_err() && !watching.is_finished());
         tokio::time::sleep(9 * WAIT).await;
-        assert_eq!(long.try_recv(), Ok(End::Late));
+        assert_eq!(long.try_recv(), Ok(Outcome::TimedOut));
         watching.await.unwrap();
         assert!(open(&asks, WAIT).1.is_unwatched, "the watch is over");
     }
@@ -503,11 +505,15 @@ mod tests {
         tokio::task::yield_now().await;
         watching.abort();
         watching.await.unwrap_err();
-        assert_eq!(waiting.try_recv(), Ok(End::Failed(Reason::NodeStopped)));
+        assert_eq!(waiting.try_recv(), Ok(Outcome::Failed(Reason::NodeStopped)));
         let (waiting, opened) = open(&asks, WAIT);
         assert!(opened.is_unwatched);
         drop(watch(&asks));
-        assert_eq!(waiting.try_recv(), Ok(End::Failed(Reason::NodeStopped)), "it had not begun");
+        assert_eq!(
+            waiting.try_recv(),
+            Ok(Outcome::Failed(Reason::NodeStopped)),
+            "it had not begun"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -525,17 +531,17 @@ mod tests {
     fn an_ask_whose_reply_has_come_no_longer_fails_with_its_link() {
         let asks = Asks::new(8, 0);
         let (rx, Opened { correlation, .. }) = open(&asks, WAIT);
-        asks.sent(correlation, Position::Ordinary(1));
-        assert_eq!(asks.reached(correlation), Some(Some(Position::Ordinary(1))));
-        assert_eq!(asks.reached(correlation), None, "one reply is enough");
+        asks.mark_sent(correlation, Position::Ordinary(1));
+        assert_eq!(asks.mark_replied(correlation), Some(Some(Position::Ordinary(1))));
+        assert_eq!(asks.mark_replied(correlation), None, "one reply is enough");
         // This order occurs when the caller is preempted between queueing the ask and calling
-        // `sent`.
-        asks.sent(correlation, Position::Ordinary(1));
-        asks.fail_passed(Passed { ordinary: 1, bulk: 0 }, Reason::LinkLost);
+        // `mark_sent`.
+        asks.mark_sent(correlation, Position::Ordinary(1));
+        asks.fail_passed(LaneCounts { ordinary: 1, bulk: 0 }, Reason::LinkLost);
         assert!(rx.try_recv().is_err());
         asks.complete(correlation, REPLY);
-        assert_eq!(rx.try_recv(), Ok(End::Replied));
-        assert_eq!(asks.reached(correlation), None, "nobody waits any more");
+        assert_eq!(rx.try_recv(), Ok(Outcome::Replied));
+        assert_eq!(asks.mark_replied(correlation), None, "nobody waits any more");
     }
 
     #[test]
@@ -544,11 +550,11 @@ mod tests {
         let (_rx, first) = open(&asks, WAIT);
         for _ in 0..10_000 {
             let (_rx, opened) = open(&asks, 2 * WAIT);
-            asks.forget(opened.correlation);
+            asks.cancel(opened.correlation);
             assert!(asks.inner.lock().deadlines.len() <= 2 * 2 + SPARE_DEADLINES);
         }
-        asks.forget(first.correlation);
-        assert_eq!(asks.look(now()), None);
+        asks.cancel(first.correlation);
+        assert_eq!(asks.expire(now()), None);
         assert!(asks.inner.lock().deadlines.is_empty());
     }
 }

@@ -19,7 +19,7 @@ use crate::node::error::AskError;
 pub(crate) struct ReplySlot<R> {
     state: Mutex<State<R>>,
     /// The ask's timeout, which is reported in `AskError::Timeout`.
-    wait: Duration,
+    timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -32,8 +32,8 @@ enum State<R> {
 }
 
 impl<R> ReplySlot<R> {
-    pub(crate) fn new(wait: Duration) -> Self {
-        Self { state: Mutex::new(State::Waiting(Waker::noop().clone())), wait }
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { state: Mutex::new(State::Waiting(Waker::noop().clone())), timeout }
     }
 
     /// Waits for the outcome, which can be taken only once. This method is cancel safe.
@@ -64,7 +64,7 @@ impl<R: RemoteMessage> Completion for ReplySlot<R> {
             }
             Answer::Failed(reason) => Err(AskError::Failed(reason)),
             Answer::ActorFailed(text) => Err(AskError::ActorFailed(text.to_owned())),
-            Answer::Late => Err(AskError::Timeout(self.wait)),
+            Answer::TimedOut => Err(AskError::Timeout(self.timeout)),
         };
         match std::mem::replace(&mut *self.state.lock(), State::Answered(result)) {
             State::Waiting(waker) => Some(waker),
@@ -94,21 +94,21 @@ mod tests {
 
     static ITEM: CodecEntry =
         CodecEntry::new::<Item>(Origin::new("reply_slot.rs", 1, "reply_slot"));
-    const WAIT: Duration = Duration::from_secs(3);
+    const TIMEOUT: Duration = Duration::from_secs(3);
 
     /// A waker that counts its wakeups.
     #[derive(Default)]
-    struct Asker(AtomicU32);
+    struct CountingWaker(AtomicU32);
 
-    impl Wake for Asker {
+    impl Wake for CountingWaker {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     impl ReplySlot<Item> {
-        fn poll_by(&self, asker: &Arc<Asker>) -> Poll<Result<Item, AskError>> {
-            self.poll(&Context::from_waker(&Arc::clone(asker).into()))
+        fn poll_with(&self, waker: &Arc<CountingWaker>) -> Poll<Result<Item, AskError>> {
+            self.poll(&Context::from_waker(&Arc::clone(waker).into()))
         }
     }
 
@@ -118,31 +118,32 @@ mod tests {
 
     /// Returns the caller's result for an outcome that arrives before the first poll.
     fn recv(answer: Answer<'_>) -> Result<Item, AskError> {
-        let slot = ReplySlot::new(WAIT);
+        let slot = ReplySlot::new(TIMEOUT);
         assert!(slot.complete(answer).is_some());
-        match slot.poll_by(&Arc::default()) {
-            Poll::Ready(recv) => recv,
+        match slot.poll_with(&Arc::default()) {
+            Poll::Ready(result) => result,
             Poll::Pending => panic!("an answer waits"),
         }
     }
 
     #[test]
     fn the_answer_wakes_who_waited_last_and_is_taken_once() {
-        let (first, last) = (Arc::<Asker>::default(), Arc::default());
-        let slot = ReplySlot::new(WAIT);
-        assert!(slot.poll_by(&first).is_pending() && slot.poll_by(&last).is_pending());
+        let (first, last) = (Arc::<CountingWaker>::default(), Arc::default());
+        let slot = ReplySlot::new(TIMEOUT);
+        assert!(slot.poll_with(&first).is_pending() && slot.poll_with(&last).is_pending());
         slot.complete(reply(&[7])).unwrap().wake();
-        let woken = [&first, &last].map(|asker: &Arc<Asker>| asker.0.load(Ordering::Relaxed));
+        let woken =
+            [&first, &last].map(|waker: &Arc<CountingWaker>| waker.0.load(Ordering::Relaxed));
         assert_eq!(woken, [0, 1]);
-        assert_eq!(slot.poll_by(&last), Poll::Ready(Ok(Item(7))));
-        let over = AskError::Failed(Reason::NodeStopped);
-        assert_eq!(slot.poll_by(&last), Poll::Ready(Err(over)));
+        assert_eq!(slot.poll_with(&last), Poll::Ready(Ok(Item(7))));
+        let stopped = AskError::Failed(Reason::NodeStopped);
+        assert_eq!(slot.poll_with(&last), Poll::Ready(Err(stopped)));
     }
 
     #[test]
     fn every_answer_is_told_apart() {
         assert_eq!(recv(reply(&[7])), Ok(Item(7)));
-        assert_eq!(recv(Answer::Late), Err(AskError::Timeout(WAIT)));
+        assert_eq!(recv(Answer::TimedOut), Err(AskError::Timeout(TIMEOUT)));
         let failed = Answer::Failed(Reason::LinkLost);
         assert_eq!(recv(failed), Err(AskError::Failed(Reason::LinkLost)));
         let undecodable = recv(reply(&[]));

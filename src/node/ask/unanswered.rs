@@ -14,18 +14,18 @@ use crate::node::clock::now;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unanswered {
     failed: [u64; Reason::ALL.len()],
-    late: u64,
-    given_up: u64,
+    timed_out: u64,
+    cancelled: u64,
     actor_failed: u64,
     /// The actors whose latest asks timed out, each with the number of timeouts and the time of the
     /// last timeout.
-    silent: HashMap<Arc<str>, (u64, Instant)>,
+    unresponsive: HashMap<Arc<str>, (u64, Instant)>,
 }
 
 /// An actor whose latest asks timed out.
 #[cfg(any(test, feature = "admin"))]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SilentActor {
+pub(crate) struct UnresponsiveActor {
     /// The actor's local path.
     pub(crate) path: Arc<str>,
     /// The number of asks that have timed out since the actor's last reply.
@@ -48,37 +48,37 @@ pub struct UnansweredAsks {
 
 impl Unanswered {
     /// Records the outcome of an ask.
-    pub(crate) fn note(&mut self, target: &Arc<str>, answer: Answer<'_>) {
-        if !matches!(answer, Answer::Late) && !self.silent.is_empty() {
-            self.silent.remove(target);
+    pub(crate) fn record(&mut self, target: &Arc<str>, answer: Answer<'_>) {
+        if !matches!(answer, Answer::TimedOut) && !self.unresponsive.is_empty() {
+            self.unresponsive.remove(target);
         }
         let count = match answer {
             Answer::Reply { .. } => None,
             _ if is_service(target) => None,
             Answer::Failed(reason) => self.failed.get_mut(reason as usize),
             Answer::ActorFailed(_) => Some(&mut self.actor_failed),
-            Answer::Late => {
-                self.note_silence(target);
-                Some(&mut self.late)
+            Answer::TimedOut => {
+                self.record_timeout(target);
+                Some(&mut self.timed_out)
             }
         };
         count.into_iter().for_each(|count| *count += 1);
     }
 
     /// Records an ask that was sent, but whose caller stopped waiting.
-    pub(crate) fn note_given_up(&mut self, target: &str) {
-        self.given_up += u64::from(!is_service(target));
+    pub(crate) fn record_cancelled(&mut self, target: &str) {
+        self.cancelled += u64::from(!is_service(target));
     }
 
     /// Clears the list of unresponsive actors, because the peer has a new incarnation or is no
     /// longer a member.
-    pub(crate) fn forget_silence(&mut self) {
-        self.silent.clear();
+    pub(crate) fn clear_unresponsive(&mut self) {
+        self.unresponsive.clear();
     }
 
-    fn note_silence(&mut self, target: &Arc<str>) {
-        if self.silent.len() < MOST_SILENT || self.silent.contains_key(target) {
-            let (asks, last) = self.silent.entry(Arc::clone(target)).or_insert((0, now()));
+    fn record_timeout(&mut self, target: &Arc<str>) {
+        if self.unresponsive.len() < MAX_UNRESPONSIVE || self.unresponsive.contains_key(target) {
+            let (asks, last) = self.unresponsive.entry(Arc::clone(target)).or_insert((0, now()));
             (*asks, *last) = (*asks + 1, now());
         }
     }
@@ -86,19 +86,19 @@ impl Unanswered {
     /// Returns the actors that have had an ask time out within the last minute, and have not
     /// answered since.
     #[cfg(any(test, feature = "admin"))]
-    pub(crate) fn silent(&mut self, now: Instant) -> Vec<SilentActor> {
-        self.silent.retain(|_, (_, last)| now < *last + LATELY);
-        let actor = |(path, (asks, _)): (&Arc<str>, &(u64, Instant))| SilentActor {
+    pub(crate) fn unresponsive(&mut self, now: Instant) -> Vec<UnresponsiveActor> {
+        self.unresponsive.retain(|_, (_, last)| now < *last + RETENTION);
+        let actor = |(path, (asks, _)): (&Arc<str>, &(u64, Instant))| UnresponsiveActor {
             path: Arc::clone(path),
             asks: *asks,
         };
-        self.silent.iter().map(actor).collect()
+        self.unresponsive.iter().map(actor).collect()
     }
 
     /// Adds the counts of another peer.
     pub(crate) fn add(&mut self, other: &Self) {
-        self.late += other.late;
-        self.given_up += other.given_up;
+        self.timed_out += other.timed_out;
+        self.cancelled += other.cancelled;
         self.actor_failed += other.actor_failed;
         self.failed.iter_mut().zip(other.failed).for_each(|(count, more)| *count += more);
     }
@@ -106,8 +106,8 @@ impl Unanswered {
     pub(crate) fn counts(&self) -> UnansweredAsks {
         let failed = Reason::ALL.into_iter().zip(self.failed).filter(|(_, count)| *count > 0);
         UnansweredAsks {
-            late: self.late,
-            given_up: self.given_up,
+            late: self.timed_out,
+            given_up: self.cancelled,
             actor_failed: self.actor_failed,
             failed: failed.collect(),
         }
@@ -120,10 +120,10 @@ fn is_service(target: &str) -> bool {
 }
 
 /// The maximum number of unresponsive actors tracked per peer.
-const MOST_SILENT: usize = 64;
+const MAX_UNRESPONSIVE: usize = 64;
 /// How long an actor is reported as unresponsive after its last timeout.
 #[cfg(any(test, feature = "admin"))]
-const LATELY: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -135,17 +135,20 @@ mod tests {
     fn an_actor_is_silent_from_a_late_ask_to_its_next_reply() {
         let (mut asks, till) = (Unanswered::default(), Arc::from("/user/till"));
         for _ in 0..3 {
-            asks.note(&till, Answer::Late);
+            asks.record(&till, Answer::TimedOut);
         }
-        asks.note(&Arc::from("/system/state"), Answer::Late);
-        assert_eq!(asks.silent(now()), [SilentActor { path: Arc::clone(&till), asks: 3 }]);
-        asks.note(&till, REPLY);
-        assert_eq!(asks.silent(now()), []);
-        asks.note(&till, Answer::Late);
-        asks.forget_silence();
-        assert_eq!(asks.silent(now()), []);
-        asks.note(&till, Answer::Late);
-        assert_eq!(asks.silent(now() + LATELY), [], "nobody asks any more");
+        asks.record(&Arc::from("/system/state"), Answer::TimedOut);
+        assert_eq!(
+            asks.unresponsive(now()),
+            [UnresponsiveActor { path: Arc::clone(&till), asks: 3 }]
+        );
+        asks.record(&till, REPLY);
+        assert_eq!(asks.unresponsive(now()), []);
+        asks.record(&till, Answer::TimedOut);
+        asks.clear_unresponsive();
+        assert_eq!(asks.unresponsive(now()), []);
+        asks.record(&till, Answer::TimedOut);
+        assert_eq!(asks.unresponsive(now() + RETENTION), [], "nobody asks any more");
         assert_eq!(asks.counts(), UnansweredAsks { late: 5, ..UnansweredAsks::default() });
     }
 
@@ -159,13 +162,16 @@ mod tests {
             Answer::ActorFailed("closed"),
             REPLY,
         ] {
-            asks.note(&till, answer);
+            asks.record(&till, answer);
         }
-        asks.note_given_up(&till);
-        let mut all = Unanswered::default();
-        all.add(&asks);
-        all.add(&asks);
+        asks.record_cancelled(&till);
+        let mut total = Unanswered::default();
+        total.add(&asks);
+        total.add(&asks);
         let failed = vec![(Reason::NoReply, 4), (Reason::SchemaMismatch, 2)];
-        assert_eq!(all.counts(), UnansweredAsks { late: 0, given_up: 2, actor_failed: 2, failed });
+        assert_eq!(
+            total.counts(),
+            UnansweredAsks { late: 0, given_up: 2, actor_failed: 2, failed }
+        );
     }
 }

@@ -9,13 +9,13 @@ use crate::transport::{Link, Listener, TransportError};
 
 /// The listener of a client, which never accepts a connection.
 #[derive(Debug)]
-pub(super) struct Nowhere(Endpoint);
+pub(super) struct ClientListener(Endpoint);
 
 /// Discards gossip. A client cannot be a member, because other members could not dial the client.
 #[derive(Debug)]
 pub(super) struct NoGossip;
 
-impl Nowhere {
+impl ClientListener {
     /// Creates a listener with a random endpoint, which is unique among clients.
     pub(super) fn new(scheme: &str, random: u64) -> Result<Self, AddressError> {
         Ok(Self(Endpoint::new(scheme, &format!("client-{random:016x}{NOWHERE}"), 1)?))
@@ -23,7 +23,7 @@ impl Nowhere {
 }
 
 #[async_trait]
-impl Listener for Nowhere {
+impl Listener for ClientListener {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }

@@ -13,10 +13,10 @@ use crate::membership::settings::ClusterSettings;
 use crate::node::StartError;
 use crate::node::clock::{Moment, now};
 use crate::node::cluster::Cluster;
-use crate::node::cluster::discovery::SeekerParts;
+use crate::node::cluster::discovery::DiscoveryParts;
 use crate::node::cluster::gossiper::{self, Founding};
-use crate::node::cluster::members_file::{MembersFile, Remembered};
-use crate::node::cluster::seeds::{SeedError, SeedRules, add};
+use crate::node::cluster::members_file::{MembersFile, MembersRecord};
+use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
 use crate::node::mailbox::sink::GossipSink;
@@ -52,7 +52,7 @@ pub(crate) struct Prepared {
     pub(crate) cluster: Cluster,
     pub(crate) sink: Arc<dyn GossipSink>,
     /// The state of the gossiper and discovery tasks, or `None` if a sink replaces the membership.
-    pub(crate) tasks: Option<(gossiper::GossiperParts, SeekerParts)>,
+    pub(crate) tasks: Option<(gossiper::GossiperParts, DiscoveryParts)>,
     pub(crate) members_file: Option<MembersFile>,
 }
 
@@ -62,9 +62,9 @@ struct KnownNodes {
     given: Vec<Address>,
     file: Option<SeedsFile>,
     /// The seeds read from `file`.
-    filed: Vec<Address>,
+    file_seeds: Vec<Address>,
     /// The members of the node's previous run, from the members file.
-    remembered: Option<Remembered>,
+    remembered: Option<MembersRecord>,
     members_file: Option<MembersFile>,
 }
 
@@ -72,16 +72,16 @@ impl ClusterPlan {
     /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
     /// joining if there are seeds.
     ///
-    /// `schemes` lists the schemes of the node's transports, `begun` is the start time, and `seed`
+    /// `schemes` lists the schemes of the node's transports, `started_at` is the start time, and `seed`
     /// initializes the machine's random number generator.
     pub(crate) fn prepare(
         self,
-        own: &UniqueAddress,
+        local: &UniqueAddress,
         schemes: Vec<&'static str>,
         settings: &Settings,
-        (begun, seed): (Moment, u64),
+        (started_at, seed): (Moment, u64),
     ) -> Result<Prepared, StartError> {
-        let rules = SeedRules { own: own.address().clone(), schemes };
+        let rules = SeedRules { own_address: local.address().clone(), schemes };
         let known = self.known_nodes(&rules)?;
         let source =
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
@@ -92,7 +92,7 @@ impl ClusterPlan {
         let founding = if is_seed { Founding::WhenAsked } else { Founding::Never };
         let strategy = self.strategy.unwrap_or_else(|| Box::new(KeepMajority::new()));
         let mut machine = Membership::new(Setup {
-            own: own.clone(),
+            own: local.clone(),
             profile: profile.clone(),
             settings: self.settings,
             strategy: match &self.lease {
@@ -100,27 +100,29 @@ impl ClusterPlan {
                 None => strategy,
             },
             seed,
-            started: (begun.instant, RemovalTime::since_1970(begun.since_1970)),
+            started: (started_at.instant, RemovalTime::since_1970(started_at.since_1970)),
         })?;
         if self.advertises {
             machine.ask_first();
         }
         let remembered = known.remembered.filter(|_| !self.is_standalone);
-        match remembered.map(|it| (use_of(&it, own.address(), &seeds), it)) {
-            Some((Use::Return, known)) => {
-                let centres = known.by_centre();
+        match remembered
+            .map(|remembered| (members_file_use(&remembered, local.address(), &seeds), remembered))
+        {
+            Some((MembersFileUse::Rejoin, remembered)) => {
+                let centres = remembered.by_centre();
                 machine.handle_remembered_in(
                     now(),
                     seeds,
-                    known.cluster,
-                    known.members,
+                    remembered.cluster,
+                    remembered.members,
                     &centres,
-                    &known.roles,
+                    &remembered.roles,
                 )?;
             }
-            Some((Use::AskToo, Remembered { mut members, .. })) => {
+            Some((MembersFileUse::AlsoContact, MembersRecord { mut members, .. })) => {
                 // If no seed uses a scheme any more, the cluster has migrated away from the scheme.
-                members.retain(|it| seeds.iter().any(|seed| seed.scheme() == it.scheme()));
+                members.retain(|member| seeds.iter().any(|seed| seed.scheme() == member.scheme()));
                 machine.handle_moved(now(), seeds, members)?;
             }
             _ if !seeds.is_empty() => machine.handle_join(now(), seeds)?,
@@ -132,16 +134,17 @@ impl ClusterPlan {
             return Ok(Prepared { cluster, sink, tasks: None, members_file: None });
         }
         let sink = cluster.sink();
-        let seeker = cluster.seeker(known.given, (known.file, known.filed), source, join);
+        let seeker =
+            cluster.discovery_parts(known.given, (known.file, known.file_seeds), source, join);
         let tasks = Some((gossiper::GossiperParts { machine, ends, founding }, seeker));
         Ok(Prepared { cluster, sink, tasks, members_file: known.members_file })
     }
 
     /// Reads the seeds and the members file. Seeds are an error if a sink replaces the membership.
     fn known_nodes(&self, rules: &SeedRules) -> Result<KnownNodes, StartError> {
-        let given = rules.read(&self.seeds)?;
+        let given = rules.parse(&self.seeds)?;
         let file = self.seeds_file.clone().map(|path| SeedsFile { path, rules: rules.clone() });
-        let filed = file.as_ref().map(SeedsFile::read).transpose()?.unwrap_or_default();
+        let file_seeds = file.as_ref().map(SeedsFile::read).transpose()?.unwrap_or_default();
         let has_seeds = file.is_some() || self.seeds_from.is_some() || !given.is_empty();
         if self.sink.is_some() && has_seeds {
             return Err(StartError::NoMembership);
@@ -149,7 +152,7 @@ impl ClusterPlan {
         let members_file =
             self.members_file.clone().map(|path| MembersFile { path, rules: rules.clone() });
         let remembered = members_file.as_ref().and_then(MembersFile::open);
-        Ok(KnownNodes { given, file, filed, remembered, members_file })
+        Ok(KnownNodes { given, file, file_seeds, remembered, members_file })
     }
 
     pub(super) fn profile(&self) -> Result<Profile, ProfileError> {
@@ -162,8 +165,8 @@ impl ClusterPlan {
         if let Some(version) = &self.app_version {
             profile = profile.with_app_version(version.parse()?);
         }
-        if let Some(place) = &self.data_centre {
-            profile = profile.with_data_centre(place.parse()?);
+        if let Some(name) = &self.data_centre {
+            profile = profile.with_data_centre(name.parse()?);
         }
         Ok(profile)
     }
@@ -173,39 +176,46 @@ impl KnownNodes {
     /// Returns all seeds, without duplicates.
     fn seeds(&self) -> Result<Vec<Address>, SeedError> {
         let mut seeds = self.given.clone();
-        self.filed.iter().try_for_each(|seed| add(&mut seeds, seed.clone()))?;
+        self.file_seeds.iter().try_for_each(|seed| add_seed(&mut seeds, seed.clone()))?;
         Ok(seeds)
     }
 }
 
 /// How a node uses the members listed in its members file.
-enum Use {
+enum MembersFileUse {
     /// The node rejoins its former members.
-    Return,
+    Rejoin,
     /// The node contacts the former members in addition to its seeds, but does not wait for them.
-    AskToo,
-    Nothing,
+    AlsoContact,
+    Ignore,
 }
 
-/// Decides how the node at `own` uses its members file.
+/// Decides how the node at `address` uses its members file.
 ///
 /// A node whose address has changed uses its seeds, if it has any, because the former members may
 /// have moved too and would never answer. On another host, the file may be a copy, and the node may
 /// not belong to the listed cluster at all.
-fn use_of(remembered: &Remembered, own: &Address, seeds: &[Address]) -> Use {
+fn members_file_use(
+    remembered: &MembersRecord,
+    address: &Address,
+    seeds: &[Address],
+) -> MembersFileUse {
     let members = &remembered.members;
-    let has_moved = !members.contains(own) && !remembered.is_entering && members.len() < MAX_SEEDS;
-    if members.iter().all(|member| member == own) {
-        return Use::Nothing;
+    let has_moved =
+        !members.contains(address) && !remembered.is_not_yet_up && members.len() < MAX_SEEDS;
+    if members.iter().all(|member| member == address) {
+        return MembersFileUse::Ignore;
     }
     match has_moved && !seeds.is_empty() {
-        false => Use::Return,
-        true if members.iter().any(|member| member.host() == own.host()) => Use::AskToo,
+        false => MembersFileUse::Rejoin,
+        true if members.iter().any(|member| member.host() == address.host()) => {
+            MembersFileUse::AlsoContact
+        }
         true => {
-            tracing::info!(%own, "the members file was written on another host, so it is not used");
-            Use::Nothing
+            tracing::info!(%address, "the members file was written on another host, so it is not used");
+            MembersFileUse::Ignore
         }
     }
 }
 
-debug_by!(ClusterPlan, |it| seeds: it.seeds);
+debug_by!(ClusterPlan, |plan| seeds: plan.seeds);

@@ -8,7 +8,7 @@ use crate::membership::settings::ClusterSettingsError;
 use crate::node::cluster::seeds::SeedError;
 use crate::node::mailbox::directory::RegisterError;
 use crate::settings::SettingsError;
-use crate::transport::{TransportError, how_to_add, with_causes};
+use crate::transport::{TransportError, missing_transport_hint, with_causes};
 
 /// The error returned when a node fails to start. No part of the node is left running.
 #[derive(thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum StartError {
     Address(#[from] AddressError),
     /// No transport supports the endpoint's scheme. Add a transport with `transport`, or enable the
     /// Cargo feature that provides the scheme.
-    #[error("no transport for scheme `{scheme}`: {}", how_to_add(scheme))]
+    #[error("no transport for scheme `{scheme}`: {}", missing_transport_hint(scheme))]
     UnknownScheme {
         /// The unsupported scheme.
         scheme: String,

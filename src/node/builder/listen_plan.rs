@@ -7,23 +7,23 @@ use std::sync::Arc;
 
 use crate::address::{Address, Endpoint, tidy, with_scheme};
 use crate::node::StartError;
-use crate::node::builder::client::Nowhere;
+use crate::node::builder::client::ClientListener;
 use crate::node::core::Entropy;
-use crate::node::observers::log_trouble;
+use crate::node::observers::log_warning;
 #[cfg(feature = "tcp")]
 use crate::transport::TcpTransport;
-use crate::transport::{Listener, Plaintext, Privacy, Transport};
+use crate::transport::{Listener, PlaintextPolicy, Privacy, Transport};
 
 /// The builder's endpoints and transports. String values are validated when the node starts.
 #[derive(Default)]
 pub(super) struct ListenPlan {
     pub(super) listen: Option<String>,
     /// The additional endpoints from `also_listen`.
-    pub(super) also: Vec<String>,
+    pub(super) additional: Vec<String>,
     pub(super) advertise: Option<String>,
     pub(super) is_client: bool,
     pub(super) transports: Vec<Arc<dyn Transport>>,
-    pub(super) plaintext: Plaintext,
+    pub(super) plaintext: PlaintextPolicy,
 }
 
 /// The transports of a node, by scheme.
@@ -36,61 +36,65 @@ pub(super) struct Bound {
     pub(super) listeners: Vec<Box<dyn Listener>>,
     pub(super) transports: Transports,
     /// The destinations that the node may dial without encryption.
-    pub(super) plaintext: Plaintext,
+    pub(super) plaintext: PlaintextPolicy,
 }
 
 impl ListenPlan {
     /// Binds all listeners. A client gets a unique placeholder address instead.
     pub(super) async fn bind(self, system: &str, entropy: &Entropy) -> Result<Bound, StartError> {
         let (listen, advertise) = self.endpoints(system)?;
-        let (scheme, plaintext) = (self.scheme(), self.plaintext);
+        let (scheme, plaintext) = (self.default_scheme(), self.plaintext);
         let transports = by_scheme(self.transports)?;
         let listener = match &listen {
             Some(endpoint) => listen_at(&transports, endpoint, plaintext).await?,
-            None => Box::new(Nowhere::new(scheme, entropy.draw())?),
+            None => Box::new(ClientListener::new(scheme, entropy.next_u64())?),
         };
-        let address = address(system, listener.endpoint(), advertise)?;
-        let is_open =
-            |scheme| transports.get(scheme).is_some_and(|it| it.privacy() == Privacy::Plaintext);
-        if is_open(address.scheme()) && plaintext == Plaintext::Nowhere {
+        let address = advertised_address(system, listener.endpoint(), advertise)?;
+        let is_plaintext = |scheme| {
+            transports
+                .get(scheme)
+                .is_some_and(|transport| transport.privacy() == Privacy::Plaintext)
+        };
+        if is_plaintext(address.scheme()) && plaintext == PlaintextPolicy::Nowhere {
             return Err(StartError::Unencrypted { endpoint: address.endpoint() });
         }
-        if is_open(listener.endpoint().scheme()) && !is_open(address.scheme()) {
+        if is_plaintext(listener.endpoint().scheme()) && !is_plaintext(address.scheme()) {
             // This is not an error, because a proxy in front of the node may terminate the
             // encryption.
-            log_trouble(
+            log_warning(
                 "this node listens in the clear, unlike what it advertises: who reaches \
                  its port needs no certificate",
             );
         }
         let mut listeners = vec![listener];
-        for endpoint in &self.also {
+        for endpoint in &self.additional {
             listeners.push(listen_at(&transports, &tidy(endpoint).parse()?, plaintext).await?);
         }
-        let can_encrypt = transports.values().any(|it| it.privacy() == Privacy::Encrypted);
+        let can_encrypt =
+            transports.values().any(|transport| transport.privacy() == Privacy::Encrypted);
         let plaintext = match plaintext {
             // A node without an encrypted transport can only dial in plaintext.
-            Plaintext::Loopback if !can_encrypt => Plaintext::Anywhere,
+            PlaintextPolicy::Loopback if !can_encrypt => PlaintextPolicy::Anywhere,
             plaintext => plaintext,
         };
         Ok(Bound { address, listeners, transports, plaintext })
     }
 
     /// Returns the default scheme, for endpoints without a scheme.
-    fn scheme(&self) -> &'static str {
+    fn default_scheme(&self) -> &'static str {
         self.transports.first().map_or("tcp", |transport| transport.scheme())
     }
 
     /// Parses the endpoint to listen on and the endpoint to advertise. The first is `None` for a
     /// client, and the second is `None` unless `advertise` was called.
     fn endpoints(&self, system: &str) -> Result<(Option<Endpoint>, Option<Endpoint>), StartError> {
-        let scheme = self.scheme();
-        let read = |text: &Option<String>| {
+        let scheme = self.default_scheme();
+        let parse = |text: &Option<String>| {
             let endpoint = |text| with_scheme(&tidy(text), scheme).parse::<Endpoint>();
             text.as_deref().map(endpoint).transpose()
         };
-        let (listen, advertise) = (read(&self.listen)?, read(&self.advertise)?);
-        let listens = listen.is_some() || advertise.is_some() || !self.also.is_empty();
+        let (listen, advertise) = (parse(&self.listen)?, parse(&self.advertise)?);
+        let listens = listen.is_some() || advertise.is_some() || !self.additional.is_empty();
         match &listen {
             _ if self.is_client && listens => return Err(StartError::ClientListens),
             _ if self.is_client => {}
@@ -117,7 +121,7 @@ fn by_scheme(given: Vec<Arc<dyn Transport>>) -> Result<Transports, StartError> {
 async fn listen_at(
     transports: &Transports,
     endpoint: &Endpoint,
-    plaintext: Plaintext,
+    plaintext: PlaintextPolicy,
 ) -> Result<Box<dyn Listener>, StartError> {
     let scheme = endpoint.scheme();
     let transport = transports.get(scheme);
@@ -126,15 +130,17 @@ async fn listen_at(
     if !plaintext.allows(&**transport, endpoint.host()) {
         let endpoint = endpoint.clone();
         return Err(match plaintext {
-            Plaintext::Nowhere => StartError::Unencrypted { endpoint },
-            Plaintext::Loopback | Plaintext::Anywhere => StartError::Plaintext { endpoint },
+            PlaintextPolicy::Nowhere => StartError::Unencrypted { endpoint },
+            PlaintextPolicy::Loopback | PlaintextPolicy::Anywhere => {
+                StartError::Plaintext { endpoint }
+            }
         });
     }
     Ok(transport.listen(endpoint).await?)
 }
 
 /// Returns the advertised address.
-fn address(
+fn advertised_address(
     system: &str,
     bound: &Endpoint,
     advertise: Option<Endpoint>,

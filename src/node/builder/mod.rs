@@ -19,7 +19,7 @@ use crate::association::control::{Identity, Limits};
 use crate::codec::{
     ANY_FORMAT, ANY_JSON, ANY_REPLY, CodecEntry, CodecRegistry, PLAIN, RegistryError, RemoteMessage,
 };
-use crate::lease::{Holder, Lease, OfNode};
+use crate::lease::{Holder, Lease, NodeLease};
 use crate::membership::downing::DowningStrategy;
 use crate::membership::profile::Profile;
 use crate::membership::settings::ClusterSettings;
@@ -36,13 +36,13 @@ use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::sink::{GossipSink, RemoteMessageSink};
-use crate::node::startup::Opening;
+use crate::node::startup::PendingStartup;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::path::IntoActorPath;
 use crate::secret::SharedSecret;
 use crate::seeds::Seeds;
 use crate::settings::{Preset, Settings};
-use crate::transport::{Plaintext, Transport};
+use crate::transport::{PlaintextPolicy, Transport};
 
 pub use self::error::StartError;
 pub use self::variables::{SettingError, VariableError};
@@ -87,35 +87,35 @@ pub use self::variables::{SettingError, VariableError};
 #[must_use = "the node starts with `start`"]
 pub struct NodeBuilder {
     system: String,
-    place: ListenPlan,
+    listen_plan: ListenPlan,
     registry: RegistryChoice,
-    required: Vec<Table>,
+    required: Vec<CodecTable>,
     /// The node's built-in codec tables, in addition to the user's tables.
-    own_codecs: Vec<Table>,
+    builtin_codecs: Vec<CodecTable>,
     /// The formats in which the node accepts replies of any type.
     reply_formats: Vec<String>,
     settings: Settings,
     secret: Option<SharedSecret>,
     #[cfg(feature = "lz4")]
-    packs: bool,
+    compress: bool,
     sink: Option<Arc<dyn RemoteMessageSink>>,
     cluster: ClusterPlan,
     entropy: Entropy,
     clock: WallClock,
     lease: Option<Arc<dyn Lease>>,
     /// Callbacks that run before any peer can connect, mainly to start actors.
-    actors: Vec<StartActor>,
+    startup_hooks: Vec<StartupHook>,
     is_closed: bool,
 }
 
-type Table = &'static [CodecEntry];
+type CodecTable = &'static [CodecEntry];
 
-type StartActor = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send>;
+type StartupHook = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send>;
 
 /// The source of the codec registry.
 enum RegistryChoice {
     Linked,
-    Tables(Vec<Table>),
+    Tables(Vec<CodecTable>),
     Given(CodecRegistry),
 }
 
@@ -123,21 +123,21 @@ impl NodeBuilder {
     pub(crate) fn new(system: String) -> Self {
         Self {
             system,
-            place: ListenPlan::default(),
+            listen_plan: ListenPlan::default(),
             registry: RegistryChoice::Linked,
             required: Vec::new(),
-            own_codecs: vec![PLAIN],
+            builtin_codecs: vec![PLAIN],
             reply_formats: Vec::new(),
             settings: Settings::default(),
             secret: None,
             #[cfg(feature = "lz4")]
-            packs: false,
+            compress: false,
             sink: None,
             cluster: ClusterPlan::default(),
             entropy: Entropy::System,
             clock: WallClock::default(),
             lease: None,
-            actors: Vec::new(),
+            startup_hooks: Vec::new(),
             is_closed: false,
         }
     }
@@ -145,7 +145,7 @@ impl NodeBuilder {
     /// Sets the endpoint to listen on, as `scheme://host:port`. With port 0, the operating system
     /// chooses a port.
     pub fn listen(mut self, endpoint: impl ToString) -> Self {
-        self.place.listen = Some(endpoint.to_string());
+        self.listen_plan.listen = Some(endpoint.to_string());
         self
     }
 
@@ -159,7 +159,7 @@ impl NodeBuilder {
     /// the rights that the manual describes for nodes on `tcp://`, regardless of the credentials
     /// that other peers need.
     pub fn also_listen(mut self, endpoint: impl ToString) -> Self {
-        self.place.also.push(endpoint.to_string());
+        self.listen_plan.additional.push(endpoint.to_string());
         self
     }
 
@@ -170,7 +170,7 @@ impl NodeBuilder {
     /// opened, and only while the link is up. A client uses the first [transport](Self::transport)
     /// that was added, or TCP by default.
     pub fn client(mut self) -> Self {
-        self.place.is_client = true;
+        self.listen_plan.is_client = true;
         self.cluster.sink = Some(Arc::new(NoGossip));
         self
     }
@@ -178,21 +178,21 @@ impl NodeBuilder {
     /// Sets the endpoint that peers dial, if different from the endpoint that the node listens on.
     /// Port 0 stands for the listening port.
     pub fn advertise(mut self, endpoint: impl ToString) -> Self {
-        self.place.advertise = Some(endpoint.to_string());
+        self.listen_plan.advertise = Some(endpoint.to_string());
         self
     }
 
     /// Adds a transport, replacing any transport with the same scheme.
     #[cfg(feature = "tls")]
     fn replace_transport(&mut self, transport: impl Transport) {
-        self.place.transports.retain(|known| known.scheme() != transport.scheme());
-        self.place.transports.push(Arc::new(transport));
+        self.listen_plan.transports.retain(|existing| existing.scheme() != transport.scheme());
+        self.listen_plan.transports.push(Arc::new(transport));
     }
 
     /// Adds a transport. TCP with default settings is available unless another transport has the
     /// scheme `tcp`.
     pub fn transport(mut self, transport: impl Transport) -> Self {
-        self.place.transports.push(Arc::new(transport));
+        self.listen_plan.transports.push(Arc::new(transport));
         self
     }
 
@@ -226,7 +226,7 @@ impl NodeBuilder {
     /// A `Result`, an `Option` or a `Vec` supports JSON if both nodes are built with the feature
     /// `admin`.
     pub fn replies_in_json(mut self) -> Self {
-        self.own_codecs.push(ANY_JSON);
+        self.builtin_codecs.push(ANY_JSON);
         self
     }
 
@@ -244,7 +244,7 @@ impl NodeBuilder {
     /// type. Intended for a node that sends [untyped asks](crate::RemoteRef::ask_encoded) and
     /// passes the replies on unchanged.
     pub fn replies_in_any_format(mut self) -> Self {
-        self.own_codecs.push(ANY_FORMAT);
+        self.builtin_codecs.push(ANY_FORMAT);
         self
     }
 
@@ -256,7 +256,7 @@ impl NodeBuilder {
         A: Actor<M>,
     {
         let path = path.into_actor_path();
-        self.actors.push(Box::new(move |node| {
+        self.startup_hooks.push(Box::new(move |node| {
             node.spawn::<M, A>(path.map_err(RegisterError::from)?, actor)?;
             Ok(())
         }));
@@ -264,22 +264,22 @@ impl NodeBuilder {
     }
 
     /// Starts a stateful actor as [`Node::spawn_with`] does, but before any peer can connect.
-    pub fn spawn_with<S, M, F>(self, path: impl IntoActorPath, state: S, handle: F) -> Self
+    pub fn spawn_with<S, M, F>(self, path: impl IntoActorPath, state: S, handler: F) -> Self
     where
         S: Send + 'static,
         M: RemoteMessage,
         F: for<'a> StatefulFn<'a, S, M> + Send + 'static,
     {
-        self.spawn::<M, _>(path, Stateful { state, handle })
+        self.spawn::<M, _>(path, Stateful { state, handler })
     }
 
     /// Registers a callback that runs during startup, before any peer can connect.
     #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn before_opening(
         mut self,
-        act: impl FnOnce(&Node) -> Result<(), StartError> + Send + 'static,
+        hook: impl FnOnce(&Node) -> Result<(), StartError> + Send + 'static,
     ) -> Self {
-        self.actors.push(Box::new(act));
+        self.startup_hooks.push(Box::new(hook));
         self
     }
 
@@ -319,7 +319,7 @@ impl NodeBuilder {
     /// By default, an unencrypted transport may listen only on the loopback interface, and a node
     /// that has an encrypted transport does not dial other machines without encryption.
     pub fn allow_plaintext(mut self) -> Self {
-        self.place.plaintext = Plaintext::Anywhere;
+        self.listen_plan.plaintext = PlaintextPolicy::Anywhere;
         self
     }
 
@@ -329,7 +329,7 @@ impl NodeBuilder {
     /// Links between processes of the same user, such as [Unix sockets](crate::transport), count as
     /// encrypted. All members should use the same option.
     pub fn encrypted_only(mut self) -> Self {
-        self.place.plaintext = Plaintext::Nowhere;
+        self.listen_plan.plaintext = PlaintextPolicy::Nowhere;
         self
     }
 
@@ -341,7 +341,7 @@ impl NodeBuilder {
     /// an encrypted link.
     #[cfg(feature = "lz4")]
     pub fn compress(mut self) -> Self {
-        self.packs = true;
+        self.compress = true;
         self
     }
 
@@ -508,24 +508,24 @@ impl NodeBuilder {
     /// Starts the node with the given services.
     pub(crate) async fn start_with(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         self.check()?;
-        let (actors, is_closed) = (std::mem::take(&mut self.actors), self.is_closed);
+        let (startup_hooks, is_closed) = (std::mem::take(&mut self.startup_hooks), self.is_closed);
         let lease = self.lease.take();
         if let Some(lease) = &lease {
             // Tests the backend now, so that a failure does not first appear when a lease is
             // needed.
             let holder = Holder::new(Arc::clone(lease), format!("start/{}", self.system), "start");
             holder
-                .ask_first()
+                .try_acquire_first()
                 .await
                 .map_err(|error| StartError::Lease { why: error.to_string() })?;
-            drop(holder.give_back().await);
+            drop(holder.release().await);
         }
         self.cluster.lease.clone_from(&lease);
-        self.cluster.advertises = self.place.advertise.is_some();
+        self.cluster.advertises = self.listen_plan.advertise.is_some();
         let node = self.bind(services).await?;
-        lease.into_iter().for_each(|lease| node.core().slots.put(Arc::new(OfNode(lease))));
-        for start in actors {
-            start(&node)?;
+        lease.into_iter().for_each(|lease| node.core().slots.insert(Arc::new(NodeLease(lease))));
+        for hook in startup_hooks {
+            hook(&node)?;
         }
         if !is_closed {
             node.open();
@@ -536,19 +536,19 @@ impl NodeBuilder {
     fn check(&self) -> Result<(), StartError> {
         self.settings.check()?;
         let fault = self.secret.as_ref().and_then(SharedSecret::fault);
-        fault.map_or(Ok(()), |why| Err(StartError::Secret { why }))
+        fault.map_or(Ok(()), |reason| Err(StartError::Secret { why: reason }))
     }
 
     /// Creates the node, which listens but does not accept peers yet.
     async fn bind(self, services: &[ServicePlan]) -> Result<Node, StartError> {
         let runtime = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
-        let of_services = services.iter().map(|service| service.codecs);
-        let own: Vec<_> = of_services.chain(self.own_codecs).collect();
+        let service_codecs = services.iter().map(|service| service.codecs);
+        let builtin: Vec<_> = service_codecs.chain(self.builtin_codecs).collect();
         let replies =
             self.reply_formats.iter().map(|format| (format!("{format}:{ANY_REPLY}"), None));
-        let registry = self.registry.build(&own, &self.required)?.with_names(replies)?;
+        let registry = self.registry.build(&builtin, &self.required)?.with_names(replies)?;
         let Bound { address, listeners, transports, plaintext } =
-            self.place.bind(&self.system, &self.entropy).await?;
+            self.listen_plan.bind(&self.system, &self.entropy).await?;
         let max_message = u32::try_from(self.settings.inbound.max_message).unwrap_or(u32::MAX);
         let identity = Identity {
             local: self.entropy.incarnation(address),
@@ -556,7 +556,7 @@ impl NodeBuilder {
             registry: registry.fingerprint(),
         };
         let schemes = transports.keys().copied().collect();
-        let start = (self.clock.moment(), self.entropy.draw());
+        let start = (self.clock.moment(), self.entropy.next_u64());
         let Prepared { cluster, sink: gossip, tasks: membership, members_file } =
             self.cluster.prepare(&identity.local, schemes, &self.settings, start)?;
         let bound: Vec<_> = listeners.iter().map(|listener| listener.endpoint().clone()).collect();
@@ -570,7 +570,7 @@ impl NodeBuilder {
             settings: self.settings,
             secret: self.secret,
             #[cfg(feature = "lz4")]
-            packs: self.packs,
+            compression: self.compress,
             registry,
             transports,
             plaintext,
@@ -578,22 +578,26 @@ impl NodeBuilder {
             gossip,
         };
         let core = Core::new(parts, runtime);
-        hooks::open(&core, &cluster, services);
+        hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));
-        Ok(Node::new(core, cluster, Opening { listeners, membership, members_file }))
+        Ok(Node::new(core, cluster, PendingStartup { listeners, membership, members_file }))
     }
 }
 
 impl RegistryChoice {
-    /// Builds the registry, adds the node's `own` tables, and checks that every entry of the
+    /// Builds the registry, adds the node's `builtin` tables, and checks that every entry of the
     /// `required` tables is present.
-    fn build(self, own: &[Table], required: &[Table]) -> Result<CodecRegistry, RegistryError> {
+    fn build(
+        self,
+        builtin: &[CodecTable],
+        required: &[CodecTable],
+    ) -> Result<CodecRegistry, RegistryError> {
         let chosen = match self {
             Self::Linked => CodecRegistry::linked(),
             Self::Tables(tables) => CodecRegistry::from_tables(&tables),
             Self::Given(registry) => Ok(registry),
         };
-        let registry = chosen?.with_tables(own)?;
+        let registry = chosen?.with_tables(builtin)?;
         required.iter().try_for_each(|table| registry.require(table))?;
         Ok(registry)
     }
@@ -603,8 +607,8 @@ impl std::fmt::Debug for NodeBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("NodeBuilder")
             .field("system", &self.system)
-            .field("listen", &self.place.listen)
-            .field("advertise", &self.place.advertise)
+            .field("listen", &self.listen_plan.listen)
+            .field("advertise", &self.listen_plan.advertise)
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::files::SHORTEST_SECRET;
+use crate::files::MIN_SECRET_BYTES;
 
 /// An environment variable with a value.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ pub(super) struct Variable<'a> {
 
 impl<'a> Variable<'a> {
     /// Returns the value, or an error if the value looks like a file path.
-    pub(super) fn itself(self) -> Result<&'a str, String> {
+    pub(super) fn literal(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         match is_path(Path::new(value)) {
             true => Err(format!("it has the path of a file, which {prefix}{name}_FILE takes")),
@@ -40,14 +40,14 @@ impl<'a> Variable<'a> {
                  can guess that secret"
             );
         }
-        self.itself()
+        self.literal()
     }
 
     /// Returns the value as addresses. A value that looks like a secret is rejected here, because
     /// an address parse error would reveal the value.
     pub(super) fn addresses(self) -> Result<&'a str, String> {
         let Self { prefix, value, .. } = self;
-        match value.len() >= SHORTEST_SECRET && !value.contains([':', '.', ',', ' ']) {
+        match value.len() >= MIN_SECRET_BYTES && !value.contains([':', '.', ',', ' ']) {
             true => Err(format!(
                 "it has no address, such as `tcp://host:2551`; {prefix}SECRET takes a secret"
             )),
@@ -57,11 +57,12 @@ impl<'a> Variable<'a> {
 
     /// Returns the contents of the file that the value names.
     pub(super) fn contents(self) -> Result<Vec<u8>, String> {
-        let (prefix, itself) = (self.prefix, self.name.trim_end_matches("_FILE"));
+        let (prefix, literal_name) = (self.prefix, self.name.trim_end_matches("_FILE"));
         std::fs::read(self.value).map_err(|error| match error.kind() {
             ErrorKind::PermissionDenied => format!("its file cannot be read: {error}"),
             _ => format!(
-                "it has the path of no file ({error}); {prefix}{itself} takes the text itself"
+                "it has the path of no file ({error}); {prefix}{literal_name} takes the text \
+                 itself"
             ),
         })
     }
@@ -81,18 +82,23 @@ impl<'a> Variable<'a> {
     /// Returns whether the value contains a further `NAME=`, as when two variables are written on
     /// the same line.
     #[inline]
-    pub(super) fn has_further(self) -> bool {
-        let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+    pub(super) fn contains_assignment(self) -> bool {
+        let is_name_char =
+            |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
         let Self { prefix, name, value } = self;
         // A line of base64 can end with `=`, and a file can be named after a certificate subject
         // such as `O=Shop, CN=web`.
-        let is_free = matches!(name, "SECRET" | "SECRET_FORMER") || Path::new(value).exists();
-        value.match_indices(|it: char| it.is_whitespace() || it == ';' || it == ',').any(|found| {
-            let (at, gap) = found;
-            let name = value[at + gap.len()..].split_once('=').map_or("", |(name, _)| name);
-            let is_name = name.starts_with(char::is_uppercase) && name.chars().all(is_capital);
-            name.starts_with(prefix) || is_name && !is_free && gap.trim().is_empty()
-        })
+        let is_free_form = matches!(name, "SECRET" | "SECRET_FORMER") || Path::new(value).exists();
+        value
+            .match_indices(|letter: char| letter.is_whitespace() || letter == ';' || letter == ',')
+            .any(|found| {
+                let (index, separator) = found;
+                let name =
+                    value[index + separator.len()..].split_once('=').map_or("", |(name, _)| name);
+                let is_name =
+                    name.starts_with(char::is_uppercase) && name.chars().all(is_name_char);
+                name.starts_with(prefix) || is_name && !is_free_form && separator.trim().is_empty()
+            })
     }
 
     /// Parses the value as a boolean.
@@ -108,9 +114,9 @@ impl<'a> Variable<'a> {
 /// Returns whether the whole text is a placeholder that a shell, Kubernetes or a template engine
 /// should have expanded.
 pub(super) fn is_placeholder(text: &str) -> bool {
-    let is_name = |name: &str| name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
-    let is_between = |[open, close]: [&str; 2]| text.starts_with(open) && text.ends_with(close);
-    [["${", "}"], ["$(", ")"], ["{{", "}}"]].into_iter().any(is_between)
+    let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+    let is_enclosed = |[open, close]: [&str; 2]| text.starts_with(open) && text.ends_with(close);
+    [["${", "}"], ["$(", ")"], ["{{", "}}"]].into_iter().any(is_enclosed)
         || text.strip_prefix('$').is_some_and(is_name)
 }
 
@@ -119,12 +125,12 @@ pub(super) fn is_placeholder(text: &str) -> bool {
 fn is_path(path: &Path) -> bool {
     // The root directory does not count, because a secret may start with a slash.
     let folder = path.parent().filter(|folder| folder.parent().is_some());
-    path.exists() || folder.is_some_and(Path::is_dir) || reads_as_path(path)
+    path.exists() || folder.is_some_and(Path::is_dir) || looks_like_path(path)
 }
 
 /// Returns whether a text looks like the absolute path of a missing file: lowercase words separated
 /// by slashes, which is unlikely for a secret.
-fn reads_as_path(path: &Path) -> bool {
+fn looks_like_path(path: &Path) -> bool {
     let text = path.to_str().unwrap_or_default();
     let is_word = |word: &str| {
         let letters =

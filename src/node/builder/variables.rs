@@ -7,7 +7,7 @@ use serde::de::value::{Error as Fault, MapAccessDeserializer, MapDeserializer};
 use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
-use super::strategy::strategy;
+use super::strategy::parse_strategy;
 use super::variable::Variable;
 use super::{NodeBuilder, certificate};
 use crate::knob::{Knobs, distance};
@@ -78,7 +78,7 @@ impl NodeBuilder {
     // compile it. The code is a large part of the library.
     #[inline]
     pub fn from_env(self, prefix: &str) -> Result<Self, VariableError> {
-        self.take_variables(prefix, env::vars_os())
+        self.apply_variables(prefix, env::vars_os())
     }
 
     /// Sets a field of [`Settings`] or [`ClusterSettings`] by its path, such as `outbox.max_bytes`,
@@ -90,76 +90,94 @@ impl NodeBuilder {
     /// Returns [`SettingError`] if the path names no setting, or if the value is invalid.
     #[inline]
     pub fn setting(mut self, path: &str, value: &str) -> Result<Self, SettingError> {
-        let refused = |why| SettingError { path: path.to_owned(), why };
-        let name = variable(path);
-        let is_known = change(&mut self.settings, &name, value).map_err(refused)?
-            || change(&mut self.cluster.settings, &name, value).map_err(refused)?;
+        let invalid = |reason| SettingError { path: path.to_owned(), why: reason };
+        let name = variable_name(path);
+        let is_known = set_by_variable(&mut self.settings, &name, value).map_err(invalid)?
+            || set_by_variable(&mut self.cluster.settings, &name, value).map_err(invalid)?;
         if !is_known {
-            let near = settings().min_by_key(|known| distance(path, known)).unwrap_or_default();
-            return Err(refused(format!("there is none of that name; `{near}` is one")));
+            let closest =
+                setting_paths().min_by_key(|known| distance(path, known)).unwrap_or_default();
+            return Err(invalid(format!("there is none of that name; `{closest}` is one")));
         }
         Ok(self)
     }
 
-    fn take_variables(
+    fn apply_variables(
         self,
         prefix: &str,
-        all: impl IntoIterator<Item = (OsString, OsString)>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, VariableError> {
-        let start = format!("{}_", prefix.trim_end_matches('_'));
-        let of_prefix = |(name, value): (OsString, OsString)| {
+        let name_prefix = format!("{}_", prefix.trim_end_matches('_'));
+        let strip_prefix = |(name, value): (OsString, OsString)| {
             let name = name.into_string().ok()?;
-            Some((name.strip_prefix(&start)?.to_owned(), value))
+            Some((name.strip_prefix(&name_prefix)?.to_owned(), value))
         };
         let mut variables = Vec::<(String, String)>::new();
-        let all = all.into_iter().inspect(|(name, _)| warn_of_prefix(name, &start));
-        for (name, value) in all.filter_map(of_prefix) {
-            let why = "it is no text".to_owned();
+        let environment = environment
+            .into_iter()
+            .inspect(|(name, _)| warn_if_prefix_case_differs(name, &name_prefix));
+        for (name, value) in environment.filter_map(strip_prefix) {
+            let reason = "it is no text".to_owned();
             match value.into_string() {
-                Ok(value) => match plain(&name, &value) {
+                Ok(value) => match unquote(&name, &value) {
                     "" if ["SECRET", "SECRET_FILE"].contains(&&*name) => {
-                        tracing::warn!("{start}{name} is empty, and protects the node by nothing");
+                        tracing::warn!(
+                            "{name_prefix}{name} is empty, and protects the node by nothing"
+                        );
                     }
                     "" => {}
                     value => {
-                        refuse_further(Variable { prefix: &start, name: &name, value })?;
+                        reject_embedded_variable(Variable {
+                            prefix: &name_prefix,
+                            name: &name,
+                            value,
+                        })?;
                         variables.push((name, value.to_owned()));
                     }
                 },
-                Err(_) if known().all(|known| known != name) => refuse_misspelt(&name)
-                    .map_err(|why| VariableError { name: format!("{start}{name}"), why })?,
-                Err(_) => return Err(VariableError { name: format!("{start}{name}"), why }),
+                Err(_) if known_variables().all(|known| known != name) => reject_misspelt(&name)
+                    .map_err(|reason| VariableError {
+                        name: format!("{name_prefix}{name}"),
+                        why: reason,
+                    })?,
+                Err(_) => {
+                    return Err(VariableError {
+                        name: format!("{name_prefix}{name}"),
+                        why: reason,
+                    });
+                }
             }
         }
-        variables.sort_by(|(one, _), (other, _)| turn(one).cmp(&turn(other)));
-        warn_of_two_secrets(&variables, &start);
-        let mut builder = self
-            .take_certificate(&variables)
-            .map_err(|(name, why)| VariableError { name: format!("{start}{name}"), why })?;
+        variables.sort_by(|(one, _), (other, _)| sort_key(one).cmp(&sort_key(other)));
+        warn_if_two_secrets(&variables, &name_prefix);
+        let mut builder = self.apply_tls_variables(&variables).map_err(|(name, reason)| {
+            VariableError { name: format!("{name_prefix}{name}"), why: reason }
+        })?;
         for (name, value) in &variables {
-            builder = builder
-                .take_variable(Variable { prefix: &start, name, value })
-                .map_err(|why| VariableError { name: format!("{start}{name}"), why })?;
+            builder =
+                builder.apply_variable(Variable { prefix: &name_prefix, name, value }).map_err(
+                    |reason| VariableError { name: format!("{name_prefix}{name}"), why: reason },
+                )?;
         }
         Ok(builder)
     }
 
     #[inline]
-    fn take_variable(mut self, variable: Variable<'_>) -> Result<Self, String> {
+    fn apply_variable(mut self, variable: Variable<'_>) -> Result<Self, String> {
         let Variable { name, value, .. } = variable;
         let words = || value.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
         Ok(match name {
             "LISTEN" => self.listen(variable.addresses()?),
             "ADVERTISE" => self.advertise(variable.addresses()?),
-            "SEEDS" => self.seeds([variable.itself().and(variable.addresses())?]),
+            "SEEDS" => self.seeds([variable.literal().and(variable.addresses())?]),
             "SEEDS_FILE" => self.seeds_file(variable.path()?),
             "MEMBERS_FILE" => self.members_file(variable.path()?),
-            "ROLES" => self.roles(words()).checked()?,
-            "DATA_CENTRE" => self.data_centre(value).checked()?,
-            "APP_VERSION" => self.app_version(value).checked()?,
+            "ROLES" => self.roles(words()).check_profile()?,
+            "DATA_CENTRE" => self.data_centre(value).check_profile()?,
+            "APP_VERSION" => self.app_version(value).check_profile()?,
             "SECRET" => self.shared_secret(variable.secret()?),
             "SECRET_FILE" => self.shared_secret(variable.contents()?),
-            "SECRET_FORMER" => self.change_secret(|secret| Ok(secret.or(variable.itself()?)))?,
+            "SECRET_FORMER" => self.change_secret(|secret| Ok(secret.or(variable.literal()?)))?,
             "SECRET_FORMER_FILE" => {
                 self.change_secret(|secret| Ok(secret.or(variable.contents()?)))?
             }
@@ -169,43 +187,46 @@ impl NodeBuilder {
             "ALLOW_PLAINTEXT" if variable.is_true()? => self.allow_plaintext(),
             "ENCRYPTED_ONLY" if variable.is_true()? => self.encrypted_only(),
             "SECRET_OPTIONAL" | "ALLOW_PLAINTEXT" | "ENCRYPTED_ONLY" => self,
-            // `take_certificate` has already processed these variables together.
-            name if certificate::FILES.contains(&name) => self,
+            // `apply_tls_variables` has already processed these variables together.
+            name if certificate::TLS_VARIABLES.contains(&name) => self,
             "DOWNING_STRATEGY" => {
-                self.cluster.strategy = Some(strategy(value)?);
+                self.cluster.strategy = Some(parse_strategy(value)?);
                 self
             }
             "PRESET" => {
                 let preset = Preset::deserialize(Tree::Leaf(&value.to_ascii_lowercase()));
-                self.preset(preset.map_err(|fault| fault.to_string())?)
+                self.preset(preset.map_err(|error| error.to_string())?)
             }
-            name => self.take_setting(name, value)?,
+            name => self.apply_setting(name, value)?,
         })
     }
 
     #[inline]
-    fn take_setting(mut self, name: &str, value: &str) -> Result<Self, String> {
-        let settings = change(&mut self.settings, name, value)?;
-        let is_known = settings || change(&mut self.cluster.settings, name, value)?;
+    fn apply_setting(mut self, name: &str, value: &str) -> Result<Self, String> {
+        let settings = set_by_variable(&mut self.settings, name, value)?;
+        let is_known = settings || set_by_variable(&mut self.cluster.settings, name, value)?;
         if !is_known {
-            refuse_misspelt(name)?;
-            if let Some(meant) = in_capitals(name) {
+            reject_misspelt(name)?;
+            if let Some(expected) = find_ignoring_case(name) {
                 tracing::warn!(
                     name,
-                    meant,
+                    expected,
                     "this variable changes nothing: write it in capital letters"
                 );
-            } else if let Some(meant) = with_group(name) {
+            } else if let Some(expected) = find_by_suffix(name) {
                 tracing::warn!(
                     name,
-                    meant,
+                    expected,
                     "this variable changes nothing: the setting has a longer name"
                 );
-            } else if protects(name) {
-                let protecting: Vec<_> = PLACE.iter().filter(|known| protects(known)).collect();
+            } else if is_security_related(name) {
+                let security_variables: Vec<_> = NON_SETTING_VARIABLES
+                    .iter()
+                    .filter(|known| is_security_related(known))
+                    .collect();
                 tracing::warn!(
                     name,
-                    ?protecting,
+                    ?security_variables,
                     "this variable protects the node by nothing: it is no setting"
                 );
             } else {
@@ -227,7 +248,7 @@ impl NodeBuilder {
 
     /// Validates the profile now instead of at startup, so that the error can name the offending
     /// variable.
-    fn checked(self) -> Result<Self, String> {
+    fn check_profile(self) -> Result<Self, String> {
         self.cluster.profile().map_err(|error| error.to_string())?;
         Ok(self)
     }
@@ -235,35 +256,42 @@ impl NodeBuilder {
 
 /// Trims white space from a value, and removes the quotes that env files may leave. A secret keeps
 /// its quotes, which may be part of the secret.
-fn plain<'a>(name: &str, value: &'a str) -> &'a str {
+fn unquote<'a>(name: &str, value: &'a str) -> &'a str {
     let value = value.trim();
-    let within = |quote| {
+    let strip_quotes = |quote| {
         let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
         // In a list, each item may have its own quotes.
         (!inner.contains(quote)).then_some(inner.trim())
     };
     match name {
         "SECRET" | "SECRET_FORMER" => value,
-        _ => within('"').or_else(|| within('\'')).unwrap_or(value),
+        _ => strip_quotes('"').or_else(|| strip_quotes('\'')).unwrap_or(value),
     }
 }
 
 /// Changes the setting with the given variable name. Returns whether the setting exists.
-fn change<K: Knobs + Clone>(settings: &mut K, name: &str, value: &str) -> Result<bool, String> {
+fn set_by_variable<K: Knobs + Clone>(
+    settings: &mut K,
+    name: &str,
+    value: &str,
+) -> Result<bool, String> {
     let known = names::<K>();
-    let Some(path) = known.iter().find(|path| variable(path) == name) else { return Ok(false) };
+    let Some(path) = known.iter().find(|path| variable_name(path) == name) else {
+        return Ok(false);
+    };
     let tree = |tree, name| Tree::Branch(name, Box::new(tree));
     let tree = path.rsplit('.').fold(Tree::Leaf(value), tree);
-    *settings = settings.clone().change(tree).map_err(|fault| fault.to_string())?;
+    *settings = settings.clone().change(tree).map_err(|error| error.to_string())?;
     Ok(true)
 }
 
 /// Rejects an unknown variable whose name is close to a known name. Other unknown variables may
 /// belong to the application, and are allowed.
 #[inline]
-fn refuse_misspelt(name: &str) -> Result<(), String> {
-    let near = known().filter(|known| distance(name, known) <= known.len().min(10) / 5);
-    match near.min_by_key(|known| distance(name, known)) {
+fn reject_misspelt(name: &str) -> Result<(), String> {
+    let similar =
+        known_variables().filter(|known| distance(name, known) <= known.len().min(10) / 5);
+    match similar.min_by_key(|known| distance(name, known)) {
         Some(known) => {
             Err(format!("there is none of that name: one that ends with {known} may be meant"))
         }
@@ -274,80 +302,88 @@ fn refuse_misspelt(name: &str) -> Result<(), String> {
 /// Rejects a value that contains a further variable. The further variable would have no effect, and
 /// a parse error would reveal its value. The application's own variables may have any value.
 #[inline]
-fn refuse_further(variable: Variable<'_>) -> Result<(), VariableError> {
+fn reject_embedded_variable(variable: Variable<'_>) -> Result<(), VariableError> {
     let Variable { prefix, name, .. } = variable;
-    if !variable.has_further() {
+    if !variable.contains_assignment() {
         return Ok(());
     }
-    let why = "its value has a further variable in it: give each one a line of its own";
-    if known().any(|known| known == name) {
-        return Err(VariableError { name: format!("{prefix}{name}"), why: why.to_owned() });
+    let reason = "its value has a further variable in it: give each one a line of its own";
+    if known_variables().any(|known| known == name) {
+        return Err(VariableError { name: format!("{prefix}{name}"), why: reason.to_owned() });
     }
     if variable.value.contains(prefix) {
-        tracing::warn!(name, "{why}");
+        tracing::warn!(name, "{reason}");
     }
     Ok(())
 }
 
 /// Warns about a variable that is ignored because its prefix has the wrong case.
 #[inline]
-fn warn_of_prefix(name: &OsStr, start: &str) {
-    if let Some(meant) = name.to_str().and_then(|name| with_prefix(name, start)) {
-        tracing::warn!(?name, meant, "this variable changes nothing: its capital letters matter");
+fn warn_if_prefix_case_differs(name: &OsStr, name_prefix: &str) {
+    if let Some(expected) = name.to_str().and_then(|name| correct_prefix_case(name, name_prefix)) {
+        tracing::warn!(
+            ?name,
+            expected,
+            "this variable changes nothing: its capital letters matter"
+        );
     }
 }
 
-/// Returns the intended variable name if the prefix of `name` differs from `start` only in case.
-fn with_prefix(name: &str, start: &str) -> Option<String> {
-    let (prefix, rest) = name.split_at_checked(start.len())?;
-    let is_other = prefix != start && prefix.eq_ignore_ascii_case(start);
-    let meant = in_capitals(rest).filter(|_| is_other)?;
-    Some(format!("{start}{meant}"))
+/// Returns the intended variable name if the prefix of `name` differs from `name_prefix` only in case.
+fn correct_prefix_case(name: &str, name_prefix: &str) -> Option<String> {
+    let (prefix, rest) = name.split_at_checked(name_prefix.len())?;
+    let differs_in_case = prefix != name_prefix && prefix.eq_ignore_ascii_case(name_prefix);
+    let expected = find_ignoring_case(rest).filter(|_| differs_in_case)?;
+    Some(format!("{name_prefix}{expected}"))
 }
 
 /// Returns the sort key that orders the variables. The preset comes first. The rest are ordered by
 /// name, because `SECRET_FORMER` requires the current secret to be set.
-fn turn(name: &str) -> (bool, &str) {
+fn sort_key(name: &str) -> (bool, &str) {
     (name != "PRESET", name)
 }
 
 /// Warns if both `SECRET` and `SECRET_FILE` are set. The file takes precedence.
-fn warn_of_two_secrets(variables: &[(String, String)], start: &str) {
+fn warn_if_two_secrets(variables: &[(String, String)], name_prefix: &str) {
     let is_set = |wanted: &str| variables.iter().any(|(name, _)| name == wanted);
     if is_set("SECRET") && is_set("SECRET_FILE") {
-        tracing::warn!("{start}SECRET changes nothing: {start}SECRET_FILE is set too, and counts");
+        tracing::warn!(
+            "{name_prefix}SECRET changes nothing: {name_prefix}SECRET_FILE is set too, and counts"
+        );
     }
 }
 
 /// Returns the known variable that matches `name` when case is ignored.
 #[inline]
-fn in_capitals(name: &str) -> Option<String> {
-    known().find(|known| known.eq_ignore_ascii_case(name))
+fn find_ignoring_case(name: &str) -> Option<String> {
+    known_variables().find(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Returns the variable of a setting that ends with `name`, if `name` has several words.
 #[inline]
-fn with_group(name: &str) -> Option<String> {
-    let end = name.contains('_').then(|| format!("_{name}"))?;
-    settings().map(|path| variable(&path)).find(|known| known.ends_with(&end))
+fn find_by_suffix(name: &str) -> Option<String> {
+    let suffix = name.contains('_').then(|| format!("_{name}"))?;
+    setting_paths().map(|path| variable_name(&path)).find(|known| known.ends_with(&suffix))
 }
 
 /// Returns whether a variable's name suggests a secret or a certificate. Such a variable may belong
 /// to the application, or may have been meant to secure the node.
-fn protects(name: &str) -> bool {
+fn is_security_related(name: &str) -> bool {
     let name = name.to_ascii_uppercase();
     name.contains("SECRET") || name.contains("TLS") || name.split('_').any(|word| word == "KEY")
 }
 
 /// Returns the names of all known variables, without the prefix.
 #[inline]
-fn known() -> impl Iterator<Item = String> {
-    settings().map(|path| variable(&path)).chain(PLACE.iter().map(|it| (*it).to_owned()))
+fn known_variables() -> impl Iterator<Item = String> {
+    setting_paths()
+        .map(|path| variable_name(&path))
+        .chain(NON_SETTING_VARIABLES.iter().map(|name| (*name).to_owned()))
 }
 
 /// Returns the paths of all settings.
 #[inline]
-fn settings() -> impl Iterator<Item = String> {
+fn setting_paths() -> impl Iterator<Item = String> {
     names::<Settings>().into_iter().chain(names::<ClusterSettings>())
 }
 
@@ -358,7 +394,7 @@ fn names<K: Knobs>() -> Vec<String> {
 }
 
 /// Converts the path of a setting to its variable name.
-fn variable(path: &str) -> String {
+fn variable_name(path: &str) -> String {
     path.replace('.', "_").to_ascii_uppercase()
 }
 
@@ -372,7 +408,7 @@ impl<'de, 'a: 'de> IntoDeserializer<'de, Fault> for Tree<'a> {
 
 /// Splits a string into an enum variant and its value, as in `fixed=20s`. For a bare value such as
 /// `20s`, the variant is inferred.
-fn with_value<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a str)> {
+fn split_variant<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a str)> {
     if !text.as_bytes().first()?.is_ascii_digit() {
         return text.split_once('=');
     }
@@ -414,7 +450,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
         visitor: V,
     ) -> Result<V::Value, Fault> {
         match self {
-            Self::Leaf(text) => match with_value(text, variants) {
+            Self::Leaf(text) => match split_variant(text, variants) {
                 Some((variant, value)) => {
                     let map = std::iter::once((variant.trim(), Self::Leaf(value.trim())));
                     MapAccessDeserializer::new(MapDeserializer::new(map))
@@ -439,7 +475,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
 }
 
 /// The variables that do not correspond to a field of the settings.
-const PLACE: &[&str] = &[
+const NON_SETTING_VARIABLES: &[&str] = &[
     "LISTEN",
     "ADVERTISE",
     "SEEDS",
@@ -477,7 +513,7 @@ mod tests {
         let all =
             variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
         NodeBuilder::new("Shop".to_owned())
-            .take_variables("SHOP", all)
+            .apply_variables("SHOP", all)
             .map_err(|error| error.to_string())
     }
 
@@ -501,12 +537,12 @@ mod tests {
             ("SHOPPING_LISTEN", "nowhere"),
         ])
         .unwrap();
-        assert_eq!(node.place.listen.as_deref(), Some("tcp://0.0.0.0:2551"));
-        assert_eq!(node.place.advertise.as_deref(), Some("tcp://shop-1:2551"));
+        assert_eq!(node.listen_plan.listen.as_deref(), Some("tcp://0.0.0.0:2551"));
+        assert_eq!(node.listen_plan.advertise.as_deref(), Some("tcp://shop-1:2551"));
         assert_eq!(node.cluster.seeds, ["shop-0:2551, shop-1:2551"]);
         assert_eq!(node.cluster.roles, Some(vec!["web".to_owned(), "till".to_owned()]));
         assert_eq!(node.cluster.app_version, None);
-        assert!(node.place.plaintext == crate::transport::Plaintext::Anywhere);
+        assert!(node.listen_plan.plaintext == crate::transport::PlaintextPolicy::Anywhere);
         let mut expected = Settings::wan();
         expected.association.ping_interval = Duration::from_secs(90);
         (expected.outbox.max_bytes, expected.state.push_to) = (2 << 20, PushTo::All);
@@ -524,17 +560,17 @@ mod tests {
         assert_eq!(node.settings.outbox.max_bytes, 2 << 20);
         let stable_after = StableAfter::Fixed(Duration::from_secs(20));
         assert_eq!(node.cluster.settings.downing.stable_after, stable_after);
-        let refused = builder().setting("outbox.max_byte", "1").unwrap_err().to_string();
-        let words =
+        let error = builder().setting("outbox.max_byte", "1").unwrap_err().to_string();
+        let expected =
             "the setting `outbox.max_byte`: there is none of that name; `outbox.max_bytes` is one";
-        assert_eq!(refused, words);
-        let refused = builder().setting("outbox.max_bytes", "much").unwrap_err().to_string();
-        assert!(refused.starts_with("the setting `outbox.max_bytes`: "), "{refused}");
+        assert_eq!(error, expected);
+        let error = builder().setting("outbox.max_bytes", "much").unwrap_err().to_string();
+        assert!(error.starts_with("the setting `outbox.max_bytes`: "), "{error}");
     }
 
     #[test]
     fn a_variable_that_is_of_no_use_is_named_with_what_it_lacks() {
-        for (name, value, words) in [
+        for (name, value, expected) in [
             ("SHOP_SEED", "a:1", "SHOP_SEED: there is none of that name: one that ends with SEEDS"),
             ("SHOP_OUTBOX_MAX_BYTE", "1", "OUTBOX_MAX_BYTES may be meant"),
             ("SHOP_SECRTE", "x", "one that ends with SECRET may"),
@@ -554,8 +590,8 @@ mod tests {
             ("SHOP_DOWNING_STRATEGY", "keep-oldest db", "role=db may follow"),
             ("SHOP_DOWNING_STRATEGY", "static-quorum=0", "static-quorum=3"),
         ] {
-            let refusal = builder(&[(name, value)]).unwrap_err();
-            assert!(refusal.contains(words), "{refusal}");
+            let error = builder(&[(name, value)]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
@@ -570,8 +606,8 @@ mod tests {
         ];
         for (name, value) in first {
             for further in [" SHOP_SECRET=", ";SHOP_SECRET=", ",SHOP_SECRET=", "\r\nPASSWORD="] {
-                let refusal = builder(&[(name, &format!("{value}{further}6f1ed"))]).unwrap_err();
-                assert!(refusal.contains("further") && !refusal.contains("6f1ed"), "{refusal}");
+                let error = builder(&[(name, &format!("{value}{further}6f1ed"))]).unwrap_err();
+                assert!(error.contains("further") && !error.contains("6f1ed"), "{error}");
             }
         }
         let secret = "6f1ed002ab5595859014ebf0951522d9";
@@ -584,9 +620,10 @@ mod tests {
         ];
         assert_eq!(builder(&others).map(drop), Ok(()));
         let folder = tempfile::tempdir().unwrap();
-        let [new, there] = ["O=Shop,CN=web", "O=Shop, CN=web"].map(|it| folder.path().join(it));
-        std::fs::write(&there, "").unwrap();
-        for path in [new, there] {
+        let [new, existing] =
+            ["O=Shop,CN=web", "O=Shop, CN=web"].map(|name| folder.path().join(name));
+        std::fs::write(&existing, "").unwrap();
+        for path in [new, existing] {
             assert_eq!(builder(&[("SHOP_MEMBERS_FILE", path.to_str().unwrap())]).map(drop), Ok(()));
         }
     }
@@ -607,35 +644,35 @@ mod tests {
     #[test]
     fn names_in_small_letters_are_known_as_those_that_were_meant() {
         for name in ["secret", "Secret_File", "outbox_max_bytes"] {
-            assert_eq!(in_capitals(name), Some(name.to_ascii_uppercase()));
-            assert_eq!(refuse_misspelt(name), Ok(()));
+            assert_eq!(find_ignoring_case(name), Some(name.to_ascii_uppercase()));
+            assert_eq!(reject_misspelt(name), Ok(()));
         }
-        assert_eq!(in_capitals("database"), None);
+        assert_eq!(find_ignoring_case("database"), None);
         for name in ["shop_secret_file", "Shop_Secret_File", "shop_SECRET_FILE"] {
-            assert_eq!(with_prefix(name, "SHOP_").as_deref(), Some("SHOP_SECRET_FILE"));
+            assert_eq!(correct_prefix_case(name, "SHOP_").as_deref(), Some("SHOP_SECRET_FILE"));
         }
         for name in ["SHOP_SECRET_FILE", "SHOP_secret_file", "shop_database", "shop", "läden"] {
-            assert_eq!(with_prefix(name, "SHOP_"), None, "{name}");
+            assert_eq!(correct_prefix_case(name, "SHOP_"), None, "{name}");
         }
-        assert!(protects("database_secret"));
-        assert_eq!(with_group("MAX_LINK_AGE").as_deref(), Some("ASSOCIATION_MAX_LINK_AGE"));
-        assert_eq!(with_group("TIMEOUT"), None, "that is the program's own");
+        assert!(is_security_related("database_secret"));
+        assert_eq!(find_by_suffix("MAX_LINK_AGE").as_deref(), Some("ASSOCIATION_MAX_LINK_AGE"));
+        assert_eq!(find_by_suffix("TIMEOUT"), None, "that is the program's own");
     }
 
     #[test]
     fn a_text_and_the_path_of_its_file_are_not_taken_for_each_other() {
         let folder = tempfile::tempdir().unwrap();
-        let (there, secret) = (folder.path().join("secret"), "6f1ed002ab5595859014ebf0951522d9");
-        std::fs::write(&there, secret).unwrap();
-        let (there, missing) = (there.to_str().unwrap(), folder.path().join("missing"));
+        let (existing, secret) = (folder.path().join("secret"), "6f1ed002ab5595859014ebf0951522d9");
+        std::fs::write(&existing, secret).unwrap();
+        let (existing, missing) = (existing.to_str().unwrap(), folder.path().join("missing"));
         for (name, value, other) in [
-            ("SHOP_SECRET", there, "SHOP_SECRET_FILE"),
+            ("SHOP_SECRET", existing, "SHOP_SECRET_FILE"),
             ("SHOP_SECRET", missing.to_str().unwrap(), "SHOP_SECRET_FILE"),
             ("SHOP_SECRET", "/no-such-folder/of/this.shop", "SHOP_SECRET_FILE"),
             ("SHOP_SECRET_FILE", secret, "SHOP_SECRET"),
-            ("SHOP_SECRET_FORMER", there, "SHOP_SECRET_FORMER_FILE"),
+            ("SHOP_SECRET_FORMER", existing, "SHOP_SECRET_FORMER_FILE"),
             ("SHOP_SECRET_FORMER_FILE", secret, "SHOP_SECRET_FORMER"),
-            ("SHOP_SEEDS", there, "SHOP_SEEDS_FILE"),
+            ("SHOP_SEEDS", existing, "SHOP_SEEDS_FILE"),
             ("SHOP_SEEDS", secret, "SHOP_SECRET"),
             ("SHOP_LISTEN", secret, "SHOP_SECRET"),
             ("SHOP_ADVERTISE", secret, "SHOP_SECRET"),
@@ -646,9 +683,9 @@ mod tests {
             let present = ("SHOP_SECRET", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
             let mut variables = vec![(name, value)];
             variables.extend(name.contains("FORMER").then_some(present));
-            let refusal = builder(&variables).unwrap_err();
-            let (_, why) = refusal.split_once(&format!("{name}: ")).unwrap();
-            assert!(why.contains(&format!("{other} ")) && !why.contains(value), "{refusal}");
+            let error = builder(&variables).unwrap_err();
+            let (_, reason) = error.split_once(&format!("{name}: ")).unwrap();
+            assert!(reason.contains(&format!("{other} ")) && !reason.contains(value), "{error}");
         }
         for secret in ["/k3+yRZzQv1c0bX8m2Jt5w==", "tmp3/k3+yRZzQv1c0bX8m2Jt5w=="] {
             assert!(builder(&[("SHOP_SECRET", secret)]).is_ok(), "a secret may look like a path");
@@ -664,9 +701,10 @@ mod tests {
             .skip(1)
             .map(|rest| rest.split(|letter| !letters(letter)).next().unwrap_or_default())
             .collect();
-        let missing: Vec<_> = PLACE.iter().filter(|name| !named.contains(name)).collect();
+        let missing: Vec<_> =
+            NON_SETTING_VARIABLES.iter().filter(|name| !named.contains(name)).collect();
         let unknown: Vec<_> =
-            named.iter().filter(|name| known().all(|known| known != **name)).collect();
+            named.iter().filter(|name| known_variables().all(|known| known != **name)).collect();
         assert!(missing.is_empty() && unknown.is_empty(), "{missing:?} {unknown:?}");
     }
 
@@ -721,12 +759,12 @@ mod tests {
     fn the_programs_own_variables_may_be_in_any_encoding() {
         use std::os::unix::ffi::OsStringExt;
 
-        let taken = |name: &str| {
+        let apply = |name: &str| {
             let latin = OsString::from_vec(b"caf\xe9".to_vec());
             let variables = [(OsString::from(name), latin)];
-            NodeBuilder::new("Shop".to_owned()).take_variables("SHOP", variables).map(drop)
+            NodeBuilder::new("Shop".to_owned()).apply_variables("SHOP", variables).map(drop)
         };
-        assert_eq!(taken("SHOP_SLOGAN"), Ok(()));
-        assert!(taken("SHOP_ROLES").unwrap_err().to_string().contains("no text"));
+        assert_eq!(apply("SHOP_SLOGAN"), Ok(()));
+        assert!(apply("SHOP_ROLES").unwrap_err().to_string().contains("no text"));
     }
 }

@@ -1,4 +1,4 @@
-//! Address verification for joining nodes on encrypted links. See [`Newcomers`].
+//! Address verification for joining nodes on encrypted links. See [`PendingJoiners`].
 //!
 //! The check applies to nodes that ask to become members, and to nodes that invite this node into
 //! their cluster. Any peer with a valid certificate may connect and claim any address that the
@@ -26,18 +26,18 @@ use crate::transport::{LinkError, LinkErrorKind, Privacy};
 
 /// The held PDUs of nodes that have not yet answered at their addresses.
 #[derive(Debug, Default)]
-pub(crate) struct Newcomers {
+pub(crate) struct PendingJoiners {
     waiting: HashMap<UniqueAddress, Vec<MembershipPdu>>,
     /// The waiting nodes that have not been dialled yet.
-    next: VecDeque<UniqueAddress>,
-    dials: JoinSet<Answer>,
+    dial_queue: VecDeque<UniqueAddress>,
+    dials: JoinSet<DialResult>,
 }
 
 /// A node and the result of dialling it. The result is `None` if the dial was skipped, for example
 /// because another task is already checking the address.
-type Answer = (UniqueAddress, Option<Result<(), LinkError>>);
+type DialResult = (UniqueAddress, Option<Result<(), LinkError>>);
 
-impl Newcomers {
+impl PendingJoiners {
     /// Handles a PDU of `size` bytes from a node that is not a member. Returns the PDU if it can be
     /// processed immediately.
     pub(crate) fn receive(
@@ -47,19 +47,20 @@ impl Newcomers {
         (pdu, size): (MembershipPdu, usize),
     ) -> Option<MembershipPdu> {
         // A client needs no check, because the membership ignores clients.
-        if !lets_in(&pdu) || from.address().is_nowhere() || core.has_answered(from) {
+        if !grants_membership(&pdu) || from.address().is_nowhere() || core.is_address_verified(from)
+        {
             return Some(pdu);
         }
         if !self.waiting.contains_key(from) {
-            if self.waiting.len() >= MOST_WAITING {
+            if self.waiting.len() >= MAX_WAITING {
                 return None;
             }
-            self.next.push_back(from.clone());
+            self.dial_queue.push_back(from.clone());
             self.dial(core);
         }
         let pdus = self.waiting.entry(from.clone()).or_default();
         // Dropping a PDU is safe, because the sender repeats it within seconds.
-        if pdus.len() < MOST_PDUS && size <= LARGEST_PDU {
+        if pdus.len() < MAX_PDUS && size <= MAX_PDU_BYTES {
             pdus.push(pdu);
         }
         None
@@ -67,13 +68,16 @@ impl Newcomers {
 
     /// Waits for the next node that answers at its address, and returns the node's held PDUs.
     /// Cancel safe.
-    pub(crate) async fn met(&mut self, core: &Arc<Core>) -> (UniqueAddress, Vec<MembershipPdu>) {
+    pub(crate) async fn next_verified(
+        &mut self,
+        core: &Arc<Core>,
+    ) -> (UniqueAddress, Vec<MembershipPdu>) {
         loop {
             let Some(dialled) = self.dials.join_next().await else {
                 return std::future::pending().await;
             };
-            let (node, answer) = match dialled {
-                Ok(answer) => answer,
+            let (node, result) = match dialled {
+                Ok(result) => result,
                 Err(error) => {
                     // The failed task does not identify its node, so discard all state. The waiting
                     // nodes will repeat their requests.
@@ -84,21 +88,21 @@ impl Newcomers {
             };
             self.dial(core);
             let pdus = self.waiting.remove(&node).unwrap_or_default();
-            match answer {
+            match result {
                 Some(Ok(())) => return (node, pdus),
-                Some(Err(error)) => report(core, &node, &error),
+                Some(Err(error)) => report_failure(core, &node, &error),
                 None => {}
             }
         }
     }
 
     fn dial(&mut self, core: &Arc<Core>) {
-        while self.dials.len() < MOST_DIALS {
-            let Some(node) = self.next.pop_front() else { return };
-            let (of, core) = (Arc::clone(core), core);
+        while self.dials.len() < MAX_DIALS {
+            let Some(node) = self.dial_queue.pop_front() else { return };
+            let (task_core, core) = (Arc::clone(core), core);
             let dialling = async move {
-                let answer = of.call_back(&node).await;
-                (node, answer)
+                let result = task_core.verify_address(&node).await;
+                (node, result)
             };
             self.dials.spawn_on(dialling, &core.tasks.runtime);
         }
@@ -107,25 +111,26 @@ impl Newcomers {
 
 /// Returns the likely reason why this node is not admitted, while the node waits for a member to
 /// accept its join request.
-pub(crate) fn advice(core: &Core, progress: Option<&JoinProgress>) -> Option<String> {
-    let Some(JoinProgress::Requested { of, .. }) = progress else { return None };
-    let (own, member) = (core.address(), of.address());
-    let is_encrypted = |at: &Address| core.privacy(at.scheme()) == Some(Privacy::Encrypted);
-    if is_encrypted(own) {
+pub(crate) fn join_advice(core: &Core, progress: Option<&JoinProgress>) -> Option<String> {
+    let Some(JoinProgress::Requested { of: contact, .. }) = progress else { return None };
+    let (own_address, member) = (core.address(), contact.address());
+    let is_encrypted =
+        |address: &Address| core.privacy(address.scheme()) == Some(Privacy::Encrypted);
+    if is_encrypted(own_address) {
         let checks = "lets this node in once it has reached this one at";
-        return Some(format!("{member} {checks} {own}; {CAUSES}"));
+        return Some(format!("{member} {checks} {own_address}; {ADVICE}"));
     }
     is_encrypted(member).then(|| {
         format!(
-            "{member} lets nobody in whom it may not dial: if it is `encrypted_only`, or was not told to \
-             `allow_plaintext`, not this node at {own}"
+            "{member} lets nobody in whom it may not dial: if it is `encrypted_only`, or was not \
+             told to `allow_plaintext`, not this node at {own_address}"
         )
     })
 }
 
 /// Returns whether a PDU causes its sender to be treated as a member, of this or of another
 /// cluster.
-fn lets_in(pdu: &MembershipPdu) -> bool {
+fn grants_membership(pdu: &MembershipPdu) -> bool {
     match pdu {
         MembershipPdu::Join { .. }
         | MembershipPdu::Welcome { .. }
@@ -147,7 +152,7 @@ fn lets_in(pdu: &MembershipPdu) -> bool {
     }
 }
 
-fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
+fn report_failure(core: &Core, node: &UniqueAddress, error: &LinkError) {
     if let Some(peer) = core.peers.get(node.address()) {
         peer.view().last_error = Some(error.clone());
     }
@@ -159,7 +164,7 @@ fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
         }
         _ => {
             format!(
-                "it wants to be a member, and does not answer at its address: {reason}; {CAUSES}"
+                "it wants to be a member, and does not answer at its address: {reason}; {ADVICE}"
             )
         }
     };
@@ -171,14 +176,14 @@ fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
 }
 
 /// Troubleshooting advice for the operator.
-const CAUSES: &str = "see the advertised address, firewalls in between, and whether the certificate is good for a server";
+const ADVICE: &str = "see the advertised address, firewalls in between, and whether the certificate is good for a server";
 /// The maximum number of concurrent dials. The limit leaves capacity for other [identity
 /// checks](crate::node::link).
-const MOST_DIALS: usize = 8;
+const MAX_DIALS: usize = 8;
 /// The maximum number of nodes that are waiting to be dialled or are being dialled.
-const MOST_WAITING: usize = 256;
+const MAX_WAITING: usize = 256;
 /// The maximum number of PDUs held per node.
-const MOST_PDUS: usize = 4;
+const MAX_PDUS: usize = 4;
 /// The maximum size of a held PDU, in bytes. Only PDUs with the full cluster state are larger, and
 /// they come from nodes that have already answered.
-const LARGEST_PDU: usize = 16 * 1024;
+const MAX_PDU_BYTES: usize = 16 * 1024;

@@ -1,5 +1,5 @@
 //! Seed discovery task: resolves seeds to nodes, and reports the nodes to the membership. See
-//! [`Seeker`].
+//! [`SeedDiscovery`].
 //!
 //! Each node runs this task separately from the gossiper, because DNS lookups and file reads can be
 //! slow. The task is idle unless a seed has turned out to be an alias for another address, or the
@@ -27,8 +27,8 @@ use crate::membership::machine::Phase;
 use crate::membership::seed_list::SeedList;
 use crate::membership::settings::JoinSettings;
 use crate::node::clock::{now, sleep_until};
-use crate::node::cluster::seed_resolver::{FoundSeeds, Spellings};
-use crate::node::cluster::seeds::{SeedError, add};
+use crate::node::cluster::seed_resolver::{ResolvedSeeds, SeedResolver};
+use crate::node::cluster::seeds::{SeedError, add_seed};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
 use crate::node::cluster::{ClusterCommand, ClusterView};
@@ -37,104 +37,104 @@ use crate::node::observers::log_error;
 use crate::node::observers::{EventStream, Observed};
 
 /// The task that tracks which nodes a node's seeds resolve to.
-pub(crate) struct Seeker {
+pub(crate) struct SeedDiscovery {
     core: Arc<Core>,
-    parts: SeekerParts,
+    parts: DiscoveryParts,
     events: EventStream,
-    spellings: Spellings,
+    resolver: SeedResolver,
     /// The seeds last reported to the membership.
-    told: FoundSeeds,
-    errands: JoinSet<Errand>,
+    reported: ResolvedSeeds,
+    lookups: JoinSet<LookupResult>,
     /// The names with a lookup in progress.
-    asked: BTreeSet<Address>,
-    is_reading: bool,
-    is_asking: bool,
+    resolving: BTreeSet<Address>,
+    is_reading_file: bool,
+    is_querying_source: bool,
     /// The time at which the last discovery round started.
-    round: Instant,
+    round_started: Instant,
 }
 
-/// The inputs of a `Seeker`.
+/// The inputs of a `SeedDiscovery`.
 #[derive(Debug)]
-pub(crate) struct SeekerParts {
+pub(crate) struct DiscoveryParts {
     pub(crate) commands: mpsc::Sender<ClusterCommand>,
     pub(crate) view: watch::Receiver<ClusterView>,
     /// The seeds that this node was given to join through.
-    pub(crate) given: watch::Receiver<SeedList>,
+    pub(crate) given_seeds: watch::Receiver<SeedList>,
     pub(crate) file: Option<SeedsFile>,
     /// The seeds from the last successful read of the file.
-    pub(crate) filed: Vec<Address>,
+    pub(crate) file_seeds: Vec<Address>,
     /// The dynamic seed source, if any. `found` holds the source's last successful result.
     pub(crate) source: Option<SeedsSource>,
-    pub(crate) found: Vec<Address>,
+    pub(crate) source_seeds: Vec<Address>,
     /// The description of the seed source, if its last lookup returned no seeds.
     pub(crate) empty_source: watch::Sender<Option<String>>,
     pub(crate) settings: JoinSettings,
 }
 
 /// The result of a background lookup or file read.
-enum Errand {
-    Places(Address, Vec<Address>),
+enum LookupResult {
+    Addresses(Address, Vec<Address>),
     File(Result<Vec<Address>, SeedError>),
-    Found(Result<Vec<Address>, SeedError>),
+    Source(Result<Vec<Address>, SeedError>),
 }
 
-impl Seeker {
-    pub(crate) fn new(core: Arc<Core>, parts: SeekerParts) -> Self {
-        let mut seeker = Self {
+impl SeedDiscovery {
+    pub(crate) fn new(core: Arc<Core>, parts: DiscoveryParts) -> Self {
+        let mut discovery = Self {
             events: core.observers.events(),
-            told: FoundSeeds::default(),
-            spellings: Spellings::new(core.address().clone()),
-            errands: JoinSet::new(),
-            asked: BTreeSet::new(),
-            is_reading: false,
-            is_asking: false,
-            round: now(),
+            reported: ResolvedSeeds::default(),
+            resolver: SeedResolver::new(core.address().clone()),
+            lookups: JoinSet::new(),
+            resolving: BTreeSet::new(),
+            is_reading_file: false,
+            is_querying_source: false,
+            round_started: now(),
             core,
             parts,
         };
-        seeker.ask_source();
+        discovery.query_source();
         // The membership has started with this list, so there is no need to report the list.
-        seeker.rewrite();
-        seeker.told = seeker.spellings.found();
-        seeker
+        discovery.rebuild_list();
+        discovery.reported = discovery.resolver.resolved();
+        discovery
     }
 
     /// Tracks the seeds until the node stops or can no longer join a cluster.
     pub(crate) async fn run(mut self) {
         while let Some(interval) = self.interval() {
-            let timer = self.has_rounds().then(|| self.round + interval);
+            let timer = self.needs_polling().then(|| self.round_started + interval);
             // Biased: a new seed list determines how later events are interpreted, and the timer
             // comes last.
             tokio::select! { biased;
-                given = self.parts.given.changed() => match given {
+                changed = self.parts.given_seeds.changed() => match changed {
                     Ok(()) => {
-                        self.rewrite();
+                        self.rebuild_list();
                         // The membership now has the unresolved seeds, so report the resolved seeds
                         // again.
-                        self.told = FoundSeeds::default();
+                        self.reported = ResolvedSeeds::default();
                     }
                     Err(_) => return,
                 },
                 event = self.events.next() => match event {
-                    Some(event) => self.event(event),
+                    Some(event) => self.handle_event(event),
                     None => return,
                 },
-                Some(errand) = self.errands.join_next() => match errand {
-                    Ok(Errand::Places(name, places)) => self.place(name, places),
-                    Ok(Errand::File(read)) => {
-                        self.is_reading = false;
-                        self.read(read, Code::SeedFileFailed, |parts| &mut parts.filed);
+                Some(lookup) = self.lookups.join_next() => match lookup {
+                    Ok(LookupResult::Addresses(name, addresses)) => self.handle_addresses(name, addresses),
+                    Ok(LookupResult::File(result)) => {
+                        self.is_reading_file = false;
+                        self.store_seeds(result, Code::SeedFileFailed, |parts| &mut parts.file_seeds);
                     }
-                    Ok(Errand::Found(found)) => {
-                        self.is_asking = false;
-                        self.note_empty_source(found.as_ref().is_ok_and(Vec::is_empty));
-                        self.read(found, Code::SeedLookupFailed, |parts| &mut parts.found);
+                    Ok(LookupResult::Source(result)) => {
+                        self.is_querying_source = false;
+                        self.report_empty_source(result.as_ref().is_ok_and(Vec::is_empty));
+                        self.store_seeds(result, Code::SeedLookupFailed, |parts| &mut parts.source_seeds);
                     }
                     Err(error) => log_error(&error, "looking for seeds"),
                 },
                 () = sleep_until(timer) => self.begin_round(),
             }
-            self.tell().await;
+            self.report().await;
         }
     }
 
@@ -144,39 +144,41 @@ impl Seeker {
         let view = self.parts.view.borrow();
         match view.phase {
             Phase::Idle | Phase::Joining => Some(self.parts.settings.ask_interval),
-            Phase::Stopped(_) if view.begins_anew => Some(self.parts.settings.ask_interval),
+            Phase::Stopped(_) if view.will_rejoin => Some(self.parts.settings.ask_interval),
             Phase::Stopped(_) => None,
             _ => Some(self.parts.settings.probe_interval),
         }
     }
 
-    fn has_rounds(&self) -> bool {
+    fn needs_polling(&self) -> bool {
         self.parts.file.is_some()
             || self.parts.source.is_some()
-            || self.spellings.names().next().is_some()
+            || self.resolver.aliases().next().is_some()
     }
 
     fn begin_round(&mut self) {
-        self.round = now();
-        let names: Vec<_> = self.spellings.names().cloned().collect();
+        self.round_started = now();
+        let names: Vec<_> = self.resolver.aliases().cloned().collect();
         names.into_iter().for_each(|name| self.look_up(name));
-        if let Some(file) = self.parts.file.clone().filter(|_| !self.is_reading) {
-            self.is_reading = true;
-            self.errands
-                .spawn_blocking_on(move || Errand::File(file.read()), &self.core.tasks.runtime);
+        if let Some(file) = self.parts.file.clone().filter(|_| !self.is_reading_file) {
+            self.is_reading_file = true;
+            self.lookups.spawn_blocking_on(
+                move || LookupResult::File(file.read()),
+                &self.core.tasks.runtime,
+            );
         }
-        self.ask_source();
+        self.query_source();
     }
 
-    fn ask_source(&mut self) {
-        if let Some(source) = self.parts.source.clone().filter(|_| !self.is_asking) {
-            self.is_asking = true;
-            let finding = async move { Errand::Found(source.read().await) };
-            self.errands.spawn_on(finding, &self.core.tasks.runtime);
+    fn query_source(&mut self) {
+        if let Some(source) = self.parts.source.clone().filter(|_| !self.is_querying_source) {
+            self.is_querying_source = true;
+            let lookup = async move { LookupResult::Source(source.look_up().await) };
+            self.lookups.spawn_on(lookup, &self.core.tasks.runtime);
         }
     }
 
-    fn note_empty_source(&self, is_empty: bool) {
+    fn report_empty_source(&self, is_empty: bool) {
         let source = self.parts.source.as_ref().filter(|_| is_empty);
         let source = source.map(|source| source.seeds.describe());
         if self.parts.empty_source.send_replace(source.clone()).is_none() && is_empty {
@@ -184,13 +186,15 @@ impl Seeker {
         }
     }
 
-    fn event(&mut self, event: Observed<NodeEvent>) {
+    fn handle_event(&mut self, observed: Observed<NodeEvent>) {
         // Missed events are harmless, because the next round introduces the same nodes again.
-        let Observed::Item(NodeEvent::Introduced { asked, answered }) = event else { return };
-        if !self.has_rounds() {
-            self.round = now();
+        let Observed::Item(NodeEvent::Introduced { asked, answered }) = observed else { return };
+        if !self.needs_polling() {
+            self.round_started = now();
         }
-        if self.spellings.introduce(&asked, answered) && self.spellings.written().contains(&asked) {
+        if self.resolver.record_answer(&asked, answered)
+            && self.resolver.configured().contains(&asked)
+        {
             self.look_up(asked);
         }
     }
@@ -198,34 +202,34 @@ impl Seeker {
     /// Starts resolving a name to its addresses, unless a lookup is already in progress.
     fn look_up(&mut self, name: Address) {
         let Some(transport) = self.core.transports.get(name.scheme()).cloned() else { return };
-        if !self.asked.insert(name.clone()) {
+        if !self.resolving.insert(name.clone()) {
             return;
         }
-        let looking = async move {
-            let places = tokio::time::timeout(LONGEST_LOOKUP, transport.places(&name)).await;
-            Errand::Places(name, places.unwrap_or_default())
+        let lookup = async move {
+            let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(&name)).await;
+            LookupResult::Addresses(name, addresses.unwrap_or_default())
         };
-        self.errands.spawn_on(looking, &self.core.tasks.runtime);
+        self.lookups.spawn_on(lookup, &self.core.tasks.runtime);
     }
 
-    fn place(&mut self, name: Address, places: Vec<Address>) {
-        self.asked.remove(&name);
-        self.spellings.place(name, places);
+    fn handle_addresses(&mut self, name: Address, addresses: Vec<Address>) {
+        self.resolving.remove(&name);
+        self.resolver.set_addresses(name, addresses);
     }
 
     /// Stores the seeds from the file or the dynamic source, or raises the problem `code` on
     /// failure.
-    fn read(
+    fn store_seeds(
         &mut self,
-        read: Result<Vec<Address>, SeedError>,
+        result: Result<Vec<Address>, SeedError>,
         code: Code,
-        place: impl FnOnce(&mut SeekerParts) -> &mut Vec<Address>,
+        field: impl FnOnce(&mut DiscoveryParts) -> &mut Vec<Address>,
     ) {
-        match read {
+        match result {
             Ok(seeds) => {
                 self.core.diagnostics().clear(code, self.core.address());
-                *place(&mut self.parts) = seeds;
-                self.rewrite();
+                *field(&mut self.parts) = seeds;
+                self.rebuild_list();
             }
             Err(error) => {
                 let message = format!("{error}; the seeds stay as they were");
@@ -235,30 +239,30 @@ impl Seeker {
     }
 
     /// Rebuilds the seed list from the given seeds, the seeds file and the dynamic source.
-    fn rewrite(&mut self) {
-        let mut list = self.parts.given.borrow_and_update().clone();
-        for seed in self.parts.filed.iter().chain(&self.parts.found) {
-            if let Err(error) = add(&mut list.begun, seed.clone()) {
+    fn rebuild_list(&mut self) {
+        let mut list = self.parts.given_seeds.borrow_and_update().clone();
+        for seed in self.parts.file_seeds.iter().chain(&self.parts.source_seeds) {
+            if let Err(error) = add_seed(&mut list.begun, seed.clone()) {
                 tracing::warn!(%error, "some seeds that were read are left out");
                 list.begun.pop();
                 break;
             }
         }
-        self.spellings.write(list.all(self.core.address()));
+        self.resolver.set_configured(list.all(self.core.address()));
     }
 
     /// Sends the resolved seeds to the membership if they have changed.
-    async fn tell(&mut self) {
-        let found = self.spellings.found();
-        if found == self.told {
+    async fn report(&mut self) {
+        let resolved = self.resolver.resolved();
+        if resolved == self.reported {
             return;
         }
-        self.told = found.clone();
-        if self.parts.commands.send(ClusterCommand::Seeds(found)).await.is_err() {
+        self.reported = resolved.clone();
+        if self.parts.commands.send(ClusterCommand::Seeds(resolved)).await.is_err() {
             tracing::trace!("the membership has ended");
         }
     }
 }
 
 /// The timeout for a DNS lookup. The next discovery round retries the lookup.
-const LONGEST_LOOKUP: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

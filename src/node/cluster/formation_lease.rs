@@ -16,108 +16,117 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic};
-use crate::lease::{ASK_EVERY, FOR, Holder, Lease, LeaseError, OfNode, RENEW_EVERY, Taken};
+use crate::lease::{
+    Holder, Lease, LeaseError, NodeLease, RENEW_INTERVAL, RETRY_INTERVAL, TTL, Taken,
+};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::log_trouble;
+use crate::node::observers::log_warning;
 
 /// The lease requests and address checks that a node performs before forming a cluster, and while
 /// it is a member.
 #[derive(Default)]
-pub(crate) struct OneCluster {
+pub(crate) struct FormationGuard {
     lease: Option<Arc<dyn Lease>>,
-    name: String,
+    lease_name: String,
     /// Whether the node's advertised address was configured explicitly.
-    advertises: bool,
-    asked: JoinSet<Answer>,
+    has_explicit_address: bool,
+    requests: JoinSet<CheckResult>,
     /// The time at which the last request started.
-    last: Option<Instant>,
+    last_request: Option<Instant>,
     /// A description of the other node that answers at this node's address, if any.
-    other: Option<String>,
+    conflict: Option<String>,
     /// The reason why the lease could not be acquired.
-    obstacle: Option<String>,
+    lease_error: Option<String>,
     /// The time since which this member's renewals have found the lease held by another cluster.
     refused_since: Option<Instant>,
     /// The time since which a manual command to form a cluster has been blocked.
-    held_up_since: Option<Instant>,
+    blocked_since: Option<Instant>,
     /// Whether the last answer has raised a problem with the lease of this node's cluster.
     has_lease_problem: bool,
 }
 
-struct Answer {
+struct CheckResult {
     id: ClusterId,
     is_member: bool,
-    other: Option<String>,
+    conflict: Option<String>,
     /// The result of the lease request. `None` if no lease is configured or no request was made.
-    taken: Option<Result<Taken, LeaseError>>,
+    lease_result: Option<Result<Taken, LeaseError>>,
 }
 
-impl OneCluster {
+impl FormationGuard {
     pub(crate) fn new(core: &Core, machine: &Membership) -> Self {
-        let lease = core.slots.get::<OfNode>().map(|of_node| Arc::clone(&of_node.0));
-        let name = format!("cluster/{}", core.address().system());
-        Self { lease, name, advertises: machine.asks_first(), ..Self::default() }
+        let lease = core.slots.get::<NodeLease>().map(|slot| Arc::clone(&slot.0));
+        let lease_name = format!("cluster/{}", core.address().system());
+        Self { lease, lease_name, has_explicit_address: machine.asks_first(), ..Self::default() }
     }
 
     /// Returns the time at which the next lease request or address check is due.
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
-        let pause = match machine.phase() {
-            _ if !self.asked.is_empty() => return None,
-            Phase::Member if self.lease.is_some() || self.doubts(machine) => renew_every(machine),
-            _ => machine.poll_forming().map(|_| ASK_EVERY)?,
+        let interval = match machine.phase() {
+            _ if !self.requests.is_empty() => return None,
+            Phase::Member if self.lease.is_some() || self.needs_address_check(machine) => {
+                renewal_interval(machine)
+            }
+            _ => machine.poll_forming().map(|_| RETRY_INTERVAL)?,
         };
-        Some(self.last.map_or_else(now, |last| last + pause))
+        Some(self.last_request.map_or_else(now, |last| last + interval))
     }
 
     /// Returns whether this node has to check that no other node uses its address. A member with
     /// fellow members needs no check, because the other members would notice a conflict.
-    fn doubts(&self, machine: &Membership) -> bool {
+    fn needs_address_check(&self, machine: &Membership) -> bool {
         let is_alone = machine.phase() == Phase::Member && machine.gossip().member_count() == 1;
-        machine.asks_first() || self.advertises && is_alone
+        machine.asks_first() || self.has_explicit_address && is_alone
     }
 
     /// Starts the address check and the lease request if they are due. The request is for this
     /// node's current cluster, or for the cluster that the node would form.
-    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
-        self.look_at_order(machine);
+    pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
+        self.expire_command(machine);
         if self.has_lease_problem && machine.phase() != Phase::Member {
-            self.note_renewal(core, None);
+            self.record_renewal(core, None);
         }
-        if self.other.is_some() && !self.doubts(machine) {
-            self.note_other(core, None);
+        if self.conflict.is_some() && !self.needs_address_check(machine) {
+            self.record_conflict(core, None);
         }
-        if self.poll_timeout(machine).is_none_or(|at| at > now()) {
+        if self.poll_timeout(machine).is_none_or(|due| due > now()) {
             return;
         }
-        self.last = Some(now());
+        self.last_request = Some(now());
         let is_member = machine.phase() == Phase::Member;
         let id = match is_member {
             true => machine.cluster(),
             false => machine.poll_forming(),
         };
         let Some(id) = id else { return };
-        let (lease, name) = (self.lease.clone(), self.name.clone());
-        let doubter = self.doubts(machine).then(|| Arc::clone(core));
-        let ask = async move {
-            let other = match doubter {
-                Some(core) => core.other_at_own_address().await.map(|it| words(&core, &it)),
+        let (lease, lease_name) = (self.lease.clone(), self.lease_name.clone());
+        let checker = self.needs_address_check(machine).then(|| Arc::clone(core));
+        let request = async move {
+            let conflict = match checker {
+                Some(core) => core
+                    .other_at_own_address()
+                    .await
+                    .map(|other_node| describe_conflict(&core, &other_node)),
                 None => None,
             };
-            let taken = match lease.filter(|_| is_member || other.is_none()) {
-                Some(lease) => Some(Holder::shared(&lease, &name, &id.to_string()).take(FOR).await),
+            let lease_result = match lease.filter(|_| is_member || conflict.is_none()) {
+                Some(lease) => Some(
+                    Holder::shared(&lease, &lease_name, &id.to_string()).acquire_for(TTL).await,
+                ),
                 None => None,
             };
-            Answer { id, is_member, other, taken }
+            CheckResult { id, is_member, conflict, lease_result }
         };
-        self.asked.spawn_on(ask, &core.tasks.runtime);
+        self.requests.spawn_on(request, &core.tasks.runtime);
     }
 
     /// Restarts the timeout for a new join command, even if the command repeats the previous
     /// command.
-    pub(crate) fn note_order(&mut self) {
-        self.held_up_since = None;
+    pub(crate) fn reset_command_timeout(&mut self) {
+        self.blocked_since = None;
     }
 
     /// Cancels a command to form a cluster once the command has been blocked for longer than the
@@ -125,85 +134,86 @@ impl OneCluster {
     ///
     /// Otherwise, the command could form a second cluster much later, when the members lose access
     /// to the lease backend.
-    fn look_at_order(&mut self, machine: &mut Membership) {
-        let since = self.held_up_since.take();
+    fn expire_command(&mut self, machine: &mut Membership) {
+        let since = self.blocked_since.take();
         if !machine.is_order_held_up() {
             return;
         }
         let since = since.unwrap_or_else(now);
-        if now() <= since + ORDER_HOLDS {
-            self.held_up_since = Some(since);
-        } else if let Some(why) = self.other.as_ref().or(self.obstacle.as_ref()) {
-            log_trouble(&format!("the order to form a cluster has ended in vain: {why}"));
+        if now() <= since + FORM_COMMAND_TIMEOUT {
+            self.blocked_since = Some(since);
+        } else if let Some(reason) = self.conflict.as_ref().or(self.lease_error.as_ref()) {
+            log_warning(&format!("the order to form a cluster has ended in vain: {reason}"));
             machine.handle_order_lapsed(now());
         }
     }
 
     /// Waits for the result of the pending request, and returns the id of the cluster if the
     /// cluster may be formed. Cancel safe.
-    pub(crate) async fn answered(&mut self, core: &Core) -> Option<ClusterId> {
-        let Answer { id, is_member, other, taken } = match self.asked.join_next().await {
-            Some(answer) => answer.ok()?,
-            None => std::future::pending().await,
-        };
-        self.note_other(core, other);
-        self.note_renewal(core, taken.as_ref().filter(|_| is_member));
-        self.obstacle = match taken {
+    pub(crate) async fn next_result(&mut self, core: &Core) -> Option<ClusterId> {
+        let CheckResult { id, is_member, conflict, lease_result } =
+            match self.requests.join_next().await {
+                Some(result) => result.ok()?,
+                None => std::future::pending().await,
+            };
+        self.record_conflict(core, conflict);
+        self.record_renewal(core, lease_result.as_ref().filter(|_| is_member));
+        self.lease_error = match lease_result {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
                 Some(format!("the lease is with the cluster {holder}, or was just now"))
             }
             Some(Err(error)) => Some(format!("the lease cannot be asked for: {error}")),
         };
-        (self.other.is_none() && self.obstacle.is_none()).then_some(id)
+        (self.conflict.is_none() && self.lease_error.is_none()).then_some(id)
     }
 
     /// Records whether another node answers at the address of this node.
-    fn note_other(&mut self, core: &Core, other: Option<String>) {
+    fn record_conflict(&mut self, core: &Core, conflict: Option<String>) {
         let code = Code::NodeAddressConflict;
-        let problem = other.iter().map(|text| Diagnostic::new(code, core.address(), text));
+        let problem = conflict.iter().map(|text| Diagnostic::new(code, core.address(), text));
         core.diagnostics().set(code, &core.address().into(), problem);
-        self.other = other;
+        self.conflict = conflict;
     }
 
     /// Records the result of a member's renewal of the lease.
-    fn note_renewal(&mut self, core: &Core, taken: Option<&Result<Taken, LeaseError>>) {
-        let own = core.address();
+    fn record_renewal(&mut self, core: &Core, lease_result: Option<&Result<Taken, LeaseError>>) {
+        let own_address = core.address();
         let since = self.refused_since.take().unwrap_or_else(now);
-        let problem = match taken {
+        let problem = match lease_result {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
                 self.refused_since = Some(since);
                 let message = format!(
                     "another cluster, {holder}, has the lease: there are two, or were until \
                      {:?} ago",
-                    FOR + RENEW_EVERY
+                    TTL + RENEW_INTERVAL
                 );
                 // Until the lease expires, the holder may be a cluster that has merged into this
                 // node's cluster.
-                (now() > since + FOR)
-                    .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own, message))
+                (now() > since + TTL)
+                    .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own_address, message))
             }
             Some(Err(error)) => {
                 let message = format!("the lease is out of reach for this node: {error}");
-                Some(Diagnostic::new(Code::ClusterLeaseUnavailable, own, message))
+                Some(Diagnostic::new(Code::ClusterLeaseUnavailable, own_address, message))
             }
         };
         self.has_lease_problem = problem.is_some();
         for code in [Code::ClusterLeaseConflict, Code::ClusterLeaseUnavailable] {
             let current = problem.clone().filter(|problem| problem.code == code);
-            core.diagnostics().set(code, &own.into(), current);
+            core.diagnostics().set(code, &own_address.into(), current);
         }
     }
 
     /// Returns the reason why this node is blocked from forming a cluster, if the node is otherwise
     /// ready to do so.
-    pub(crate) fn obstacle(&self, machine: &Membership) -> Option<String> {
+    pub(crate) fn blocked_reason(&self, machine: &Membership) -> Option<String> {
         machine.poll_forming()?;
-        let other = self.other.as_ref().map(|_| "another node answers at its address");
-        let reason = other.or(self.obstacle.as_deref())?;
+        let conflict = self.conflict.as_ref().map(|_| "another node answers at its address");
+        let reason = conflict.or(self.lease_error.as_deref())?;
         if machine.is_order_held_up() {
-            return Some(format!("{reason}; its order ends within {ORDER_HOLDS:?}"));
+            return Some(format!("{reason}; its order ends within {FORM_COMMAND_TIMEOUT:?}"));
         }
         Some(reason.to_owned())
     }
@@ -213,21 +223,21 @@ impl OneCluster {
 ///
 /// In a large cluster, only the leader keeps the normal interval, so that the load on the lease
 /// backend does not grow with the cluster.
-fn renew_every(machine: &Membership) -> Duration {
-    let turns = machine.gossip().member_count().div_ceil(MOST_RENEWALS);
-    if turns <= 1 || machine.state().leader() == Some(machine.own()) {
-        return RENEW_EVERY;
+fn renewal_interval(machine: &Membership) -> Duration {
+    let factor = machine.gossip().member_count().div_ceil(MAX_RENEWALS_PER_INTERVAL);
+    if factor <= 1 || machine.state().leader() == Some(machine.own()) {
+        return RENEW_INTERVAL;
     }
-    RENEW_EVERY.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
+    RENEW_INTERVAL.saturating_mul(u32::try_from(factor).unwrap_or(u32::MAX))
 }
 
-fn words(core: &Core, other: &str) -> String {
-    let (bound, own) = (core.bound.first(), core.address().endpoint());
+fn describe_conflict(core: &Core, other_node: &str) -> String {
+    let (bound, advertised) = (core.bound.first(), core.address().endpoint());
     let node = bound.map_or_else(String::new, |bound| format!(" that listens on {bound}"));
-    format!("the node{node} advertises {own}, where {other} answers")
+    format!("the node{node} advertises {advertised}, where {other_node} answers")
 }
 
 /// How long a manual command to form a cluster waits for the lease.
-const ORDER_HOLDS: Duration = FOR.saturating_add(RENEW_EVERY);
-/// The approximate maximum number of renewals by all members per `RENEW_EVERY`.
-const MOST_RENEWALS: usize = 64;
+const FORM_COMMAND_TIMEOUT: Duration = TTL.saturating_add(RENEW_INTERVAL);
+/// The approximate maximum number of renewals by all members per `RENEW_INTERVAL`.
+const MAX_RENEWALS_PER_INTERVAL: usize = 64;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::join_diagnostics::takes_place_of;
+use super::join_diagnostics::differs_only_in_scheme;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
@@ -16,7 +16,7 @@ use crate::node::peer::Peer;
 struct LastLink {
     peer: Address,
     uid: Option<Uid>,
-    began: Instant,
+    linked_at: Instant,
     is_up: bool,
 }
 
@@ -26,14 +26,15 @@ pub(super) fn unresolved(core: &Core, state: &ClusterState) -> Vec<HandshakeFail
     if failures.is_empty() {
         return Vec::new();
     }
-    let links = Vec::from_iter(core.peers.remote().iter().filter_map(|peer| LastLink::of(peer)));
+    let links =
+        Vec::from_iter(core.peers.remote().iter().filter_map(|peer| LastLink::for_peer(peer)));
     let mut unresolved = Vec::new();
-    for (at, failure) in &failures {
-        let is_outdated = failures
-            .iter()
-            .any(|(later, other)| later > at && outdates(other, failure, *later - *at));
-        if is_outdated || links.iter().any(|link| link.resolves(core, state, *at, failure)) {
-            core.diagnostics().clear_handshake(*at, failure);
+    for (failed_at, failure) in &failures {
+        let is_outdated = failures.iter().any(|(later, other)| {
+            later > failed_at && supersedes(other, failure, *later - *failed_at)
+        });
+        if is_outdated || links.iter().any(|link| link.resolves(core, state, *failed_at, failure)) {
+            core.diagnostics().clear_handshake(*failed_at, failure);
         } else {
             unresolved.push(failure.clone());
         }
@@ -67,28 +68,28 @@ pub(super) fn by_relevance(
 impl LastLink {
     /// Returns the peer's latest link, or `None` for clients, including nodes that have presented a
     /// client certificate.
-    fn of(peer: &Peer) -> Option<Self> {
+    fn for_peer(peer: &Peer) -> Option<Self> {
         let view = peer.view();
-        if peer.address.is_nowhere() || view.is_outsider() {
+        if peer.address.is_nowhere() || view.is_client_only() {
             return None;
         }
         Some(Self {
             peer: peer.address.clone(),
             uid: view.peer.as_ref().map(UniqueAddress::uid),
-            began: view.linked_at?,
+            linked_at: view.linked_at?,
             is_up: view.up_since.is_some(),
         })
     }
 
-    /// Returns whether this link shows that a failure at the time `at` has been resolved.
+    /// Returns whether this link shows that a failure at the time `failed_at` has been resolved.
     fn resolves(
         &self,
         core: &Core,
         state: &ClusterState,
-        at: Instant,
+        failed_at: Instant,
         failure: &HandshakeFailure,
     ) -> bool {
-        let is_new = self.began > at;
+        let is_new = self.linked_at > failed_at;
         match (&failure.caller, &failure.peer) {
             // A successful link from a node proves nothing about a client on the same host.
             (Caller::Client(_), _) => false,
@@ -100,7 +101,8 @@ impl LastLink {
             (_, Some(peer)) if *peer == self.peer => {
                 // A node that cannot be dialled cannot become a member, even if the link that the
                 // node opened is up.
-                let has_answered = |uid| core.has_answered(&UniqueAddress::new(peer.clone(), uid));
+                let has_answered =
+                    |uid| core.is_address_verified(&UniqueAddress::new(peer.clone(), uid));
                 let is_admitted = failure.uid.is_none_or(has_answered);
                 let mut members = state.members().iter();
                 let is_member = members.any(|member| {
@@ -109,17 +111,19 @@ impl LastLink {
                 (self.is_up || is_new) && is_admitted
                     || is_new && (is_member || self.uid != failure.uid)
             }
-            (_, peer) => self.is_up && peer.iter().any(|peer| takes_place_of(&self.peer, peer)),
+            (_, peer) => {
+                self.is_up && peer.iter().any(|peer| differs_only_in_scheme(&self.peer, peer))
+            }
         }
     }
 }
 
 /// Returns whether a later failure supersedes an earlier failure of the same node, because the node
 /// has restarted or the earlier failure has not recurred for a while.
-fn outdates(later: &HandshakeFailure, earlier: &HandshakeFailure, between: Duration) -> bool {
+fn supersedes(later: &HandshakeFailure, earlier: &HandshakeFailure, interval: Duration) -> bool {
     let was_restarted = later.uid.zip(earlier.uid).is_some_and(|(new, old)| new != old);
     later.named_peer().is_some_and(|peer| earlier.named_peer() == Some(peer))
-        && (was_restarted || between > RECURRENCE_TIMEOUT)
+        && (was_restarted || interval > RECURRENCE_TIMEOUT)
 }
 
 /// Returns whether a node may run on `host`. A host name can stand for any IP address.
@@ -165,8 +169,10 @@ mod tests {
 
     #[test]
     fn failure_that_has_not_recurred_is_replaced_by_a_later_one_of_the_same_node() {
-        let of = |host| HandshakeFailure::of_peer(&node(host), None, error(""));
-        let is_old = |(host, seconds)| outdates(&of(host), &of("a"), Duration::from_secs(seconds));
+        let failure = |host| HandshakeFailure::of_peer(&node(host), None, error(""));
+        let is_old = |(host, seconds)| {
+            supersedes(&failure(host), &failure("a"), Duration::from_secs(seconds))
+        };
         assert_eq!([("a", 1), ("a", 9), ("b", 9)].map(is_old), [false, true, false]);
     }
 }

@@ -17,7 +17,7 @@ use crate::settings::ClusterTaskSettings;
 #[derive(Debug)]
 pub(crate) struct GossipInbox {
     settings: ClusterTaskSettings,
-    waiting: Mutex<WaitingPdus>,
+    queue: Mutex<PduQueue>,
     arrived: Notify,
     dropped: AtomicU64,
 }
@@ -27,24 +27,24 @@ pub(crate) type ReceivedPdu = (UniqueAddress, Vec<u8>);
 
 /// The queued PDUs and their counts.
 #[derive(Debug, Default)]
-struct WaitingPdus {
+struct PduQueue {
     pdus: VecDeque<ReceivedPdu>,
     bytes: usize,
     /// The number of queued PDUs per peer.
-    shares: HashMap<UniqueAddress, usize>,
+    peer_counts: HashMap<UniqueAddress, usize>,
 }
 
 impl GossipInbox {
     pub(crate) fn new(settings: ClusterTaskSettings) -> Self {
-        let (waiting, arrived) = (Mutex::default(), Notify::new());
-        Self { settings, waiting, arrived, dropped: AtomicU64::new(0) }
+        let (queue, arrived) = (Mutex::default(), Notify::new());
+        Self { settings, queue, arrived, dropped: AtomicU64::new(0) }
     }
 
     /// Waits until a PDU is queued. This method is cancel safe.
     pub(crate) async fn arrived(&self) {
         loop {
             let arrived = self.arrived.notified();
-            if !self.waiting.lock().pdus.is_empty() {
+            if !self.queue.lock().pdus.is_empty() {
                 return;
             }
             arrived.await;
@@ -52,14 +52,14 @@ impl GossipInbox {
     }
 
     /// Removes and returns the oldest PDU.
-    pub(crate) fn take(&self) -> Option<ReceivedPdu> {
-        let mut waiting = self.waiting.lock();
-        let received = waiting.pdus.pop_front()?;
-        waiting.bytes -= received.1.len();
-        if let Some(share) = waiting.shares.get_mut(&received.0) {
-            *share -= 1;
-            if *share == 0 {
-                waiting.shares.remove(&received.0);
+    pub(crate) fn pop(&self) -> Option<ReceivedPdu> {
+        let mut queue = self.queue.lock();
+        let received = queue.pdus.pop_front()?;
+        queue.bytes -= received.1.len();
+        if let Some(peer_count) = queue.peer_counts.get_mut(&received.0) {
+            *peer_count -= 1;
+            if *peer_count == 0 {
+                queue.peer_counts.remove(&received.0);
             }
         }
         Some(received)
@@ -72,21 +72,21 @@ impl GossipInbox {
 
     /// Queues a PDU, or drops the PDU if a limit is reached.
     pub(crate) fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
-        let mut waiting = self.waiting.lock();
-        let share = waiting.shares.get(from).copied().unwrap_or(0);
-        let (most, most_of_peer) = (self.settings.max_pdus, self.settings.max_pdus_of_peer);
-        let has_room = share < most_of_peer.max(AT_ONCE)
-            && waiting.pdus.len() < most.max(AT_ONCE)
-            && waiting.bytes + pdu.len() <= self.settings.max_bytes;
-        if !has_room {
-            drop(waiting);
+        let mut queue = self.queue.lock();
+        let peer_count = queue.peer_counts.get(from).copied().unwrap_or(0);
+        let (limit, peer_limit) = (self.settings.max_pdus, self.settings.max_pdus_of_peer);
+        let has_capacity = peer_count < peer_limit.max(MIN_PDU_LIMIT)
+            && queue.pdus.len() < limit.max(MIN_PDU_LIMIT)
+            && queue.bytes + pdu.len() <= self.settings.max_bytes;
+        if !has_capacity {
+            drop(queue);
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        waiting.shares.insert(from.clone(), share + 1);
-        waiting.bytes += pdu.len();
-        waiting.pdus.push_back((from.clone(), pdu.to_vec()));
-        drop(waiting);
+        queue.peer_counts.insert(from.clone(), peer_count + 1);
+        queue.bytes += pdu.len();
+        queue.pdus.push_back((from.clone(), pdu.to_vec()));
+        drop(queue);
         self.arrived.notify_one();
     }
 }
@@ -94,7 +94,7 @@ impl GossipInbox {
 /// The lower bound for both limits on the number of PDUs, regardless of the settings. A member that
 /// admits a node always sends two PDUs together: the admission, and then information about its
 /// cluster.
-const AT_ONCE: usize = 2;
+const MIN_PDU_LIMIT: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -119,7 +119,7 @@ mod tests {
             inbox.receive(&peer(uid), pdu);
         }
         inbox.arrived().await;
-        let taken: Vec<ReceivedPdu> = std::iter::from_fn(|| inbox.take()).collect();
+        let taken: Vec<ReceivedPdu> = std::iter::from_fn(|| inbox.pop()).collect();
         let expected = [(1, b"a"), (2, b"b"), (1, b"c")];
         assert_eq!(taken, expected.map(|(uid, pdu)| (peer(uid), pdu.to_vec())));
     }
@@ -130,7 +130,7 @@ mod tests {
         (0..5).for_each(|_| inbox.receive(&peer(1), b"flood"));
         inbox.receive(&peer(2), b"honest");
         assert_eq!(inbox.dropped(), 3);
-        let taken: Vec<_> = std::iter::from_fn(|| inbox.take()).map(|(from, _)| from).collect();
+        let taken: Vec<_> = std::iter::from_fn(|| inbox.pop()).map(|(from, _)| from).collect();
         assert_eq!(taken, [peer(1), peer(1), peer(2)]);
         inbox.receive(&peer(1), b"again");
         assert_eq!(inbox.dropped(), 3, "what was taken makes room");

@@ -18,12 +18,12 @@ use crate::transport::{LinkError, LinkErrorKind};
 
 /// Schedules the reports of a stalled search for the cluster, with exponential backoff.
 #[derive(Debug, Default)]
-pub(crate) struct SearchWatch {
+pub(crate) struct ReportSchedule {
     /// When the next report is due, and the intervals of the following reports.
     next: Option<(Instant, Backoff)>,
 }
 
-impl SearchWatch {
+impl ReportSchedule {
     /// Records whether the node is currently searching for its cluster, and returns whether a
     /// report is due.
     pub(crate) fn is_due(&mut self, now: Instant, is_searching: bool) -> bool {
@@ -31,8 +31,8 @@ impl SearchWatch {
             self.next = None;
             return false;
         }
-        let intervals = Backoff::new(2 * FIRST_REPORT, LONGEST_PAUSE);
-        let (due, intervals) = self.next.get_or_insert((now + FIRST_REPORT, intervals));
+        let intervals = Backoff::new(2 * FIRST_REPORT_DELAY, MAX_REPORT_INTERVAL);
+        let (due, intervals) = self.next.get_or_insert((now + FIRST_REPORT_DELAY, intervals));
         let is_due = now >= *due;
         if is_due {
             *due = now + intervals.next_delay();
@@ -47,29 +47,31 @@ pub(crate) fn silent_seeds(
     machine: &Membership,
     explanation: &Explanation,
 ) -> Vec<(Address, LinkError)> {
-    let asked = match &explanation.joining {
+    let contacted = match &explanation.joining {
         Some(JoinProgress::Asking { seeds, .. }) => seeds,
         Some(JoinProgress::Returning { asked, .. }) => asked,
         Some(JoinProgress::Barred { out_of_reach }) => out_of_reach,
         _ => return Vec::new(),
     };
     // Seeds ignore a node with a client certificate, so their silence is then expected.
-    let is_heeded = core.why_no_member(core.address()).is_none();
-    let silent = asked.iter().filter_map(|address| {
-        let last = core.peers.view(address, |peer| {
+    let may_be_member = core.client_only_reason(core.address()).is_none();
+    let silent = contacted.iter().filter_map(|address| {
+        let last_error = core.peers.view(address, |peer| {
             let view = peer.view();
             let Some(since) = view.up_since else { return view.last_error.clone() };
-            let is_mute = is_heeded && !view.takes_for_client && !machine.has_heard(now(), address);
-            if is_mute && is_refused_one_way(&view) {
+            let is_silent =
+                may_be_member && !view.dialled_as_client && !machine.has_heard(now(), address);
+            if is_silent && is_refused_one_way(&view) {
                 return view.last_error.clone();
             }
             // A link stays up for a while after a partition starts. A working idle link has traffic
             // after each ping, so allow one and a half ping intervals.
-            let is_heard =
-                (now() - peer.heard_at()) / 3 * 2 < core.settings.association.ping_interval;
-            (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| no_answer(MUTE))
+            let has_traffic =
+                (now() - peer.last_read_at()) / 3 * 2 < core.settings.association.ping_interval;
+            (is_silent && has_traffic && now() >= since + ANSWER_TIMEOUT)
+                .then(|| no_answer(NO_ANSWER_MESSAGE))
         });
-        Some((address.clone(), undialled(core, address).or(last.flatten())?))
+        Some((address.clone(), missing_transport(core, address).or(last_error.flatten())?))
     });
     silent.collect()
 }
@@ -78,7 +80,7 @@ pub(crate) fn silent_seeds(
 ///
 /// A link to another seed says nothing about these seeds, because the other seed may not be in any
 /// cluster.
-pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<(Address, LinkError)> {
+pub(crate) fn silent_foreign_seeds(core: &Core, machine: &Membership) -> Vec<(Address, LinkError)> {
     let is_alone = machine.gossip().member_count() <= 1;
     // Such a seed has answered. It has no link only because it was removed from this cluster before
     // this node joined.
@@ -90,12 +92,12 @@ pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<(Address, LinkEr
                 view.up_since.is_some() || view.peer.as_ref().is_some_and(was_removed);
             (has_answered, view.last_error.clone())
         });
-        let (is_up, why) = view.unwrap_or_default();
-        let why = undialled(core, &address).or(why).filter(|_| !is_up);
+        let (is_up, error) = view.unwrap_or_default();
+        let error = missing_transport(core, &address).or(error).filter(|_| !is_up);
         // A seed that has not been dialled yet may be a member under another name, so only a lone
         // member reports such a seed.
-        let why = why.or_else(|| (is_alone && !is_up).then(|| no_answer("no answer")))?;
-        Some((address, why))
+        let error = error.or_else(|| (is_alone && !is_up).then(|| no_answer("no answer")))?;
+        Some((address, error))
     };
     machine.seeds_elsewhere().into_iter().filter_map(silent).collect()
 }
@@ -104,7 +106,7 @@ pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<(Address, LinkEr
 ///
 /// This can happen because a seed may advertise an address other than the address at which it was
 /// dialled.
-fn undialled(core: &Core, address: &Address) -> Option<LinkError> {
+fn missing_transport(core: &Core, address: &Address) -> Option<LinkError> {
     let scheme = address.scheme();
     let is_up = || core.peers.view(address, |peer| peer.view().up_since.is_some());
     (!core.transports.contains_key(scheme) && is_up() != Some(true))
@@ -120,7 +122,7 @@ fn no_answer(message: &str) -> LinkError {
 pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     let (state, is_outsider, last_error) = core.peers.view(node, |peer| {
         let view = peer.view();
-        (view.state, view.is_outsider(), view.last_error.clone())
+        (view.state, view.is_client_only(), view.last_error.clone())
     })?;
     if state == AssociationState::Up {
         let message = "a program with a certificate for clients alone calls itself so";
@@ -136,9 +138,9 @@ pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
 ///
 /// Returns `None` if no seed is known to be running. Silence does not prove that the seeds which
 /// refused this node earlier are gone.
-pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
+pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<bool> {
     // Seeds ignore a node with a client certificate, even if there is a link.
-    let is_client = core.why_no_member(core.address()).is_some();
+    let is_client = core.client_only_reason(core.address()).is_some();
     let is_refused = |peer: &Peer| {
         let view = peer.view();
         match view.up_since {
@@ -150,13 +152,13 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
                 // While a cluster migrates to TLS, the seed list names this node under both
                 // schemes.
                 let is_other_scheme = kind == LinkErrorKind::TlsMismatch
-                    && !takes_place_of(core.address(), &peer.address);
+                    && !differs_only_in_scheme(core.address(), &peer.address);
                 (kind.is_authentication() || is_other_scheme).then_some(true)
             }
         }
     };
     let running: Vec<_> =
-        machine.known_elsewhere().filter_map(|it| core.peers.view(it, is_refused)?).collect();
+        machine.known_elsewhere().filter_map(|seed| core.peers.view(seed, is_refused)?).collect();
     (!running.is_empty()).then_some(!running.contains(&false))
 }
 
@@ -164,53 +166,58 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
 /// or not the seeds are running.
 ///
 /// This is the case if the node has a client certificate, or may not dial any of the seeds.
-pub(crate) fn has_no_voice(core: &Core, machine: &Membership) -> bool {
+pub(crate) fn is_ignored_by_all_seeds(core: &Core, machine: &Membership) -> bool {
     let (mut has_seeds, mut may_dial) = (false, false);
     for seed in machine.known_elsewhere() {
         // While a cluster migrates to TLS, the seed list names this node under both schemes.
-        if !takes_place_of(core.address(), seed) {
+        if !differs_only_in_scheme(core.address(), seed) {
             let transport = core.transports.get(seed.scheme());
             has_seeds = true;
-            may_dial |= transport.is_some_and(|it| core.plaintext.allows(&**it, seed.host()));
+            may_dial |=
+                transport.is_some_and(|transport| core.plaintext.allows(&**transport, seed.host()));
         }
     }
-    has_seeds && (!may_dial || core.why_no_member(core.address()).is_some())
+    has_seeds && (!may_dial || core.client_only_reason(core.address()).is_some())
 }
 
 /// Returns whether a peer has dialled this node while this node's own dials to the peer fail
 /// authentication. The peer's statements about its cluster are then ignored.
 fn is_refused_one_way(view: &AssociationView) -> bool {
-    view.answered != view.peer
+    view.dial_answered_by != view.peer
         && view.last_error_kind().is_some_and(LinkErrorKind::is_authentication)
 }
 
 /// Returns whether two addresses differ but have the same host and port, as after a change of
 /// scheme.
-pub(super) fn takes_place_of(node: &Address, other: &Address) -> bool {
+pub(super) fn differs_only_in_scheme(node: &Address, other: &Address) -> bool {
     node != other && (node.host(), node.port()) == (other.host(), other.port())
 }
 
 /// Returns the first seed and the reason why it will never admit this node, if all seeds are
 /// incompatible.
-pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(Address, String)> {
+pub(crate) fn all_seeds_incompatible(
+    core: &Core,
+    progress: Option<&JoinProgress>,
+) -> Option<(Address, String)> {
     let Some(JoinProgress::Asking { seeds, .. }) = progress else { return None };
-    let misfit = |seed: &Address| {
-        let misfit = || core.peers.view(seed, |peer| peer.view().misfit.clone())?;
-        undialled(core, seed).map(|error| error.to_string()).or_else(misfit)
+    let incompatibility = |seed: &Address| {
+        let recorded = || core.peers.view(seed, |peer| peer.view().incompatibility.clone())?;
+        missing_transport(core, seed).map(|error| error.to_string()).or_else(recorded)
     };
-    let all: Option<Vec<_>> = seeds.iter().map(|it| Some((it.clone(), misfit(it)?))).collect();
-    all?.into_iter().next()
+    let reasons: Option<Vec<_>> =
+        seeds.iter().map(|seed| Some((seed.clone(), incompatibility(seed)?))).collect();
+    reasons?.into_iter().next()
 }
 
 /// The error message for a node that has a link but does not answer queries about its cluster.
-const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
+const NO_ANSWER_MESSAGE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
     that takes this one for a client";
 /// How long a link must have been up before a missing answer is reported.
-const TO_ANSWER: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the first report of a stalled search.
-const FIRST_REPORT: Duration = Duration::from_secs(10);
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// The maximum interval between two reports.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
+const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 #[cfg(test)]
 mod tests {
@@ -218,11 +225,17 @@ mod tests {
 
     #[test]
     fn a_search_is_reported_less_and_less_often_and_anew_after_a_success() {
-        let (start, mut watch) = (Instant::now(), SearchWatch::default());
-        let mut at =
-            |second, is_searching| watch.is_due(start + Duration::from_secs(second), is_searching);
-        let due: Vec<_> = (0..100).filter(|second| at(*second, true)).collect();
+        let (start, mut schedule) = (Instant::now(), ReportSchedule::default());
+        let mut is_due_at = |second, is_searching| {
+            schedule.is_due(start + Duration::from_secs(second), is_searching)
+        };
+        let due: Vec<_> = (0..100).filter(|second| is_due_at(*second, true)).collect();
         assert_eq!(due, [10, 30, 70]);
-        assert!(!at(100, false) && !at(101, true) && !at(110, true) && at(111, true));
+        assert!(
+            !is_due_at(100, false)
+                && !is_due_at(101, true)
+                && !is_due_at(110, true)
+                && is_due_at(111, true)
+        );
     }
 }

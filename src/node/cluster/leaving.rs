@@ -15,7 +15,7 @@ use crate::node::cluster::{Cluster, ClusterView};
 
 /// The work that a leaving node must finish. The node stays `Exiting` until the work is done.
 #[derive(Debug)]
-pub(crate) enum Duties {
+pub(crate) enum PendingWork {
     /// No work is registered with the membership.
     None,
     /// The services are handing off data that other members may lack. The node keeps running
@@ -23,20 +23,20 @@ pub(crate) enum Duties {
     HandingOver(oneshot::Receiver<()>),
     /// The node is shutting down, and its actors are finishing their work. The work is done when
     /// the sender is dropped.
-    Open(oneshot::Receiver<()>),
+    ShuttingDown(oneshot::Receiver<()>),
     Done,
 }
 
-impl Duties {
+impl PendingWork {
     /// Returns whether the node still has work to finish as a member.
-    pub(crate) fn are_open(&self) -> bool {
-        matches!(self, Self::Open(_) | Self::HandingOver(_))
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(self, Self::ShuttingDown(_) | Self::HandingOver(_))
     }
 
     /// Waits until the pending work is done. Never completes if no work is pending.
     pub(crate) async fn done(&mut self) {
         match self {
-            Self::Open(working) | Self::HandingOver(working) => drop(working.await),
+            Self::ShuttingDown(done_rx) | Self::HandingOver(done_rx) => drop(done_rx.await),
             Self::None | Self::Done => std::future::pending().await,
         }
         *self = Self::Done;
@@ -47,49 +47,54 @@ impl Cluster {
     /// Leaves the cluster permanently, and runs `work` once the members know that this node is
     /// leaving. Returns whether no cluster counts this node as a member any more.
     ///
-    /// After the work, the method waits for the members to agree on the removal, until `patience`
+    /// After the work, the method waits for the members to agree on the removal, until `leave_timeout`
     /// has passed since the call. If the work takes long, the wait is extended, but never beyond
-    /// `end`.
+    /// `hard_deadline`.
     pub(crate) async fn leave_after(
         &self,
         work: impl Future<Output = ()>,
-        patience: Duration,
-        end: Instant,
+        leave_timeout: Duration,
+        hard_deadline: Instant,
     ) -> bool {
-        if patience.is_zero() {
+        if leave_timeout.is_zero() {
             work.await;
-            return self.shared.view.borrow().is_left();
+            return self.shared.view.borrow().has_left();
         }
-        let until = Instant::now() + patience;
-        let was_inside = !self.shared.view.borrow().is_out();
-        let (working, ended) = oneshot::channel();
-        let news = async {
+        let deadline = Instant::now() + leave_timeout;
+        let was_in_cluster = !self.shared.view.borrow().is_outside();
+        let (done_tx, done_rx) = oneshot::channel();
+        let announcement = async {
             // The request is refused if the node is in no cluster. The node then stays outside any
             // cluster.
-            drop(self.begin_leave(Duties::Open(ended)).await);
-            self.when(|view| view.is_farewell_known().then_some(())).await
+            drop(self.begin_leave(PendingWork::ShuttingDown(done_rx)).await);
+            self.wait_for_view(|view| view.is_leave_announced().then_some(())).await
         };
         // The announcement may take half of the time; the other half is reserved for the work.
-        if timeout(patience / 2, news).await.is_err() {
+        if timeout(leave_timeout / 2, announcement).await.is_err() {
             tracing::debug!("the members do not know yet that this node leaves");
         }
         work.await;
-        drop(working);
+        drop(done_tx);
         // An unreachable member blocks the removal, but may be downed in the meantime.
-        let until = until.max(Instant::now() + patience / 8).min(end);
-        drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
-        let until = until.min(Instant::now() + self.detection_time().min(patience));
-        while was_inside && Instant::now() < until && self.shared.view.borrow().will_hear_of_end() {
+        let deadline = deadline.max(Instant::now() + leave_timeout / 8).min(hard_deadline);
+        drop(
+            timeout_at(deadline, self.wait_for_view(|view| view.is_outside().then_some(()))).await,
+        );
+        let deadline = deadline.min(Instant::now() + self.detection_time().min(leave_timeout));
+        while was_in_cluster
+            && Instant::now() < deadline
+            && self.shared.view.borrow().expects_removal_notice()
+        {
             sleep(POLL_INTERVAL).await;
         }
-        self.shared.view.borrow().is_left()
+        self.shared.view.borrow().has_left()
     }
 
     /// Runs work that concerns the other members. Skips or cancels the work if this node is not, or
     /// is no longer, in a cluster.
-    pub(crate) async fn while_inside(&self, work: impl Future<Output = ()>) {
+    pub(crate) async fn while_in_cluster(&self, work: impl Future<Output = ()>) {
         tokio::select! { biased;
-            _ = self.when(|view| view.is_out().then_some(())) => {}
+            _ = self.wait_for_view(|view| view.is_outside().then_some(())) => {}
             () = work => {}
         }
     }
@@ -98,43 +103,45 @@ impl Cluster {
 impl ClusterView {
     /// Returns whether the members know that this node is leaving. While a member is unreachable,
     /// the node stays `Leaving`, so it is enough that all reachable members have seen this status.
-    fn is_farewell_known(&self) -> bool {
+    fn is_leave_announced(&self) -> bool {
         let (state, unreachable) = (&self.state, self.state.unreachable());
-        let is_leaving = |own: &Member| own.status() == MemberStatus::Leaving;
-        let hears =
+        let is_leaving = |member: &Member| member.status() == MemberStatus::Leaving;
+        let is_reachable =
             |member: &&Member| member.status().takes_part() && !unreachable.contains(member.node());
-        let has_heard = |member: &Member| state.seen().contains(member.node());
+        let has_seen = |member: &Member| state.seen().contains(member.node());
         match self.phase {
             Phase::Joining => false,
             Phase::Member => {
                 !unreachable.is_empty()
                     && state.self_member().is_some_and(is_leaving)
-                    && state.members().iter().filter(hears).all(has_heard)
+                    && state.members().iter().filter(is_reachable).all(has_seen)
             }
             _ => true,
         }
     }
 
     /// Returns whether this node is outside any cluster.
-    pub(crate) fn is_out(&self) -> bool {
+    pub(crate) fn is_outside(&self) -> bool {
         matches!(self.phase, Phase::Idle | Phase::Stopped(_))
     }
 
     /// Returns whether this node has downed itself, but still reaches a member that will report the
     /// node's removal.
-    fn will_hear_of_end(&self) -> bool {
-        let mut reaches_one = false;
+    fn expects_removal_notice(&self) -> bool {
+        let mut reaches_member = false;
         for member in self.state.members() {
-            reaches_one |=
+            reaches_member |=
                 member.status() == MemberStatus::Up && !self.state.has_lost(member.node());
         }
-        self.is_missed && self.phase == Phase::Stopped(StopCause::Downed) && reaches_one
+        self.may_still_be_listed
+            && self.phase == Phase::Stopped(StopCause::Downed)
+            && reaches_member
     }
 
     /// Returns whether this node is outside any cluster, and no cluster still counts the node as a
     /// member.
-    pub(crate) fn is_left(&self) -> bool {
-        self.is_out() && !self.is_missed
+    pub(crate) fn has_left(&self) -> bool {
+        self.is_outside() && !self.may_still_be_listed
     }
 }
 
@@ -148,5 +155,5 @@ pub(crate) fn is_end_known(cause: StopCause, state: &ClusterState) -> bool {
 }
 
 /// How often a downed node checks whether the members know of its end. The view does not signal a
-/// change of `is_missed` alone.
+/// change of `may_still_be_listed` alone.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A node that is admitted to a cluster other than the cluster in its file records the new cluster
-//! immediately. The node adds a line with `# entering` and its own address, because the node does
+//! immediately. The node adds a line with `# not_yet_up_line` and its own address, because the node does
 //! not count in the new cluster until it is `Up`.
 //!
 //! If there are several data centres, a line `# in north: ADDRESS` follows for each member. A line
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::diagnostic::{Code, Diagnostic};
-use crate::files::{inherit, private, shown};
+use crate::files::{copy_ownership, display_path, private_options};
 use crate::membership::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{MAX_SEEDS, Phase};
@@ -35,13 +35,13 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::node::cluster::Cluster;
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
-use crate::node::cluster::seeds_file::{LONGEST, SeedsFile};
+use crate::node::cluster::seeds_file::{MAX_FILE_BYTES, SeedsFile};
 use crate::node::core::Core;
-use crate::node::observers::log_trouble;
+use crate::node::observers::log_warning;
 
 /// The contents of a members file: the node's record of its last cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Remembered {
+pub(crate) struct MembersRecord {
     pub(crate) cluster: ClusterId,
     /// The oldest members, ordered by age. They are enough to find the other members.
     pub(crate) members: Vec<Address>,
@@ -52,20 +52,20 @@ pub(crate) struct Remembered {
     pub(crate) roles: Vec<(String, Address)>,
     /// Whether this node was admitted but was not yet `Up`, and is therefore missing from
     /// `members`.
-    pub(crate) is_entering: bool,
+    pub(crate) is_not_yet_up: bool,
 }
 
-impl Remembered {
+impl MembersRecord {
     /// Returns the members grouped by data centre, or an empty list if there is only one data
     /// centre.
     pub(crate) fn by_centre(&self) -> Vec<Vec<Address>> {
-        let mut all = vec![Vec::new(); self.centres.len()];
+        let mut groups = vec![Vec::new(); self.centres.len()];
         for (member, centre) in self.members.iter().zip(&self.centres) {
-            let first = self.centres.iter().position(|it| it == centre).unwrap_or_default();
-            all[first].push(member.clone());
+            let first = self.centres.iter().position(|other| other == centre).unwrap_or_default();
+            groups[first].push(member.clone());
         }
-        all.retain(|members| !members.is_empty());
-        all
+        groups.retain(|members| !members.is_empty());
+        groups
     }
 
     /// Returns whether this record should replace `written`, the current contents of the file.
@@ -75,10 +75,10 @@ impl Remembered {
     /// would not count those members against its own side of a partition.
     fn replaces(&self, written: Option<&Self>) -> bool {
         let is_outdated = |old: &Self| {
-            let has_news = self.members.iter().any(|member| !old.members.contains(member));
-            old.is_entering || has_news
+            let has_new_members = self.members.iter().any(|member| !old.members.contains(member));
+            old.is_not_yet_up || has_new_members
         };
-        written != Some(self) && (!self.is_entering || written.is_some_and(is_outdated))
+        written != Some(self) && (!self.is_not_yet_up || written.is_some_and(is_outdated))
     }
 }
 
@@ -94,9 +94,9 @@ impl MembersFile {
     ///
     /// A file that is not a valid members file is logged and left untouched, because the file may
     /// belong to the user, and the node can start without it.
-    pub(crate) fn open(&self) -> Option<Remembered> {
+    pub(crate) fn open(&self) -> Option<MembersRecord> {
         match self.read() {
-            Ok(remembered) => remembered,
+            Ok(record) => record,
             Err(error) => {
                 tracing::warn!(%error, "this node starts as if it had never been a member, and leaves the file alone");
                 None
@@ -105,65 +105,77 @@ impl MembersFile {
     }
 
     /// Reads the file. Returns `None` if the file is missing or empty, as on the first start.
-    fn read(&self) -> Result<Option<Remembered>, SeedError> {
+    fn read(&self) -> Result<Option<MembersRecord>, SeedError> {
         if !self.path.exists() {
             return Ok(None);
         }
-        let refused = |why: &str| SeedError::File { path: self.path.clone(), why: why.to_owned() };
+        let file_error =
+            |reason: &str| SeedError::File { path: self.path.clone(), why: reason.to_owned() };
         let file = SeedsFile { path: self.path.clone(), rules: self.rules.clone() };
-        let text = file.text().map_err(|why| refused(&why))?;
+        let text = file.read_text().map_err(|reason| file_error(&reason))?;
         if text.trim().is_empty() {
             return Ok(None);
         }
         let first = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
-        let id = first.trim().strip_prefix(HEAD).and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = id.ok_or_else(|| refused("its first line is none of a members file"))?;
-        let is_entering = text.lines().any(|line| line.trim() == self.entering());
+        let id = first
+            .trim()
+            .strip_prefix(HEADER_PREFIX)
+            .and_then(|id| u64::from_str_radix(id, 16).ok());
+        let id = id.ok_or_else(|| file_error("its first line is none of a members file"))?;
+        let is_not_yet_up = text.lines().any(|line| line.trim() == self.not_yet_up_line());
         let members = file.read()?;
         let mut centres = vec![String::new(); members.len()];
         let mut roles = Vec::new();
         for line in text.lines() {
-            let Some((said, member)) = line.trim().rsplit_once(": ") else { continue };
-            let Some(place) = members.iter().position(|it| it.as_str() == member) else { continue };
-            if let Some(centre) = said.strip_prefix(IN) {
-                centre.clone_into(&mut centres[place]);
-            } else if let Some(role) = said.strip_prefix(AS) {
-                roles.push((role.to_owned(), members[place].clone()));
+            let Some((prefix, member)) = line.trim().rsplit_once(": ") else { continue };
+            let Some(index) = members.iter().position(|address| address.as_str() == member) else {
+                continue;
+            };
+            if let Some(centre) = prefix.strip_prefix(DATA_CENTRE_PREFIX) {
+                centre.clone_into(&mut centres[index]);
+            } else if let Some(role) = prefix.strip_prefix(ROLE_PREFIX) {
+                roles.push((role.to_owned(), members[index].clone()));
             }
         }
-        let centres = if_several(centres);
-        Ok(Some(Remembered { cluster: ClusterId::new(id), members, centres, roles, is_entering }))
+        let centres = clear_if_uniform(centres);
+        Ok(Some(MembersRecord {
+            cluster: ClusterId::new(id),
+            members,
+            centres,
+            roles,
+            is_not_yet_up,
+        }))
     }
 
     /// Returns the line that marks this node as not yet `Up`. Earlier versions read the line as a
     /// comment.
-    fn entering(&self) -> String {
-        format!("# entering {}", self.rules.own)
+    fn not_yet_up_line(&self) -> String {
+        format!("# entering {}", self.rules.own_address)
     }
 
     /// Writes the file. Symbolic links are followed and left in place.
-    fn write(&self, remembered: &Remembered) -> io::Result<()> {
-        let mut text = format!("{HEAD}{}\n", remembered.cluster);
-        remembered.members.iter().for_each(|member| text += &format!("{member}\n"));
-        for (member, centre) in remembered.members.iter().zip(&remembered.centres) {
-            text += &format!("{IN}{centre}: {member}\n");
+    fn write(&self, record: &MembersRecord) -> io::Result<()> {
+        let mut text = format!("{HEADER_PREFIX}{}\n", record.cluster);
+        record.members.iter().for_each(|member| text += &format!("{member}\n"));
+        for (member, centre) in record.members.iter().zip(&record.centres) {
+            text += &format!("{DATA_CENTRE_PREFIX}{centre}: {member}\n");
         }
-        if remembered.is_entering {
-            text += &format!("{}\n", self.entering());
+        if record.is_not_yet_up {
+            text += &format!("{}\n", self.not_yet_up_line());
         }
         let without_roles = text.len();
-        for (role, member) in &remembered.roles {
-            text += &format!("{AS}{role}: {member}\n");
+        for (role, member) in &record.roles {
+            text += &format!("{ROLE_PREFIX}{role}: {member}\n");
         }
-        if text.len() as u64 >= LONGEST {
+        if text.len() as u64 >= MAX_FILE_BYTES {
             // No version reads a file of this size. Drop all roles, because a partial list would be
             // wrong.
             text.truncate(without_roles);
         }
         let mut path = self.path.clone();
-        for _ in 0..MOST_LINKS {
-            let Ok(to) = fs::read_link(&path) else { break };
-            path = path.parent().unwrap_or(Path::new("")).join(to);
+        for _ in 0..MAX_SYMLINKS {
+            let Ok(target) = fs::read_link(&path) else { break };
+            path = path.parent().unwrap_or(Path::new("")).join(target);
         }
         // A bind-mounted file can be overwritten, but not replaced by a rename.
         replace(&path, &text).or_else(|error| overwrite(&path, &text).map_err(|_| error))
@@ -173,31 +185,31 @@ impl MembersFile {
 /// Replaces a file atomically, so that a crash leaves either the old or the new contents. The new
 /// file inherits the owner, group and mode of the old file.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let beside = beside(path);
+    let temp = temp_path(path);
     // A temporary file left by a crash may have any mode, so do not reuse it.
-    fs::remove_file(&beside).or_else(|error| match error.kind() {
+    fs::remove_file(&temp).or_else(|error| match error.kind() {
         ErrorKind::NotFound => Ok(()),
         _ => Err(error),
     })?;
-    let mut is_taken_over = false;
-    let written = private().create_new(true).open(&beside).and_then(|mut file| {
-        is_taken_over = path.exists() && !inherit(&file, path)?;
-        if is_taken_over && File::options().write(true).open(path).is_ok() {
+    let mut changes_owner = false;
+    let result = private_options().create_new(true).open(&temp).and_then(|mut file| {
+        changes_owner = path.exists() && !copy_ownership(&file, path)?;
+        if changes_owner && File::options().write(true).open(path).is_ok() {
             return Err(io::Error::other("another file would not have its owner and group"));
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&temp, path)
     });
-    if is_taken_over && written.is_ok() {
-        log_trouble(&format!(
+    if changes_owner && result.is_ok() {
+        log_warning(&format!(
             "{} is written anew, and cannot keep its owner and group",
-            shown(path)
+            display_path(path)
         ));
     }
-    written.inspect_err(|_| {
+    result.inspect_err(|_| {
         // Remove the incomplete temporary file, which would only waste space.
-        drop(fs::remove_file(&beside));
+        drop(fs::remove_file(&temp));
     })
 }
 
@@ -208,10 +220,10 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::read(path)?;
     let mut file = File::options().write(true).open(path)?;
-    let mut whole = text.as_bytes().to_vec();
-    whole.resize(whole.len().max(before.len()), b'\n');
-    let written = file.write_all(&whole).and_then(|()| file.sync_all());
-    let (written, length) = match written {
+    let mut padded = text.as_bytes().to_vec();
+    padded.resize(padded.len().max(before.len()), b'\n');
+    let result = file.write_all(&padded).and_then(|()| file.sync_all());
+    let (result, length) = match result {
         Ok(()) => (Ok(()), text.len()),
         Err(error) => {
             (file.rewind().and_then(|()| file.write_all(&before)).and(Err(error)), before.len())
@@ -219,43 +231,46 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     };
     // Truncating also frees newly allocated blocks. A block whose first write has failed would
     // contain zeros after a crash, regardless of later writes.
-    file.set_len(length as u64).and(written)
+    file.set_len(length as u64).and(result)
 }
 
 /// Keeps the members file up to date until the node stops.
 pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let mut view = cluster.view();
     let mut has_failed = false;
-    let resolve = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
+    let clear_problem = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     drop(cluster);
     let read = file.read();
-    let (mut is_foreign, mut written, mut was_going) = (read.is_err(), read.ok().flatten(), false);
+    let (mut is_foreign, mut written, mut was_exiting) =
+        (read.is_err(), read.ok().flatten(), false);
     loop {
         // Retry a failed write even if the membership does not change.
-        let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
-        if let Ok(Err(_)) = timeout(pause, view.changed()).await {
+        let retry_delay = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
+        if let Ok(Err(_)) = timeout(retry_delay, view.changed()).await {
             return;
         }
-        let present = {
+        let current = {
             let view = view.borrow_and_update();
             // Record only the first view in which this node is exiting. In that view, the nodes
             // that leave together with this node are still members. Downed members are already
             // removed, because the leader removes them in the same step.
-            let is_late = was_going && is_going(&view);
-            was_going = is_going(&view);
-            remember(&view).filter(|_| !is_late)
+            let is_late = was_exiting && is_exiting(&view);
+            was_exiting = is_exiting(&view);
+            record_from_view(&view).filter(|_| !is_late)
         };
-        if !present.as_ref().is_some_and(|it| it.replaces(written.as_ref())) {
+        if !current.as_ref().is_some_and(|record| record.replaces(written.as_ref())) {
             has_failed = false;
-            resolve();
+            clear_problem();
             continue;
         }
-        let (to, now) = (file.clone(), present.clone());
+        let (target, record) = (file.clone(), current.clone());
         let write = move || {
-            if let Some(Err(SeedError::File { why, .. })) = is_foreign.then(|| to.read()) {
-                return Err(io::Error::other(format!("{why}; it is left alone")));
+            if let Some(Err(SeedError::File { why: reason, .. })) =
+                is_foreign.then(|| target.read())
+            {
+                return Err(io::Error::other(format!("{reason}; it is left alone")));
             }
-            now.map_or(Ok(()), |now| to.write(&now))
+            record.map_or(Ok(()), |record| target.write(&record))
         };
         let mut writing = JoinSet::new();
         writing.spawn_blocking_on(write, &core.tasks.runtime);
@@ -265,13 +280,13 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
         has_failed = result.is_err();
         match result {
             Ok(()) => {
-                (written, is_foreign) = (present, false);
-                resolve();
+                (written, is_foreign) = (current, false);
+                clear_problem();
             }
             Err(error) => {
-                let path = shown(&file.path);
-                let why = format!("this node cannot remember its cluster yet: {path}: {error}");
-                let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), why);
+                let path = display_path(&file.path);
+                let message = format!("this node cannot remember its cluster yet: {path}: {error}");
+                let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), message);
                 core.diagnostics().raise(problem);
             }
         }
@@ -279,7 +294,7 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
 }
 
 /// Returns whether all members know that this node is leaving.
-fn is_going(view: &ClusterView) -> bool {
+fn is_exiting(view: &ClusterView) -> bool {
     matches!(view.phase, Phase::Exiting | Phase::Stopped(StopCause::Left))
 }
 
@@ -289,62 +304,73 @@ fn is_going(view: &ClusterView) -> bool {
 /// A member stays in the record until it is removed. Before the removal, other nodes may not know
 /// of the departure, and a majority of their lists need not overlap with a majority of a shorter
 /// list.
-fn remember(view: &ClusterView) -> Option<Remembered> {
-    let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member || is_going(view))?;
+fn record_from_view(view: &ClusterView) -> Option<MembersRecord> {
+    let cluster =
+        view.state.cluster().filter(|_| view.phase == Phase::Member || is_exiting(view))?;
     let was_up = |member: &&Member| member.up_number().is_some();
-    let own = view.state.self_member().filter(|own| own.status() != MemberStatus::Down)?;
-    let is_entering = !was_up(&own);
+    let self_member =
+        view.state.self_member().filter(|member| member.status() != MemberStatus::Down)?;
+    let is_not_yet_up = !was_up(&self_member);
     let mut oldest: Vec<&Member> = Vec::new();
     for member in view.state.members().iter().filter(was_up) {
         oldest.insert(oldest.partition_point(|other| other.age_order(member).is_le()), member);
         if oldest.len() > MAX_SEEDS {
-            oldest.remove(least_needed(&oldest));
+            oldest.remove(eviction_index(&oldest));
         }
     }
     let members: Vec<_> = oldest.iter().map(|member| member.node().address().clone()).collect();
-    let centres =
-        if_several(oldest.iter().map(|it| it.profile().data_centre().to_string()).collect());
+    let centres = clear_if_uniform(
+        oldest.iter().map(|member| member.profile().data_centre().to_string()).collect(),
+    );
     let mut roles = Vec::new();
     for member in oldest {
         for role in member.profile().roles() {
             roles.push((role.to_string(), member.node().address().clone()));
         }
     }
-    (!members.is_empty()).then_some(Remembered { cluster, members, centres, roles, is_entering })
+    (!members.is_empty()).then_some(MembersRecord {
+        cluster,
+        members,
+        centres,
+        roles,
+        is_not_yet_up,
+    })
 }
 
-/// Returns the index of the youngest member whose data centre has at least `OF_EACH_CENTRE` older
+/// Returns the index of the youngest member whose data centre has at least `MIN_PER_DATA_CENTRE` older
 /// members in the list, or the last index if there is no such member.
-fn least_needed(oldest: &[&Member]) -> usize {
-    let centre = |place: usize| oldest[place].profile().data_centre();
-    let older = |place: usize| (0..place).filter(|it| centre(*it) == centre(place)).count();
-    (0..oldest.len()).rfind(|place| older(*place) >= OF_EACH_CENTRE).unwrap_or(oldest.len() - 1)
+fn eviction_index(oldest: &[&Member]) -> usize {
+    let centre = |index: usize| oldest[index].profile().data_centre();
+    let older = |index: usize| (0..index).filter(|other| centre(*other) == centre(index)).count();
+    (0..oldest.len())
+        .rfind(|index| older(*index) >= MIN_PER_DATA_CENTRE)
+        .unwrap_or(oldest.len() - 1)
 }
 
-fn if_several(centres: Vec<String>) -> Vec<String> {
-    if centres.iter().any(|it| *it != centres[0]) { centres } else { Vec::new() }
+fn clear_if_uniform(centres: Vec<String>) -> Vec<String> {
+    if centres.iter().any(|centre| *centre != centres[0]) { centres } else { Vec::new() }
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     path.with_file_name(name)
 }
 
 /// The prefix of the first line, which includes the format version. The cluster id follows.
-const HEAD: &str = "# tellwire members 1 of ";
+const HEADER_PREFIX: &str = "# tellwire members 1 of ";
 /// The prefix of a line that names a member's data centre. Earlier versions read the line as a
 /// comment.
-const IN: &str = "# in ";
+const DATA_CENTRE_PREFIX: &str = "# in ";
 /// The prefix of a line that names a member's role. Earlier versions read the line as a comment.
-const AS: &str = "# as ";
+const ROLE_PREFIX: &str = "# as ";
 /// The number of members per data centre that are recorded in preference to additional, older
 /// members of other data centres.
-const OF_EACH_CENTRE: usize = 5;
+const MIN_PER_DATA_CENTRE: usize = 5;
 /// The delay before a failed write is retried.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum length of a chain of symbolic links, matching the limit of the operating system.
-const MOST_LINKS: u32 = 40;
+const MAX_SYMLINKS: u32 = 40;
 
 #[cfg(test)]
 mod tests {
@@ -352,7 +378,8 @@ mod tests {
 
     fn file(name: &str) -> MembersFile {
         let name = format!("tellwire-members-{}-{name}", std::process::id());
-        let rules = SeedRules { own: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
+        let rules =
+            SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         MembersFile { path: std::env::temp_dir().join(name), rules }
     }
 
@@ -361,20 +388,20 @@ mod tests {
         let file = file("again");
         assert_eq!(file.read(), Ok(None));
         let members = ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
-        let mut remembered = Remembered {
+        let mut record = MembersRecord {
             cluster: ClusterId::new(0xabc),
             members: members.into(),
             roles: vec![("db".to_owned(), "tcp://Shop@b:2".parse().unwrap())],
             centres: ["north", "south"].map(String::from).into(),
-            is_entering: false,
+            is_not_yet_up: false,
         };
-        file.write(&remembered).unwrap();
-        assert_eq!(file.read(), Ok(Some(remembered.clone())));
-        remembered.roles = vec![("r".repeat(64), remembered.members[0].clone()); 2_048];
-        file.write(&remembered).unwrap();
+        file.write(&record).unwrap();
+        assert_eq!(file.read(), Ok(Some(record.clone())));
+        record.roles = vec![("r".repeat(64), record.members[0].clone()); 2_048];
+        file.write(&record).unwrap();
         let read = file.read();
         std::fs::remove_file(&file.path).unwrap();
-        assert_eq!(read, Ok(Some(Remembered { roles: Vec::new(), ..remembered })));
+        assert_eq!(read, Ok(Some(MembersRecord { roles: Vec::new(), ..record })));
     }
 
     #[cfg(unix)]
@@ -384,22 +411,22 @@ mod tests {
 
         let file = file("mode");
         let mode = || std::fs::metadata(&file.path).unwrap().permissions().mode() & 0o777;
-        let remembered = Remembered {
+        let record = MembersRecord {
             cluster: ClusterId::new(1),
             members: Vec::new(),
             centres: Vec::new(),
             roles: Vec::new(),
-            is_entering: false,
+            is_not_yet_up: false,
         };
         // Simulate a world-readable temporary file left by a crash.
-        std::fs::write(beside(&file.path), "half").unwrap();
-        file.write(&remembered).unwrap();
+        std::fs::write(temp_path(&file.path), "half").unwrap();
+        file.write(&record).unwrap();
         assert_eq!(mode(), 0o600);
         std::fs::set_permissions(&file.path, std::fs::Permissions::from_mode(0o640)).unwrap();
-        file.write(&remembered).unwrap();
-        let kept = mode();
+        file.write(&record).unwrap();
+        let final_mode = mode();
         std::fs::remove_file(&file.path).unwrap();
-        assert_eq!(kept, 0o640);
+        assert_eq!(final_mode, 0o640);
     }
 
     #[cfg(unix)]
@@ -408,19 +435,20 @@ mod tests {
         use std::os::unix::fs::{MetadataExt, chown};
 
         let file = file("group");
-        let remembered = Remembered {
+        let record = MembersRecord {
             cluster: ClusterId::new(1),
             members: Vec::new(),
             centres: Vec::new(),
             roles: Vec::new(),
-            is_entering: false,
+            is_not_yet_up: false,
         };
-        file.write(&remembered).unwrap();
-        let owners = || fs::metadata(&file.path).map(|it| (it.uid(), it.gid())).unwrap();
+        file.write(&record).unwrap();
+        let owners =
+            || fs::metadata(&file.path).map(|metadata| (metadata.uid(), metadata.gid())).unwrap();
         // Only root may change a file's owner, so ignore a failure.
         drop(chown(&file.path, Some(65_534), Some(65_534)));
         let before = owners();
-        file.write(&remembered).unwrap();
+        file.write(&record).unwrap();
         let after = owners();
         fs::remove_file(&file.path).unwrap();
         assert_eq!(after, before);
@@ -437,19 +465,27 @@ mod tests {
             cluster.boot(1..=5, &[1, 2]);
             cluster.run_until("all are up", minute, SimCluster::agrees).unwrap();
             let second = cluster.own(2).unwrap().clone();
-            let known = |it: &SimCluster| it.gossip(1)?.member(&second).map(Member::status);
-            let remembered = |it: &SimCluster| {
-                let node = it.membership(1).unwrap();
-                remember(&ClusterView::new(node.phase(), node.state())).unwrap().members.len()
+            let second_status =
+                |cluster: &SimCluster| cluster.gossip(1)?.member(&second).map(Member::status);
+            let recorded_count = |cluster: &SimCluster| {
+                let node = cluster.membership(1).unwrap();
+                record_from_view(&ClusterView::new(node.phase(), node.state()))
+                    .unwrap()
+                    .members
+                    .len()
             };
             match status {
                 MemberStatus::Down => cluster.down(1, 2),
                 _ => cluster.leave(2, 2),
             }
-            cluster.run_until("it goes", minute, |it| known(it) == Some(status)).unwrap();
-            assert_eq!(remembered(&cluster), 5, "{status}");
-            cluster.run_until("it is removed", minute, |it| known(it).is_none()).unwrap();
-            assert_eq!(remembered(&cluster), 4, "{status}");
+            cluster
+                .run_until("it goes", minute, |cluster| second_status(cluster) == Some(status))
+                .unwrap();
+            assert_eq!(recorded_count(&cluster), 5, "{status}");
+            cluster
+                .run_until("it is removed", minute, |cluster| second_status(cluster).is_none())
+                .unwrap();
+            assert_eq!(recorded_count(&cluster), 4, "{status}");
         }
     }
 
@@ -457,61 +493,55 @@ mod tests {
     fn a_file_that_cannot_be_replaced_is_written_in_its_place() {
         let file = file("place");
         // Block the temporary file, so that the file cannot be replaced, as with a bind mount.
-        let beside = beside(&file.path);
-        fs::create_dir(&beside).unwrap();
-        let members = |texts: &[&str]| Remembered {
+        let temp = temp_path(&file.path);
+        fs::create_dir(&temp).unwrap();
+        let members = |texts: &[&str]| MembersRecord {
             cluster: ClusterId::new(0xabc),
             members: texts.iter().map(|text| text.parse().unwrap()).collect(),
             centres: Vec::new(),
             roles: Vec::new(),
-            is_entering: false,
+            is_not_yet_up: false,
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
         assert!(file.write(&long).is_err(), "it was never made");
         fs::write(&file.path, "\n").unwrap();
-        for remembered in [long, members(&["tcp://Shop@b:2"])] {
-            file.write(&remembered).unwrap();
+        for record in [long, members(&["tcp://Shop@b:2"])] {
+            file.write(&record).unwrap();
             let lines = fs::read_to_string(&file.path).unwrap().lines().count();
-            assert_eq!(
-                (file.read(), lines),
-                (Ok(Some(remembered.clone())), remembered.members.len() + 1)
-            );
+            assert_eq!((file.read(), lines), (Ok(Some(record.clone())), record.members.len() + 1));
         }
-        fs::remove_dir(beside).unwrap();
+        fs::remove_dir(temp).unwrap();
         fs::remove_file(&file.path).unwrap();
     }
 
     #[cfg(unix)]
     #[test]
     fn a_link_stays_and_the_file_is_written_where_it_leads() {
-        let (link, to) = (file("link"), file("linked"));
-        std::os::unix::fs::symlink(to.path.file_name().unwrap(), &link.path).unwrap();
+        let (link, target) = (file("link"), file("linked"));
+        std::os::unix::fs::symlink(target.path.file_name().unwrap(), &link.path).unwrap();
         for members in [vec![], vec!["tcp://Shop@a:1".parse().unwrap()]] {
-            let remembered = Remembered {
+            let record = MembersRecord {
                 cluster: ClusterId::new(0xabc),
                 members,
                 centres: Vec::new(),
                 roles: Vec::new(),
-                is_entering: false,
+                is_not_yet_up: false,
             };
-            link.write(&remembered).unwrap();
-            assert_eq!(
-                (link.read(), to.read()),
-                (Ok(Some(remembered.clone())), Ok(Some(remembered)))
-            );
+            link.write(&record).unwrap();
+            assert_eq!((link.read(), target.read()), (Ok(Some(record.clone())), Ok(Some(record))));
             assert!(link.path.is_symlink());
         }
         fs::remove_file(link.path).unwrap();
-        fs::remove_file(to.path).unwrap();
+        fs::remove_file(target.path).unwrap();
     }
 
     #[test]
     fn the_first_version_of_the_format_is_read() {
         let mut file = file("golden");
         file.path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/members-1.txt").into();
-        let remembered = file.read().unwrap().unwrap();
-        assert_eq!(remembered.cluster, ClusterId::new(0x6b24_a149_b9cb_09f7));
-        let members: Vec<_> = remembered.members.iter().map(ToString::to_string).collect();
+        let record = file.read().unwrap().unwrap();
+        assert_eq!(record.cluster, ClusterId::new(0x6b24_a149_b9cb_09f7));
+        let members: Vec<_> = record.members.iter().map(ToString::to_string).collect();
         assert_eq!(members, ["tcp://Shop@10.0.0.7:2551", "tcp://Shop@web-1.shop:2551"]);
     }
 
@@ -519,8 +549,8 @@ mod tests {
     fn another_file_is_refused() {
         let file = file("other");
         std::fs::write(&file.path, "tcp://a:1\n").unwrap();
-        let refused = file.read().unwrap_err().to_string();
-        assert!(refused.contains("its first line"), "{refused}");
+        let error = file.read().unwrap_err().to_string();
+        assert!(error.contains("its first line"), "{error}");
         assert_eq!(file.open(), None);
         std::fs::write(&file.path, "\n").unwrap();
         let read = file.read();

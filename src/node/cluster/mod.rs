@@ -69,10 +69,10 @@ use crate::membership::seed_list::SeedList;
 use crate::membership::settings::JoinSettings;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
-use crate::node::cluster::discovery::SeekerParts;
+use crate::node::cluster::discovery::DiscoveryParts;
 use crate::node::cluster::inbox::GossipInbox;
-use crate::node::cluster::leaving::Duties;
-use crate::node::cluster::seed_resolver::FoundSeeds;
+use crate::node::cluster::leaving::PendingWork;
+use crate::node::cluster::seed_resolver::ResolvedSeeds;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
@@ -115,7 +115,7 @@ pub struct Cluster {
 }
 
 struct HandleShared {
-    own: UniqueAddress,
+    local: UniqueAddress,
     rules: SeedRules,
     commands: mpsc::Sender<ClusterCommand>,
     view: watch::Receiver<ClusterView>,
@@ -124,7 +124,7 @@ struct HandleShared {
     events: broadcast::WeakSender<NumberedEvent>,
     inbox: Arc<GossipInbox>,
     /// The seeds that this node was last given to join through.
-    given: watch::Sender<SeedList>,
+    given_seeds: watch::Sender<SeedList>,
     /// The description of the seed source, if its last lookup returned no seeds.
     empty_source: watch::Sender<Option<String>>,
     /// The profile that this node advertises.
@@ -147,13 +147,13 @@ pub(crate) enum ClusterCommand {
         seeds: Vec<Address>,
         /// Whether a node without seeds treats `seeds` as a one-time manual join, instead of
         /// adopting them as its original seeds.
-        is_for_once: bool,
+        is_one_time: bool,
         done: oneshot::Sender<Result<(), machine::JoinError>>,
     },
     /// Reports the resolved seeds.
-    Seeds(FoundSeeds),
+    Seeds(ResolvedSeeds),
     Leave {
-        duties: Duties,
+        duties: PendingWork,
         done: oneshot::Sender<Result<(), RequestError>>,
     },
     Down {
@@ -170,13 +170,13 @@ pub(crate) type NumberedEvent = (u64, ClusterEvent);
 
 /// The membership task's ends of the channels and state that the task shares with the handle.
 #[derive(Debug)]
-pub(crate) struct HandleEnds {
+pub(crate) struct TaskChannels {
     pub(crate) commands: mpsc::Receiver<ClusterCommand>,
     pub(crate) view: watch::Sender<ClusterView>,
     pub(crate) generation: Arc<AtomicU64>,
     pub(crate) events: broadcast::Sender<NumberedEvent>,
     pub(crate) inbox: Arc<GossipInbox>,
-    pub(crate) given: watch::Sender<SeedList>,
+    pub(crate) given_seeds: watch::Sender<SeedList>,
 }
 
 /// The error returned when the node has no membership task. Nothing was changed.
@@ -259,16 +259,16 @@ impl Cluster {
         profile: Profile,
         rules: SeedRules,
         settings: &Settings,
-    ) -> (Self, HandleEnds) {
-        let (commands, receiver) = mpsc::channel(COMMANDS);
+    ) -> (Self, TaskChannels) {
+        let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
         let view = ClusterView::new(machine.phase(), machine.state());
         let (sender, view) = watch::channel(view);
         let generation = Arc::<AtomicU64>::default();
         let inbox = Arc::new(GossipInbox::new(settings.cluster.clone()));
         let events = broadcast::Sender::new(settings.observe.stream_capacity);
-        let given = watch::Sender::default();
-        let ends = HandleEnds {
-            given: given.clone(),
+        let given_seeds = watch::Sender::default();
+        let channels = TaskChannels {
+            given_seeds: given_seeds.clone(),
             commands: receiver,
             view: sender,
             generation: Arc::clone(&generation),
@@ -277,42 +277,42 @@ impl Cluster {
         };
         let events = events.downgrade();
         let shared = HandleShared {
-            own: machine.own().clone(),
+            local: machine.own().clone(),
             rules,
             commands,
             view,
             generation,
             events,
             inbox,
-            given,
+            given_seeds,
             empty_source: watch::Sender::default(),
             profile: profile.into(),
             detection_time: machine.detection_time(),
             stable_after: machine.stable_after(),
             sources: RwLock::default(),
         };
-        (Self { shared: Arc::new(shared) }, ends)
+        (Self { shared: Arc::new(shared) }, channels)
     }
 
-    /// Returns the parts that the seed discovery task needs, and records `given` as the original
+    /// Returns the parts that the seed discovery task needs, and records `given_seeds` as the original
     /// seeds.
-    pub(crate) fn seeker(
+    pub(crate) fn discovery_parts(
         &self,
-        given: Vec<Address>,
-        (file, filed): (Option<SeedsFile>, Vec<Address>),
+        given_seeds: Vec<Address>,
+        (file, file_seeds): (Option<SeedsFile>, Vec<Address>),
         source: Option<SeedsSource>,
         settings: JoinSettings,
-    ) -> SeekerParts {
-        self.shared.given.send_replace(SeedList { begun: given, told: Vec::new() });
+    ) -> DiscoveryParts {
+        self.shared.given_seeds.send_replace(SeedList { begun: given_seeds, told: Vec::new() });
         let (commands, view) = (self.shared.commands.clone(), self.shared.view.clone());
-        SeekerParts {
+        DiscoveryParts {
             commands,
             view,
-            given: self.shared.given.subscribe(),
+            given_seeds: self.shared.given_seeds.subscribe(),
             file,
-            filed,
+            file_seeds,
             source,
-            found: Vec::new(),
+            source_seeds: Vec::new(),
             empty_source: self.shared.empty_source.clone(),
             settings,
         }
@@ -344,9 +344,9 @@ impl Cluster {
     /// and is long enough for them to have downed this node.
     ///
     /// After a process pause, this node's own failure detector notices such a silence late.
-    pub(crate) fn missed_too_long(&self) -> Option<Duration> {
-        let missed = now().saturating_duration_since(self.shared.view.borrow().missed_since?);
-        (missed > self.time_to_be_downed()?).then_some(missed)
+    pub(crate) fn silence_across_pause(&self) -> Option<Duration> {
+        let silence = now().saturating_duration_since(self.shared.view.borrow().silent_since?);
+        (silence > self.time_to_be_downed()?).then_some(silence)
     }
 
     /// Adds a service's diagnostics to each explanation.
@@ -434,7 +434,7 @@ impl Cluster {
         &self,
         seeds: impl IntoIterator<Item = S>,
     ) -> Result<(), JoinError> {
-        self.join_through(self.shared.rules.read(seeds)?, false).await
+        self.join_through(self.shared.rules.parse(seeds)?, false).await
     }
 
     /// Joins on an operator's command.
@@ -443,19 +443,20 @@ impl Cluster {
     /// contrast, an operator's command to form a cluster applies only once, and does not make the
     /// node a first seed.
     #[cfg(feature = "admin")]
-    pub(crate) async fn join_by_order(&self, seeds: &[String]) -> Result<(), JoinError> {
-        let seeds = self.read_seeds(seeds)?;
-        let is_for_once = seeds.first() == Some(self.shared.own.address());
-        self.join_through(seeds, is_for_once).await
+    pub(crate) async fn join_by_operator(&self, seeds: &[String]) -> Result<(), JoinError> {
+        let seeds = self.parse_seeds(seeds)?;
+        let is_one_time = seeds.first() == Some(self.shared.local.address());
+        self.join_through(seeds, is_one_time).await
     }
 
     #[inline]
-    async fn join_through(&self, seeds: Vec<Address>, is_for_once: bool) -> Result<(), JoinError> {
-        let (given, begins) = (seeds.clone(), self.phase() == Phase::Idle && !is_for_once);
-        self.ask(|done| ClusterCommand::Join { seeds, is_for_once, done }).await??;
-        self.shared.given.send_modify(|list| {
-            let part = if begins { &mut list.begun } else { &mut list.told };
-            *part = given;
+    async fn join_through(&self, seeds: Vec<Address>, is_one_time: bool) -> Result<(), JoinError> {
+        let (given_seeds, is_initial) =
+            (seeds.clone(), self.phase() == Phase::Idle && !is_one_time);
+        self.ask(|done| ClusterCommand::Join { seeds, is_one_time, done }).await??;
+        self.shared.given_seeds.send_modify(|list| {
+            let part = if is_initial { &mut list.begun } else { &mut list.told };
+            *part = given_seeds;
         });
         Ok(())
     }
@@ -480,7 +481,7 @@ impl Cluster {
     /// This method is cancel safe. Once the node has started to leave, dropping the future does not
     /// stop the process.
     pub async fn leave(&self) -> Result<StopCause, ChangeRefused> {
-        self.begin_leave(Duties::None).await?;
+        self.begin_leave(PendingWork::None).await?;
         Ok(self.when_stopped().await?)
     }
 
@@ -544,7 +545,9 @@ impl Cluster {
     ///
     /// This method is cancel safe.
     pub async fn when_up(&self) -> Result<Member, UpError> {
-        self.when(ClusterView::up).await.unwrap_or(Err(UpError::NoMembership(NoMembership)))
+        self.wait_for_view(ClusterView::up_result)
+            .await
+            .unwrap_or(Err(UpError::NoMembership(NoMembership)))
     }
 
     /// Waits until this node's current membership ends, and returns the cause.
@@ -567,7 +570,7 @@ impl Cluster {
             // The membership may have ended, and the node may already be rejoining.
             _ => view.ended.filter(|_| view.endings > before),
         };
-        self.when(stopped).await.ok_or(NoMembership)
+        self.wait_for_view(stopped).await.ok_or(NoMembership)
     }
 
     /// Subscribes to cluster events. The stream starts with a snapshot of the current state.
@@ -593,28 +596,31 @@ impl Cluster {
             let source = self.shared.empty_source.borrow().clone();
             if let Some(source) = source {
                 let message = format!("it found no seeds in {source}");
-                let own = explanation.own.address().clone();
-                explanation.report(Diagnostic::new(Code::SeedLookupFailed, &own, message));
+                let own_address = explanation.own.address().clone();
+                explanation.report(Diagnostic::new(Code::SeedLookupFailed, &own_address, message));
             }
         }
         // Outside a cluster, stalled services are only a consequence, so omit their diagnostics.
         if !explanation.is_outside() {
             let sources = self.shared.sources.read();
-            sources.iter().flat_map(|source| source()).for_each(|next| explanation.report(next));
+            sources
+                .iter()
+                .flat_map(|source| source())
+                .for_each(|diagnostic| explanation.report(diagnostic));
         }
         Ok(explanation)
     }
 
     /// Parses and validates seeds in the same way as [`join`](Self::join).
     #[cfg(feature = "admin")]
-    pub(crate) fn read_seeds(&self, seeds: &[String]) -> Result<Vec<Address>, SeedError> {
-        self.shared.rules.read(seeds)
+    pub(crate) fn parse_seeds(&self, seeds: &[String]) -> Result<Vec<Address>, SeedError> {
+        self.shared.rules.parse(seeds)
     }
 
     /// Returns whether this node's membership has ended and the node will not rejoin.
-    pub(crate) fn stays_out(&self) -> bool {
+    pub(crate) fn will_not_rejoin(&self) -> bool {
         let view = self.shared.view.borrow();
-        matches!(view.phase, Phase::Stopped(_)) && !view.begins_anew
+        matches!(view.phase, Phase::Stopped(_)) && !view.will_rejoin
     }
 
     /// Returns the number of membership PDUs that were dropped because the inbox was full.
@@ -622,7 +628,7 @@ impl Cluster {
         self.shared.inbox.dropped()
     }
 
-    async fn begin_leave(&self, duties: Duties) -> Result<(), ChangeRefused> {
+    async fn begin_leave(&self, duties: PendingWork) -> Result<(), ChangeRefused> {
         Ok(self.ask(|done| ClusterCommand::Leave { duties, done }).await??)
     }
 
@@ -637,7 +643,7 @@ impl Cluster {
 
     /// Waits until `pick` returns a value for the published view. Returns `None` if the membership
     /// task ends first.
-    async fn when<T>(&self, pick: impl Fn(&ClusterView) -> Option<T>) -> Option<T> {
+    async fn wait_for_view<T>(&self, pick: impl Fn(&ClusterView) -> Option<T>) -> Option<T> {
         let mut view = self.shared.view.clone();
         loop {
             let found = pick(&view.borrow_and_update());
@@ -661,15 +667,16 @@ impl GossipSink for HandleShared {
         let view = self.view.borrow();
         // After its membership has ended, a node keeps the last member list but treats no peer as a
         // member.
-        let is_out = matches!(view.phase, Phase::Stopped(_));
-        let member = view.state.member(node).filter(|_| !is_out);
+        let has_stopped = matches!(view.phase, Phase::Stopped(_));
+        let member = view.state.member(node).filter(|_| !has_stopped);
         member.is_some_and(|member| member.status() != MemberStatus::Down)
     }
 
     fn has_member_at(&self, address: &Address) -> bool {
         let state = self.view.borrow().state.clone();
-        let mut there = state.members().iter().filter(|it| it.node().address() == address);
-        there.any(|member| self.is_member(member.node()))
+        let mut at_address =
+            state.members().iter().filter(|member| member.node().address() == address);
+        at_address.any(|member| self.is_member(member.node()))
     }
 
     fn generation(&self) -> Option<u64> {
@@ -677,7 +684,7 @@ impl GossipSink for HandleShared {
     }
 }
 
-debug_by!(Cluster, |it| own: it.shared.own, phase: it.phase());
+debug_by!(Cluster, |cluster| own: cluster.shared.local, phase: cluster.phase());
 
 /// The capacity of the membership task's command channel. Further senders wait for capacity.
-const COMMANDS: usize = 16;
+const COMMAND_CAPACITY: usize = 16;

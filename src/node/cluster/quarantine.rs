@@ -41,14 +41,14 @@ impl PendingQuarantines {
         previous: MemberStatus,
     ) {
         let grace = if previous == MemberStatus::Down { Duration::ZERO } else { self.grace };
-        self.due.push(Reverse((now + grace, node.clone(), now + grace * MOST_GRACES)));
+        self.due.push(Reverse((now + grace, node.clone(), now + grace * MAX_GRACE_PERIODS)));
     }
 
     /// Schedules the quarantine of a removed node that has a link to this node, unless the
     /// quarantine is already scheduled. The node gets the grace period, because it may have left
     /// gracefully.
-    pub(crate) fn handle_met(&mut self, now: Instant, node: &UniqueAddress) {
-        if !self.due.iter().any(|Reverse((_, due, _))| due == node) {
+    pub(crate) fn handle_connected(&mut self, now: Instant, node: &UniqueAddress) {
+        if !self.due.iter().any(|Reverse((_, scheduled, _))| scheduled == node) {
             self.handle_removed(now, node, MemberStatus::Exiting);
         }
     }
@@ -60,25 +60,25 @@ impl PendingQuarantines {
         now: Instant,
         is_awaited: impl Fn(&UniqueAddress) -> bool,
     ) -> Option<UniqueAddress> {
-        while self.poll_timeout().is_some_and(|at| at <= now) {
-            let Reverse((_, node, latest)) = self.due.pop()?;
-            if now >= latest || !is_awaited(&node) {
+        while self.poll_timeout().is_some_and(|due| due <= now) {
+            let Reverse((_, node, deadline)) = self.due.pop()?;
+            if now >= deadline || !is_awaited(&node) {
                 return Some(node);
             }
-            self.due.push(Reverse((now + self.grace, node, latest)));
+            self.due.push(Reverse((now + self.grace, node, deadline)));
         }
         None
     }
 
     /// Returns the time at which the next quarantine is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.due.peek().map(|Reverse((at, ..))| *at)
+        self.due.peek().map(|Reverse((due, ..))| *due)
     }
 }
 
 /// The maximum number of grace periods for a node whose replies are awaited. With the default
 /// settings, the total is one minute.
-const MOST_GRACES: u32 = 12;
+const MAX_GRACE_PERIODS: u32 = 12;
 
 #[cfg(test)]
 mod tests {
@@ -99,6 +99,6 @@ mod tests {
         assert_eq!(poll(now + 2 * grace, false), Some(node(1)));
         assert_eq!(quarantines.poll_timeout(), None);
         quarantines.handle_removed(now, &node(1), MemberStatus::Exiting);
-        assert_eq!(quarantines.poll(now + MOST_GRACES * grace, |_| true), Some(node(1)));
+        assert_eq!(quarantines.poll(now + MAX_GRACE_PERIODS * grace, |_| true), Some(node(1)));
     }
 }

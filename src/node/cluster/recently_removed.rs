@@ -1,4 +1,4 @@
-//! Recently removed members: [`Lost`] tracks the members that may not yet know of their own downing
+//! Recently removed members: [`RecentlyRemoved`] tracks the members that may not yet know of their own downing
 //! or removal.
 
 use std::time::{Duration, Instant};
@@ -11,11 +11,11 @@ use crate::node::core::Core;
 /// The members that may still be running work that other members are to take over. Each entry has
 /// the time of the member's departure, and the oldest entry comes first.
 #[derive(Debug, Default)]
-pub(crate) struct Lost(Vec<(Instant, UniqueAddress)>);
+pub(crate) struct RecentlyRemoved(Vec<(Instant, UniqueAddress)>);
 
-impl Lost {
+impl RecentlyRemoved {
     /// Records that a member has just been downed or removed.
-    pub(crate) fn note(&mut self, node: &UniqueAddress) {
+    pub(crate) fn record(&mut self, node: &UniqueAddress) {
         self.0.push((now(), node.clone()));
     }
 
@@ -24,21 +24,22 @@ impl Lost {
     ///
     /// Skips a member if another incarnation is running at the same address, because the old
     /// process must then have ended. Otherwise, a node in a crash loop would delay every failover.
-    pub(crate) fn last(
+    pub(crate) fn latest_within(
         &mut self,
         core: &Core,
         state: &ClusterState,
         margin: Duration,
     ) -> Option<&(Instant, UniqueAddress)> {
-        while matches!(self.0.first(), Some((at, _)) if now() - *at >= margin) {
+        while matches!(self.0.first(), Some((removed_at, _)) if now() - *removed_at >= margin) {
             self.0.remove(0);
         }
         while let Some((_, node)) = self.0.last() {
-            let is_next = |it: &UniqueAddress| it != node && it.address() == node.address();
+            let is_successor =
+                |other: &UniqueAddress| other != node && other.address() == node.address();
             let mut is_replaced =
-                matches!(core.live_incarnation(node.address()), Some(it) if is_next(&it));
+                matches!(core.live_incarnation(node.address()), Some(live) if is_successor(&live));
             for member in state.members() {
-                is_replaced |= !member.status().is_ending() && is_next(member.node());
+                is_replaced |= !member.status().is_ending() && is_successor(member.node());
             }
             if !is_replaced {
                 break;

@@ -31,44 +31,49 @@ pub(crate) struct Redial {
     round: u64,
     /// Whether a restored link has already triggered further dials in this round. The limit of once
     /// per round prevents a flapping link from causing more dials.
-    has_found: bool,
+    has_restored_link: bool,
     /// The start of the current one-second window, and the number of nodes dialled for queries in
     /// that window.
-    asked: Option<(Instant, usize)>,
+    query_window: Option<(Instant, usize)>,
 }
 
 impl Redial {
     /// Handles an outgoing query about a peer's cluster. Dials the peer immediately if the peer is
     /// in backoff and the per-second limit allows.
-    pub(crate) fn ask(&mut self, now: Instant, peer: &Peer) {
-        let recent = self.asked.filter(|(since, _)| now < *since + Duration::from_secs(1));
+    pub(crate) fn handle_query(&mut self, now: Instant, peer: &Peer) {
+        let recent = self.query_window.filter(|(since, _)| now < *since + Duration::from_secs(1));
         let (since, count) = recent.unwrap_or((now, 0));
         let may_answer = {
             let view = peer.view();
-            view.state == AssociationState::Backoff && !view.is_unproven
+            view.state == AssociationState::Backoff && !view.auth_failed
         };
-        if count < ASKED_AT_ONCE && may_answer {
-            self.asked = Some((since, count + 1));
+        if count < MAX_QUERY_DIALS_PER_SECOND && may_answer {
+            self.query_window = Some((since, count + 1));
             peer.redial_now();
         }
     }
 
     /// Handles a heartbeat. The first heartbeat of each round triggers a dial to one unreachable
     /// member.
-    pub(crate) fn beat(&mut self, core: &Core, state: &ClusterState, round: u64) {
+    pub(crate) fn handle_heartbeat(&mut self, core: &Core, state: &ClusterState, round: u64) {
         if round == self.round {
             return;
         }
-        (self.round, self.has_found) = (round, false);
+        (self.round, self.has_restored_link) = (round, false);
         self.dial(core, state, 1);
     }
 
     /// Handles a new link to a node. If the node was unreachable, dials some of the other
     /// unreachable members.
-    pub(crate) fn found(&mut self, core: &Core, state: &ClusterState, node: &UniqueAddress) {
-        if !self.has_found && state.unreachable().contains(node) {
-            self.has_found = true;
-            self.dial(core, state, FOUND_AT_ONCE);
+    pub(crate) fn handle_link_up(
+        &mut self,
+        core: &Core,
+        state: &ClusterState,
+        node: &UniqueAddress,
+    ) {
+        if !self.has_restored_link && state.unreachable().contains(node) {
+            self.has_restored_link = true;
+            self.dial(core, state, MAX_REDIALS_PER_ROUND);
         }
     }
 
@@ -84,19 +89,20 @@ impl Redial {
 
 /// The maximum number of members dialled in a round after a link to an unreachable member is
 /// restored.
-const FOUND_AT_ONCE: usize = 16;
+const MAX_REDIALS_PER_ROUND: usize = 16;
 /// The maximum number of nodes dialled per second for queries about their cluster.
-const ASKED_AT_ONCE: usize = 4;
+const MAX_QUERY_DIALS_PER_SECOND: usize = 4;
 
 /// Returns the unreachable members whose association is in backoff.
 fn in_backoff(core: &Core, state: &ClusterState) -> Vec<Arc<Peer>> {
     // The list is sorted by address, as the binary search below requires.
-    let lost = Vec::from_iter(state.unreachable().iter().map(UniqueAddress::address));
-    if lost.is_empty() {
+    let unreachable = Vec::from_iter(state.unreachable().iter().map(UniqueAddress::address));
+    if unreachable.is_empty() {
         return Vec::new();
     }
     let is_in_backoff = |peer: &Arc<Peer>| {
-        lost.binary_search(&&peer.address).is_ok() && peer.view().state == AssociationState::Backoff
+        unreachable.binary_search(&&peer.address).is_ok()
+            && peer.view().state == AssociationState::Backoff
     };
     core.peers.remote().into_iter().filter(is_in_backoff).collect()
 }

@@ -1,5 +1,5 @@
 //! Seed name resolution: maps configured seeds to the addresses that nodes advertise. See
-//! [`Spellings`].
+//! [`SeedResolver`].
 //!
 //! A configured seed can be an alias such as `localhost`, a DNS name with one address for each of
 //! many nodes, or a load-balanced name that leads to a different node each time. Members identify
@@ -15,12 +15,12 @@ use crate::membership::machine::MAX_SEEDS;
 
 /// The configured seeds, and the nodes that have answered at each seed.
 #[derive(Debug)]
-pub(crate) struct Spellings {
-    own: Address,
-    written: Vec<Address>,
+pub(crate) struct SeedResolver {
+    own_address: Address,
+    configured: Vec<Address>,
     /// The resolved addresses of each name at which a node with a different advertised address has
     /// answered.
-    places: LiteMap<Address, BTreeSet<Address>>,
+    addresses: LiteMap<Address, BTreeSet<Address>>,
     /// The nodes that have answered at each name or resolved address, except nodes that advertise
     /// exactly the dialled address.
     answered: LiteMap<Address, BTreeSet<Address>>,
@@ -28,34 +28,34 @@ pub(crate) struct Spellings {
 
 /// The resolved seeds, as reported to the membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FoundSeeds {
+pub(crate) struct ResolvedSeeds {
     /// The advertised addresses of the seeds, in an order that is the same on all nodes.
     pub(crate) nodes: Vec<Address>,
     /// The names that may lead to further nodes.
-    pub(crate) names: Vec<Address>,
+    pub(crate) aliases: Vec<Address>,
 }
 
-impl Spellings {
-    pub(crate) fn new(own: Address) -> Self {
-        let (places, answered) = (LiteMap::new(), LiteMap::new());
-        Self { own, written: Vec::new(), places, answered }
+impl SeedResolver {
+    pub(crate) fn new(own_address: Address) -> Self {
+        let (addresses, answered) = (LiteMap::new(), LiteMap::new());
+        Self { own_address, configured: Vec::new(), addresses, answered }
     }
 
     /// Replaces the list of configured seeds, and keeps the results for the seeds that remain.
-    pub(crate) fn write(&mut self, written: Vec<Address>) {
-        self.written = written;
-        self.places.retain(|name, _| self.written.contains(name));
-        self.forget_strangers();
+    pub(crate) fn set_configured(&mut self, configured: Vec<Address>) {
+        self.configured = configured;
+        self.addresses.retain(|name, _| self.configured.contains(name));
+        self.prune_answers();
     }
 
-    pub(crate) fn written(&self) -> &[Address] {
-        &self.written
+    pub(crate) fn configured(&self) -> &[Address] {
+        &self.configured
     }
 
     /// Records that the node advertising `answered` has answered at `asked`. Returns `false`, and
     /// records nothing, unless `asked` is a seed or one of a seed's resolved addresses.
-    pub(crate) fn introduce(&mut self, asked: &Address, answered: Address) -> bool {
-        if !self.is_spelling(asked) {
+    pub(crate) fn record_answer(&mut self, asked: &Address, answered: Address) -> bool {
+        if !self.is_seed_address(asked) {
             return false;
         }
         let known = self.answered.entry(asked.clone()).or_default();
@@ -68,70 +68,75 @@ impl Spellings {
     }
 
     /// Records the addresses to which a name currently resolves.
-    pub(crate) fn place(&mut self, name: Address, places: Vec<Address>) {
+    pub(crate) fn set_addresses(&mut self, name: Address, addresses: Vec<Address>) {
         // Sort before truncating, because DNS servers shuffle their answers.
-        let places: BTreeSet<_> = places.into_iter().collect();
-        let places: BTreeSet<_> = places.into_iter().take(MAX_SEEDS).collect();
+        let addresses: BTreeSet<_> = addresses.into_iter().collect();
+        let addresses: BTreeSet<_> = addresses.into_iter().take(MAX_SEEDS).collect();
         // Ignore an empty result, so that a brief DNS outage does not remove the nodes.
-        if places.is_empty() || !self.written.contains(&name) {
+        if addresses.is_empty() || !self.configured.contains(&name) {
             return;
         }
-        let has_moved = self.places.get(&name).is_some_and(|before| *before != places);
+        let has_moved = self.addresses.get(&name).is_some_and(|before| *before != addresses);
         if let Some(known) = self.answered.get_mut(&name).filter(|_| has_moved) {
             known.clear();
         }
-        self.places.insert(name, places);
-        self.forget_strangers();
+        self.addresses.insert(name, addresses);
+        self.prune_answers();
     }
 
     /// Returns the configured seeds that are aliases rather than advertised addresses.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &Address> {
-        self.written.iter().filter(|name| self.answered.contains_key(name))
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &Address> {
+        self.configured.iter().filter(|name| self.answered.contains_key(name))
     }
 
     /// Returns the seeds, resolved as far as currently known.
-    pub(crate) fn found(&self) -> FoundSeeds {
-        let mut found = FoundSeeds::default();
-        for seed in self.written.iter().flat_map(|name| self.nodes_of(name)) {
-            if !found.nodes.contains(&seed) {
-                found.nodes.push(seed);
+    pub(crate) fn resolved(&self) -> ResolvedSeeds {
+        let mut resolved = ResolvedSeeds::default();
+        for seed in self.configured.iter().flat_map(|name| self.nodes_of(name)) {
+            if !resolved.nodes.contains(&seed) {
+                resolved.nodes.push(seed);
             }
         }
-        let names = self.names().filter(|name| !found.nodes.contains(name));
-        found.names = names.cloned().collect();
-        found
+        let aliases = self.aliases().filter(|name| !resolved.nodes.contains(name));
+        resolved.aliases = aliases.cloned().collect();
+        resolved
     }
 
     fn nodes_of(&self, name: &Address) -> Vec<Address> {
         let Some(answered) = self.answered.get(name) else { return vec![name.clone()] };
-        match self.places.get(name).filter(|places| places.len() > 1) {
+        match self.addresses.get(name).filter(|addresses| addresses.len() > 1) {
             // Order the nodes by resolved address, so that every node that looks up the name gets
             // the same order.
-            Some(places) => places.iter().flat_map(|place| self.nodes_at(place)).collect(),
-            None => self.in_turns(answered),
+            Some(addresses) => {
+                addresses.iter().flat_map(|address| self.nodes_at(address)).collect()
+            }
+            None => self.with_own_last(answered),
         }
     }
 
-    fn nodes_at(&self, place: &Address) -> Vec<Address> {
-        self.answered.get(place).map_or_else(|| vec![place.clone()], |nodes| self.in_turns(nodes))
+    fn nodes_at(&self, address: &Address) -> Vec<Address> {
+        self.answered
+            .get(address)
+            .map_or_else(|| vec![address.clone()], |nodes| self.with_own_last(nodes))
     }
 
     /// Returns `nodes` with this node last.
     ///
     /// An address that leads to several nodes shows each node a different subset, so more than one
     /// node could otherwise regard itself as the first seed.
-    fn in_turns(&self, nodes: &BTreeSet<Address>) -> Vec<Address> {
-        let others = nodes.iter().filter(|node| **node != self.own);
-        others.chain(nodes.get(&self.own)).cloned().collect()
+    fn with_own_last(&self, nodes: &BTreeSet<Address>) -> Vec<Address> {
+        let others = nodes.iter().filter(|node| **node != self.own_address);
+        others.chain(nodes.get(&self.own_address)).cloned().collect()
     }
 
-    fn is_spelling(&self, address: &Address) -> bool {
-        self.written.contains(address) || self.places.values().any(|all| all.contains(address))
+    fn is_seed_address(&self, address: &Address) -> bool {
+        self.configured.contains(address)
+            || self.addresses.values().any(|addresses| addresses.contains(address))
     }
 
-    fn forget_strangers(&mut self) {
+    fn prune_answers(&mut self) {
         let mut answered = std::mem::take(&mut self.answered);
-        answered.retain(|address, _| self.is_spelling(address));
+        answered.retain(|address, _| self.is_seed_address(address));
         self.answered = answered;
     }
 }
@@ -140,66 +145,81 @@ impl Spellings {
 mod tests {
     use super::*;
 
-    fn at(host: &str) -> Address {
+    fn address(host: &str) -> Address {
         Address::new("tcp", "Shop", host, 1).unwrap()
     }
 
-    fn all(hosts: &[&str]) -> Vec<Address> {
-        hosts.iter().map(|host| at(host)).collect()
+    fn address_list(hosts: &[&str]) -> Vec<Address> {
+        hosts.iter().map(|host| address(host)).collect()
     }
 
-    /// Returns the resolver of the node `own` with the given seeds.
-    fn written(own: &str, seeds: &[&str]) -> Spellings {
-        let mut spellings = Spellings::new(at(own));
-        spellings.write(all(seeds));
-        spellings
+    /// Returns the resolver of the node `own_address` with the given seeds.
+    fn resolver_with(own_address: &str, seeds: &[&str]) -> SeedResolver {
+        let mut resolver = SeedResolver::new(address(own_address));
+        resolver.set_configured(address_list(seeds));
+        resolver
     }
 
     #[test]
     fn another_spelling_is_replaced_by_the_answer_and_asked_on() {
-        let mut seeds = written("c", &["localhost", "b"]);
-        assert_eq!(seeds.found(), FoundSeeds { nodes: all(&["localhost", "b"]), names: vec![] });
-        assert!(seeds.introduce(&at("localhost"), at("a")));
-        let found = FoundSeeds { nodes: all(&["a", "b"]), names: all(&["localhost"]) };
-        assert_eq!(seeds.found(), found);
-        assert!(!seeds.introduce(&at("stranger"), at("evil")));
-        assert!(!seeds.introduce(&at("a"), at("evil")), "answers are no spellings");
-        assert_eq!(seeds.found(), found);
+        let mut seeds = resolver_with("c", &["localhost", "b"]);
+        assert_eq!(
+            seeds.resolved(),
+            ResolvedSeeds { nodes: address_list(&["localhost", "b"]), aliases: vec![] }
+        );
+        assert!(seeds.record_answer(&address("localhost"), address("a")));
+        let resolved = ResolvedSeeds {
+            nodes: address_list(&["a", "b"]),
+            aliases: address_list(&["localhost"]),
+        };
+        assert_eq!(seeds.resolved(), resolved);
+        assert!(!seeds.record_answer(&address("stranger"), address("evil")));
+        assert!(!seeds.record_answer(&address("a"), address("evil")), "answers are no spellings");
+        assert_eq!(seeds.resolved(), resolved);
     }
 
     #[test]
     fn a_name_of_many_has_all_its_places_in_one_order() {
-        let mut seeds = written("b", &["shop"]);
-        seeds.introduce(&at("shop"), at("c"));
-        seeds.place(at("shop"), all(&["10.0.0.3", "10.0.0.2", "10.0.0.1"]));
-        let places = all(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
-        assert_eq!(seeds.found(), FoundSeeds { nodes: places, names: all(&["shop"]) });
-        seeds.introduce(&at("10.0.0.1"), at("b"));
-        seeds.introduce(&at("10.0.0.2"), at("a"));
-        assert_eq!(seeds.found().nodes, all(&["b", "a", "10.0.0.3"]));
-        seeds.place(at("shop"), vec![]);
-        assert_eq!(seeds.found().nodes.len(), 3, "a silent name server changes nothing");
-        seeds.place(at("shop"), all(&["10.0.0.2", "10.0.0.4"]));
-        assert_eq!(seeds.found().nodes, all(&["a", "10.0.0.4"]));
-        seeds.place(at("shop"), all(&["10.0.0.5"]));
-        assert_eq!(seeds.found(), FoundSeeds { nodes: vec![], names: all(&["shop"]) });
+        let mut seeds = resolver_with("b", &["shop"]);
+        seeds.record_answer(&address("shop"), address("c"));
+        seeds.set_addresses(address("shop"), address_list(&["10.0.0.3", "10.0.0.2", "10.0.0.1"]));
+        let addresses = address_list(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+        assert_eq!(
+            seeds.resolved(),
+            ResolvedSeeds { nodes: addresses, aliases: address_list(&["shop"]) }
+        );
+        seeds.record_answer(&address("10.0.0.1"), address("b"));
+        seeds.record_answer(&address("10.0.0.2"), address("a"));
+        assert_eq!(seeds.resolved().nodes, address_list(&["b", "a", "10.0.0.3"]));
+        seeds.set_addresses(address("shop"), vec![]);
+        assert_eq!(seeds.resolved().nodes.len(), 3, "a silent name server changes nothing");
+        seeds.set_addresses(address("shop"), address_list(&["10.0.0.2", "10.0.0.4"]));
+        assert_eq!(seeds.resolved().nodes, address_list(&["a", "10.0.0.4"]));
+        seeds.set_addresses(address("shop"), address_list(&["10.0.0.5"]));
+        assert_eq!(
+            seeds.resolved(),
+            ResolvedSeeds { nodes: vec![], aliases: address_list(&["shop"]) }
+        );
     }
 
     #[test]
     fn one_place_that_leads_to_several_nodes_makes_none_of_them_the_first() {
-        let mut seeds = written("a", &["balancer"]);
-        seeds.introduce(&at("balancer"), at("a"));
-        assert_eq!(seeds.found().nodes, all(&["a"]));
-        seeds.introduce(&at("balancer"), at("b"));
-        assert_eq!(seeds.found().nodes, all(&["b", "a"]));
+        let mut seeds = resolver_with("a", &["balancer"]);
+        seeds.record_answer(&address("balancer"), address("a"));
+        assert_eq!(seeds.resolved().nodes, address_list(&["a"]));
+        seeds.record_answer(&address("balancer"), address("b"));
+        assert_eq!(seeds.resolved().nodes, address_list(&["b", "a"]));
     }
 
     #[test]
     fn another_list_keeps_what_is_known_of_the_same_seeds() {
-        let mut seeds = written("c", &["x", "y"]);
-        seeds.introduce(&at("x"), at("a"));
-        seeds.introduce(&at("y"), at("b"));
-        seeds.write(all(&["z", "x"]));
-        assert_eq!(seeds.found(), FoundSeeds { nodes: all(&["z", "a"]), names: all(&["x"]) });
+        let mut seeds = resolver_with("c", &["x", "y"]);
+        seeds.record_answer(&address("x"), address("a"));
+        seeds.record_answer(&address("y"), address("b"));
+        seeds.set_configured(address_list(&["z", "x"]));
+        assert_eq!(
+            seeds.resolved(),
+            ResolvedSeeds { nodes: address_list(&["z", "a"]), aliases: address_list(&["x"]) }
+        );
     }
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use crate::address::{Address, AddressError, Endpoint, tidy, with_scheme};
-use crate::files::shown;
+use crate::files::display_path;
 use crate::membership::machine::MAX_SEEDS;
-use crate::transport::how_to_add;
+use crate::transport::missing_transport_hint;
 
 /// The error returned for an invalid seed or an unusable source of seeds.
 ///
@@ -25,7 +25,7 @@ pub enum SeedError {
         ours: String,
     },
     /// This node has no transport for the seed's scheme.
-    #[error("no transport for the scheme of the seed {seed}: {}", how_to_add(seed.scheme()))]
+    #[error("no transport for the scheme of the seed {seed}: {}", missing_transport_hint(seed.scheme()))]
     UnknownScheme {
         /// The rejected seed.
         seed: Address,
@@ -37,7 +37,7 @@ pub enum SeedError {
         limit: usize,
     },
     /// The seeds file cannot be read, or has a line with an invalid seed.
-    #[error("the file `{}`: {why}", shown(path))]
+    #[error("the file `{}`: {why}", display_path(path))]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -57,7 +57,7 @@ debug_in_words!(SeedError);
 /// The context for validating a node's seeds: the node's address and the schemes of its transports.
 #[derive(Debug, Clone)]
 pub(crate) struct SeedRules {
-    pub(crate) own: Address,
+    pub(crate) own_address: Address,
     pub(crate) schemes: Vec<&'static str>,
 }
 
@@ -66,47 +66,51 @@ impl SeedRules {
     ///
     /// Each seed is an address, or an endpoint of this node's own system. A text may be empty, or
     /// may contain several seeds separated by white space, commas or semicolons.
-    pub(crate) fn read(
+    pub(crate) fn parse(
         &self,
         texts: impl IntoIterator<Item = impl ToString>,
     ) -> Result<Vec<Address>, SeedError> {
         let mut seeds = Vec::new();
         for text in texts {
-            for item in items(&text.to_string()) {
-                add(&mut seeds, self.read_one(&item)?)?;
+            for item in split_seeds(&text.to_string()) {
+                add_seed(&mut seeds, self.parse_one(&item)?)?;
             }
         }
         Ok(seeds)
     }
 
-    fn read_one(&self, text: &str) -> Result<Address, SeedError> {
-        let text = &with_scheme(text, self.own.scheme());
+    fn parse_one(&self, text: &str) -> Result<Address, SeedError> {
+        let text = &with_scheme(text, self.own_address.scheme());
         let seed = if text.contains('@') {
             text.parse::<Address>()?
         } else {
-            text.parse::<Endpoint>()?.with_system(self.own.system())?
+            text.parse::<Endpoint>()?.with_system(self.own_address.system())?
         };
-        if seed.system() != self.own.system() {
-            return Err(SeedError::OtherSystem { seed, ours: self.own.system().to_owned() });
+        if seed.system() != self.own_address.system() {
+            return Err(SeedError::OtherSystem {
+                seed,
+                ours: self.own_address.system().to_owned(),
+            });
         }
         if !self.schemes.contains(&seed.scheme()) {
             return Err(SeedError::UnknownScheme { seed });
         }
         // While a cluster migrates to another transport, the seeds are listed under both schemes.
-        let is_own = (seed.host(), seed.port()) == (self.own.host(), self.own.port());
-        Ok(if is_own { self.own.clone() } else { seed })
+        let is_own =
+            (seed.host(), seed.port()) == (self.own_address.host(), self.own_address.port());
+        Ok(if is_own { self.own_address.clone() } else { seed })
     }
 }
 
 /// Splits a text into seeds, and normalizes each seed for the address parser.
-pub(super) fn items(text: &str) -> impl Iterator<Item = String> {
-    let is_between = |c: char| c.is_whitespace() || matches!(c, ',' | ';');
-    text.split(is_between).map(tidy).filter(|item| !item.is_empty())
+pub(super) fn split_seeds(text: &str) -> impl Iterator<Item = String> {
+    let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';');
+    text.split(is_separator).map(tidy).filter(|item| !item.is_empty())
 }
 
 /// Appends a seed to a list, unless the list already contains the seed. Returns an error if the
 /// list then exceeds `MAX_SEEDS`.
-pub(crate) fn add(seeds: &mut Vec<Address>, seed: Address) -> Result<(), SeedError> {
+pub(crate) fn add_seed(seeds: &mut Vec<Address>, seed: Address) -> Result<(), SeedError> {
     if !seeds.contains(&seed) {
         seeds.push(seed);
     }
@@ -117,49 +121,49 @@ pub(crate) fn add(seeds: &mut Vec<Address>, seed: Address) -> Result<(), SeedErr
 mod tests {
     use super::*;
 
-    fn read(texts: &[&str]) -> Result<Vec<String>, SeedError> {
-        let own = "tls://Shop@own:1".parse().unwrap();
-        let rules = SeedRules { own, schemes: vec!["tcp", "tls"] };
-        Ok(rules.read(texts)?.iter().map(ToString::to_string).collect())
+    fn parse(texts: &[&str]) -> Result<Vec<String>, SeedError> {
+        let own_address = "tls://Shop@own:1".parse().unwrap();
+        let rules = SeedRules { own_address, schemes: vec!["tcp", "tls"] };
+        Ok(rules.parse(texts)?.iter().map(ToString::to_string).collect())
     }
 
     #[test]
     fn endpoints_are_of_the_own_system_and_the_order_is_kept() {
         let seeds = ["tcp://b:2", "tcp://Shop@a:1", "tcp://B:2"];
-        assert_eq!(read(&seeds), Ok(vec!["tcp://Shop@b:2".into(), "tcp://Shop@a:1".into()]));
+        assert_eq!(parse(&seeds), Ok(vec!["tcp://Shop@b:2".into(), "tcp://Shop@a:1".into()]));
     }
 
     #[test]
     fn a_node_knows_its_place_in_the_list_by_its_former_scheme_too() {
         let seeds = ["tcp://own:1", "tls://own:1", "tcp://own:2"];
-        assert_eq!(read(&seeds), Ok(vec!["tls://Shop@own:1".into(), "tcp://Shop@own:2".into()]));
+        assert_eq!(parse(&seeds), Ok(vec!["tls://Shop@own:1".into(), "tcp://Shop@own:2".into()]));
     }
 
     #[test]
     fn one_text_may_hold_a_list_as_people_type_it() {
         let seeds =
             ["\u{feff}TCP://A:1/, tcp://b.:2 ;", "c:4", " \"tcp://[0:0::1]:3,tcp://a:1\"\r\n"];
-        let one_spelling =
+        let normalized =
             ["tcp://Shop@a:1", "tcp://Shop@b:2", "tls://Shop@c:4", "tcp://Shop@[::1]:3"];
-        assert_eq!(read(&seeds), Ok(one_spelling.map(String::from).to_vec()));
-        assert_eq!(read(&["", " , "]), Ok(vec![]));
+        assert_eq!(parse(&seeds), Ok(normalized.map(String::from).to_vec()));
+        assert_eq!(parse(&["", " , "]), Ok(vec![]));
     }
 
     #[test]
     fn an_error_names_the_text_and_the_cause() {
-        let why = read(&["tcp://a:1, web-1"]).unwrap_err().to_string();
-        assert_eq!(why, "a seed is no address: \"web-1\" has no `scheme://`");
+        let error = parse(&["tcp://a:1, web-1"]).unwrap_err().to_string();
+        assert_eq!(error, "a seed is no address: \"web-1\" has no `scheme://`");
     }
 
     #[test]
     fn what_nobody_could_join_through_is_refused() {
-        assert!(matches!(read(&["nonsense"]), Err(SeedError::Address(_))));
-        assert!(matches!(read(&["tcp://a:0"]), Err(SeedError::Address(_))));
-        assert!(matches!(read(&["tcp://Other@a:1"]), Err(SeedError::OtherSystem { .. })));
-        assert!(matches!(read(&["quic://Shop@a:1"]), Err(SeedError::UnknownScheme { .. })));
+        assert!(matches!(parse(&["nonsense"]), Err(SeedError::Address(_))));
+        assert!(matches!(parse(&["tcp://a:0"]), Err(SeedError::Address(_))));
+        assert!(matches!(parse(&["tcp://Other@a:1"]), Err(SeedError::OtherSystem { .. })));
+        assert!(matches!(parse(&["quic://Shop@a:1"]), Err(SeedError::UnknownScheme { .. })));
         let many: Vec<String> = (1..=65).map(|port| format!("tcp://a:{port}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        assert_eq!(read(&many), Err(SeedError::TooMany { limit: MAX_SEEDS }));
-        assert_eq!(read(&many[..64]).map(|seeds| seeds.len()), Ok(64));
+        assert_eq!(parse(&many), Err(SeedError::TooMany { limit: MAX_SEEDS }));
+        assert_eq!(parse(&many[..64]).map(|seeds| seeds.len()), Ok(64));
     }
 }

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use crate::address::Address;
-use crate::node::cluster::seeds::{SeedError, SeedRules, add, items};
+use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed, split_seeds};
 
 /// A text file of seeds, with the rules for validating the seeds.
 #[derive(Debug, Clone)]
@@ -19,21 +19,23 @@ impl SeedsFile {
     /// Reads the current seeds from the file. A `#` starts a comment that runs to the end of the
     /// line.
     pub(crate) fn read(&self) -> Result<Vec<Address>, SeedError> {
-        let refused = |why: String| SeedError::File { path: self.path.clone(), why };
+        let file_error = |reason: String| SeedError::File { path: self.path.clone(), why: reason };
         // Old editors end lines with only a carriage return.
-        let text = self.text().map_err(refused)?.replace("\r\n", "\n").replace('\r', "\n");
+        let text = self.read_text().map_err(file_error)?.replace("\r\n", "\n").replace('\r', "\n");
         let mut seeds = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
-            for item in items(line) {
-                let seed = self.rules.read([&item]).map_err(|why| match may_be_secret(&item) {
-                    true => {
-                        refused(format!("line {number} is no address, such as `tcp://host:2551`"))
-                    }
-                    false => refused(in_line(number, &why)),
-                })?;
+            for item in split_seeds(line) {
+                let seed =
+                    self.rules.parse([&item]).map_err(|error| match may_be_secret(&item) {
+                        true => file_error(format!(
+                            "line {number} is no address, such as `tcp://host:2551`"
+                        )),
+                        false => file_error(with_line_number(number, &error)),
+                    })?;
                 for seed in seed {
-                    add(&mut seeds, seed).map_err(|why| refused(in_line(number, &why)))?;
+                    add_seed(&mut seeds, seed)
+                        .map_err(|error| file_error(with_line_number(number, &error)))?;
                 }
             }
         }
@@ -42,17 +44,17 @@ impl SeedsFile {
 
     /// Reads the file as text, in any encoding. Undecodable characters are replaced; valid
     /// addresses contain no such characters.
-    pub(crate) fn text(&self) -> Result<String, String> {
-        let in_words = |error: std::io::Error| error.to_string();
+    pub(crate) fn read_text(&self) -> Result<String, String> {
+        let describe = |error: std::io::Error| error.to_string();
         // Reading from a pipe could block forever.
-        if !std::fs::metadata(&self.path).map_err(in_words)?.is_file() {
+        if !std::fs::metadata(&self.path).map_err(describe)?.is_file() {
             return Err("it is no regular file".to_owned());
         }
         let mut bytes = Vec::new();
-        let file = File::open(&self.path).map_err(in_words)?;
-        file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(in_words)?;
-        if bytes.len() as u64 > LONGEST {
-            return Err(format!("it has more than {LONGEST} bytes"));
+        let file = File::open(&self.path).map_err(describe)?;
+        file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(describe)?;
+        if bytes.len() as u64 > MAX_FILE_BYTES {
+            return Err(format!("it has more than {MAX_FILE_BYTES} bytes"));
         }
         Ok(decode(&bytes))
     }
@@ -64,29 +66,29 @@ fn may_be_secret(item: &str) -> bool {
     !item.contains(':')
 }
 
-fn in_line(number: usize, why: &SeedError) -> String {
-    format!("line {number}: {why}")
+fn with_line_number(number: usize, error: &SeedError) -> String {
+    format!("line {number}: {error}")
 }
 
 /// Decodes UTF-8, or UTF-16 as written by some Windows editors, with or without a byte order mark.
 /// In any other encoding, addresses have the same bytes as in UTF-8.
 fn decode(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
         String::from_utf16_lossy(&units.collect::<Vec<_>>())
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [_, 0, ..] => wide(bytes, u16::from_le_bytes),
-        [0, _, ..] => wide(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [_, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0, _, ..] => decode_utf16(bytes, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     }
 }
 
 /// The maximum size of a seeds file, in bytes. Even 64 seeds with long names and comments need only
 /// a fraction of the limit.
-pub(super) const LONGEST: u64 = 64 * 1024;
+pub(super) const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -97,7 +99,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(format!("tellwire-seeds-{name}"));
         std::fs::write(&path, bytes).unwrap();
-        let rules = SeedRules { own: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
+        let rules =
+            SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         let read = SeedsFile { path, rules }.read();
         let texts = |seeds: Vec<Address>| seeds.iter().map(ToString::to_string).collect();
         read.map(texts).map_err(|error| error.to_string())
@@ -123,14 +126,15 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_refused_with_file_line_and_cause() {
-        let why = read("odd", b"tcp://a:1\ntcp://b\n").unwrap_err();
-        assert!(why.contains("tellwire-seeds") && why.contains("line 2: "), "{why}");
-        assert!(why.contains("\"b\" has no `:port`"), "{why}");
-        let why = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
-        assert!(why.contains("line 1 is no address") && !why.contains("213a"), "{why}");
+        let error = read("odd", b"tcp://a:1\ntcp://b\n").unwrap_err();
+        assert!(error.contains("tellwire-seeds") && error.contains("line 2: "), "{error}");
+        assert!(error.contains("\"b\" has no `:port`"), "{error}");
+        let error = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
+        assert!(error.contains("line 1 is no address") && !error.contains("213a"), "{error}");
         assert!(read("long", &[b'#'; 64 * 1024 + 1]).unwrap_err().contains("65536 bytes"));
         assert!(read("latin", b"tcp://a:1\ncaf\xe9:1").unwrap_err().contains("line 2: "));
-        let rules = SeedRules { own: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
+        let rules =
+            SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         let folder = SeedsFile { path: std::env::temp_dir(), rules };
         assert!(folder.read().unwrap_err().to_string().contains("no regular file"));
     }

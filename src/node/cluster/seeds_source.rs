@@ -19,14 +19,14 @@ pub(crate) struct SeedsSource {
 
 impl SeedsSource {
     /// Looks up the current seeds, with a timeout.
-    pub(crate) async fn read(self) -> Result<Vec<Address>, SeedError> {
-        let found = match timeout(LONGEST, self.seeds.find()).await {
+    pub(crate) async fn look_up(self) -> Result<Vec<Address>, SeedError> {
+        let found = match timeout(LOOKUP_TIMEOUT, self.seeds.find()).await {
             Ok(found) => found.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("{:?} does not answer within {LONGEST:?}", self.seeds)),
+            Err(_) => Err(format!("{:?} does not answer within {LOOKUP_TIMEOUT:?}", self.seeds)),
         };
-        self.rules.read(found.map_err(|why| SeedError::Source { why })?)
+        self.rules.parse(found.map_err(|reason| SeedError::Source { why: reason })?)
     }
 }
 
 /// The timeout for a lookup. The next discovery round retries the lookup.
-const LONGEST: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

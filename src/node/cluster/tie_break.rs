@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::lease::{ASK_EVERY, Holder, Lease, LeaseError, OfNode, Taken};
+use crate::lease::{Holder, Lease, LeaseError, NodeLease, RETRY_INTERVAL, Taken};
 use crate::membership::downing::Halves;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
@@ -17,57 +17,54 @@ use crate::node::core::Core;
 
 /// Requests the tie-break lease on behalf of the state machine.
 #[derive(Default)]
-pub(crate) struct HalvesAsker {
+pub(crate) struct TieBreaker {
     lease: Option<Arc<dyn Lease>>,
-    asked: JoinSet<(Halves, Result<bool, LeaseError>)>,
+    requests: JoinSet<(Halves, Result<bool, LeaseError>)>,
     /// The end of the backoff after a failed attempt.
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     /// Whether a diagnostic is active for a failed attempt.
     has_failed: bool,
 }
 
-impl HalvesAsker {
+impl TieBreaker {
     pub(crate) fn new(core: &Core) -> Self {
-        let lease = core.slots.get::<OfNode>().map(|of_node| Arc::clone(&of_node.0));
+        let lease = core.slots.get::<NodeLease>().map(|node_lease| Arc::clone(&node_lease.0));
         Self { lease, ..Self::default() }
     }
 
     /// Returns the time of the next lease request, if a request is needed.
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
-        let (at, _) = machine.poll_halves().filter(|_| self.is_free())?;
-        Some(self.rests_until.map_or(at, |until| at.max(until)))
+        let (due, _) = machine.poll_halves().filter(|_| self.can_request())?;
+        Some(self.backoff_until.map_or(due, |until| due.max(until)))
     }
 
-    fn is_free(&self) -> bool {
-        self.lease.is_some() && self.asked.is_empty()
+    fn can_request(&self) -> bool {
+        self.lease.is_some() && self.requests.is_empty()
     }
 
     /// Starts a lease request if a request is due, and releases leases that are no longer needed.
-    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
+    pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         let Some(lease) = self.lease.clone() else { return };
         if let Some(whole) = machine.poll_whole() {
-            core.tasks.spawn(give_back(Arc::clone(&lease), whole));
+            core.tasks.spawn(release_all(Arc::clone(&lease), whole));
         }
         if machine.poll_halves().is_none() && std::mem::take(&mut self.has_failed) {
             core.diagnostics().clear(Code::ClusterTieUnresolved, Subject::cluster());
         }
-        if self.poll_timeout(machine).is_some_and(|at| at <= now()) {
+        if self.poll_timeout(machine).is_some_and(|due| due <= now()) {
             if let Some((_, halves)) = machine.poll_halves() {
-                self.asked.spawn_on(ask(lease, halves.clone()), &core.tasks.runtime);
+                self.requests.spawn_on(acquire_all(lease, halves.clone()), &core.tasks.runtime);
             }
         }
     }
 
     /// Waits for the next result. Returns whether this half survives, or `None` if the request
     /// failed. This method is cancel safe.
-    pub(crate) async fn answered(&mut self, core: &Core) -> Option<(Halves, bool)> {
-        match self.asked.join_next().await {
-            Some(Ok((halves, Ok(is_won)))) => {
-                tracing::warn!(
-                    is_won,
-                    "the cluster is in halves, of which the lease has one go on"
-                );
-                Some((halves, is_won))
+    pub(crate) async fn next_result(&mut self, core: &Core) -> Option<(Halves, bool)> {
+        match self.requests.join_next().await {
+            Some(Ok((halves, Ok(won)))) => {
+                tracing::warn!(won, "the cluster is in halves, of which the lease has one go on");
+                Some((halves, won))
             }
             Some(Ok((_, Err(error)))) => {
                 let message = "the cluster is split evenly, and the lease that breaks the tie is \
@@ -76,7 +73,7 @@ impl HalvesAsker {
                     Diagnostic::new(Code::ClusterTieUnresolved, Subject::cluster(), message);
                 core.diagnostics().raise(problem.with_detail(error));
                 self.has_failed = true;
-                self.rests_until = Some(now() + ASK_EVERY);
+                self.backoff_until = Some(now() + RETRY_INTERVAL);
                 None
             }
             Some(Err(_)) => None,
@@ -87,9 +84,9 @@ impl HalvesAsker {
 
 /// Acquires all leases of a side. The other side requests at least one of the same leases, so only
 /// a single side can win.
-async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
+async fn acquire_all(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
-        match Holder::shared(&lease, name, &halves.side).take(FOR).await {
+        match Holder::shared(&lease, name, &halves.side).acquire_for(LEASE_TTL).await {
             Ok(Taken::Yours { .. }) => {}
             Ok(Taken::Others { .. }) => return (halves, Ok(false)),
             Err(error) => return (halves, Err(error)),
@@ -100,18 +97,18 @@ async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, Lea
 
 /// Releases the leases of a side after the partition has healed, because the same members may split
 /// differently next time.
-async fn give_back(lease: Arc<dyn Lease>, halves: Halves) {
+async fn release_all(lease: Arc<dyn Lease>, halves: Halves) {
     for name in &halves.names {
-        for _ in 0..TRIES {
-            if Holder::shared(&lease, name, &halves.side).give_back().await.is_ok() {
+        for _ in 0..MAX_RELEASE_ATTEMPTS {
+            if Holder::shared(&lease, name, &halves.side).release().await.is_ok() {
                 break;
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// The duration of a tie-break lease. It is long so that the losing side is still refused when it
 /// reaches the backend much later.
-const FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-const TRIES: u32 = 60;
+const LEASE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const MAX_RELEASE_ATTEMPTS: u32 = 60;

@@ -44,9 +44,9 @@ pub struct ClusterUpdates {
     events: Option<Subscription<NumberedEvent>>,
     sender: broadcast::WeakSender<NumberedEvent>,
     /// The snapshot to yield next, if any.
-    first: Option<ClusterUpdate>,
+    pending_snapshot: Option<ClusterUpdate>,
     /// The sequence number of the last event that was yielded or included in a snapshot.
-    last: u64,
+    last_sequence: u64,
 }
 
 impl ClusterUpdates {
@@ -57,8 +57,14 @@ impl ClusterUpdates {
         events: &broadcast::WeakSender<NumberedEvent>,
     ) -> Self {
         let sender = events.clone();
-        let mut updates = Self { view, events: subscribe(&sender), sender, first: None, last: 0 };
-        updates.first = Some(updates.snapshot(0));
+        let mut updates = Self {
+            view,
+            events: subscribe(&sender),
+            sender,
+            pending_snapshot: None,
+            last_sequence: 0,
+        };
+        updates.pending_snapshot = Some(updates.snapshot(0));
         updates
     }
 
@@ -72,18 +78,18 @@ impl ClusterUpdates {
     }
 
     fn poll_update(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClusterUpdate>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(first));
+        if let Some(snapshot) = self.pending_snapshot.take() {
+            return Poll::Ready(Some(snapshot));
         }
         loop {
             let Some(events) = &mut self.events else { return Poll::Ready(None) };
             match ready!(events.poll_recv(cx)) {
                 // The snapshot already includes this event.
-                Ok((number, _)) if number <= self.last => {}
+                Ok((number, _)) if number <= self.last_sequence => {}
                 Ok((number, event)) => {
-                    self.last = number;
+                    self.last_sequence = number;
                     if matches!(event, ClusterEvent::Renewed { .. }) {
-                        self.first = Some(self.snapshot(0));
+                        self.pending_snapshot = Some(self.snapshot(0));
                     }
                     return Poll::Ready(Some(ClusterUpdate::Event(event)));
                 }
@@ -91,7 +97,8 @@ impl ClusterUpdates {
                     // Subscribe again to skip the buffered old events, which would only cause
                     // another lag.
                     self.events = subscribe(&self.sender);
-                    let missed = self.view.borrow().last.saturating_sub(self.last);
+                    let missed =
+                        self.view.borrow().last_sequence.saturating_sub(self.last_sequence);
                     return Poll::Ready(Some(self.snapshot(missed)));
                 }
                 Err(RecvError::Closed) => return Poll::Ready(None),
@@ -101,7 +108,7 @@ impl ClusterUpdates {
 
     fn snapshot(&mut self, missed: u64) -> ClusterUpdate {
         let view = self.view.borrow();
-        self.last = view.last;
+        self.last_sequence = view.last_sequence;
         ClusterUpdate::Snapshot { state: view.state.clone(), missed }
     }
 }
@@ -127,23 +134,23 @@ mod tests {
     use crate::address::{Uid, UniqueAddress};
     use crate::node::builder::cluster_plan::ClusterPlan;
     use crate::node::clock::WallClock;
-    use crate::node::cluster::{Cluster, HandleEnds};
+    use crate::node::cluster::{Cluster, TaskChannels};
     use crate::settings::Settings;
 
     /// Creates a handle without a running membership task, and the channel ends that the task would
     /// hold.
-    fn handle() -> (Cluster, HandleEnds) {
-        let own = UniqueAddress::new("mem://Test@ada:1".parse().unwrap(), Uid::new(1));
+    fn handle() -> (Cluster, TaskChannels) {
+        let local = UniqueAddress::new("mem://Test@ada:1".parse().unwrap(), Uid::new(1));
         let start = (WallClock::default().moment(), 1);
         let prepared =
-            ClusterPlan::default().prepare(&own, vec!["mem"], &Settings::default(), start);
+            ClusterPlan::default().prepare(&local, vec!["mem"], &Settings::default(), start);
         let prepared = prepared.unwrap();
         (prepared.cluster, prepared.tasks.unwrap().0.ends)
     }
 
-    fn publish(ends: &HandleEnds, number: u64) {
+    fn publish(channels: &TaskChannels, number: u64) {
         let silent_for = Duration::from_secs(number);
-        drop(ends.events.send((number, ClusterEvent::Starved { silent_for })));
+        drop(channels.events.send((number, ClusterEvent::Starved { silent_for })));
     }
 
     async fn next_number(updates: &mut ClusterUpdates) -> u64 {
@@ -157,30 +164,30 @@ mod tests {
 
     #[tokio::test]
     async fn an_event_that_the_snapshot_shows_is_not_told_again() {
-        let (cluster, ends) = handle();
-        ends.view.send_modify(|view| view.last = 1);
+        let (cluster, channels) = handle();
+        channels.view.send_modify(|view| view.last_sequence = 1);
         let mut updates = cluster.subscribe();
-        publish(&ends, 1);
-        publish(&ends, 2);
+        publish(&channels, 1);
+        publish(&channels, 2);
         let first = updates.next().await;
         assert!(matches!(first, Some(ClusterUpdate::Snapshot { missed: 0, .. })), "{first:?}");
         assert_eq!(next_number(&mut updates).await, 2);
-        drop(ends);
+        drop(channels);
         assert!(updates.next().await.is_none());
     }
 
     #[tokio::test]
     async fn who_lags_goes_on_behind_the_new_snapshot() {
-        let (cluster, ends) = handle();
+        let (cluster, channels) = handle();
         let mut updates = cluster.subscribe();
         drop(updates.next().await);
         let last = 3 * Settings::default().observe.stream_capacity as u64;
-        ends.view.send_modify(|view| view.last = last);
-        (1..=last).for_each(|number| publish(&ends, number));
+        channels.view.send_modify(|view| view.last_sequence = last);
+        (1..=last).for_each(|number| publish(&channels, number));
         let again = updates.next().await;
         let Some(ClusterUpdate::Snapshot { missed, .. }) = again else { panic!("{again:?}") };
         assert_eq!(missed, last);
-        publish(&ends, last + 1);
+        publish(&channels, last + 1);
         assert_eq!(next_number(&mut updates).await, last + 1);
     }
 }

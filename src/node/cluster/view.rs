@@ -16,7 +16,7 @@ use crate::node::clock::now;
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterView {
     /// The sequence number of the last event included in `state`.
-    pub(crate) last: u64,
+    pub(crate) last_sequence: u64,
     pub(crate) phase: Phase,
     pub(crate) state: ClusterState,
     /// The member that has permanently refused this node since the last join request, and the
@@ -24,40 +24,40 @@ pub(crate) struct ClusterView {
     pub(crate) refused: Option<(UniqueAddress, JoinRefusal)>,
     /// A seed and the reason why it will never admit this node. Set only if all seeds are
     /// incompatible.
-    pub(crate) hopeless: Option<(Address, String)>,
+    pub(crate) incompatible_seed: Option<(Address, String)>,
     /// The number of this node's memberships that have ended. `ended` holds the latest cause.
     pub(crate) endings: u64,
     pub(crate) ended: Option<StopCause>,
     /// Whether the node is about to rejoin after its membership has ended.
-    pub(crate) begins_anew: bool,
+    pub(crate) will_rejoin: bool,
     /// Whether other nodes may still regard this node as a member, although its membership has
     /// ended.
-    pub(crate) is_missed: bool,
+    pub(crate) may_still_be_listed: bool,
     /// The latest lost member that may still be running its work, with the [start of the
     /// period](Self::lost_at) in which the member should notice that it has to stop.
     pub(crate) lost: Option<(Instant, UniqueAddress)>,
     /// The time from which this node must assume that the other members have downed it.
-    pub(crate) gives_way_at: Option<Instant>,
+    pub(crate) assume_downed_at: Option<Instant>,
     /// The time since which the other members may not have heard from this node. Set only if a
     /// process pause has occurred since then.
-    pub(crate) missed_since: Option<Instant>,
+    pub(crate) silent_since: Option<Instant>,
     /// The formation time, in seconds since 1970, of the latest other cluster that this node has
     /// met and that no longer exists.
-    pub(crate) stray_formed: Option<u64>,
+    pub(crate) other_cluster_formed_at: Option<u64>,
 }
 
 /// The current state of this node's membership, as input for `ClusterView::update`.
 pub(super) struct OwnMembership {
     pub(super) phase: Phase,
     pub(super) state: ClusterState,
-    pub(super) begins_anew: bool,
-    pub(super) gives_way_at: Option<Instant>,
-    pub(super) missed_since: Option<Instant>,
-    pub(super) stray_formed: Option<u64>,
+    pub(super) will_rejoin: bool,
+    pub(super) assume_downed_at: Option<Instant>,
+    pub(super) silent_since: Option<Instant>,
+    pub(super) other_cluster_formed_at: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
     /// Whether the cluster had already removed this node when the node learned of the end of its
     /// membership.
-    pub(super) is_given_up: bool,
+    pub(super) was_removed_first: bool,
 }
 
 /// A summary of how the events since the last view affect this node.
@@ -66,64 +66,65 @@ pub(super) struct EventSummary {
     count: u64,
     refused: Option<(UniqueAddress, JoinRefusal)>,
     ended: Option<StopCause>,
-    is_renewed: bool,
+    has_rejoined: bool,
 }
 
 impl ClusterView {
     /// Creates the initial view, before any event has been published.
     pub(crate) fn new(phase: Phase, state: ClusterState) -> Self {
         Self {
-            last: 0,
+            last_sequence: 0,
             phase,
             state,
             refused: None,
-            hopeless: None,
+            incompatible_seed: None,
             endings: 0,
             ended: None,
-            begins_anew: false,
-            is_missed: false,
+            will_rejoin: false,
+            may_still_be_listed: false,
             lost: None,
-            gives_way_at: None,
-            missed_since: None,
-            stray_formed: None,
+            assume_downed_at: None,
+            silent_since: None,
+            other_cluster_formed_at: None,
         }
     }
 
     /// Updates the view after a batch of events, and returns whether watchers should be notified.
-    pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
+    pub(super) fn update(&mut self, membership: OwnMembership, events: EventSummary) -> bool {
         let OwnMembership {
             phase,
             state,
-            begins_anew,
-            gives_way_at,
-            missed_since,
-            stray_formed,
+            will_rejoin,
+            assume_downed_at,
+            silent_since,
+            other_cluster_formed_at,
             lost,
-            is_given_up,
-        } = own;
-        let is_new = events.count > 0
-            || (phase, begins_anew) != (self.phase, self.begins_anew)
+            was_removed_first,
+        } = membership;
+        let has_changed = events.count > 0
+            || (phase, will_rejoin) != (self.phase, self.will_rejoin)
             || state != self.state;
         // Clear an outdated refusal. A member that refused the previous incarnation may admit the
         // current incarnation, and a member that refused the current incarnation may be gone.
-        if events.is_renewed || phase == Phase::Member {
+        if events.has_rejoined || phase == Phase::Member {
             self.refused = None;
         }
         self.refused = events.refused.or_else(|| self.refused.take());
         // A rejoin clears the flag: either the surviving members could not reach this node, or the
         // next handshake informs them.
-        let was_missed = self.is_missed && !events.is_renewed;
-        self.is_missed = match events.ended {
-            Some(cause) => was_missed || !(is_given_up || is_end_known(cause, &state)),
-            None => was_missed && phase != Phase::Member && !is_given_up,
+        let was_listed = self.may_still_be_listed && !events.has_rejoined;
+        self.may_still_be_listed = match events.ended {
+            Some(cause) => was_listed || !(was_removed_first || is_end_known(cause, &state)),
+            None => was_listed && phase != Phase::Member && !was_removed_first,
         };
         self.endings += u64::from(events.ended.is_some());
         self.ended = events.ended.or(self.ended);
-        (self.lost, self.stray_formed, self.missed_since) = (lost, stray_formed, missed_since);
-        self.last += events.count;
+        (self.lost, self.other_cluster_formed_at, self.silent_since) =
+            (lost, other_cluster_formed_at, silent_since);
+        self.last_sequence += events.count;
         (self.phase, self.state) = (phase, state);
-        (self.begins_anew, self.gives_way_at) = (begins_anew, gives_way_at);
-        is_new
+        (self.will_rejoin, self.assume_downed_at) = (will_rejoin, assume_downed_at);
+        has_changed
     }
 
     /// Returns the start of the period in which the latest downed member should notice that it was
@@ -140,21 +141,23 @@ impl ClusterView {
     ///
     /// The node must be a member, and must have no reason to assume that the other members have
     /// downed it and started the same work.
-    pub(crate) fn takes_part(&self) -> bool {
+    pub(crate) fn may_run_exclusive_work(&self) -> bool {
         // Stop before the other side of a partition, which may decide sooner, starts the same work.
-        let gives_way = self.gives_way_at.is_some_and(|at| at <= now());
-        matches!(self.phase, Phase::Member | Phase::Exiting) && !gives_way
+        let assumes_downed = self.assume_downed_at.is_some_and(|deadline| deadline <= now());
+        matches!(self.phase, Phase::Member | Phase::Exiting) && !assumes_downed
     }
 
-    pub(super) fn up(&self) -> Option<Result<Member, UpError>> {
+    pub(super) fn up_result(&self) -> Option<Result<Member, UpError>> {
         if let Phase::Stopped(cause) = self.phase {
-            return Some(Err(UpError::Ended(cause))).filter(|_| !self.begins_anew);
+            return Some(Err(UpError::Ended(cause))).filter(|_| !self.will_rejoin);
         }
-        if let Some((by, why)) = self.refused.clone() {
-            return Some(Err(UpError::Refused { by, why }));
+        if let Some((by, reason)) = self.refused.clone() {
+            return Some(Err(UpError::Refused { by, why: reason }));
         }
-        if let Some((seed, why)) = self.hopeless.clone().filter(|_| self.phase == Phase::Joining) {
-            return Some(Err(UpError::Misfit { seed, why }));
+        if let Some((seed, reason)) =
+            self.incompatible_seed.clone().filter(|_| self.phase == Phase::Joining)
+        {
+            return Some(Err(UpError::Misfit { seed, why: reason }));
         }
         // A member that is already leaving has been `Up` if it has an up number.
         let member = self.state.self_member().filter(|member| member.up_number().is_some())?;
@@ -163,35 +166,35 @@ impl ClusterView {
 }
 
 impl EventSummary {
-    /// Summarizes `events` from the perspective of the node `own`.
-    pub(super) fn new(events: &[ClusterEvent], own: &UniqueAddress) -> Self {
+    /// Summarizes `events` from the perspective of the node `local`.
+    pub(super) fn new(events: &[ClusterEvent], local: &UniqueAddress) -> Self {
         let ended = |event: &ClusterEvent| match event {
             ClusterEvent::Stopped(cause) => Some(*cause),
             _ => None,
         };
-        let is_renewal = |event: &ClusterEvent| matches!(event, ClusterEvent::Renewed { .. });
+        let is_rejoin = |event: &ClusterEvent| matches!(event, ClusterEvent::Renewed { .. });
         Self {
             count: events.len() as u64,
-            refused: events.iter().find_map(|event| refusal(event, own)),
+            refused: events.iter().find_map(|event| refusal(event, local)),
             ended: events.iter().rev().find_map(ended),
-            is_renewed: events.iter().any(is_renewal),
+            has_rejoined: events.iter().any(is_rejoin),
         }
     }
 }
 
 /// Returns the refusing member and the reason, if the event is a permanent refusal of the node
-/// `own`.
-fn refusal(event: &ClusterEvent, own: &UniqueAddress) -> Option<(UniqueAddress, JoinRefusal)> {
+/// `local`.
+fn refusal(event: &ClusterEvent, local: &UniqueAddress) -> Option<(UniqueAddress, JoinRefusal)> {
     match event {
-        ClusterEvent::JoinRefused { joiner, by, why } if joiner == own => {
-            (*why != JoinRefusal::Full).then(|| (by.clone(), why.clone()))
+        ClusterEvent::JoinRefused { joiner, by, why: reason } if joiner == local => {
+            (*reason != JoinRefusal::Full).then(|| (by.clone(), reason.clone()))
         }
         _ => None,
     }
 }
 
 /// Returns the downed member, if the event reports a downing.
-pub(super) fn loss(event: &ClusterEvent) -> Option<&Member> {
+pub(super) fn downed_member(event: &ClusterEvent) -> Option<&Member> {
     match event {
         ClusterEvent::Downed(member) => Some(member),
         // If gossip arrived late, this node sees the removal without the preceding downing.

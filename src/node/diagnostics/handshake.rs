@@ -25,7 +25,7 @@ pub(crate) enum Caller {
     /// A node that this node has dialled or already knows.
     Known,
     /// A node whose address is new to this node, and may be spoofed.
-    Stranger(String),
+    Unknown(String),
     /// A client. Clients have a different address on each start.
     Client(String),
     /// A peer that has sent no address, or the address of another node.
@@ -46,14 +46,14 @@ impl HandshakeFailure {
 
     /// Returns the peer's address, if it identifies the peer.
     pub(crate) fn named_peer(&self) -> Option<&Address> {
-        self.peer.as_ref().filter(|_| matches!(self.caller, Caller::Known | Caller::Stranger(_)))
+        self.peer.as_ref().filter(|_| matches!(self.caller, Caller::Known | Caller::Unknown(_)))
     }
 
     /// Returns the host of the connection, if the peer's address does not identify the peer.
     pub(crate) fn host(&self) -> Option<&str> {
         match &self.caller {
             Caller::Known => None,
-            Caller::Stranger(host) | Caller::Client(host) | Caller::Anonymous(host) => Some(host),
+            Caller::Unknown(host) | Caller::Client(host) | Caller::Anonymous(host) => Some(host),
         }
     }
 
@@ -66,13 +66,13 @@ impl HandshakeFailure {
 
     pub(crate) fn event(&self) -> NodeEvent {
         let error = &self.error;
-        let why = match &self.caller {
+        let reason = match &self.caller {
             Caller::Known => error.to_string(),
-            Caller::Stranger(host) => format!("{error}; it has called from {host}"),
+            Caller::Unknown(host) => format!("{error}; it has called from {host}"),
             Caller::Client(host) => format!("{host}: {error}; it is a client"),
             Caller::Anonymous(host) => format!("{host}: {error}"),
         };
-        NodeEvent::HandshakeRefused { peer: self.peer.clone(), uid: self.uid, why }
+        NodeEvent::HandshakeRefused { peer: self.peer.clone(), uid: self.uid, why: reason }
     }
 
     /// Returns the event for display, omitting an address that does not identify the peer.
@@ -92,7 +92,7 @@ impl HandshakeFailure {
         if let Some(detail) = self.error.detail() {
             diagnostic = diagnostic.with_detail(OneLine(detail));
         }
-        if let Caller::Stranger(host) = &self.caller {
+        if let Caller::Unknown(host) = &self.caller {
             diagnostic = diagnostic.with_detail(format_args!("it has called from {host}"));
         }
         diagnostic

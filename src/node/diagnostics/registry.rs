@@ -61,13 +61,13 @@ impl Registry {
         entries.retain(|entry| {
             let known = entry.diagnostic();
             let is_replaced = (known.code, &known.subject) == (code, subject)
-                && current.iter().all(|next| next.message != known.message);
+                && current.iter().all(|diagnostic| diagnostic.message != known.message);
             if is_replaced && current.is_empty() {
                 entry.condition.log_end();
             }
             !is_replaced
         });
-        current.retain(|next| self.insert(&mut entries, next.clone(), false, None));
+        current.retain(|diagnostic| self.insert(&mut entries, diagnostic.clone(), false, None));
         current
     }
 
@@ -134,7 +134,7 @@ impl Registry {
             return entry.condition.repeat(diagnostic, &self.throttle);
         }
         let origin = handshake.as_ref().and_then(HandshakeFailure::origin);
-        if !make_room(entries, diagnostic.code, origin) {
+        if !reserve_capacity(entries, diagnostic.code, origin) {
             self.throttle.hold_back(1);
             return false;
         }
@@ -181,22 +181,22 @@ impl Entry {
 /// Problems that other hosts provoke have a separate capacity. When that capacity is exhausted, the
 /// oldest entry with the most common message is evicted, because such an entry is the least
 /// informative.
-fn make_room(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) -> bool {
-    let is_rival = |entry: &Entry| {
+fn reserve_capacity(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) -> bool {
+    let shares_limit = |entry: &Entry| {
         entry.diagnostic().code == code && entry.origin().is_some() == origin.is_some()
     };
-    let rivals = || entries.iter().enumerate().filter(|(_, entry)| is_rival(entry));
+    let competitors = || entries.iter().enumerate().filter(|(_, entry)| shares_limit(entry));
     if origin.is_none() {
-        return rivals().count() < MAX_PER_CODE;
+        return competitors().count() < MAX_PER_CODE;
     }
-    if rivals().filter(|(_, entry)| entry.origin() == origin).count() >= MAX_PER_ORIGIN {
+    if competitors().filter(|(_, entry)| entry.origin() == origin).count() >= MAX_PER_ORIGIN {
         return false;
     }
-    if rivals().count() >= MAX_PER_CODE {
+    if competitors().count() >= MAX_PER_CODE {
         let mut counts = HashMap::<&str, usize>::new();
-        rivals()
+        competitors()
             .for_each(|(_, entry)| *counts.entry(&entry.diagnostic().message).or_default() += 1);
-        let evicted = rivals().max_by_key(|(_, entry)| {
+        let evicted = competitors().max_by_key(|(_, entry)| {
             (counts[&*entry.diagnostic().message], Reverse(entry.last_raised()))
         });
         if let Some((index, _)) = evicted {

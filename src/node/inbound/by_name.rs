@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use crate::event::Reason;
 use crate::node::core::Core;
-use crate::node::inbound::credit::Charges;
+use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::Leftover;
 use crate::node::mailbox::sink::{DeliverError, InboundTell};
@@ -43,23 +43,23 @@ pub(super) struct TellByName<'a> {
 /// the tell was rejected.
 pub(super) fn deliver_by_name(
     delivery: &TellByName<'_>,
-    charges: &mut Charges,
+    charges: &mut CreditTracker,
     envelope: Envelope,
-) -> (Option<Arc<Registered>>, Option<RejectedTell>) {
-    let named = |rejected| delivery.tell.rejected(rejected);
+) -> (Option<Arc<RegistrationState>>, Option<RejectedTell>) {
+    let with_names = |rejected| delivery.tell.rejected(rejected);
     if ActorPath::check_local(delivery.tell.target).is_err() {
-        return (None, Some(named(Rejected::new(Reason::Malformed, envelope))));
+        return (None, Some(with_names(Rejected::new(Reason::Malformed, envelope))));
     }
     match &delivery.core.sink {
         Some(_) if delivery.core.directory.is_closed_to(&delivery.from.peer) => {
-            (None, Some(named(Rejected::new(Reason::NodeStopped, envelope))))
+            (None, Some(with_names(Rejected::new(Reason::NodeStopped, envelope))))
         }
         Some(_) if !delivery.is_for_service() => {
-            (None, delivery.deliver_to_sink(envelope).err().map(named))
+            (None, delivery.deliver_to_sink(envelope).err().map(with_names))
         }
         Some(_) | None => {
             let (registered, delivered) = delivery.deliver_once(charges, envelope);
-            (registered, delivered.err().map(named))
+            (registered, delivered.err().map(with_names))
         }
     }
 }
@@ -75,28 +75,28 @@ impl NamedTell<'_> {
 impl TellByName<'_> {
     fn deliver_once(
         &self,
-        charges: &mut Charges,
+        charges: &mut CreditTracker,
         envelope: Envelope,
-    ) -> (Option<Arc<Registered>>, Result<(), Rejected>) {
+    ) -> (Option<Arc<RegistrationState>>, Result<(), Rejected>) {
         let codec = self.core.codec(self.tell.target, self.tell.wire_name);
         let mut route = match self.core.route(self.tell.target, codec, &self.from.peer) {
             Ok(grant) => grant.route,
-            Err(why) => return (None, Err(Rejected::new(why, envelope))),
+            Err(error) => return (None, Err(Rejected::new(error, envelope))),
         };
         let registered = Arc::clone(route.registered());
         if let Err(rejected) = route.push(self.tell.payload, envelope) {
             return (Some(registered), Err(rejected));
         }
         let mut outcome = Ok(());
-        let taken = route.flush(&mut |leftover| {
+        let accepted = route.flush(&mut |leftover| {
             outcome = match leftover {
                 Leftover::Rejected(rejected) => Err(rejected),
-                Leftover::Waits(parked) => {
-                    charges.park(self.core, self.account, &registered, parked)
+                Leftover::Backlogged(pending) => {
+                    charges.push_to_backlog(self.core, self.account, &registered, pending)
                 }
             };
         });
-        Counters::add(&self.core.observers.counters.delivered, taken);
+        Counters::add(&self.core.observers.counters.delivered, accepted);
         (Some(registered), outcome)
     }
 
@@ -129,7 +129,7 @@ impl TellByName<'_> {
             late_reason
                 .give(result.as_ref().map_or_else(|error| error.reason, |()| Reason::NoReply));
         }
-        result.map_err(|why| Rejected::new(why, Envelope::default()))?;
+        result.map_err(|error| Rejected::new(error, Envelope::default()))?;
         Counters::add(&self.core.observers.counters.delivered, 1);
         Ok(())
     }

@@ -6,34 +6,36 @@ use std::task::Waker;
 
 use crate::codec::CodecEntry;
 use crate::node::ask::Answer;
-use crate::node::outbox::acks::{Passed, Position};
+use crate::node::outbox::acks::{LaneCounts, Position};
 use crate::node::peer::Peer;
 use crate::wire::{TextId, TextRef};
 
 /// The asks that the peer has answered.
 #[derive(Debug, Default)]
-pub(super) struct Answered {
-    /// The number of asks answered since the last `take_asks`.
-    asks: u64,
+pub(super) struct CompletedAsks {
+    /// The number of asks answered since the last `take_count`.
+    count: u64,
     /// The wakers of the callers whose asks have completed, held until `wake` is called.
-    askers: Vec<Waker>,
+    wakers: Vec<Waker>,
     /// The frames that the peer's answers have implicitly acknowledged since the last
-    /// `take_reached`.
-    reached: Passed,
+    /// `take_acknowledged`.
+    acknowledged: LaneCounts,
     /// The most recently resolved manifest id and its codec. The cache helps because consecutive
     /// replies often have the same type.
-    last: Option<(TextId, Option<&'static CodecEntry>)>,
+    last_codec: Option<(TextId, Option<&'static CodecEntry>)>,
 }
 
-impl Answered {
+impl CompletedAsks {
     /// Completes an ask, without waking the caller until `wake` is called.
     ///
     /// The answer also proves that all frames up to the ask have arrived at the peer.
-    pub(super) fn answer(&mut self, peer: &Peer, correlation: u64, answer: Answer<'_>) {
-        self.asks += 1;
-        let Some((position, asker)) = peer.asks.answer(correlation, answer) else { return };
-        self.reach(position);
-        self.askers.extend(asker);
+    pub(super) fn complete(&mut self, peer: &Peer, correlation: u64, outcome: Answer<'_>) {
+        self.count += 1;
+        let Some((position, waker)) = peer.asks.complete_without_wake(correlation, outcome) else {
+            return;
+        };
+        self.acknowledge(position);
+        self.wakers.extend(waker);
     }
 
     /// Wakes the callers of all completed asks together.
@@ -43,12 +45,12 @@ impl Answered {
     /// raises ask throughput by up to 20 %, but lets a CPU-bound caller delay the others. Yielding
     /// between replies costs a quarter of the throughput.
     pub(super) fn wake(&mut self) {
-        self.askers.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 
     /// Records that all frames up to an ask have arrived at the peer.
-    pub(super) fn reach(&mut self, ask: Option<Position>) {
-        self.reached.add(ask);
+    pub(super) fn acknowledge(&mut self, ask: Option<Position>) {
+        self.acknowledged.advance_to(ask);
     }
 
     /// Returns the codec of a reply. The result of `find` for an id can be cached, because it stays
@@ -59,26 +61,26 @@ impl Answered {
         find: impl FnOnce() -> Option<&'static CodecEntry>,
     ) -> Option<&'static CodecEntry> {
         let TextRef::Id(id) = manifest else { return find() };
-        if let Some((_, codec)) = self.last.filter(|(last, _)| *last == id) {
+        if let Some((_, codec)) = self.last_codec.filter(|(last, _)| *last == id) {
             return codec;
         }
         let codec = find();
-        self.last = Some((id, codec));
+        self.last_codec = Some((id, codec));
         codec
     }
 
     /// Returns how many asks were answered since the last call.
-    pub(super) fn take_asks(&mut self) -> u64 {
-        std::mem::take(&mut self.asks)
+    pub(super) fn take_count(&mut self) -> u64 {
+        std::mem::take(&mut self.count)
     }
 
     /// Returns the frames that answers have implicitly acknowledged since the last call.
-    pub(super) fn take_reached(&mut self) -> Passed {
-        std::mem::take(&mut self.reached)
+    pub(super) fn take_acknowledged(&mut self) -> LaneCounts {
+        std::mem::take(&mut self.acknowledged)
     }
 }
 
-impl Drop for Answered {
+impl Drop for CompletedAsks {
     /// Wakes the remaining callers, even during a panic.
     fn drop(&mut self) {
         self.wake();
@@ -99,18 +101,18 @@ mod tests {
 
     /// A waker that counts its wakeups.
     #[derive(Default)]
-    struct Askers(AtomicU32);
+    struct WakeCounter(AtomicU32);
 
-    impl Wake for Askers {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// A pending ask that returns its waker on completion.
-    struct Asker(Waker);
+    struct TestAsk(Waker);
 
-    impl Completion for Asker {
+    impl Completion for TestAsk {
         fn complete(&self, _: Answer<'_>) -> Option<Waker> {
             Some(self.0.clone())
         }
@@ -119,31 +121,31 @@ mod tests {
     #[test]
     fn askers_are_woken_together_and_when_dispatching_ends_at_the_latest() {
         let peer = Peer::new("mem://a@b:1".parse().unwrap(), &Settings::default(), None, 0);
-        let (mut answered, askers) = (Answered::default(), Arc::<Askers>::default());
-        let answer_two = |answered: &mut Answered| {
+        let (mut completed, counter) = (CompletedAsks::default(), Arc::<WakeCounter>::default());
+        let answer_two = |completed: &mut CompletedAsks| {
             for _ in 0..2 {
-                let asker = Arc::new(Asker(Arc::clone(&askers).into()));
-                let opened = peer.asks.open("/user/a".into(), asker, now()).unwrap();
-                answered.answer(&peer, opened.correlation, Answer::Failed(Reason::NoReply));
+                let ask = Arc::new(TestAsk(Arc::clone(&counter).into()));
+                let opened = peer.asks.open("/user/a".into(), ask, now()).unwrap();
+                completed.complete(&peer, opened.correlation, Answer::Failed(Reason::NoReply));
             }
         };
-        let woken = || askers.0.load(Ordering::Relaxed);
-        answer_two(&mut answered);
-        assert_eq!((answered.take_asks(), woken()), (2, 0));
-        answered.wake();
+        let woken = || counter.0.load(Ordering::Relaxed);
+        answer_two(&mut completed);
+        assert_eq!((completed.take_count(), woken()), (2, 0));
+        completed.wake();
         assert_eq!(woken(), 2);
-        answer_two(&mut answered);
-        drop(answered);
+        answer_two(&mut completed);
+        drop(completed);
         assert_eq!(woken(), 4);
     }
 
     #[test]
     fn the_codec_of_a_name_is_looked_up_once_for_each_row_of_an_id() {
-        let mut answered = Answered::default();
+        let mut completed = CompletedAsks::default();
         let mut lookups = 0;
         let [one, two] = [1, 2].map(|id| TextRef::Id(TextId::new(id).unwrap()));
         for manifest in [one, one, two, two, one, TextRef::Literal("a:b"), one] {
-            answered.codec(manifest, || {
+            completed.codec(manifest, || {
                 lookups += 1;
                 None
             });

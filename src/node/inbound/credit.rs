@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use crate::association::control::Amount;
 use crate::event::Reason;
 use crate::node::core::Core;
-use crate::node::mailbox::backlog::{Keeper, Parked, ParkedMessage, keep};
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::backlog::{BacklogEntry, DrainTask, PendingMessage, drain};
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::Rejected;
 use crate::node::outbox::send_window::AccountId;
 use crate::node::peer::Peer;
 
 /// The unsettled tells of one link, by account.
-pub(crate) struct Charges {
+pub(crate) struct CreditTracker {
     peer: Arc<Peer>,
     /// The messages and bytes since the last settlement, indexed by account. Excludes messages that
     /// are waiting in a backlog.
@@ -27,13 +27,13 @@ pub(crate) struct Charges {
     touched: Vec<AccountId>,
 }
 
-impl Charges {
+impl CreditTracker {
     pub(crate) fn new(peer: Arc<Peer>) -> Self {
         Self { peer, unsettled: Vec::new(), touched: Vec::new() }
     }
 
     /// Charges tells to an account.
-    pub(crate) fn count(&mut self, id: AccountId, tells: Amount) {
+    pub(crate) fn charge(&mut self, id: AccountId, tells: Amount) {
         if self.unsettled.len() <= id.index() {
             self.unsettled.resize(id.index() + 1, Amount::default());
         }
@@ -48,30 +48,32 @@ impl Charges {
     ///
     /// Rejects the message if the peer has exceeded its credit, the node has [no
     /// capacity](Core::may_hold_more), or the registration has ended.
-    pub(crate) fn park(
+    pub(crate) fn push_to_backlog(
         &mut self,
         core: &Arc<Core>,
         id: AccountId,
-        registered: &Arc<Registered>,
-        parked: Box<dyn Parked>,
+        registered: &Arc<RegistrationState>,
+        pending: Box<dyn PendingMessage>,
     ) -> Result<(), Rejected> {
-        let bytes = parked.bytes();
-        let ticket =
-            core.may_hold_more(&self.peer).then(|| self.peer.receiving().wait(id, bytes)).flatten();
+        let bytes = pending.bytes();
+        let ticket = core
+            .may_hold_more(&self.peer)
+            .then(|| self.peer.recv_window().enter_backlog(id, bytes))
+            .flatten();
         let (Some(backlog), Some(ticket)) = (registered.backlog(), ticket) else {
-            return Err(parked.reject(Reason::MailboxFull));
+            return Err(pending.reject(Reason::MailboxFull));
         };
-        let (peer, held) = (Arc::clone(&self.peer), &core.observers.counters.held);
+        let (peer, held) = (Arc::clone(&self.peer), &core.observers.counters.held_bytes);
         held.fetch_add(ticket.cost(), Ordering::Relaxed);
-        match backlog.push(ParkedMessage { parked, peer, ticket }) {
-            Ok(Keeper::Present) => {}
-            Ok(Keeper::Wanted) => {
-                core.tasks.spawn(keep(Arc::clone(&core.observers), Arc::clone(registered)))
+        match backlog.push(BacklogEntry { pending, peer, ticket }) {
+            Ok(DrainTask::Running) => {}
+            Ok(DrainTask::NeedsSpawn) => {
+                core.tasks.spawn(drain(Arc::clone(&core.observers), Arc::clone(registered)))
             }
-            Err(ParkedMessage { parked, ticket, .. }) => {
+            Err(BacklogEntry { pending, ticket, .. }) => {
                 held.fetch_sub(ticket.cost(), Ordering::Relaxed);
-                self.peer.receiving().forget(&ticket);
-                return Err(parked.reject(Reason::MailboxGone));
+                self.peer.recv_window().cancel_backlog(&ticket);
+                return Err(pending.reject(Reason::MailboxGone));
             }
         }
         if let Some(unsettled) = self.unsettled.get_mut(id.index()) {
@@ -84,12 +86,12 @@ impl Charges {
     /// registration.
     pub(crate) fn settle<'a>(
         &mut self,
-        registered: impl Fn(AccountId) -> Option<&'a Arc<Registered>>,
+        registered: impl Fn(AccountId) -> Option<&'a Arc<RegistrationState>>,
     ) {
         if self.touched.is_empty() {
             return;
         }
-        let mut receiving = self.peer.receiving();
+        let mut receiving = self.peer.recv_window();
         for id in self.touched.drain(..) {
             let Some(unsettled) = self.unsettled.get_mut(id.index()) else { continue };
             let backlog = registered(id).and_then(|registered| registered.backlog());

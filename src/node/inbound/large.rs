@@ -16,7 +16,7 @@ use crate::event::Reason;
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::ask::Answer;
 use crate::node::inbound::link_peer::LinkPeer;
-use crate::node::inbound::routes::Key;
+use crate::node::inbound::routes::RouteKey;
 use crate::node::inbound::tells::Tells;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::deferred::EncodedFrame;
@@ -25,38 +25,38 @@ use crate::wire::{FrameKind, RawFrame, TellHeader, TextRef};
 
 impl Dispatcher {
     /// Dispatches a frame that was reassembled from chunks.
-    pub(super) fn reassembled(
+    pub(super) fn dispatch_reassembled(
         &mut self,
         (kind, body): (FrameKind, Vec<u8>),
     ) -> Result<Option<Pause>, FrameFault> {
         let raw = RawFrame { kind, body: &body };
         match ClusterFrame::parse(raw)? {
-            ClusterFrame::Tell(header, payload) if payload.len() > MAX_INLINE => {
+            ClusterFrame::Tell(header, payload) if payload.len() > MAX_INLINE_BYTES => {
                 let (tells, from, size) = (&mut self.tells, &mut self.from, payload.len());
-                if let Some(key) = tells.deferrable(from, &header, size)? {
+                if let Some(key) = tells.deferrable_key(from, &header, size)? {
                     let envelope = from.envelope(&header)?;
                     tells.defer(from, key, EncodedFrame::new(body, size), envelope);
                 } else {
-                    tells.take(from, &header, payload)?;
+                    tells.handle_tell(from, &header, payload)?;
                 }
-                self.tally.tells += 1;
+                self.counts.tells += 1;
                 Ok(None)
             }
             ClusterFrame::Reply(header, payload) if self.may_defer_reply(payload.len()) => {
                 let (correlation, size) = (header.correlation, payload.len());
                 let wire_name = self.from.dictionary.resolve(header.manifest)?.to_owned();
                 self.defer_reply(correlation, wire_name, EncodedFrame::new(body, size));
-                self.tally.replies += 1;
+                self.counts.replies += 1;
                 Ok(None)
             }
-            _ => self.frame(raw),
+            _ => self.dispatch_frame(raw),
         }
     }
 
     /// Returns whether a reply is large enough to decode on another thread, and the limit on
     /// deferred replies allows another.
     fn may_defer_reply(&self, size: usize) -> bool {
-        size > MAX_INLINE && Arc::strong_count(&self.replies) <= MAX_REPLIES
+        size > MAX_INLINE_BYTES && Arc::strong_count(&self.deferred_replies) <= MAX_DEFERRED_REPLIES
     }
 
     /// Decodes a reply and completes its ask on another thread.
@@ -67,12 +67,12 @@ impl Dispatcher {
         let peer = Arc::clone(&self.from.peer);
         if peer.negotiation.mismatch(&wire_name).is_some() {
             let failed = Answer::Failed(Reason::SchemaMismatch);
-            return self.answered.answer(&peer, correlation, failed);
+            return self.completed.complete(&peer, correlation, failed);
         }
-        let Some(position) = peer.asks.reached(correlation) else { return };
-        self.answered.reach(position);
+        let Some(position) = peer.asks.mark_replied(correlation) else { return };
+        self.completed.acknowledge(position);
         let codec = self.core.registry.find(&wire_name);
-        let slot = Arc::clone(&self.replies);
+        let slot = Arc::clone(&self.deferred_replies);
         self.core.tasks.decode(Box::new(move || {
             let payload = encoded.payload();
             let answer = Answer::Reply { wire_name: &wire_name, codec, payload };
@@ -85,12 +85,12 @@ impl Dispatcher {
 impl Tells {
     /// Returns the route key of a tell if the tell may wait in a backlog while it is decoded.
     /// Delivers all earlier messages first, to preserve their order.
-    fn deferrable(
+    fn deferrable_key(
         &mut self,
         from: &LinkPeer,
         header: &TellHeader<'_>,
         size: usize,
-    ) -> Result<Option<Key>, FrameFault> {
+    ) -> Result<Option<RouteKey>, FrameFault> {
         let (TextRef::Id(target), TextRef::Id(manifest)) = (header.target, header.manifest) else {
             return Ok(None);
         };
@@ -99,31 +99,32 @@ impl Tells {
         }
         let key = (target, manifest);
         self.deliver(from);
-        if !self.routes.has(key) && self.resolve_route(from, key)?.is_err() {
+        if !self.routes.contains(key) && self.resolve_route(from, key)?.is_err() {
             return Ok(None);
         }
-        let holds_back = self
+        let has_backlog = self
             .routes
             .registered(target.index())
             .is_some_and(|registered| registered.backlog().is_some());
         let account = AccountId::of(header.target);
-        let is_allowed = holds_back
+        let is_allowed = has_backlog
             && self.core.may_hold_more(&from.peer)
-            && from.peer.receiving().may_defer(account, size as u64);
+            && from.peer.recv_window().may_defer(account, size as u64);
         Ok(is_allowed.then_some(key))
     }
 
     /// Puts a tell into the backlog, and schedules its decoding on another thread.
-    fn defer(&mut self, from: &LinkPeer, key: Key, encoded: EncodedFrame, envelope: Envelope) {
+    fn defer(&mut self, from: &LinkPeer, key: RouteKey, encoded: EncodedFrame, envelope: Envelope) {
         let account = AccountId::of(TextRef::Id(key.0));
         let size = encoded.payload().len();
-        let Some((registered, parked, decoding)) = self.routes.defer(key, encoded, envelope) else {
+        let Some((registered, pending, decoding)) = self.routes.defer(key, encoded, envelope)
+        else {
             return;
         };
-        self.charges.count(account, Amount::one(size as u64));
-        match self.charges.park(&self.core, account, &registered, parked) {
+        self.charges.charge(account, Amount::one(size as u64));
+        match self.charges.push_to_backlog(&self.core, account, &registered, pending) {
             Ok(()) => self.core.tasks.decode(decoding),
-            Err(rejected) => self.report(from, [from.named(key, rejected)]),
+            Err(rejected) => self.report(from, [from.rejected_tell(key, rejected)]),
         }
         self.charges.settle(|_| Some(&registered));
     }
@@ -131,7 +132,7 @@ impl Tells {
 
 /// The maximum size, in bytes, of a message that is decoded on the reading task. Decoding this size
 /// takes about 0.1 ms.
-const MAX_INLINE: usize = 128 * 1024;
+const MAX_INLINE_BYTES: usize = 128 * 1024;
 /// The maximum number of replies per link that are being decoded on other threads or are waiting
 /// for a thread.
-const MAX_REPLIES: usize = 2;
+const MAX_DEFERRED_REPLIES: usize = 2;

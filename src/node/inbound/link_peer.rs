@@ -9,7 +9,7 @@ use crate::address::UniqueAddress;
 use crate::association::LinkId;
 use crate::event::Reason;
 use crate::frame::{FrameFault, deadline, reply_formats, trace};
-use crate::node::inbound::routes::Key;
+use crate::node::inbound::routes::RouteKey;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::sink::DeliverError;
@@ -78,7 +78,7 @@ impl LinkPeer {
             ReplyTo::new(Arc::clone(&self.peer), id, deadline)
         });
         if let (Some(reply), Some(_)) = (&mut reply, header.sender) {
-            reply.want(reply_formats(header.extensions));
+            reply.set_reply_formats(reply_formats(header.extensions));
         }
         Ok(Envelope {
             sender,
@@ -92,7 +92,7 @@ impl LinkPeer {
 
     fn deadline(&mut self, wait: Duration) -> Deadline {
         match self.deadline {
-            Some(deadline) if deadline.wait == wait => deadline,
+            Some(deadline) if deadline.timeout == wait => deadline,
             _ => *self.deadline.insert(Deadline::starting_now(wait)),
         }
     }
@@ -119,7 +119,11 @@ impl LinkPeer {
     }
 
     /// Adds the target and the wire name to a rejected message that arrived with dictionary ids.
-    pub(super) fn named(&self, (target, manifest): Key, rejected: Rejected) -> RejectedTell {
+    pub(super) fn rejected_tell(
+        &self,
+        (target, manifest): RouteKey,
+        rejected: Rejected,
+    ) -> RejectedTell {
         let text = |id| self.dictionary.get(id).unwrap_or_default().to_owned();
         RejectedTell { target: text(target), wire_name: text(manifest), rejected }
     }

@@ -10,7 +10,7 @@ use crate::node::outbox::Batch;
 
 /// Dispatches the tells that this node sends to itself, until the node stops.
 pub(crate) async fn run(core: Arc<Core>) {
-    let peer = Arc::clone(core.peers.own());
+    let peer = Arc::clone(core.peers.local());
     let mut dispatcher = Dispatcher::new(Arc::clone(&core), Arc::clone(&peer), None, None);
     let (mut batch, mut defined) = (Batch::default(), 0);
     loop {
@@ -19,16 +19,16 @@ pub(crate) async fn run(core: Arc<Core>) {
             () = core.tasks.cancel.cancelled() => break,
             () = peer.outbox.demand() => {}
         }
-        peer.grant_itself();
+        peer.grant_local_credit();
         // Check for cancellation, so that an actor that keeps telling itself cannot prevent the
         // node from stopping.
         while !core.tasks.cancel.is_cancelled() && !peer.outbox.is_drained() {
             peer.outbox.take_local(&mut batch, &mut defined);
-            peer.note_asks(batch.asks.drain(..));
+            peer.record_ask_positions(batch.asks.drain(..));
             for bytes in batch.pieces() {
                 dispatcher.dispatch_local(bytes);
             }
-            peer.grant_itself();
+            peer.grant_local_credit();
             batch.clear();
             tokio::task::coop::consume_budget().await;
         }
@@ -37,6 +37,6 @@ pub(crate) async fn run(core: Arc<Core>) {
         }
     }
     peer.outbox.close();
-    peer.end_asks(Reason::LinkLost);
+    peer.fail_written_asks(Reason::LinkLost);
     core.losses.discard(&peer, Reason::NodeStopped, "");
 }

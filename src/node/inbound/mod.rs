@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
-use self::completed_asks::Answered;
+use self::completed_asks::CompletedAsks;
 use self::link_peer::LinkPeer;
 use self::reassembly::Reassembly;
 use self::tells::Tells;
@@ -34,13 +34,13 @@ use crate::node::ask::Answer;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::directory::Sender;
+use crate::node::mailbox::directory::MessageOrigin;
 use crate::node::mailbox::route::MAX_ENCODED;
 use crate::node::observers::Counters;
-use crate::node::observers::log_own_fault;
-use crate::node::peer::negotiation::Listing;
+use crate::node::observers::log_invalid_own_frame;
+use crate::node::peer::negotiation::ListAssembler;
 #[cfg(feature = "admin")]
-use crate::node::peer::tap::Heard;
+use crate::node::peer::tap::CapturedFrame;
 use crate::node::peer::{Gate, Peer};
 use crate::secret::ProofPdu;
 use crate::transport::PeerNames;
@@ -56,24 +56,24 @@ pub(crate) struct Dispatcher {
     /// Whether the link may deliver the frames that are being dispatched.
     is_active: bool,
     /// Whether the peer has sent its `Activate` on this link.
-    has_met: bool,
+    has_peer_activated: bool,
     /// The time of the last report that the peer is excluded from the cluster.
-    told_outsider: Option<Instant>,
+    outsider_reported_at: Option<Instant>,
     tells: Tells,
-    answered: Answered,
-    listing: Listing,
+    completed: CompletedAsks,
+    listing: ListAssembler,
     /// The chunks of an incomplete message. The message is dropped if the link ends.
     reassembly: Reassembly,
     /// A reference count of deferred replies. Each reply that is being decoded on another thread
     /// holds a clone.
-    replies: Arc<()>,
-    tally: Tally,
+    deferred_replies: Arc<()>,
+    counts: ReadCounts,
 }
 
 /// The number of tells and replies in one read. The node's counters are updated at the end of the
 /// read.
 #[derive(Debug, Default)]
-struct Tally {
+struct ReadCounts {
     tells: u64,
     replies: u64,
 }
@@ -82,19 +82,19 @@ struct Tally {
 #[derive(Debug)]
 pub(crate) enum Pause {
     /// All complete frames are dispatched, and the link has to read more data.
-    ReadOn,
+    NeedMoreData,
     /// The reader should yield, so that callers whose asks were answered can run before more
     /// replies are dispatched.
-    Turn,
+    Yield,
     /// A PDU that the association must handle before any later frame on the link.
     Control(ControlPdu),
     /// The peer accepts compressed frames.
     #[cfg(feature = "lz4")]
-    Packs,
+    CompressionAccepted,
     /// The decompressed frames of a `PACKED` frame, which must be dispatched before any later frame
     /// on the link.
     #[cfg(feature = "lz4")]
-    Unpacked(Vec<u8>),
+    Decompressed(Vec<u8>),
     /// The given number of bytes from the bulk stream take effect at this position. 0 announces
     /// that the peer reads the bulk stream.
     Bulk(u32),
@@ -112,22 +112,22 @@ impl Dispatcher {
         names: Option<PeerNames>,
     ) -> Self {
         let (sender, node) = match link {
-            Some(_) => (Sender::Peer, None),
-            None => (Sender::ThisNode, Some(core.local())),
+            Some(_) => (MessageOrigin::Peer, None),
+            None => (MessageOrigin::ThisNode, Some(core.local())),
         };
-        let largest = core.settings.inbound.max_message + HEADER_ROOM;
+        let max_frame = core.settings.inbound.max_message + MAX_FRAME_OVERHEAD;
         Self {
             tells: Tells::new(Arc::clone(&core), Arc::clone(&peer), sender),
             core,
             from: LinkPeer::new(peer, link, node, names),
             is_active: false,
-            has_met: false,
-            told_outsider: None,
-            answered: Answered::default(),
-            listing: Listing::new(),
-            reassembly: Reassembly::new(largest),
-            replies: Arc::default(),
-            tally: Tally::default(),
+            has_peer_activated: false,
+            outsider_reported_at: None,
+            completed: CompletedAsks::default(),
+            listing: ListAssembler::new(),
+            reassembly: Reassembly::new(max_frame),
+            deferred_replies: Arc::default(),
+            counts: ReadCounts::default(),
         }
     }
 
@@ -137,7 +137,7 @@ impl Dispatcher {
         let peer = Arc::clone(&self.from.peer);
         let gate = peer.gate();
         self.is_active = self.from.enter(&gate);
-        self.tells.heed_members();
+        self.tells.revalidate_routes();
         let pause = self.dispatch_all(decoder, &peer);
         self.finish(gate);
         pause
@@ -149,32 +149,36 @@ impl Dispatcher {
         peer: &Peer,
     ) -> Result<Pause, FrameFault> {
         #[cfg(feature = "admin")]
-        let is_tapped = peer.tap.is_open();
+        let is_tapped = peer.tap.is_attached();
         #[cfg(not(feature = "admin"))]
         let (is_tapped, _) = (false, peer);
-        let takes_together = self.is_active && self.core.sink.is_none() && !is_tapped;
-        while self.tally.replies < REPLIES_IN_A_TURN {
-            if takes_together {
-                if let Some(tells) = decoder.next_plain_tells(MOST_TOGETHER, MAX_ENCODED) {
+        let may_batch = self.is_active && self.core.sink.is_none() && !is_tapped;
+        while self.counts.replies < MAX_REPLIES_PER_TURN {
+            if may_batch {
+                if let Some(tells) = decoder.next_plain_tells(MAX_TELL_RUN, MAX_ENCODED) {
                     let count = tells.count as u64;
                     // An undefined id fails on the first tell, so an error leaves no tell of the
                     // run uncounted.
                     self.tells.push_all(&self.from, tells)?;
-                    self.tally.tells += count;
+                    self.counts.tells += count;
                     continue;
                 }
             }
-            let Some(raw) = decoder.next_frame()? else { return Ok(Pause::ReadOn) };
+            let Some(raw) = decoder.next_frame()? else { return Ok(Pause::NeedMoreData) };
             #[cfg(feature = "admin")]
             if is_tapped {
                 let text = |id| Some(self.from.dictionary.get(id).ok()?.to_owned());
-                peer.tap.pass(Heard { is_sent: false, frame: raw, text: &text });
+                peer.tap.capture(CapturedFrame {
+                    is_outbound: false,
+                    frame: raw,
+                    resolve_text: &text,
+                });
             }
-            if let Some(pause) = self.frame(raw)? {
+            if let Some(pause) = self.dispatch_frame(raw)? {
                 return Ok(pause);
             }
         }
-        Ok(Pause::Turn)
+        Ok(Pause::Yield)
     }
 
     /// Dispatches frames that this node has sent to itself. A fault indicates a bug, so it is
@@ -184,8 +188,8 @@ impl Dispatcher {
         let gate = peer.gate();
         self.is_active = self.from.enter(&gate);
         while let Some((raw, rest)) = crate::wire::split_frame(bytes) {
-            if let Err(fault) = self.frame(raw) {
-                log_own_fault(&fault);
+            if let Err(fault) = self.dispatch_frame(raw) {
+                log_invalid_own_frame(&fault);
             }
             bytes = rest;
         }
@@ -193,8 +197,8 @@ impl Dispatcher {
     }
 
     /// Returns how many asks were answered since the last call.
-    pub(crate) fn take_answered(&mut self) -> u64 {
-        self.answered.take_asks()
+    pub(crate) fn take_completed_count(&mut self) -> u64 {
+        self.completed.take_count()
     }
 
     /// Returns the number of the chunked message that is being reassembled, if any.
@@ -203,28 +207,30 @@ impl Dispatcher {
     }
 
     #[inline]
-    fn frame(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
+    fn dispatch_frame(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         if raw.kind == FrameKind::TELL && self.is_active && self.core.sink.is_none() {
             if let Some((target, manifest, payload)) = TellHeader::parse_plain(raw.body) {
                 self.tells.push(&self.from, (target, manifest), payload, Envelope::default())?;
-                self.tally.tells += 1;
+                self.counts.tells += 1;
                 return Ok(None);
             }
         }
-        self.uncommon_frame(raw)
+        self.dispatch_frame_slow(raw)
     }
 
     #[inline(never)]
-    fn uncommon_frame(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
+    fn dispatch_frame_slow(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         match ClusterFrame::parse(raw)? {
-            ClusterFrame::Control(pdu) => return self.control(pdu),
+            ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),
             #[cfg(feature = "lz4")]
-            ClusterFrame::Packs if self.takes_packs() => return Ok(Some(Pause::Packs)),
+            ClusterFrame::Packs if self.accepts_compression() => {
+                return Ok(Some(Pause::CompressionAccepted));
+            }
             #[cfg(feature = "lz4")]
-            ClusterFrame::Packed(body) if self.takes_packs() => {
-                return Ok(Some(Pause::Unpacked(crate::pack::unpack(body)?)));
+            ClusterFrame::Packed(body) if self.accepts_compression() => {
+                return Ok(Some(Pause::Decompressed(crate::pack::unpack(body)?)));
             }
             ClusterFrame::Unknown | ClusterFrame::Packs | ClusterFrame::Packed(_) => {
                 Counters::add(&self.core.observers.counters.unknown_frames, 1);
@@ -235,37 +241,37 @@ impl Dispatcher {
                 return Ok(Some(Pause::Replaced));
             }
             ClusterFrame::Bulk(bytes) => return Ok(Some(Pause::Bulk(bytes))),
-            ClusterFrame::Chunk(header, bytes) => return self.chunk(header, bytes),
+            ClusterFrame::Chunk(header, bytes) => return self.handle_chunk(header, bytes),
             ClusterFrame::Define(define) => self.from.dictionary.define(define.id, define.text)?,
-            ClusterFrame::Gossip(pdu) => self.gossip(pdu),
+            ClusterFrame::Gossip(pdu) => self.handle_gossip(pdu),
             ClusterFrame::Tell(header, payload) => {
-                self.tells.take(&mut self.from, &header, payload)?;
-                self.tally.tells += 1;
+                self.tells.handle_tell(&mut self.from, &header, payload)?;
+                self.counts.tells += 1;
             }
-            ClusterFrame::Reply(header, payload) => self.reply(&header, payload)?,
+            ClusterFrame::Reply(header, payload) => self.handle_reply(&header, payload)?,
             ClusterFrame::Failure(Failure { correlation, text }) => {
-                self.answer(correlation, Answer::ActorFailed(text));
+                self.complete_ask(correlation, Answer::ActorFailed(text));
             }
             ClusterFrame::Last(received) => {
                 self.from.peer.outbox.acknowledge(received);
-                self.from.peer.view().has_told_all = true;
+                self.from.peer.view().has_final_count = true;
             }
         }
         Ok(None)
     }
 
     #[cfg(feature = "lz4")]
-    fn takes_packs(&self) -> bool {
-        self.core.packs && self.is_active
+    fn accepts_compression(&self) -> bool {
+        self.core.compression && self.is_active
     }
 
     /// Handles the control PDUs that concern tells and asks, and returns the other PDUs for the
     /// association to handle.
-    fn control(&mut self, pdu: ControlPdu) -> Result<Option<Pause>, FrameFault> {
+    fn handle_control(&mut self, pdu: ControlPdu) -> Result<Option<Pause>, FrameFault> {
         let peer = &self.from.peer;
         match pdu {
             ControlPdu::Activate { .. } => {
-                self.has_met = true;
+                self.has_peer_activated = true;
                 return Ok(Some(Pause::Control(pdu)));
             }
             ControlPdu::Welcome(_)
@@ -281,7 +287,7 @@ impl Dispatcher {
                 return Ok(Some(Pause::Control(pdu)));
             }
             ControlPdu::Refused { reason, count, target, manifest } => {
-                if self.is_meant() {
+                if self.refusal_is_ours() {
                     let count = self.core.plausible_refusals(peer, count);
                     self.core.losses.refused_by(peer, reason, count, &target, manifest);
                 }
@@ -292,11 +298,11 @@ impl Dispatcher {
             ControlPdu::Received { received } => peer.outbox.acknowledge(received),
             ControlPdu::Credit { grants } => peer.outbox.grant(&grants),
             ControlPdu::Standing { accounts, is_last } => {
-                peer.outbox.settle_credit(&accounts, is_last);
+                peer.outbox.reconcile_credit(&accounts, is_last);
             }
-            ControlPdu::Codecs { lines, rest } => self.codecs(&lines, rest)?,
+            ControlPdu::Codecs { lines, rest } => self.handle_codecs(&lines, rest)?,
             ControlPdu::AskFailed { correlation, reason } => {
-                self.answer(correlation, Answer::Failed(reason));
+                self.complete_ask(correlation, Answer::Failed(reason));
             }
         }
         Ok(None)
@@ -306,8 +312,8 @@ impl Dispatcher {
     ///
     /// A `Refused` PDU that precedes the peer's `Activate` refers to a previous incarnation of this
     /// node. That incarnation belonged to this process only if there was an earlier link.
-    fn is_meant(&self) -> bool {
-        if self.has_met {
+    fn refusal_is_ours(&self) -> bool {
+        if self.has_peer_activated {
             return self.is_active;
         }
         self.from.peer.view().activations > u64::from(self.is_active)
@@ -315,22 +321,24 @@ impl Dispatcher {
 
     /// Adds a part of the peer's list of accepted codecs, and compares the list with the local
     /// registry once the list is complete.
-    fn codecs(&mut self, lines: &str, rest: Rest) -> Result<(), FrameFault> {
-        let Some((listed, takes_unlisted)) = self.listing.add(lines, rest)? else { return Ok(()) };
+    fn handle_codecs(&mut self, lines: &str, rest: Rest) -> Result<(), FrameFault> {
+        let Some((listed, accepts_unlisted)) = self.listing.add(lines, rest)? else {
+            return Ok(());
+        };
         let LinkPeer { peer, node, .. } = &self.from;
-        let learned = peer.negotiation.learn(&self.core.registry, listed, takes_unlisted);
+        let learned = peer.negotiation.set_list(&self.core.registry, listed, accepts_unlisted);
         peer.decide_forms();
         let learned = learned.filter(|difference| *difference != RegistryDifference::default());
         if let (Some(difference), Some(peer)) = (learned, node.clone()) {
-            self.core.registry_differs(peer, difference);
+            self.core.report_registry_difference(peer, difference);
         }
         Ok(())
     }
 
-    fn gossip(&mut self, pdu: &[u8]) {
+    fn handle_gossip(&mut self, pdu: &[u8]) {
         Counters::add(&self.core.observers.counters.gossip_in, 1);
-        if self.from.peer.view().is_outsider() {
-            return self.refuse_member(pdu);
+        if self.from.peer.view().is_client_only() {
+            return self.report_outsider(pdu);
         }
         if let Some(from) = &self.from.node {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
@@ -342,50 +350,57 @@ impl Dispatcher {
     }
 
     /// Reports why the peer cannot become a member, and repeats the report before it expires.
-    fn refuse_member(&mut self, pdu: &[u8]) {
+    fn report_outsider(&mut self, pdu: &[u8]) {
         let Some(from) = self.from.node.as_ref().filter(|from| !from.address().is_nowhere()) else {
             return;
         };
         let now = now();
         // Members probe the addresses of lost members, so an answer that merely denies membership
         // is not an attempt to join.
-        let is_due = self.told_outsider.is_none_or(|told| now >= told + TOLD_AGAIN);
+        let is_due = self
+            .outsider_reported_at
+            .is_none_or(|reported_at| now >= reported_at + OUTSIDER_REPORT_INTERVAL);
         if is_due && !says_no_member(pdu) {
-            self.told_outsider = Some(now);
-            let why = "it wants to be a member, and has shown a certificate for clients alone: \
+            self.outsider_reported_at = Some(now);
+            let reason = "it wants to be a member, and has shown a certificate for clients alone: \
                        a member needs one for serverAuth and clientAuth";
-            let mut error = LinkError::new(LinkErrorKind::PeerCertificate, why);
-            if let Some(caller) = self.from.peer.view().calls_from_elsewhere(from.address()) {
+            let mut error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
+            if let Some(caller) = self.from.peer.view().mismatched_source_ip(from.address()) {
                 let detail = format!("it calls from {caller}");
-                error =
-                    error.with_message(format!("{why}; {detail}")).with_summary(why, Some(detail));
+                error = error
+                    .with_message(format!("{reason}; {detail}"))
+                    .with_summary(reason, Some(detail));
             }
             self.core.observers.refused(from.address(), Some(from.uid()), error);
         }
     }
 
-    fn reply(&mut self, header: &ReplyHeader<'_>, payload: &[u8]) -> Result<(), FrameFault> {
-        let Self { core, from, answered, .. } = self;
+    fn handle_reply(&mut self, header: &ReplyHeader<'_>, payload: &[u8]) -> Result<(), FrameFault> {
+        let Self { core, from, completed, .. } = self;
         let wire_name = from.dictionary.resolve(header.manifest)?;
         let answer = match from.peer.negotiation.mismatch(wire_name) {
             None => {
-                let codec = answered.codec(header.manifest, || core.registry.find(wire_name));
+                let codec = completed.codec(header.manifest, || core.registry.find(wire_name));
                 Answer::Reply { wire_name, codec, payload }
             }
             Some(_) => Answer::Failed(Reason::SchemaMismatch),
         };
-        answered.answer(&from.peer, header.correlation, answer);
-        self.tally.replies += 1;
+        completed.complete(&from.peer, header.correlation, answer);
+        self.counts.replies += 1;
         Ok(())
     }
 
-    fn answer(&mut self, correlation: u64, answer: Answer<'_>) {
-        self.answered.answer(&self.from.peer, correlation, answer);
+    fn complete_ask(&mut self, correlation: u64, outcome: Answer<'_>) {
+        self.completed.complete(&self.from.peer, correlation, outcome);
     }
 
-    fn chunk(&mut self, header: ChunkHeader, bytes: &[u8]) -> Result<Option<Pause>, FrameFault> {
+    fn handle_chunk(
+        &mut self,
+        header: ChunkHeader,
+        bytes: &[u8],
+    ) -> Result<Option<Pause>, FrameFault> {
         match self.reassembly.add(header, bytes)? {
-            Some(whole) => self.reassembled(whole),
+            Some(frame) => self.dispatch_reassembled(frame),
             None => Ok(None),
         }
     }
@@ -396,15 +411,15 @@ impl Dispatcher {
         let peer = &self.from.peer;
         self.tells.deliver(&self.from);
         peer.send_refusals();
-        let tally = std::mem::take(&mut self.tally);
+        let counts = std::mem::take(&mut self.counts);
         let counters = &self.core.observers.counters;
-        Counters::add(&counters.tells_in, tally.tells);
-        Counters::add(&counters.replies_in, tally.replies);
+        Counters::add(&counters.tells_in, counts.tells);
+        Counters::add(&counters.replies_in, counts.replies);
         Counters::add(&counters.delivered, self.tells.take_delivered());
-        peer.outbox.answered(self.answered.take_reached());
-        peer.add_received(tally.tells + tally.replies);
+        peer.outbox.record_answered(self.completed.take_acknowledged());
+        peer.add_received(counts.tells + counts.replies);
         drop(gate);
-        self.answered.wake();
+        self.completed.wake();
     }
 }
 
@@ -412,12 +427,12 @@ impl Dispatcher {
 ///
 /// The callers' next small asks are then enough to justify a write, and the peer can answer them
 /// while this node dispatches the remaining replies.
-const REPLIES_IN_A_TURN: u64 = 40;
+const MAX_REPLIES_PER_TURN: u64 = 40;
 /// The interval at which the report that a peer cannot be a member is repeated. A handshake failure
 /// expires after a minute.
-const TOLD_AGAIN: Duration = Duration::from_secs(30);
+const OUTSIDER_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of tells added to a batch between two checks of whether the batch is full.
-const MOST_TOGETHER: usize = 1024;
+const MAX_TELL_RUN: usize = 1024;
 /// The maximum size, in bytes, of a frame's overhead besides the payload: header, strings and
 /// extensions.
-pub(crate) const HEADER_ROOM: usize = 64 * 1024;
+pub(crate) const MAX_FRAME_OVERHEAD: usize = 64 * 1024;

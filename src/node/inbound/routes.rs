@@ -7,35 +7,35 @@ use std::sync::Arc;
 
 use crate::association::control::Amount;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::backlog::Parked;
-use crate::node::mailbox::deferred::{Decoding, EncodedFrame};
-use crate::node::mailbox::directory::{Registered, Sender};
+use crate::node::mailbox::backlog::PendingMessage;
+use crate::node::mailbox::deferred::{DecodeJob, EncodedFrame};
+use crate::node::mailbox::directory::{MessageOrigin, RegistrationState};
 use crate::node::mailbox::rejected::Rejected;
-use crate::node::mailbox::route::{Grant, Leftover, Route};
+use crate::node::mailbox::route::{AuthorizedRoute, Leftover, Route};
 use crate::wire::{PlainTells, TextId};
 
 /// The key of a route: the dictionary ids of the target and the manifest.
-pub(crate) type Key = (TextId, TextId);
+pub(crate) type RouteKey = (TextId, TextId);
 
 /// The resolved routes of one link.
 pub(crate) struct Routes {
     /// Whether the messages come from a peer or from this node.
-    sender: Sender,
+    sender: MessageOrigin,
     /// The routes, indexed by target id. Each target has about one route per message type.
     by_target: Vec<Vec<ResolvedRoute>>,
     /// The routes with messages since the last flush, in the order of their first message.
-    filled: Vec<Key>,
+    filled: Vec<RouteKey>,
     /// The number of routes.
     len: usize,
     /// Whether any route is restricted to certain peers.
-    has_limited: bool,
+    has_restricted: bool,
     /// The number of messages in all batches.
-    held: usize,
+    batched: usize,
 }
 
 /// The reason why a message was not added to a batch.
 #[derive(Debug)]
-pub(crate) enum Unpushed {
+pub(crate) enum PushError {
     /// Messages of another type for the same actor are waiting in a batch. The caller must flush
     /// first, or this message would overtake them.
     Flush(Envelope),
@@ -52,23 +52,23 @@ struct ResolvedRoute {
     manifest: TextId,
     route: Box<dyn Route>,
     /// The registration that the route leads to.
-    registered: Arc<Registered>,
+    registered: Arc<RegistrationState>,
     /// Whether the route is restricted to certain peers.
-    is_limited: bool,
+    is_restricted: bool,
     /// The messages and bytes since the last flush. Nonzero if the batch has messages.
     uncharged: Amount,
 }
 
 impl Routes {
     /// Creates an empty table for the messages of `sender`.
-    pub(crate) fn new(sender: Sender) -> Self {
+    pub(crate) fn new(sender: MessageOrigin) -> Self {
         let (by_target, filled) = (Vec::new(), Vec::new());
-        Self { sender, by_target, filled, len: 0, has_limited: false, held: 0 }
+        Self { sender, by_target, filled, len: 0, has_restricted: false, batched: 0 }
     }
 
     /// Adds a route, replacing any route with the same key. All batches must be empty.
-    pub(crate) fn insert(&mut self, (target, manifest): Key, grant: Grant) {
-        let Grant { route, is_limited } = grant;
+    pub(crate) fn insert(&mut self, (target, manifest): RouteKey, grant: AuthorizedRoute) {
+        let AuthorizedRoute { route, is_restricted } = grant;
         if self.len >= MAX_ROUTES {
             // Clearing the cache is safe, because each route is resolved again on its next message.
             *self = Self::new(self.sender);
@@ -80,50 +80,50 @@ impl Routes {
         let before = routes.len();
         routes.retain(|resolved| resolved.manifest != manifest);
         let (registered, uncharged) = (Arc::clone(route.registered()), Amount::default());
-        routes.push(ResolvedRoute { manifest, route, registered, is_limited, uncharged });
+        routes.push(ResolvedRoute { manifest, route, registered, is_restricted, uncharged });
         self.len += routes.len() - before;
-        self.has_limited |= is_limited;
+        self.has_restricted |= is_restricted;
     }
 
     /// Returns whether any route is restricted to certain peers.
-    pub(crate) fn has_limited(&self) -> bool {
-        self.has_limited
+    pub(crate) fn has_restricted(&self) -> bool {
+        self.has_restricted
     }
 
     /// Evicts the restricted routes, so that each is resolved again on its next message. All
     /// batches must be empty.
-    pub(crate) fn forget_limited(&mut self) {
-        self.by_target.iter_mut().for_each(|routes| routes.retain(|route| !route.is_limited));
+    pub(crate) fn evict_restricted(&mut self) {
+        self.by_target.iter_mut().for_each(|routes| routes.retain(|route| !route.is_restricted));
         self.len = self.by_target.iter().map(Vec::len).sum();
-        self.has_limited = false;
+        self.has_restricted = false;
     }
 
     /// Counts a message and adds it to the batch of its route.
     #[inline]
     pub(crate) fn push(
         &mut self,
-        key: Key,
+        key: RouteKey,
         payload: &[u8],
         envelope: Envelope,
-    ) -> Result<(), Unpushed> {
-        let resolved = match ready(&mut self.by_target, self.sender, key) {
+    ) -> Result<(), PushError> {
+        let resolved = match ready_route(&mut self.by_target, self.sender, key) {
             Ok(resolved) => resolved,
-            Err(Obstacle::Others) => return Err(Unpushed::Flush(envelope)),
-            Err(Obstacle::NoRoute) => return Err(Unpushed::Resolve(envelope)),
+            Err(RouteUnavailable::OtherTypePending) => return Err(PushError::Flush(envelope)),
+            Err(RouteUnavailable::NoRoute) => return Err(PushError::Resolve(envelope)),
         };
         if !resolved.has_messages() {
             self.filled.push(key);
         }
         resolved.uncharged = resolved.uncharged.plus(Amount::one(payload.len() as u64));
-        self.held += 1;
-        resolved.route.push(payload, envelope).map_err(Unpushed::Rejected)
+        self.batched += 1;
+        resolved.route.push(payload, envelope).map_err(PushError::Rejected)
     }
 
     /// Counts a run of plain tells and adds the run to the batch of its route. Returns `false` if
     /// the run cannot be added as a whole; the caller must then push each tell separately.
     pub(crate) fn push_tells(&mut self, tells: &PlainTells<'_>) -> bool {
         let key = (tells.target, tells.manifest);
-        let Ok(resolved) = ready(&mut self.by_target, self.sender, key) else { return false };
+        let Ok(resolved) = ready_route(&mut self.by_target, self.sender, key) else { return false };
         if !resolved.route.push_tells(tells) {
             return false;
         }
@@ -132,7 +132,7 @@ impl Routes {
         }
         let (messages, bytes) = (tells.count as u64, tells.payload_bytes() as u64);
         resolved.uncharged = resolved.uncharged.plus(Amount { messages, bytes });
-        self.held += tells.count;
+        self.batched += tells.count;
         true
     }
 
@@ -140,17 +140,17 @@ impl Routes {
     /// with the registration. All batches must be empty.
     pub(crate) fn defer(
         &mut self,
-        key: Key,
+        key: RouteKey,
         encoded: EncodedFrame,
         envelope: Envelope,
-    ) -> Option<(Arc<Registered>, Box<dyn Parked>, Decoding)> {
+    ) -> Option<(Arc<RegistrationState>, Box<dyn PendingMessage>, DecodeJob)> {
         let resolved = find(&mut self.by_target, key)?;
-        let (parked, decoding) = resolved.route.defer(encoded, envelope);
-        Some((Arc::clone(&resolved.registered), parked, decoding))
+        let (pending, decoding) = resolved.route.defer(encoded, envelope);
+        Some((Arc::clone(&resolved.registered), pending, decoding))
     }
 
     /// Returns whether `key` has a route whose registration still accepts messages.
-    pub(crate) fn has(&mut self, key: Key) -> bool {
+    pub(crate) fn contains(&mut self, key: RouteKey) -> bool {
         let sender = self.sender;
         find(&mut self.by_target, key)
             .is_some_and(|resolved| resolved.registered.is_open_to(sender))
@@ -158,8 +158,9 @@ impl Routes {
 
     /// Returns the messages and bytes since the last flush, by target.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (TextId, Amount)> {
-        let resolved =
-            |key: &Key| self.by_target.get(key.0.index())?.iter().find(|w| w.manifest == key.1);
+        let resolved = |key: &RouteKey| {
+            self.by_target.get(key.0.index())?.iter().find(|route| route.manifest == key.1)
+        };
         self.filled.iter().filter_map(move |key| Some((key.0, resolved(key)?.uncharged)))
     }
 
@@ -167,32 +168,32 @@ impl Routes {
     /// mailboxes accepted, and passes the other messages to `on_leftover`.
     pub(crate) fn flush(
         &mut self,
-        mut on_leftover: impl FnMut(Key, &Arc<Registered>, Leftover),
+        mut on_leftover: impl FnMut(RouteKey, &Arc<RegistrationState>, Leftover),
     ) -> u64 {
-        let mut taken = 0;
-        self.held = 0;
+        let mut accepted = 0;
+        self.batched = 0;
         for key in self.filled.drain(..) {
             if let Some(resolved) = find(&mut self.by_target, key) {
                 resolved.uncharged = Amount::default();
-                taken += resolved
+                accepted += resolved
                     .route
                     .flush(&mut |message| on_leftover(key, &resolved.registered, message));
-                if self.len > FEW_ROUTES {
+                if self.len > SHRINK_THRESHOLD {
                     resolved.route.shrink();
                 }
             }
         }
-        taken
+        accepted
     }
 
     /// Returns the registration of a target.
-    pub(crate) fn registered(&self, target: usize) -> Option<&Arc<Registered>> {
+    pub(crate) fn registered(&self, target: usize) -> Option<&Arc<RegistrationState>> {
         Some(&self.by_target.get(target)?.last()?.registered)
     }
 
     /// Returns whether the batches have reached their message limit and must be flushed.
     pub(crate) fn is_full(&self) -> bool {
-        self.held >= MAX_HELD
+        self.batched >= MAX_BATCHED
     }
 }
 
@@ -204,38 +205,38 @@ impl ResolvedRoute {
 }
 
 /// The reason why a route cannot accept a message now.
-enum Obstacle {
+enum RouteUnavailable {
     /// Messages of another type for the same actor are waiting in a batch.
-    Others,
+    OtherTypePending,
     /// The route is missing, or its registration has ended.
     NoRoute,
 }
 
 /// Returns the route for a key, if the route can accept the next message.
 #[inline]
-fn ready(
+fn ready_route(
     by_target: &mut [Vec<ResolvedRoute>],
-    sender: Sender,
-    (target, manifest): Key,
-) -> Result<&mut ResolvedRoute, Obstacle> {
-    let routes = by_target.get_mut(target.index()).ok_or(Obstacle::NoRoute)?;
-    let at = routes.iter().position(|resolved| resolved.manifest == manifest);
-    let at = at.ok_or(Obstacle::NoRoute)?;
-    let is_others = |other: &ResolvedRoute| other.has_messages() && other.manifest != manifest;
-    let has_others = routes.len() > 1 && routes.iter().any(is_others);
-    let resolved = routes.get_mut(at).ok_or(Obstacle::NoRoute)?;
+    sender: MessageOrigin,
+    (target, manifest): RouteKey,
+) -> Result<&mut ResolvedRoute, RouteUnavailable> {
+    let routes = by_target.get_mut(target.index()).ok_or(RouteUnavailable::NoRoute)?;
+    let index = routes.iter().position(|resolved| resolved.manifest == manifest);
+    let index = index.ok_or(RouteUnavailable::NoRoute)?;
+    let is_other_type = |other: &ResolvedRoute| other.has_messages() && other.manifest != manifest;
+    let has_other_type = routes.len() > 1 && routes.iter().any(is_other_type);
+    let resolved = routes.get_mut(index).ok_or(RouteUnavailable::NoRoute)?;
     // An ended registration takes precedence over pending batches, because the caller flushes the
     // batches anyway before resolving the route.
     match resolved.registered.is_open_to(sender) {
-        false => Err(Obstacle::NoRoute),
-        true if has_others => Err(Obstacle::Others),
+        false => Err(RouteUnavailable::NoRoute),
+        true if has_other_type => Err(RouteUnavailable::OtherTypePending),
         true => Ok(resolved),
     }
 }
 
 fn find(
     by_target: &mut [Vec<ResolvedRoute>],
-    (target, manifest): Key,
+    (target, manifest): RouteKey,
 ) -> Option<&mut ResolvedRoute> {
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
@@ -245,10 +246,10 @@ fn find(
 const MAX_ROUTES: usize = 1024;
 /// The maximum number of routes at which each route keeps its full buffer, which is as large as one
 /// read. With more routes, the buffers are shrunk after each flush.
-const FEW_ROUTES: usize = 32;
+const SHRINK_THRESHOLD: usize = 32;
 /// The maximum number of messages in all batches of a link. A single read rarely reaches the limit,
 /// which bounds the memory that each batch retains.
-const MAX_HELD: usize = 1024;
+const MAX_BATCHED: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -261,14 +262,14 @@ mod tests {
     type Seen = Arc<Mutex<Vec<(&'static str, u8)>>>;
 
     /// A test route that records each flushed message under the route's name.
-    struct Noting {
+    struct RecordingRoute {
         name: &'static str,
         batch: Vec<u8>,
         seen: Seen,
-        registered: Arc<Registered>,
+        registered: Arc<RegistrationState>,
     }
 
-    impl Route for Noting {
+    impl Route for RecordingRoute {
         fn push(&mut self, payload: &[u8], _: Envelope) -> Result<(), Rejected> {
             self.batch.extend(payload);
             Ok(())
@@ -276,16 +277,16 @@ mod tests {
 
         fn flush(&mut self, _: &mut dyn FnMut(Leftover)) -> u64 {
             let batch = std::mem::take(&mut self.batch);
-            let taken = batch.len() as u64;
+            let accepted = batch.len() as u64;
             self.seen.lock().extend(batch.into_iter().map(|byte| (self.name, byte)));
-            taken
+            accepted
         }
 
-        fn defer(&self, _: EncodedFrame, _: Envelope) -> (Box<dyn Parked>, Decoding) {
+        fn defer(&self, _: EncodedFrame, _: Envelope) -> (Box<dyn PendingMessage>, DecodeJob) {
             unreachable!("nothing is deferred here")
         }
 
-        fn registered(&self) -> &Arc<Registered> {
+        fn registered(&self) -> &Arc<RegistrationState> {
             &self.registered
         }
     }
@@ -302,8 +303,8 @@ mod tests {
         if name == "ended" {
             directory.remove(path.local());
         }
-        let route = Box::new(Noting { name, batch: Vec::new(), seen, registered });
-        let grant = Grant { route, is_limited: name == "limited" };
+        let route = Box::new(RecordingRoute { name, batch: Vec::new(), seen, registered });
+        let grant = AuthorizedRoute { route, is_restricted: name == "limited" };
         routes.insert((id(key.0), id(key.1)), grant);
     }
 
@@ -311,15 +312,15 @@ mod tests {
     fn push(routes: &mut Routes, key: (u16, u16), byte: u8) -> &'static str {
         match routes.push((id(key.0), id(key.1)), &[byte], Envelope::default()) {
             Ok(()) => "pushed",
-            Err(Unpushed::Flush(_)) => "flush",
-            Err(Unpushed::Resolve(_)) => "resolve",
-            Err(Unpushed::Rejected(_)) => "failed",
+            Err(PushError::Flush(_)) => "flush",
+            Err(PushError::Resolve(_)) => "resolve",
+            Err(PushError::Rejected(_)) => "failed",
         }
     }
 
     #[test]
     fn batches_go_out_in_the_order_in_which_they_began() {
-        let (mut routes, seen) = (Routes::new(Sender::Peer), Seen::default());
+        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 9), "first", &seen);
         insert(&mut routes, (1000, 9), "second", &seen);
         for (target, byte) in [(1000, 1), (1, 2), (1000, 3)] {
@@ -336,7 +337,7 @@ mod tests {
 
     #[test]
     fn another_type_for_the_same_actor_waits_for_a_flush() {
-        let (mut routes, seen) = (Routes::new(Sender::Peer), Seen::default());
+        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 8), "one type", &seen);
         insert(&mut routes, (1, 9), "other type", &seen);
         insert(&mut routes, (2, 8), "other actor", &seen);
@@ -350,7 +351,7 @@ mod tests {
 
     #[test]
     fn a_route_is_resolved_anew_when_its_registration_has_ended() {
-        let (mut routes, seen) = (Routes::new(Sender::Peer), Seen::default());
+        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
         insert(&mut routes, (3, 4), "ended", &seen);
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
@@ -367,13 +368,13 @@ mod tests {
 
     #[test]
     fn only_what_not_all_may_send_is_looked_at_again() {
-        let (mut routes, seen) = (Routes::new(Sender::Peer), Seen::default());
+        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 8), "open", &seen);
-        assert!(!routes.has_limited());
+        assert!(!routes.has_restricted());
         insert(&mut routes, (1, 9), "limited", &seen);
-        assert!(routes.has_limited());
-        routes.forget_limited();
-        assert!(!routes.has_limited());
+        assert!(routes.has_restricted());
+        routes.evict_restricted();
+        assert!(!routes.has_restricted());
         assert_eq!(
             (push(&mut routes, (1, 8), 1), push(&mut routes, (1, 9), 1)),
             ("pushed", "resolve")

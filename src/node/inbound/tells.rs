@@ -13,11 +13,11 @@ use crate::event::Reason;
 use crate::frame::FrameFault;
 use crate::node::core::Core;
 use crate::node::inbound::by_name::{NamedTell, TellByName, deliver_by_name};
-use crate::node::inbound::credit::Charges;
+use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
-use crate::node::inbound::routes::{Key, Routes, Unpushed};
+use crate::node::inbound::routes::{PushError, RouteKey, Routes};
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::directory::Sender;
+use crate::node::mailbox::directory::MessageOrigin;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::Leftover;
 use crate::node::mailbox::sink::DeliverError;
@@ -29,32 +29,32 @@ use crate::wire::{PlainTells, TellHeader, TextRef};
 pub(super) struct Tells {
     pub(super) core: Arc<Core>,
     pub(super) routes: Routes,
-    pub(super) charges: Charges,
+    pub(super) charges: CreditTracker,
     /// The generation of the member set at the last check of the peer's permissions.
-    members: Option<u64>,
+    generation: Option<u64>,
     /// The number of tells that the mailboxes have accepted since the last `take_delivered`.
     delivered: u64,
 }
 
 impl Tells {
-    pub(super) fn new(core: Arc<Core>, peer: Arc<Peer>, sender: Sender) -> Self {
-        let (routes, charges) = (Routes::new(sender), Charges::new(peer));
-        Self { core, routes, charges, members: None, delivered: 0 }
+    pub(super) fn new(core: Arc<Core>, peer: Arc<Peer>, sender: MessageOrigin) -> Self {
+        let (routes, charges) = (Routes::new(sender), CreditTracker::new(peer));
+        Self { core, routes, charges, generation: None, delivered: 0 }
     }
 
     /// Evicts the restricted routes if the member set has changed, so that the peer's permissions
     /// are checked again.
-    pub(super) fn heed_members(&mut self) {
-        if self.routes.has_limited() && !self.core.is_present(self.members) {
+    pub(super) fn revalidate_routes(&mut self) {
+        if self.routes.has_restricted() && !self.core.is_current_generation(self.generation) {
             // Read the generation first, so that the next call detects any change from this point
             // on.
-            self.members = self.core.gossip.generation();
-            self.routes.forget_limited();
+            self.generation = self.core.gossip.generation();
+            self.routes.evict_restricted();
         }
     }
 
     /// Handles a tell, whether addressed by dictionary ids or by literal strings.
-    pub(super) fn take(
+    pub(super) fn handle_tell(
         &mut self,
         from: &mut LinkPeer,
         header: &TellHeader<'_>,
@@ -74,12 +74,12 @@ impl Tells {
     pub(super) fn push(
         &mut self,
         from: &LinkPeer,
-        key: Key,
+        key: RouteKey,
         payload: &[u8],
         envelope: Envelope,
     ) -> Result<(), FrameFault> {
-        if let Err(unpushed) = self.routes.push(key, payload, envelope) {
-            self.push_again(from, key, payload, unpushed)?;
+        if let Err(error) = self.routes.push(key, payload, envelope) {
+            self.retry_push(from, key, payload, error)?;
         }
         if self.routes.is_full() {
             self.deliver(from);
@@ -106,23 +106,23 @@ impl Tells {
     /// Handles a tell that its route did not accept immediately: flushes the batches, resolves the
     /// route if necessary, and retries.
     #[cold]
-    fn push_again(
+    fn retry_push(
         &mut self,
         from: &LinkPeer,
-        key: Key,
+        key: RouteKey,
         payload: &[u8],
-        unpushed: Unpushed,
+        error: PushError,
     ) -> Result<(), FrameFault> {
-        let (envelope, resolved) = match unpushed {
-            Unpushed::Rejected(rejected) => {
-                self.report(from, [from.named(key, rejected)]);
+        let (envelope, resolved) = match error {
+            PushError::Rejected(rejected) => {
+                self.report(from, [from.rejected_tell(key, rejected)]);
                 return Ok(());
             }
-            Unpushed::Flush(envelope) => {
+            PushError::Flush(envelope) => {
                 self.deliver(from);
                 (envelope, Ok(()))
             }
-            Unpushed::Resolve(envelope) => {
+            PushError::Resolve(envelope) => {
                 self.deliver(from);
                 (envelope, self.resolve_route(from, key)?)
             }
@@ -130,26 +130,26 @@ impl Tells {
         let rejected = match resolved {
             Ok(()) => match self.routes.push(key, payload, envelope) {
                 Ok(()) => return Ok(()),
-                Err(Unpushed::Rejected(rejected)) => rejected,
+                Err(PushError::Rejected(rejected)) => rejected,
                 // The registration has ended since the route was resolved.
-                Err(Unpushed::Flush(envelope) | Unpushed::Resolve(envelope)) => {
+                Err(PushError::Flush(envelope) | PushError::Resolve(envelope)) => {
                     self.count_rejected(key, payload);
                     Rejected::new(Reason::UnknownPath, envelope)
                 }
             },
-            Err(why) => {
+            Err(error) => {
                 self.count_rejected(key, payload);
-                Rejected::new(why, envelope)
+                Rejected::new(error, envelope)
             }
         };
-        self.report(from, [from.named(key, rejected)]);
+        self.report(from, [from.rejected_tell(key, rejected)]);
         Ok(())
     }
 
     /// Charges a tell that no route has counted.
-    fn count_rejected(&mut self, (target, _): Key, payload: &[u8]) {
+    fn count_rejected(&mut self, (target, _): RouteKey, payload: &[u8]) {
         let account = AccountId::of(TextRef::Id(target));
-        self.charges.count(account, Amount::one(payload.len() as u64));
+        self.charges.charge(account, Amount::one(payload.len() as u64));
     }
 
     /// Resolves and caches the route for a key. The inner error is the reason why the peer gets no
@@ -157,7 +157,7 @@ impl Tells {
     pub(super) fn resolve_route(
         &mut self,
         from: &LinkPeer,
-        key: Key,
+        key: RouteKey,
     ) -> Result<Result<(), DeliverError>, FrameFault> {
         let (target, wire_name) = (from.dictionary.get(key.0)?, from.dictionary.get(key.1)?);
         if let Err(mismatch) = from.check_schema(wire_name) {
@@ -184,9 +184,9 @@ impl Tells {
             payload,
         };
         let account = AccountId::of(header.target);
-        self.charges.count(account, Amount::one(payload.len() as u64));
+        self.charges.charge(account, Amount::one(payload.len() as u64));
         let (registered, rejected) = match from.check_schema(tell.wire_name) {
-            Err(why) => (None, Some(tell.rejected(Rejected::new(why, envelope)))),
+            Err(error) => (None, Some(tell.rejected(Rejected::new(error, envelope)))),
             Ok(()) => {
                 let by_name = TellByName { core: &self.core, from, account, tell };
                 deliver_by_name(&by_name, &mut self.charges, envelope)
@@ -207,19 +207,22 @@ impl Tells {
         let Self { core, routes, charges, .. } = self;
         let mut rejected = Vec::new();
         for (target, tells) in routes.counts() {
-            charges.count(AccountId::of(TextRef::Id(target)), tells);
+            charges.charge(AccountId::of(TextRef::Id(target)), tells);
         }
-        let taken = routes.flush(|key, registered, leftover| {
-            let taken = match leftover {
+        let accepted = routes.flush(|key, registered, leftover| {
+            let result = match leftover {
                 Leftover::Rejected(rejected) => Err(rejected),
-                Leftover::Waits(parked) => {
-                    charges.park(core, AccountId::of(TextRef::Id(key.0)), registered, parked)
-                }
+                Leftover::Backlogged(pending) => charges.push_to_backlog(
+                    core,
+                    AccountId::of(TextRef::Id(key.0)),
+                    registered,
+                    pending,
+                ),
             };
-            rejected.extend(taken.err().map(|tell| from.named(key, tell)));
+            rejected.extend(result.err().map(|tell| from.rejected_tell(key, tell)));
         });
         charges.settle(|account| routes.registered(account.index()));
-        self.delivered += taken;
+        self.delivered += accepted;
         rejected
     }
 
@@ -234,41 +237,41 @@ impl Tells {
         let peer = &from.peer;
         for mut tell in rejected {
             let is_late = tell.reason() == Reason::NodeStopped;
-            if is_late && peer.has_heard_last.load(Ordering::Acquire) {
+            if is_late && peer.was_sent_final_count.load(Ordering::Acquire) {
                 continue;
             }
             let services = self.core.directory.services();
-            let is_of_service = services.is_theirs(&tell.target, &tell.wire_name);
-            if tell.reason() == Reason::NotAccepted && is_of_service {
+            let is_for_service = services.is_service_traffic(&tell.target, &tell.wire_name);
+            if tell.reason() == Reason::NotAccepted && is_for_service {
                 // A new member's service may send messages before this node has learned of the
                 // membership. Services repeat their messages, so nothing is lost.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no member");
-                tell.answer();
+                tell.fail_ask();
                 continue;
             }
-            if tell.reason() == Reason::NotAccepted && tell.asks_a_service() {
+            if tell.reason() == Reason::NotAccepted && tell.is_service_ask() {
                 // A query that a new member forwards can also arrive early. The caller is notified,
                 // so nothing is lost. Log only when the target changes, because a CLI command sends
                 // several queries, and an open dashboard sends a query every second.
-                let denied = peer.view().denied.replace(tell.target.clone());
-                let is_said = denied.as_ref() == Some(&tell.target);
-                if let Some(held_back) = (!is_said).then(|| self.core.log.admit()).flatten() {
+                let denied = peer.view().denied_service.replace(tell.target.clone());
+                let is_repeat = denied.as_ref() == Some(&tell.target);
+                if let Some(held_back) = (!is_repeat).then(|| self.core.log.admit()).flatten() {
                     let (peer, target) = (&peer.address, &tell.target);
-                    let why = tell.rejected.why.detail.as_deref();
-                    tracing::info!(%peer, target, why, held_back, "a peer may not ask this node, or not yet");
+                    let reason = tell.rejected.error.detail.as_deref();
+                    tracing::info!(%peer, target, reason, held_back, "a peer may not ask this node, or not yet");
                 }
-                tell.answer();
+                tell.fail_ask();
                 continue;
             }
-            if (is_late || tell.reason() == Reason::UnknownPath) && tell.asks_a_service() {
+            if (is_late || tell.reason() == Reason::UnknownPath) && tell.is_service_ask() {
                 // Peers send asks to probe whether this node has a service, or still has it, so the
                 // rejection is expected.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no such service");
-                tell.answer();
+                tell.fail_ask();
                 continue;
             }
             if !tell.report(&self.core.observers, &peer.address) {
-                peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
+                peer.record_refusal(tell.reason(), &tell.target, &tell.wire_name);
             }
         }
     }

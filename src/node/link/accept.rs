@@ -12,48 +12,52 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::hello::{HelloError, hello};
+use super::hello::{HelloError, read_hello};
 use super::refuse::{
-    failure_of, host_of, note_copied_address, note_other_secret, note_unheard, refuse,
-    refuse_doubted, report, tell_refusal,
+    handshake_failure, host_of, refuse, refuse_identity, report, report_address_conflict,
+    report_anonymous_failure, send_refusal, warn_secret_mismatch,
 };
 use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
 use crate::backoff::Backoff;
 use crate::diagnostic::{Code, Diagnostic};
-use crate::node::admission::{Seat, Seats};
+use crate::node::admission::{ConnectionSlot, ConnectionSlots};
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
-use crate::node::fd_limit::{are_kept_from_client, within_open_files};
-use crate::node::link::identity_check::Doubt;
-use crate::node::link::{HANDSHAKE_LIMIT, proof};
+use crate::node::fd_limit::{cap_to_fd_limit, must_refuse_client};
+use crate::node::link::identity_check::IdentityConflict;
+use crate::node::link::{MAX_HANDSHAKE_FRAME_BYTES, proof};
 use crate::node::observers::Counters;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{
-    AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
+    AcceptedLink, Input, LinkReader, LinkWriter, NewLink, SecretProof, check_names, truncated_names,
 };
 use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 
 /// Creates the pool of handshake slots that all listeners of a node share.
-pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
+pub(crate) fn handshake_slots(core: &Core) -> Arc<ConnectionSlots> {
     let (inbound, observe) = (&core.settings.inbound, &core.settings.observe);
-    let limit = within_open_files((inbound.max_handshakes, "inbound.max_handshakes"));
-    Seats::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
+    let limit = cap_to_fd_limit((inbound.max_handshakes, "inbound.max_handshakes"));
+    ConnectionSlots::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
 }
 
 /// Accepts links until the node starts closing.
-pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: Box<dyn Listener>) {
+pub(crate) async fn run(
+    core: Arc<Core>,
+    handshakes: Arc<ConnectionSlots>,
+    mut listener: Box<dyn Listener>,
+) {
     let closing = core.tasks.closing.clone();
-    let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     // The time of the last accept error, for as long as the problem is active.
     let mut failed_at = None;
     loop {
         // Biased: a closing node accepts no more links.
         let accepted = tokio::select! { biased;
             () = closing.cancelled() => return,
-            () = sleep_until(failed_at.map(|at| at + FAILS_FOR)) => {
+            () = sleep_until(failed_at.map(|failed_at| failed_at + RECOVERY_PERIOD)) => {
                 failed_at = None;
                 core.diagnostics().clear(Code::NodeAcceptFailed, core.address());
                 continue;
@@ -80,77 +84,83 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
 }
 
 /// Starts the handshake of a link, unless too many handshakes are in progress.
-fn admit(core: &Arc<Core>, handshakes: &Arc<Seats>, link: Link) {
-    let Some(seat) = handshakes.take(host_of(link.remote())) else {
+fn admit(core: &Arc<Core>, handshakes: &Arc<ConnectionSlots>, link: Link) {
+    let Some(slot) = handshakes.acquire(host_of(link.remote())) else {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
         return;
     };
-    let task = handshake(Arc::clone(core), link, seat);
+    let task = handshake(Arc::clone(core), link, slot);
     core.tasks.spawn(task);
 }
 
-async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
+async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
     let (remote, peer_names) = (link.remote().to_owned(), link.peer_names().cloned());
     let is_local = link.is_local();
     let bulk = link.take_bulk_stream();
     let (mut reader, mut writer) = link.split();
-    let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
+    let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
     let limit = core.settings.association.handshake_timeout;
-    let greeted = greet(&core, peer_names.as_ref(), &mut reader, &mut writer, &mut decoder);
-    let heard = tokio::select! { biased;
-        heard = tokio::time::timeout(limit, greeted) => {
-            heard.unwrap_or(Err(HelloError::Late(limit)))
+    let reading =
+        read_and_verify_hello(&core, peer_names.as_ref(), &mut reader, &mut writer, &mut decoder);
+    let result = tokio::select! { biased;
+        result = tokio::time::timeout(limit, reading) => {
+            result.unwrap_or(Err(HelloError::Timeout(limit)))
         }
-        () = seat.lost() => Err(HelloError::GaveWay),
+        () = slot.evicted() => Err(HelloError::Evicted),
     };
-    match heard {
-        Ok((hello, Ok(shown))) => {
-            seat.keep();
-            let beside = core.linked_at(hello.from.address());
-            if let Some(doubt) = core.doubt(&hello.from, peer_names.is_some()).await {
+    match result {
+        Ok((hello, Ok(secret_check))) => {
+            slot.mark_busy();
+            let linked_uid = core.linked_uid(hello.from.address());
+            if let Some(conflict) = core.check_identity(&hello.from, peer_names.is_some()).await {
                 // While this process is paused, connections from a process that has since exited
                 // can wait in the accept queue. Do not report such connections.
-                if !matches!(doubt, Doubt::Uid) && has_hung_up(&mut reader) {
+                if !matches!(conflict, IdentityConflict::UidTaken) && has_hung_up(&mut reader) {
                     return;
                 }
-                return refuse_doubted(&core, &mut writer, (&hello, &remote), doubt).await;
+                return refuse_identity(&core, &mut writer, (&hello, &remote), conflict).await;
             }
-            if shown == Shown::Other {
-                note_other_secret(&core, &hello, &remote);
+            if secret_check == SecretProof::Mismatch {
+                warn_secret_mismatch(&core, &hello, &remote);
             }
-            let (handshake, caller) = (Some(seat), Some(host_of(&remote).to_owned()));
-            let new = NewLink {
+            let (handshake, remote_host) = (Some(slot), Some(host_of(&remote).to_owned()));
+            let new_link = NewLink {
                 reader,
                 writer,
                 bulk,
                 decoder,
                 handshake,
                 peer_names,
-                shown,
-                caller,
+                secret_proof: secret_check,
+                remote_host,
                 is_local,
             };
-            hand_over(core, AcceptedLink { hello, beside, new }).await;
+            hand_over(core, AcceptedLink { hello, existing_uid: linked_uid, link: new_link }).await;
         }
         Ok((hello, Err(refusal))) => {
-            note_own_dial(&core, &hello);
+            record_self_dial(&core, &hello);
             if refusal == Refusal::OwnAddress && hello.to == *core.address() {
-                note_copied_address(&core, &hello, &remote, &Doubt::AnotherAnswers);
-                return tell_refusal(&core, &mut writer, refusal).await;
+                report_address_conflict(
+                    &core,
+                    &hello,
+                    &remote,
+                    &IdentityConflict::OtherNodeAnswers,
+                );
+                return send_refusal(&core, &mut writer, refusal).await;
             }
             refuse(&core, &mut writer, (&hello, &remote), refusal).await;
         }
         Err(HelloError::Silent) => tracing::trace!(remote, "a link ended without a word"),
-        // `Seats` has already logged the eviction.
-        Err(HelloError::GaveWay) => Counters::add(&core.observers.counters.handshakes_refused, 1),
+        // `ConnectionSlots` has already logged the eviction.
+        Err(HelloError::Evicted) => Counters::add(&core.observers.counters.handshakes_refused, 1),
         Err(error) => {
             // Any plaintext answer shows the dialler that a node runs here. A proxy without a node
             // behind it closes the connection instead.
             let is_answered = error.is_tls() || matches!(error, HelloError::Version(..));
-            note_unheard(&core, &remote, error);
+            report_anonymous_failure(&core, &remote, error);
             if is_answered {
                 let refusal = Refusal::Version { min: VERSION, max: VERSION };
-                tell_refusal(&core, &mut writer, refusal).await;
+                send_refusal(&core, &mut writer, refusal).await;
             }
         }
     }
@@ -158,21 +168,22 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
 
 /// Reads and validates a dialler's `Hello`. Returns the `Hello` with the result of the shared
 /// secret exchange, or with the reason for a refusal.
-async fn greet(
+async fn read_and_verify_hello(
     core: &Core,
     names: Option<&PeerNames>,
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
     decoder: &mut FrameDecoder,
-) -> Result<(Hello, Result<Shown, Refusal>), HelloError> {
-    let (versions, hello) = hello(reader, decoder).await?;
-    let checked = match check(core, &hello, names) {
+) -> Result<(Hello, Result<SecretProof, Refusal>), HelloError> {
+    let (versions, hello) = read_hello(reader, decoder).await?;
+    let checked = match check_hello(core, &hello, names) {
         Ok(()) => {
             let exchanged =
                 proof::exchange(core, (versions, &hello), reader, writer, decoder).await;
             // A dialler that only checks this node's identity disconnects after the challenge,
             // which is not an error.
-            exchanged.map_err(|error| if error.is_end() { HelloError::Silent } else { error })?
+            exchanged
+                .map_err(|error| if error.is_disconnect() { HelloError::Silent } else { error })?
         }
         Err(refusal) => Err(refusal),
     };
@@ -187,45 +198,48 @@ fn has_hung_up(reader: &mut LinkReader) -> bool {
 }
 
 /// Validates the identity that a dialler claims in its `Hello`.
-fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Refusal> {
+fn check_hello(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Refusal> {
     core.identity().check(hello)?;
     let claimed = hello.from.address();
     check_names(names, claimed)?;
-    let shown = names.cloned().unwrap_or_default();
-    let is_sought = |peer: &Peer| peer.view().is_sought();
-    let is_of_node =
-        || core.gossip.has_member_at(claimed) || core.peers.view(claimed, is_sought) == Some(true);
-    let but = if shown.are_of_client() && is_of_node() {
+    let presented = names.cloned().unwrap_or_default();
+    let is_wanted = |peer: &Peer| peer.view().is_discovery_target();
+    let is_node_address =
+        || core.gossip.has_member_at(claimed) || core.peers.view(claimed, is_wanted) == Some(true);
+    let conflict = if presented.is_client_only() && is_node_address() {
         // Without this check, the client would be taken for the next incarnation whenever the real
         // node is slow to answer.
         ", but is for clients alone, and a member or seed has that address"
-    } else if is_of_other_client(core, claimed, &shown) {
+    } else if belongs_to_other_client(core, claimed, &presented) {
         ", but a client with other names has had that address"
     } else {
         return Ok(());
     };
-    Err(Refusal::Certificate { claimed: claimed.clone(), names: listed(&shown) + but })
+    Err(Refusal::Certificate {
+        claimed: claimed.clone(),
+        names: truncated_names(&presented) + conflict,
+    })
 }
 
 /// Returns whether a client with a different certificate has already used a client address.
 ///
 /// No certificate names a client address, and such an address cannot be dialled for verification,
 /// so the address stays with the first client that used it.
-fn is_of_other_client(core: &Core, address: &Address, shown: &PeerNames) -> bool {
+fn belongs_to_other_client(core: &Core, address: &Address, presented: &PeerNames) -> bool {
     let Some(peer) = core.peers.get(address) else { return false };
     let view = peer.view();
-    matches!(&view.peer_names, Some(first) if address.is_nowhere() && !shown.succeed(first))
+    matches!(&view.peer_names, Some(first) if address.is_nowhere() && !presented.supersedes(first))
 }
 
 async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
-    let peer = match place_for(&core, &accepted) {
+    let peer = match peer_for(&core, &accepted) {
         Ok(peer) => peer,
-        Err((refusal, why)) => {
-            let AcceptedLink { hello, mut new, .. } = accepted;
-            let host = new.caller.as_deref().unwrap_or_default();
-            let error = LinkError::new(refusal.error_kind(), why);
-            report(&core, &refusal, failure_of(&core, &hello, host, error));
-            return tell_refusal(&core, &mut new.writer, refusal).await;
+        Err((refusal, message)) => {
+            let AcceptedLink { hello, link: mut new_link, .. } = accepted;
+            let host = new_link.remote_host.as_deref().unwrap_or_default();
+            let error = LinkError::new(refusal.error_kind(), message);
+            report(&core, &refusal, handshake_failure(&core, &hello, host, error));
+            return send_refusal(&core, &mut new_link.writer, refusal).await;
         }
     };
     let Some(inputs) = &peer.inputs else { return };
@@ -236,13 +250,13 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
 
 /// Returns the peer for an accepted link, or the refusal and its message if the node cannot take
 /// another peer.
-fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Refusal, String)> {
-    let AcceptedLink { hello, new, .. } = accepted;
+fn peer_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Refusal, String)> {
+    let AcceptedLink { hello, link: new_link, .. } = accepted;
     let is_client = hello.from.address().is_nowhere()
-        || new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
-    let takes_file = !matches!(hello.to.scheme(), "quic" | "mem");
-    if is_client && takes_file && are_kept_from_client(core.peers.len(), new.is_local) {
-        return Err((Refusal::TooManyPeers, FEW_FILES.to_owned()));
+        || new_link.peer_names.as_ref().is_some_and(PeerNames::is_client_only);
+    let uses_descriptor = !matches!(hello.to.scheme(), "quic" | "mem");
+    if is_client && uses_descriptor && must_refuse_client(core.peers.len(), new_link.is_local) {
+        return Err((Refusal::TooManyPeers, FD_SHORTAGE_MESSAGE.to_owned()));
     }
     core.peer_as(hello.from.address(), is_client).map_err(|error| match error {
         ResolveError::Stopped => (Refusal::Stopping, error.to_string()),
@@ -252,23 +266,24 @@ fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Re
 
 /// Records that this node has dialled itself under another name. The UID distinguishes this case
 /// from another node with the same address.
-fn note_own_dial(core: &Core, hello: &Hello) {
+fn record_self_dial(core: &Core, hello: &Hello) {
     if hello.from == core.local() {
         core.peers.view(&hello.to, |peer| peer.view().is_this_node = true);
     }
 }
 
 /// The backoff after the first accept error. The backoff doubles with each further error.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// The maximum backoff after an accept error.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The time without accept errors after which the problem is cleared. A single success is not
 /// enough: during a shortage of file descriptors, accepting succeeds whenever a descriptor is
 /// closed.
-const FAILS_FOR: Duration = Duration::from_secs(5);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(5);
 /// The error message for a client that is refused for lack of file descriptors, although the peer
 /// table has capacity.
-const FEW_FILES: &str = "this node keeps the last files that it may open for nodes (`ulimit -n`)";
+const FD_SHORTAGE_MESSAGE: &str =
+    "this node keeps the last files that it may open for nodes (`ulimit -n`)";
 
 #[cfg(test)]
 mod tests {
@@ -280,10 +295,10 @@ mod tests {
     use crate::transport::InProcessNetwork;
 
     #[derive(Debug)]
-    struct Failing(Endpoint, Arc<AtomicBool>);
+    struct FailingListener(Endpoint, Arc<AtomicBool>);
 
     #[async_trait::async_trait]
-    impl Listener for Failing {
+    impl Listener for FailingListener {
         fn endpoint(&self) -> &Endpoint {
             &self.0
         }
@@ -303,14 +318,16 @@ mod tests {
         let node = node.transport(InProcessNetwork::new()).start().await.unwrap();
         node.cluster().when_up().await.unwrap();
         let (core, fails) = (node.core(), Arc::new(AtomicBool::new(true)));
-        let listener = Box::new(Failing("mem://ada:2".parse().unwrap(), Arc::clone(&fails)));
-        tokio::spawn(run(Arc::clone(core), handshakes(core), listener));
+        let listener =
+            Box::new(FailingListener("mem://ada:2".parse().unwrap(), Arc::clone(&fails)));
+        tokio::spawn(run(Arc::clone(core), handshake_slots(core), listener));
         for is_failing in [true, false] {
             fails.store(is_failing, Ordering::Relaxed);
-            tokio::time::sleep(2 * FAILS_FOR).await;
-            let said = node.cluster().explain().await.unwrap().problems();
-            let is_said = matches!(&said[..], [it] if it.contains("too many open files"));
-            assert!(if is_failing { is_said } else { said.is_empty() }, "{said:?}");
+            tokio::time::sleep(2 * RECOVERY_PERIOD).await;
+            let problems = node.cluster().explain().await.unwrap().problems();
+            let is_reported =
+                matches!(&problems[..], [problem] if problem.contains("too many open files"));
+            assert!(if is_failing { is_reported } else { problems.is_empty() }, "{problems:?}");
         }
     }
 }

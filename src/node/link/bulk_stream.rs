@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::LinkContext;
 use crate::frame::{self, FrameFault};
-use crate::node::observers::log_own_fault;
+use crate::node::observers::log_invalid_own_frame;
 use crate::node::peer::input::{LinkReader, LinkWriter};
 use crate::wire::{FrameDecoder, FrameError};
 
@@ -32,15 +32,15 @@ pub(super) struct BulkReader {
     /// The announced bulk bytes that have arrived so far.
     incomplete: Vec<u8>,
     /// The announced bulk frames, once all of their bytes have arrived.
-    whole: Option<FrameDecoder>,
+    complete: Option<FrameDecoder>,
     /// Whether this reader may hold frames that precede the next frames of the first stream.
     is_ahead: bool,
-    /// The time at which `is_late` first observed the current wait for bulk bytes.
-    since: Option<Instant>,
+    /// The time at which `has_timed_out` first observed the current wait for bulk bytes.
+    waiting_since: Option<Instant>,
     /// The frames after the `BULK` frame that may overtake the bulk frames.
     urgent: FrameDecoder,
     /// The frames after the `BULK` frame that must wait for the bulk frames.
-    later: FrameDecoder,
+    deferred: FrameDecoder,
     /// Whether the first stream has ended while bulk bytes were still missing.
     has_first_ended: bool,
 }
@@ -51,11 +51,11 @@ impl BulkReader {
             reader,
             missing: 0,
             incomplete: Vec::new(),
-            whole: None,
+            complete: None,
             is_ahead: false,
-            since: None,
+            waiting_since: None,
             urgent: FrameDecoder::of(Vec::new()),
-            later: FrameDecoder::of(Vec::new()),
+            deferred: FrameDecoder::of(Vec::new()),
             has_first_ended: false,
         }
     }
@@ -63,10 +63,10 @@ impl BulkReader {
     /// Starts waiting for `length` bytes on the bulk stream, as announced by a `BULK` frame.
     pub(super) fn begin(&mut self, length: u32) -> Result<(), FrameFault> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if length > MOST_HELD {
-            return Err(FrameError::TooLarge { length, limit: MOST_HELD }.into());
+        if length > MAX_BUFFERED_BYTES {
+            return Err(FrameError::TooLarge { length, limit: MAX_BUFFERED_BYTES }.into());
         }
-        (self.missing, self.since, self.is_ahead) = (length, None, true);
+        (self.missing, self.waiting_since, self.is_ahead) = (length, None, true);
         Ok(())
     }
 
@@ -85,20 +85,20 @@ impl BulkReader {
     /// stream.
     pub(super) fn frames<'a>(&'a mut self, first: &'a mut FrameDecoder) -> &'a mut FrameDecoder {
         if self.missing > 0 {
-            return self.sort(first);
+            return self.partition_frames(first);
         }
-        match &mut self.whole {
-            Some(whole) => whole,
-            None if self.later.buffered() > 0 => &mut self.later,
+        match &mut self.complete {
+            Some(complete) => complete,
+            None if self.deferred.buffered() > 0 => &mut self.deferred,
             None => first,
         }
     }
 
     /// Advances past the decoder that was dispatched last. Returns an error if the bulk bytes ended
     /// in the middle of a frame.
-    pub(super) fn go_on(&mut self) -> Result<(), FrameFault> {
-        match self.whole.take() {
-            Some(whole) if whole.is_mid_frame() => {
+    pub(super) fn advance(&mut self) -> Result<(), FrameFault> {
+        match self.complete.take() {
+            Some(complete) if complete.is_mid_frame() => {
                 Err(FrameError::Truncated { what: "bulk stream" }.into())
             }
             Some(_) => Ok(()),
@@ -111,11 +111,11 @@ impl BulkReader {
 
     /// Returns the frames from the first stream that may overtake, and buffers the other frames for
     /// later.
-    fn sort<'a>(&'a mut self, first: &'a mut FrameDecoder) -> &'a mut FrameDecoder {
+    fn partition_frames<'a>(&'a mut self, first: &'a mut FrameDecoder) -> &'a mut FrameDecoder {
         while !self.is_full() {
             match first.next_frame() {
                 Ok(Some(raw)) if frame::may_overtake(raw) => self.urgent.push(raw),
-                Ok(Some(raw)) => self.later.push(raw),
+                Ok(Some(raw)) => self.deferred.push(raw),
                 Ok(None) => break,
                 // The dispatcher gets the same error when it reads from `first`.
                 Err(_) => return first,
@@ -148,7 +148,7 @@ impl BulkReader {
                     let bytes = read?;
                     self.missing -= bytes;
                     if self.missing == 0 {
-                        self.whole = Some(FrameDecoder::of(std::mem::take(&mut self.incomplete)));
+                        self.complete = Some(FrameDecoder::of(std::mem::take(&mut self.incomplete)));
                     }
                     return Ok(bytes);
                 }
@@ -156,17 +156,17 @@ impl BulkReader {
         }
     }
 
-    /// Returns whether the missing bulk bytes have been awaited for longer than `patience`.
-    pub(super) fn is_late(&mut self, now: fn() -> Instant, patience: Duration) -> bool {
+    /// Returns whether the missing bulk bytes have been awaited for longer than `timeout`.
+    pub(super) fn has_timed_out(&mut self, now: fn() -> Instant, timeout: Duration) -> bool {
         if self.missing == 0 {
             return false;
         }
         let now = now();
-        now.saturating_duration_since(*self.since.get_or_insert(now)) > patience
+        now.saturating_duration_since(*self.waiting_since.get_or_insert(now)) > timeout
     }
 
     fn is_full(&self) -> bool {
-        self.later.buffered() >= MOST_HELD
+        self.deferred.buffered() >= MAX_BUFFERED_BYTES
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) async fn write(
 ) -> std::io::Result<()> {
     let mut control = Vec::new();
     if let Err(fault) = frame::encode_bulk(frames.len(), &mut control) {
-        log_own_fault(&fault);
+        log_invalid_own_frame(&fault);
     }
     let mut writing = pin!(async {
         bulk.write_all(frames).await?;
@@ -197,15 +197,15 @@ pub(super) async fn write(
             written = writing.as_mut() => return written,
             () = context.shared.cork.woken() => {}
         }
-        let mut own = context.shared.control.lock();
-        control.append(&mut own);
+        let mut link_control = context.shared.control.lock();
+        control.append(&mut link_control);
         if context.peer.outbox.take_control_for(context.link, &mut control) {
-            let alone = control.is_empty();
-            context.peer.tell_news(&mut control, alone);
+            let is_empty = control.is_empty();
+            context.peer.write_due_control(&mut control, is_empty);
         }
     }
 }
 
 /// The maximum number of bytes that a `BULK` frame may announce, and the limit on frames buffered
 /// while waiting. The value exceeds the size of a node's write batch.
-const MOST_HELD: usize = 256 * 1024;
+const MAX_BUFFERED_BYTES: usize = 256 * 1024;

@@ -16,32 +16,35 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
         return Err(DialError::UnknownScheme(to.scheme().to_owned()));
     };
     if !core.plaintext.allows(&**transport, to.host()) {
-        return Err(DialError::Plaintext(core.plaintext.refusal(&to.endpoint())));
+        return Err(DialError::Plaintext(core.plaintext.refusal_message(&to.endpoint())));
     }
     let is_client = transport.why_no_member().is_some();
     match tokio::time::timeout(limit, transport.dial(to)).await {
         Ok(dialled) => {
             let dialled = dialled?;
-            core.peers.view(to, |peer| peer.view().takes_for_client = is_client);
+            core.peers.view(to, |peer| peer.view().dialled_as_client = is_client);
             Ok(dialled)
         }
-        Err(_) => Err(DialError::Late { limit, way: way(&**transport, to).await }),
+        Err(_) => Err(DialError::Timeout {
+            limit,
+            resolution: describe_resolution(&**transport, to).await,
+        }),
     }
 }
 
-/// Resolves a peer's host name. Returns an empty list unless the lookup finishes within `LOOKUP`.
-pub(super) async fn places(transport: &dyn Transport, to: &Address) -> Vec<Address> {
-    tokio::time::timeout(LOOKUP, transport.places(to)).await.unwrap_or_default()
+/// Resolves a peer's host name. Returns an empty list unless the lookup finishes within `LOOKUP_TIMEOUT`.
+pub(super) async fn resolve(transport: &dyn Transport, to: &Address) -> Vec<Address> {
+    tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(to)).await.unwrap_or_default()
 }
 
 /// Describes how a peer's host name resolves, for an error message. Returns an empty string if the
 /// address needs no resolution.
-async fn way(transport: &dyn Transport, to: &Address) -> String {
-    let places = places(transport, to).await;
-    if places.first() == Some(to) {
+async fn describe_resolution(transport: &dyn Transport, to: &Address) -> String {
+    let addresses = resolve(transport, to).await;
+    if addresses.first() == Some(to) {
         return String::new();
     }
-    let hosts: Vec<_> = places.iter().take(MOST_SHOWN).map(Address::host).collect();
+    let hosts: Vec<_> = addresses.iter().take(MAX_SHOWN_ADDRESSES).map(Address::host).collect();
     match hosts.as_slice() {
         [] => format!(": no name server knows `{}`, or none has answered", to.host()),
         hosts => format!(": `{}` leads to {}", to.host(), hosts.join(", ")),
@@ -49,6 +52,6 @@ async fn way(transport: &dyn Transport, to: &Address) -> String {
 }
 
 /// The timeout for a DNS lookup. The timeout is short because the name has been looked up before.
-const LOOKUP: Duration = Duration::from_millis(250);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of resolved addresses in an error message.
-const MOST_SHOWN: usize = 8;
+const MAX_SHOWN_ADDRESSES: usize = 8;

@@ -18,11 +18,11 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::link::dial::dial;
 use crate::node::link::reporter::Reporter;
-use crate::node::link::{HANDSHAKE_LIMIT, LinkHandle, Written};
-use crate::node::observers::log_own_fault;
-use crate::node::outbox::IsFirst;
+use crate::node::link::{LinkHandle, MAX_HANDSHAKE_FRAME_BYTES, Written};
+use crate::node::observers::log_invalid_own_frame;
+use crate::node::outbox::IsFirstLink;
 use crate::node::peer::Peer;
-use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink, Shown};
+use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink, SecretProof};
 use crate::transport::{Link, LinkError, LinkErrorKind};
 use crate::wire::FrameDecoder;
 
@@ -37,20 +37,20 @@ pub(crate) struct Driver {
     goodbye: Option<LinkId>,
     /// The future that reports whether the `goodbye` link wrote all of its frames. Set when that
     /// link is closed.
-    farewell: Option<Written>,
+    goodbye_written: Option<Written>,
     /// The time at which a disconnected client is removed from the peer table. A client's address
     /// is never reused.
-    let_go_at: Option<Instant>,
+    evict_at: Option<Instant>,
     /// Whether the association has stopped and the driver should exit. The results of dials in
     /// flight are then discarded.
     has_stopped: bool,
     /// The error of a lost link while its loss is handled. [`Action::Deactivate`] carries only the
     /// message.
-    ending: Option<LinkError>,
+    link_error: Option<LinkError>,
 }
 
 impl Driver {
-    pub(crate) fn new(
+    pub(crate) fn new_link(
         core: Arc<Core>,
         peer: Arc<Peer>,
         machine: Association,
@@ -63,10 +63,10 @@ impl Driver {
             inputs,
             links: LiteMap::new(),
             goodbye: None,
-            farewell: None,
-            let_go_at: None,
+            goodbye_written: None,
+            evict_at: None,
             has_stopped: false,
-            ending: None,
+            link_error: None,
         }
     }
 
@@ -82,7 +82,7 @@ impl Driver {
             tokio::select! { biased;
                 () = self.core.tasks.cancel.cancelled() => break,
                 input = self.inputs.recv() => match input {
-                    Some(input) => self.input(input),
+                    Some(input) => self.handle_input(input),
                     None => break,
                 },
                 () = self.peer.outbox.demand() => {
@@ -93,30 +93,30 @@ impl Driver {
                     }
                 }
                 () = sleep_until(timer) => {
-                    self.machine.handle_heard(self.peer.heard_at());
+                    self.machine.handle_heard(self.peer.last_read_at());
                     self.machine.handle_timeout(now());
                 }
             }
-            self.carry_out();
-            self.let_go();
+            self.run_actions();
+            self.evict_idle_client();
             if !self.has_stopped {
-                self.settle_farewell().await;
+                self.settle_after_goodbye().await;
             }
         }
         self.end();
     }
 
-    /// Removes a client from the peer table `CLIENT_KEPT` after its link has ended, unless the peer
+    /// Removes a client from the peer table `CLIENT_RETENTION` after its link has ended, unless the peer
     /// is still in use.
-    fn let_go(&mut self) {
+    fn evict_idle_client(&mut self) {
         if !self.peer.address.is_nowhere() || self.machine.state() != AssociationState::Idle {
-            self.let_go_at = None;
+            self.evict_at = None;
             return;
         }
         let now = now();
-        if *self.let_go_at.get_or_insert(now + CLIENT_KEPT) <= now {
-            self.let_go_at = Some(now + CLIENT_KEPT);
-            self.core.peers.forget(&self.peer.address);
+        if *self.evict_at.get_or_insert(now + CLIENT_RETENTION) <= now {
+            self.evict_at = Some(now + CLIENT_RETENTION);
+            self.core.peers.evict(&self.peer.address);
         }
     }
 
@@ -125,7 +125,7 @@ impl Driver {
     /// While the association is up, timers need not be exact, so they are rounded up to fire
     /// together with other timers.
     fn timer(&self) -> Option<Instant> {
-        let due = self.machine.poll_timeout().into_iter().chain(self.let_go_at).min()?;
+        let due = self.machine.poll_timeout().into_iter().chain(self.evict_at).min()?;
         let is_up = self.machine.state() == AssociationState::Up;
         Some(if is_up { self.core.timer_slack.round_up(due) } else { due })
     }
@@ -136,8 +136,8 @@ impl Driver {
     /// The peer reads up to the `Goodbye`. If the `Goodbye` was written, all earlier frames have
     /// therefore arrived, unless the peer is also stopping and has reported its final receive
     /// count. If the `Goodbye` was not written, the unacknowledged frames count as possibly lost.
-    async fn settle_farewell(&mut self) {
-        let Some(written) = self.farewell.take() else { return };
+    async fn settle_after_goodbye(&mut self) {
+        let Some(written) = self.goodbye_written.take() else { return };
         let is_written = self.core.tasks.cancel.run_until_cancelled(written).await;
         self.settle(matches!(is_written, Some(Ok(()))));
     }
@@ -147,35 +147,35 @@ impl Driver {
     /// A final receive count from the peer takes precedence over `has_read_all`. If both nodes stop
     /// at the same time, the peer may keep reading after sending its final count.
     fn settle(&self, has_read_all: bool) {
-        if self.peer.view().has_told_all {
-            let untaken = self.peer.outbox.settle_untaken();
-            self.core.losses.lost(&self.peer, Reason::PeerStopped, untaken);
+        if self.peer.view().has_final_count {
+            let unreceived = self.peer.outbox.mark_unacked_refused();
+            self.core.losses.lost(&self.peer, Reason::PeerStopped, unreceived);
         } else if has_read_all {
-            self.peer.outbox.settle_drained();
+            self.peer.outbox.mark_all_received();
         } else {
-            let lost = self.peer.outbox.settle_unknown();
-            self.lost(Reason::LinkLost, lost);
+            let lost = self.peer.outbox.mark_unacked_lost();
+            self.report_lost(Reason::LinkLost, lost);
         }
     }
 
-    fn input(&mut self, input: Input) {
-        match input {
-            Input::Accepted(accepted, _in_use) => self.accepted(accepted),
-            Input::Dialled { link, result } => self.dialled(link, result),
+    fn handle_input(&mut self, received: Input) {
+        match received {
+            Input::Accepted(accepted, _in_use) => self.handle_accepted(accepted),
+            Input::Dialled { link, result } => self.handle_dial_result(link, result),
             Input::Control { link, pdu, done } => {
-                self.control(link, pdu);
+                self.handle_control(link, pdu);
                 drop(done);
             }
-            Input::Lost { link, error, is_fault } => self.link_ended(link, error, is_fault),
-            Input::Settle => self.machine.handle_settling(now()),
-            Input::Renew { identity, done } => {
+            Input::Lost { link, error, is_fault } => self.handle_link_end(link, error, is_fault),
+            Input::ExchangeAcks => self.machine.handle_settling(now()),
+            Input::Rejoin { identity, done } => {
                 self.machine.handle_renewal(now(), identity);
-                self.carry_out();
+                self.run_actions();
                 drop(done);
             }
             Input::Quarantine { uid, cause, done } => {
                 self.machine.handle_quarantine(now(), uid, cause);
-                self.carry_out();
+                self.run_actions();
                 self.reporter().quarantined(uid);
                 drop(done);
             }
@@ -185,56 +185,58 @@ impl Driver {
         }
     }
 
-    fn control(&mut self, link: LinkId, pdu: ControlPdu) {
+    fn handle_control(&mut self, link: LinkId, pdu: ControlPdu) {
         let is_accepted = self.links.get(&link).is_some_and(|link| !link.is_dialled);
         match pdu {
-            ControlPdu::Refuse(why) if is_accepted => return self.refused_by_dialler(link, &why),
+            ControlPdu::Refuse(refusal) if is_accepted => {
+                return self.handle_dialler_refusal(link, &refusal);
+            }
             ControlPdu::Goodbye if self.peer.gate().active == Some(link) => {
-                self.peer.view().has_said_goodbye = true;
+                self.peer.view().has_sent_goodbye = true;
             }
             _ => {}
         }
         let pdu = self.refuse_impostor(link, pdu);
         self.machine.handle_control(now(), link, pdu);
-        self.carry_out();
+        self.run_actions();
     }
 
     /// Handles a dialler's report that this node has failed to authenticate itself.
-    fn refused_by_dialler(&mut self, link: LinkId, refusal: &Refusal) {
+    fn handle_dialler_refusal(&mut self, link: LinkId, refusal: &Refusal) {
         let error = refusal.error(refusal.to_string()).context("it refuses this node");
-        let caller = self.links.get(&link).and_then(|link| link.caller.as_deref());
-        self.reporter().refused_by_dialler(caller.unwrap_or_default(), &error);
-        self.lost_link(link, error);
+        let remote_host = self.links.get(&link).and_then(|link| link.remote_host.as_deref());
+        self.reporter().refused_by_dialler(remote_host.unwrap_or_default(), &error);
+        self.remove_lost_link(link, error);
     }
 
-    fn link_ended(&mut self, link: LinkId, error: LinkError, is_fault: bool) {
-        let was_of_use = self.peer.gate().active == Some(link);
-        let handle = self.links.get(&link).filter(|_| !was_of_use);
-        let error = match handle.and_then(|handle| handle.place.as_ref()) {
-            Some(place) => error.context(place),
+    fn handle_link_end(&mut self, link: LinkId, error: LinkError, is_fault: bool) {
+        let was_active = self.peer.gate().active == Some(link);
+        let handle = self.links.get(&link).filter(|_| !was_active);
+        let error = match handle.and_then(|handle| handle.resolved_address.as_ref()) {
+            Some(address) => error.context(address),
             None => error,
         };
         if is_fault && handle.is_some() {
             self.reporter().link_failed(&error);
         }
-        self.lost_link(link, error);
+        self.remove_lost_link(link, error);
     }
 
-    fn lost_link(&mut self, link: LinkId, error: LinkError) {
+    fn remove_lost_link(&mut self, link: LinkId, error: LinkError) {
         if let Some(handle) = self.links.remove(&link) {
             drop(handle.close());
         }
-        self.ending = Some(error.clone());
+        self.link_error = Some(error.clone());
         self.machine.handle_link_error(now(), link, error);
-        self.carry_out();
-        self.ending = None;
+        self.run_actions();
+        self.link_error = None;
         if self.peer.outbox.is_settled() {
             self.machine.handle_settled();
         }
     }
 
     fn stop(&mut self) {
-        let queued = self.peer.outbox.counts().queued_frames();
+        let queued = self.peer.outbox.metrics().queued_frames();
         if queued > 0 {
             // The stop request can overtake the demand signal of tells that were just queued.
             self.machine.handle_demand(now());
@@ -242,18 +244,18 @@ impl Driver {
         self.machine.handle_stop(now(), queued);
     }
 
-    fn accepted(&mut self, accepted: AcceptedLink) {
-        let AcceptedLink { hello, beside, new } = accepted;
+    fn handle_accepted(&mut self, accepted_link: AcceptedLink) {
+        let AcceptedLink { hello, existing_uid: linked_uid, link: new_link } = accepted_link;
         let linked = self.machine.linked();
-        if linked.is_some() && linked != beside && linked != Some(hello.from.uid()) {
+        if linked.is_some() && linked != linked_uid && linked != Some(hello.from.uid()) {
             // Another incarnation has connected since the identity check. Drop this link; the
             // dialler's next attempt triggers a new check.
             return;
         }
         let link = self.machine.new_link();
         let is_member = self.core.gossip.is_member(&hello.from);
-        self.peer.view().note_dialler(&hello.from, new.peer_names.as_ref(), is_member);
-        self.start(link, new);
+        self.peer.view().record_dialler(&hello.from, new_link.peer_names.as_ref(), is_member);
+        self.start_link(link, new_link);
         self.machine.handle_hello(now(), link, &hello);
     }
 
@@ -264,7 +266,8 @@ impl Driver {
     /// not proved that it knows the shared secret.
     fn refuse_impostor(&self, link: LinkId, pdu: ControlPdu) -> ControlPdu {
         let ControlPdu::Welcome(welcome) = &pdu else { return pdu };
-        let checked = self.links.get(&link).map(|link| link.check(&self.core, &welcome.from));
+        let checked =
+            self.links.get(&link).map(|link| link.authenticate(&self.core, &welcome.from));
         if let Some(Err(refusal)) = checked {
             let refuse = ControlPdu::Refuse(refusal);
             self.push_control(link, &refuse);
@@ -281,7 +284,7 @@ impl Driver {
         ControlPdu::Refuse(Refusal::UidTaken)
     }
 
-    fn dialled(&mut self, link: LinkId, result: Result<Link, DialError>) {
+    fn handle_dial_result(&mut self, link: LinkId, result: Result<Link, DialError>) {
         let mut dialled = match result {
             Ok(dialled) => dialled,
             Err(error) => {
@@ -290,39 +293,39 @@ impl Driver {
             }
         };
         tracing::debug!(peer = %self.peer.address, remote = dialled.remote(), "dialled");
-        let place = place(&self.peer.address, &dialled);
+        let resolved = resolved_address(&self.peer.address, &dialled);
         let (peer_names, is_local) = (dialled.peer_names().cloned(), dialled.is_local());
         let (bulk, (reader, writer)) = (dialled.take_bulk_stream(), dialled.split());
-        let (decoder, handshake) = (FrameDecoder::new(HANDSHAKE_LIMIT), None);
-        let (shown, caller) = (Shown::Nothing, None);
-        let new = NewLink {
+        let (decoder, handshake) = (FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES), None);
+        let (secret_check, remote_host) = (SecretProof::Absent, None);
+        let new_link = NewLink {
             reader,
             writer,
             bulk,
             decoder,
             handshake,
             peer_names,
-            shown,
-            caller,
+            secret_proof: secret_check,
+            remote_host,
             is_local,
         };
-        self.start(link, new);
+        self.start_link(link, new_link);
         if let Some(handle) = self.links.get_mut(&link) {
-            handle.place = place;
+            handle.resolved_address = resolved;
         }
         self.machine.handle_dialled(now(), link);
     }
 
-    fn start(&mut self, link: LinkId, new: NewLink) {
+    fn start_link(&mut self, link: LinkId, new_link: NewLink) {
         let Some(inputs) = &self.peer.inputs else { return };
-        let handle = LinkHandle::start(&self.core, &self.peer, inputs, link, new);
+        let handle = LinkHandle::start(&self.core, &self.peer, inputs, link, new_link);
         self.links.insert(link, handle);
     }
 
-    fn carry_out(&mut self) {
+    fn run_actions(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             tracing::debug!(peer = %self.peer.address, ?action, "association");
-            self.act(action);
+            self.run_action(action);
         }
         self.peer.view().linked = self.machine.linked();
         let state = self.machine.state();
@@ -331,16 +334,16 @@ impl Driver {
         // it is redialled.
         match state {
             AssociationState::Up | AssociationState::Idle => {
-                self.peer.is_away.store(false, Ordering::Relaxed);
+                self.peer.is_disconnected.store(false, Ordering::Relaxed);
             }
             AssociationState::Backoff | AssociationState::Quarantined => {
-                self.peer.is_away.store(true, Ordering::Relaxed);
+                self.peer.is_disconnected.store(true, Ordering::Relaxed);
             }
             _ => {}
         }
     }
 
-    fn act(&mut self, action: Action) {
+    fn run_action(&mut self, action: Action) {
         match action {
             Action::Dial { link, timeout } => self.dial(link, timeout),
             Action::Greet { link, hello } => {
@@ -349,56 +352,58 @@ impl Driver {
             }
             Action::Transmit { link, pdu } => self.transmit(link, pdu),
             Action::Activate { link, peer, terms, generation } => {
-                let theirs = terms.limits.max_message;
-                self.peer.limit_message(self.core.settings.inbound.max_message, theirs);
+                let peer_limit = terms.limits.max_message;
+                self.peer.set_max_message(self.core.settings.inbound.max_message, peer_limit);
                 self.core.losses.discard_large(&self.peer);
                 self.activate(link, peer, terms, generation);
             }
-            Action::Deactivate { why } => {
-                self.peer.is_away.store(true, Ordering::Relaxed);
-                self.deactivate(why);
+            Action::Deactivate { why: message } => {
+                self.peer.is_disconnected.store(true, Ordering::Relaxed);
+                self.deactivate(message);
             }
             Action::Settle { received } => {
-                let lost = self.peer.outbox.settle(received);
-                self.lost(Reason::LinkLost, lost);
+                let lost = self.peer.outbox.reconcile(received);
+                self.report_lost(Reason::LinkLost, lost);
             }
             Action::Incarnation { previous, current } => {
-                self.begin_anew(Reason::NewIncarnation);
+                self.reset_for_new_incarnation(Reason::NewIncarnation);
                 self.core.observers.event(NodeEvent::NewIncarnation { previous, current });
             }
-            Action::Renewed => self.begin_anew(Reason::LinkLost),
-            Action::GiveUp { reason, why } => self.give_up(reason, why),
+            Action::Renewed => self.reset_for_new_incarnation(Reason::LinkLost),
+            Action::GiveUp { reason, why: message } => self.give_up(reason, message),
             Action::Flush { link } => {
                 if let Some(handle) = self.links.get(&link) {
                     handle.flush();
                 }
             }
-            Action::Close { link, why } => self.close(link, why),
-            Action::Refused { uid: Some(uid), why } => self.reporter().refused_here(uid, &why),
-            Action::Refused { uid: None, why } => self.reporter().refused_there(&why),
+            Action::Close { link, why: reason } => self.close(link, reason),
+            Action::Refused { uid: Some(uid), why: error } => {
+                self.reporter().refused_peer(uid, &error)
+            }
+            Action::Refused { uid: None, why: error } => self.reporter().refused_by_peer(&error),
             Action::Stopped => self.has_stopped = true,
         }
     }
 
-    fn close(&mut self, link: LinkId, why: &str) {
+    fn close(&mut self, link: LinkId, reason: &str) {
         let Some(handle) = self.links.remove(&link) else { return };
-        tracing::debug!(peer = %self.peer.address, why, "link closed");
+        tracing::debug!(peer = %self.peer.address, reason, "link closed");
         let written = handle.close();
         if self.goodbye == Some(link) {
-            self.farewell = Some(written);
+            self.goodbye_written = Some(written);
         }
     }
 
     /// Resets the receive state of both sides, because one side has a new incarnation.
-    fn begin_anew(&self, reason: Reason) {
-        self.peer.negotiation.forget();
-        self.peer.receive_anew();
-        self.peer.keep_refusals();
-        self.peer.end_asks(reason);
-        let renewed = self.peer.outbox.new_incarnation();
-        self.peer.asks.take_back(&renewed.asks);
-        self.peer.asks.forget_silence();
-        self.lost(reason, renewed.lost);
+    fn reset_for_new_incarnation(&self, reason: Reason) {
+        self.peer.negotiation.reset();
+        self.peer.reset_inbound();
+        self.peer.save_queued_refusals();
+        self.peer.fail_written_asks(reason);
+        let reset = self.peer.outbox.new_incarnation();
+        self.peer.asks.clear_positions(&reset.asks);
+        self.peer.asks.clear_unresponsive();
+        self.report_lost(reason, reset.lost);
     }
 
     fn dial(&self, link: LinkId, timeout: Duration) {
@@ -414,8 +419,8 @@ impl Driver {
 
     fn transmit(&mut self, link: LinkId, mut pdu: ControlPdu) {
         if let ControlPdu::Ping { nonce, received } = &mut pdu {
-            *received = self.peer.receipt();
-            self.peer.view().pinged = Some((*nonce, now()));
+            *received = self.peer.take_ack();
+            self.peer.view().last_ping = Some((*nonce, now()));
             self.peer.outbox.shrink();
         }
         if matches!(pdu, ControlPdu::Goodbye) {
@@ -423,9 +428,10 @@ impl Driver {
             // would wrongly count as received.
             self.peer.outbox.deactivate();
             self.goodbye = Some(link);
-            let words = self.peer.last_words(!self.core.directory.is_closed_to(&self.peer));
+            let final_frames =
+                self.peer.final_frames(!self.core.directory.is_closed_to(&self.peer));
             self.push(link, |out| {
-                out.extend_from_slice(&words);
+                out.extend_from_slice(&final_frames);
                 Ok(())
             });
         }
@@ -444,7 +450,7 @@ impl Driver {
         let Some(handle) = self.links.get(&link) else { return };
         handle.push(|out| {
             if let Err(fault) = encode(out) {
-                log_own_fault(&fault);
+                log_invalid_own_frame(&fault);
             }
         });
     }
@@ -452,15 +458,15 @@ impl Driver {
     /// Makes `link` the active link: opens the gate for its frames, sends `Activate` with the
     /// number of frames received so far, and connects its writer to the outbox.
     fn activate(&self, link: LinkId, peer: UniqueAddress, terms: Terms, generation: u64) {
-        let is_first = if generation == 1 { IsFirst::Yes } else { IsFirst::No };
+        let is_first = if generation == 1 { IsFirstLink::Yes } else { IsFirstLink::No };
         let handle = self.links.get(&link);
         self.reporter().activated(&peer, handle);
-        let (received, standing) = self.peer.open_gate(link, peer.clone(), is_first);
-        let owed = self.peer.take_owed_refusals();
+        let (received, credit_state) = self.peer.open_gate(link, peer.clone(), is_first);
+        let owed = self.peer.take_carried_refusals();
         owed.iter().for_each(|pdu| self.push_control(link, pdu));
         self.push_control(link, &ControlPdu::Activate { generation, received });
-        standing.iter().for_each(|pdu| self.push_control(link, pdu));
-        self.introduce(link, terms);
+        credit_state.iter().for_each(|pdu| self.push_control(link, pdu));
+        self.announce_capabilities(link, terms);
         self.peer.decide_forms();
         if let Some(handle) = handle {
             self.peer.outbox.activate(link, handle.writer(), is_first);
@@ -471,23 +477,23 @@ impl Driver {
 
     /// Announces this node's capabilities before any tell: compression, the bulk stream and the
     /// accepted codecs.
-    fn introduce(&self, link: LinkId, terms: Terms) {
+    fn announce_capabilities(&self, link: LinkId, terms: Terms) {
         #[cfg(feature = "lz4")]
-        if self.core.packs {
+        if self.core.compression {
             self.push(link, frame::encode_packs);
         }
         if self.links.get(&link).is_some_and(|handle| handle.has_bulk_stream) {
             self.push(link, |out| frame::encode_bulk(0, out));
         }
-        if self.peer.negotiation.meet(self.core.identity.registry, terms.registry) {
+        if self.peer.negotiation.compare_fingerprints(self.core.identity.registry, terms.registry) {
             self.list_codecs(link);
         }
     }
 
     /// Sends the list of codecs that this node accepts.
     fn list_codecs(&self, link: LinkId) {
-        let (parts, is_whole) = self.core.registry.parts(CODECS_PART);
-        let end = match is_whole && self.core.sink.is_none() {
+        let (parts, is_complete) = self.core.registry.parts(CODEC_LIST_PART_BYTES);
+        let end = match is_complete && self.core.sink.is_none() {
             true => Rest::Nothing,
             false => Rest::Unlisted,
         };
@@ -498,17 +504,19 @@ impl Driver {
         }
     }
 
-    fn deactivate(&self, why: String) {
+    fn deactivate(&self, message: String) {
         self.peer.gate().active = None;
-        self.peer.negotiation.part();
+        self.peer.negotiation.on_link_closed();
         self.forget_uid();
-        let has_told_all = self.peer.view().has_told_all;
-        let reason = if has_told_all { Reason::PeerStopped } else { Reason::LinkLost };
-        self.peer.end_asks(reason);
+        let has_final_count = self.peer.view().has_final_count;
+        let reason = if has_final_count { Reason::PeerStopped } else { Reason::LinkLost };
+        self.peer.fail_written_asks(reason);
         self.core.losses.restart_large_message(&self.peer);
-        let error =
-            self.ending.clone().unwrap_or_else(|| LinkError::new(LinkErrorKind::Closed, &why));
-        self.reporter().down(error.with_message(why));
+        let error = self
+            .link_error
+            .clone()
+            .unwrap_or_else(|| LinkError::new(LinkErrorKind::Closed, &message));
+        self.reporter().down(error.with_message(message));
     }
 
     /// Removes the peer's UID from the set of live UIDs, because the association is no longer up.
@@ -518,18 +526,18 @@ impl Driver {
         }
     }
 
-    fn give_up(&self, reason: Reason, why: String) {
-        self.core.losses.discard(&self.peer, reason, &why);
-        // Frames written to a stopping peer are settled in `settle_farewell`, once the writer has
+    fn give_up(&self, reason: Reason, message: String) {
+        self.core.losses.discard(&self.peer, reason, &message);
+        // Frames written to a stopping peer are settled in `settle_after_goodbye`, once the writer has
         // ended.
         if reason != Reason::PeerStopped {
-            let lost = self.peer.outbox.settle_unknown();
-            self.lost(Reason::LinkLost, lost);
+            let lost = self.peer.outbox.mark_unacked_lost();
+            self.report_lost(Reason::LinkLost, lost);
         }
-        self.reporter().gave_up(reason, why);
+        self.reporter().gave_up(reason, message);
     }
 
-    fn lost(&self, reason: Reason, count: u64) {
+    fn report_lost(&self, reason: Reason, count: u64) {
         self.reporter().lost(reason, count);
     }
 
@@ -541,7 +549,7 @@ impl Driver {
     fn end(&mut self) {
         self.peer.gate().active = None;
         self.forget_uid();
-        self.peer.end_asks(Reason::LinkLost);
+        self.peer.fail_written_asks(Reason::LinkLost);
         self.peer.outbox.close();
         for (_, handle) in std::mem::take(&mut self.links) {
             drop(handle.close());
@@ -556,12 +564,12 @@ impl Driver {
 
 /// Returns the socket address of a dialled link, if the peer's address has a host name rather than
 /// an IP address.
-fn place(of: &Address, dialled: &Link) -> Option<String> {
-    let place = dialled.remote().parse::<SocketAddr>().ok();
-    place.filter(|_| of.host().parse::<IpAddr>().is_err()).map(|place| place.to_string())
+fn resolved_address(address: &Address, dialled: &Link) -> Option<String> {
+    let socket = dialled.remote().parse::<SocketAddr>().ok();
+    socket.filter(|_| address.host().parse::<IpAddr>().is_err()).map(|socket| socket.to_string())
 }
 
 /// How long a client without a link stays in the peer table.
-const CLIENT_KEPT: Duration = Duration::from_secs(5);
+const CLIENT_RETENTION: Duration = Duration::from_secs(5);
 /// The size, in bytes, of one part of the codec list. A part must fit into a PDU.
-const CODECS_PART: usize = 7 * 1024;
+const CODEC_LIST_PART_BYTES: usize = 7 * 1024;

@@ -24,38 +24,43 @@ use crate::node::peer::input::Input;
 use crate::transport::{LinkError, LinkErrorKind};
 
 /// Tracks a link's age, and decides when the link expires.
-pub(super) struct Age {
-    born: Instant,
-    most: Option<Duration>,
-    is_of_client: bool,
+pub(super) struct LinkExpiry {
+    created_at: Instant,
+    max_age: Option<Duration>,
+    is_client_link: bool,
     /// The number of batches written since the link expired.
-    overdue: u8,
+    overdue_batches: u8,
 }
 
-impl Age {
+impl LinkExpiry {
     pub(super) fn new(context: &LinkContext) -> Self {
         let LinkContext { core, peer, .. } = context;
-        let is_of_client = peer.address.is_nowhere() || core.address().is_nowhere();
-        Self { born: now(), most: core.settings.association.max_link_age, is_of_client, overdue: 0 }
+        let is_client_link = peer.address.is_nowhere() || core.address().is_nowhere();
+        Self {
+            created_at: now(),
+            max_age: core.settings.association.max_link_age,
+            is_client_link,
+            overdue_batches: 0,
+        }
     }
 
     /// Returns whether the link should be closed now, before the next batch.
     ///
-    /// An expired link still writes up to `LAST_BATCHES` batches, because they may contain the
+    /// An expired link still writes up to `MAX_OVERDUE_BATCHES` batches, because they may contain the
     /// reply to the last ask.
-    pub(super) fn ends(&mut self, context: &LinkContext) -> bool {
-        if !self.is_over(context) {
-            self.overdue = 0;
+    pub(super) fn should_close(&mut self, context: &LinkContext) -> bool {
+        if !self.has_expired(context) {
+            self.overdue_batches = 0;
             return false;
         }
-        self.overdue += 1;
-        if self.overdue <= LAST_BATCHES && context.peer.outbox.writable_bytes() > 0 {
+        self.overdue_batches += 1;
+        if self.overdue_batches <= MAX_OVERDUE_BATCHES && context.peer.outbox.writable_bytes() > 0 {
             return false;
         }
         let LinkContext { peer, shared, .. } = context;
-        if shared.own_reason.get().is_none() {
-            let message = format!("this node has ended the link {AT_ITS_AGE}");
-            shared.own_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
+        if shared.close_reason.get().is_none() {
+            let message = format!("this node has ended the link {MAX_AGE_SUFFIX}");
+            shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
             tracing::info!(peer = %peer.address, "a link ends at `association.max_link_age`");
         }
         true
@@ -63,13 +68,14 @@ impl Age {
 
     /// Returns the error to report for a link that the peer has closed gracefully, adding the cause
     /// if the link expired.
-    pub(super) fn why_closed(&self, context: &LinkContext, error: LinkError) -> LinkError {
+    pub(super) fn close_reason(&self, context: &LinkContext, error: LinkError) -> LinkError {
         // Allow some slack, because the link may have started slightly earlier on the peer's side.
-        let is_old = |most| !self.is_of_client && now() - self.born + BETWEEN_LOOKS >= most;
-        match context.shared.own_reason.get() {
-            Some(own) => own.clone(),
-            None if self.most.is_some_and(is_old) => {
-                LinkError::new(error.kind(), format!("{error} {AT_ITS_AGE}"))
+        let is_old =
+            |max_age| !self.is_client_link && now() - self.created_at + POLL_INTERVAL >= max_age;
+        match context.shared.close_reason.get() {
+            Some(reason) => reason.clone(),
+            None if self.max_age.is_some_and(is_old) => {
+                LinkError::new(error.kind(), format!("{error} {MAX_AGE_SUFFIX}"))
             }
             None => error,
         }
@@ -78,29 +84,34 @@ impl Age {
     /// Returns whether the link has expired.
     ///
     /// Pending asks postpone the expiry for a limited time, because their replies would be lost.
-    fn is_over(&self, context: &LinkContext) -> bool {
-        let (misjudged, peer) = (context.shared.misjudged.get(), &context.peer);
-        if self.most.is_none() && misjudged.is_none() {
+    fn has_expired(&self, context: &LinkContext) -> bool {
+        let (treated_as_client_since, peer) =
+            (context.shared.treated_as_client_since.get(), &context.peer);
+        if self.max_age.is_none() && treated_as_client_since.is_none() {
             return false;
         }
         let now = now();
-        let past = |since: &Instant| now.saturating_duration_since(*since);
+        let elapsed = |since: &Instant| now.saturating_duration_since(*since);
         // One entry per cause of expiry: `None` if the cause does not apply, and otherwise whether
         // the grace period for pending asks is over.
-        let is_late = [
-            misjudged.map(|since| past(since) >= PATIENCE),
-            self.most.and_then(|most| {
-                Some(past(context.shared.unwelcome.get()?) >= part(context, most))
+        let grace_over = [
+            treated_as_client_since.map(|since| elapsed(since) >= ASK_GRACE_PERIOD),
+            self.max_age.and_then(|max_age| {
+                Some(
+                    elapsed(context.shared.certificate_invalid_since.get()?)
+                        >= phase_duration(context, max_age),
+                )
             }),
-            self.most
-                .filter(|most| !self.is_of_client && past(&self.born) >= *most)
-                .map(|most| past(&self.born) >= most * 2),
+            self.max_age
+                .filter(|max_age| !self.is_client_link && elapsed(&self.created_at) >= *max_age)
+                .map(|max_age| elapsed(&self.created_at) >= max_age * 2),
         ];
-        if is_late == [None; 3] || peer.gate().active != Some(context.link) {
+        if grace_over == [None; 3] || peer.gate().active != Some(context.link) {
             return false;
         }
-        let is_asking = || peer.asks.len() > 0 || peer.unanswered.load(Ordering::Acquire) > 0;
-        is_late.contains(&Some(true)) || !is_asking()
+        let has_pending_asks =
+            || peer.asks.len() > 0 || peer.unanswered.load(Ordering::Acquire) > 0;
+        grace_over.contains(&Some(true)) || !has_pending_asks()
     }
 }
 
@@ -108,26 +119,26 @@ impl Age {
 ///
 /// Tries a graceful close first, and then drops the link unconditionally, because the peer could
 /// keep sending forever without reading.
-pub(super) async fn watch_right(context: &LinkContext) {
-    let (most, names) = (context.core.settings.association.max_link_age, &context.peer_names);
-    let (Some(most), Some(names)) = (most, names) else { return };
-    let part = part(context, most);
+pub(super) async fn watch_peer_certificate(context: &LinkContext) {
+    let (max_age, names) = (context.core.settings.association.max_link_age, &context.peer_names);
+    let (Some(max_age), Some(names)) = (max_age, names) else { return };
+    let phase = phase_duration(context, max_age);
     let fault = loop {
-        if has_ended_within(part, context).await {
+        if has_ended_within(phase, context).await {
             return;
         }
-        if let Some(fault) = names.fault() {
+        if let Some(fault) = names.revalidate() {
             break fault;
         }
     };
-    let why = format!("the certificate of the peer {fault}");
-    tracing::info!(peer = %context.peer.address, why, "a link ends");
-    let error = LinkError::new(LinkErrorKind::PeerCertificate, why);
-    context.shared.own_reason.get_or_init(|| error.clone());
-    context.shared.unwelcome.get_or_init(now);
+    let reason = format!("the certificate of the peer {fault}");
+    tracing::info!(peer = %context.peer.address, reason, "a link ends");
+    let error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
+    context.shared.close_reason.get_or_init(|| error.clone());
+    context.shared.certificate_invalid_since.get_or_init(now);
     for _ in 0..2 {
         context.shared.cork.wake();
-        if has_ended_within(part, context).await {
+        if has_ended_within(phase, context).await {
             return;
         }
     }
@@ -139,55 +150,55 @@ pub(super) async fn watch_right(context: &LinkContext) {
 ///
 /// Does nothing on a node that cannot be dialled, because such a node is a client regardless of its
 /// certificate.
-pub(super) async fn watch_own_right(context: &LinkContext) {
+pub(super) async fn watch_own_certificate(context: &LinkContext) {
     let LinkContext { core, peer, shared, .. } = context;
     if core.address().is_nowhere() {
         return;
     }
-    while core.why_no_member(&peer.address).is_some() {
-        if has_ended_within(BETWEEN_LOOKS, context).await {
+    while core.client_only_reason(&peer.address).is_some() {
+        if has_ended_within(POLL_INTERVAL, context).await {
             return;
         }
     }
-    if !peer.view().takes_for_client {
+    if !peer.view().dialled_as_client {
         return;
     }
     tracing::info!(peer = %peer.address, "a link is made anew, with a certificate that is not for clients alone");
     let message = "this node makes the link anew, as no client";
-    shared.own_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
-    shared.misjudged.get_or_init(now);
+    shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
+    shared.treated_as_client_since.get_or_init(now);
     shared.cork.wake();
-    while !has_ended_within(BETWEEN_LOOKS, context).await {
+    while !has_ended_within(POLL_INTERVAL, context).await {
         shared.cork.wake();
     }
     // This node has to dial, because a peer that dials this node without encryption sees no
     // certificate.
-    peer.call();
+    peer.request_dial();
     peer.redial_now();
 }
 
 /// Returns the duration of each phase of closing a link whose certificate is invalid. See
-/// [`PARTS`].
-fn part(context: &LinkContext, most: Duration) -> Duration {
-    if context.peer.address.is_nowhere() { most / PARTS } else { BETWEEN_LOOKS }
+/// [`PHASE_DIVISOR`].
+fn phase_duration(context: &LinkContext, max_age: Duration) -> Duration {
+    if context.peer.address.is_nowhere() { max_age / PHASE_DIVISOR } else { POLL_INTERVAL }
 }
 
-async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
-    tokio::time::timeout(time, context.closing.cancelled()).await.is_ok()
+async fn has_ended_within(duration: Duration, context: &LinkContext) -> bool {
+    tokio::time::timeout(duration, context.closing.cancelled()).await.is_ok()
 }
 
-const AT_ITS_AGE: &str = "at the age of `association.max_link_age`";
+const MAX_AGE_SUFFIX: &str = "at the age of `association.max_link_age`";
 /// The divisor of `max_link_age` that gives the duration of a phase for a client's link. There are
 /// three phases: detecting the invalid certificate, finishing pending asks, and waiting for the
 /// peer to disconnect.
-const PARTS: u32 = 4;
+const PHASE_DIVISOR: u32 = 4;
 /// The maximum number of batches that a link writes after it has expired.
-const LAST_BATCHES: u8 = 8;
+const MAX_OVERDUE_BATCHES: u8 = 8;
 /// The interval at which a node checks its own certificate and the certificates of other nodes.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum time for which pending asks delay the reconnection of a node that has become
 /// eligible for membership.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ASK_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -199,41 +210,42 @@ mod tests {
     use crate::event::NodeEvent;
     use crate::node::Context;
     use crate::node::observers::{EventStream, Observed};
-    use crate::transport::mock_certificates::{Certified, of_client};
-    use crate::transport::{InProcessNetwork, Proven};
+    use crate::transport::mock_certificates::{MockCertificates, client_certificate};
+    use crate::transport::{InProcessNetwork, PeerCertificate};
     use crate::{AssociationState, Node, Settings};
 
     /// Starts a node with a maximum link age of one minute, and returns the node with a counter.
     ///
     /// Setting the counter to `n` makes the first `n` certificates that the node has seen expire.
     async fn start(net: &InProcessNetwork) -> (Node, Arc<AtomicU64>) {
-        let (seen, ended) = (AtomicU64::new(0), Arc::<AtomicU64>::default());
-        let of_test = Arc::clone(&ended);
-        let shown = move || {
-            let (number, ended) = (seen.fetch_add(1, Ordering::Relaxed), Arc::clone(&ended));
-            let has_ended = move || number < ended.load(Ordering::Relaxed);
-            let fault = Box::new(move || has_ended().then(|| "has expired".to_owned()));
-            Some(Proven { fault, ..of_client() })
+        let (seen, expired) = (AtomicU64::new(0), Arc::<AtomicU64>::default());
+        let counter = Arc::clone(&expired);
+        let certificate = move || {
+            let (number, expired) = (seen.fetch_add(1, Ordering::Relaxed), Arc::clone(&expired));
+            let has_expired = move || number < expired.load(Ordering::Relaxed);
+            let revalidate = Box::new(move || has_expired().then(|| "has expired".to_owned()));
+            Some(PeerCertificate { revalidate, ..client_certificate() })
         };
         let mut settings = Settings::local();
         settings.association.max_link_age = Some(MINUTE);
         let node = Node::builder("Test").listen("mem://server:1").settings(settings);
-        let node = node.transport(Certified::new(net, shown)).start().await.unwrap();
+        let node = node.transport(MockCertificates::new(net, certificate)).start().await.unwrap();
         let double = async |number: u32, cx: &mut Context| cx.reply(&(2 * number));
         node.spawn("/user/double", double).unwrap();
-        (node, of_test)
+        (node, counter)
     }
 
     fn is_up(node: &Node, peer: &Address) -> bool {
-        let with_peer = node.associations().into_iter().find(|it| it.address == *peer);
-        with_peer.is_some_and(|it| it.state == AssociationState::Up)
+        let with_peer =
+            node.associations().into_iter().find(|association| association.address == *peer);
+        with_peer.is_some_and(|association| association.state == AssociationState::Up)
     }
 
-    async fn why_down(events: &mut EventStream) -> String {
+    async fn next_down_reason(events: &mut EventStream) -> String {
         loop {
             let event = tokio::time::timeout(MINUTE, events.next()).await.unwrap().unwrap();
-            if let Observed::Item(NodeEvent::AssociationDown { why, .. }) = event {
-                return why;
+            if let Observed::Item(NodeEvent::AssociationDown { why: reason, .. }) = event {
+                return reason;
             }
         }
     }
@@ -247,20 +259,26 @@ mod tests {
         settings.association.max_link_age = Some(MINUTE + Duration::from_millis(900));
         let node = Node::builder("Test").listen("mem://ada:1").transport(net).settings(settings);
         let node = node.start().await.unwrap();
-        let (mut here, mut there) = (server.events(), node.events());
+        let (mut server_events, mut node_events) = (server.events(), node.events());
         let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
         assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
         tokio::time::sleep(MINUTE).await;
         assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
-        assert_eq!(why_down(&mut here).await, format!("this node has ended the link {AT_ITS_AGE}"));
-        assert_eq!(why_down(&mut there).await, format!("the peer closed the link {AT_ITS_AGE}"));
+        assert_eq!(
+            next_down_reason(&mut server_events).await,
+            format!("this node has ended the link {MAX_AGE_SUFFIX}")
+        );
+        assert_eq!(
+            next_down_reason(&mut node_events).await,
+            format!("the peer closed the link {MAX_AGE_SUFFIX}")
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_link_of_a_client_stays_until_its_certificate_ends_and_another_one_makes_a_new_link()
      {
         let net = InProcessNetwork::new();
-        let (server, ended) = start(&net).await;
+        let (server, expired) = start(&net).await;
         let client = Node::builder("Test").client().settings(Settings::local()).transport(net);
         let client = client.start().await.unwrap();
         let double = client.resolve(server.path("/user/double").unwrap()).unwrap();
@@ -272,11 +290,14 @@ mod tests {
             assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
             assert_eq!(client.associations()[0].activations, links);
 
-            ended.store(links, Ordering::Relaxed);
+            expired.store(links, Ordering::Relaxed);
             tokio::time::sleep(MINUTE).await;
             assert!(!is_up(&server, &client.address()), "it outlives its certificate");
-            assert_eq!(why_down(&mut events[0]).await, "the certificate of the peer has expired");
-            assert_eq!(why_down(&mut events[1]).await, "the peer closed the link");
+            assert_eq!(
+                next_down_reason(&mut events[0]).await,
+                "the certificate of the peer has expired"
+            );
+            assert_eq!(next_down_reason(&mut events[1]).await, "the peer closed the link");
         }
         assert_eq!((client.stats().possibly_lost, client.stats().dead_letters_total()), (0, 0));
     }
@@ -287,15 +308,15 @@ mod tests {
         use crate::testkit::raw::RawPeer;
 
         let net = InProcessNetwork::new();
-        let (server, ended) = start(&net).await;
+        let (server, expired) = start(&net).await;
         let client: Address = "mem://Test@client-7.invalid:1".parse().unwrap();
-        let claims = crate::UniqueAddress::new(client.clone(), crate::Uid::new(7));
-        let at = server.address();
-        let mut raw = RawPeer::dial(&net, &at, claims).await.unwrap();
+        let claimed = crate::UniqueAddress::new(client.clone(), crate::Uid::new(7));
+        let address = server.address();
+        let mut raw = RawPeer::dial(&net, &address, claimed).await.unwrap();
         raw.join().await;
         for second in 0..180 {
             if second == 120 {
-                ended.store(1, Ordering::Relaxed);
+                expired.store(1, Ordering::Relaxed);
             }
             raw.tell("/user/nobody", "bincode:tellwire.v1.u32", &[4]).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -310,7 +331,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_links_of_nodes_end_within_seconds_of_each_other_whenever_they_were_made() {
         let net = InProcessNetwork::new();
-        let (server, ended) = start(&net).await;
+        let (server, expired) = start(&net).await;
         let mut nodes = Vec::new();
         for name in ["mem://ada:1", "mem://bob:1"] {
             let node = Node::builder("Test").listen(name).transport(net.clone());
@@ -320,7 +341,7 @@ mod tests {
             nodes.push(node);
             tokio::time::sleep(MINUTE / 10).await;
         }
-        ended.store(2, Ordering::Relaxed);
+        expired.store(2, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(4)).await;
         for link in server.associations() {
             assert!(link.state != AssociationState::Up || link.activations > 1, "{link:?}");

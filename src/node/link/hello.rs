@@ -12,7 +12,7 @@ use crate::transport::{LinkError, LinkErrorKind, classify};
 use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 
 /// Reads the first frame of a link, which must be a `Hello` with a supported protocol version.
-pub(super) async fn hello(
+pub(super) async fn read_hello(
     reader: &mut LinkReader,
     decoder: &mut FrameDecoder,
 ) -> Result<(HelloPrefix, Hello), HelloError> {
@@ -29,18 +29,20 @@ pub(super) async fn hello(
     // Port probes, such as the health checks of load balancers, close the connection without
     // sending anything.
     let was_silent = decoder.buffered() == 0;
-    hello.map_err(|error| if was_silent && error.is_end() { HelloError::Silent } else { error })
+    hello.map_err(
+        |error| if was_silent && error.is_disconnect() { HelloError::Silent } else { error },
+    )
 }
 
-/// Reads the next frame, and returns the result of passing the frame to `take`.
+/// Reads the next frame, and returns the result of passing the frame to `parse`.
 pub(super) async fn read_frame<T>(
     reader: &mut LinkReader,
     decoder: &mut FrameDecoder,
-    take: impl Fn(ClusterFrame<'_>) -> Result<T, HelloError>,
+    parse: impl Fn(ClusterFrame<'_>) -> Result<T, HelloError>,
 ) -> Result<T, HelloError> {
     loop {
         if let Some(raw) = decoder.next_frame().map_err(FrameFault::from)? {
-            return take(ClusterFrame::parse(raw)?);
+            return parse(ClusterFrame::parse(raw)?);
         }
         match reader.read(decoder.space()).await? {
             0 => return Err(HelloError::Ended),
@@ -58,11 +60,11 @@ pub(super) enum HelloError {
     #[error("nothing was said")]
     Silent,
     #[error("it was silent while others wanted to connect")]
-    GaveWay,
+    Evicted,
     #[error(
         "it has not said who it is within {0:?}; if it is a node, large packets may be lost on the way (MTU)"
     )]
-    Late(Duration),
+    Timeout(Duration),
     #[error("the link ended")]
     Ended,
     #[error(transparent)]
@@ -88,11 +90,11 @@ impl HelloError {
 
     /// Returns whether the error indicates an incompatible or unauthenticated peer, rather than a
     /// broken link.
-    pub(super) fn is_about_the_peer(&self) -> bool {
+    pub(super) fn is_peer_fault(&self) -> bool {
         match self {
             Self::Version(..) | Self::Fault(_) => true,
             Self::Io(error) => error.kind() == ErrorKind::PermissionDenied,
-            Self::Ended | Self::Silent | Self::GaveWay | Self::Late(_) => false,
+            Self::Ended | Self::Silent | Self::Evicted | Self::Timeout(_) => false,
         }
     }
 
@@ -104,7 +106,7 @@ impl HelloError {
     }
 
     /// Returns whether the peer has closed or reset the connection.
-    pub(super) fn is_end(&self) -> bool {
+    pub(super) fn is_disconnect(&self) -> bool {
         let is_reset = |error: &std::io::Error| error.kind() == ErrorKind::ConnectionReset;
         matches!(self, Self::Ended) || matches!(self, Self::Io(error) if is_reset(error))
     }
@@ -116,7 +118,7 @@ impl From<HelloError> for LinkError {
             HelloError::Io(error) => return classify(&error),
             HelloError::Fault(fault) => return fault.into(),
             HelloError::Version(..) => LinkErrorKind::Refused,
-            HelloError::Late(_) | HelloError::GaveWay => LinkErrorKind::Timeout,
+            HelloError::Timeout(_) | HelloError::Evicted => LinkErrorKind::Timeout,
             HelloError::Silent | HelloError::Ended => LinkErrorKind::Closed,
         };
         Self::new(kind, error.to_string())

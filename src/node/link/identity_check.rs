@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
-use super::HANDSHAKE_LIMIT;
+use super::MAX_HANDSHAKE_FRAME_BYTES;
 use super::dial::dial;
 use super::hello::read_frame;
 use crate::address::{Address, Uid, UniqueAddress};
@@ -34,12 +34,12 @@ use crate::transport::{Link, LinkError, LinkErrorKind, Privacy, classify};
 use crate::wire::FrameDecoder;
 
 /// The outcome of dialling an address for an identity check.
-enum Heard {
+enum ProbeResult {
     Node(UniqueAddress),
     Refusal(Refusal),
     /// The connection was accepted but not answered, as happens when the operating system accepts
     /// connections for a paused process.
-    Nothing,
+    NoAnswer,
     Failure(LinkError),
 }
 
@@ -49,110 +49,122 @@ enum Claim {
     /// The known incarnation is a member or has a link.
     Restart,
     /// The dialler has presented no certificate, and the known incarnation is a member.
-    UnprovenRestart,
+    UnauthenticatedRestart,
     /// The dialler has presented no certificate, and the address belonged to a former member.
     /// Messages to the former member are queued for the next incarnation at the address.
-    UnprovenHeir,
+    UnauthenticatedSuccessor,
     /// The dialler and the known incarnation were seen running at the same time.
-    Rival,
+    Concurrent,
 }
 
 /// The reason why a dialler's claimed identity is rejected.
 #[derive(Clone, Copy)]
-pub(super) enum Doubt {
+pub(super) enum IdentityConflict {
     /// Another node has the dialler's UID.
-    Uid,
+    UidTaken,
     /// Another incarnation has the dialler's address, as far as this node can tell.
-    Taken,
+    AddressTaken,
     /// Another incarnation answers at the address, or has answered there before and is paused.
-    AnotherAnswers,
+    OtherNodeAnswers,
     /// The dialler must answer at the address in order to replace the known incarnation, but no
     /// node answers.
-    NobodyAnswers,
+    NoAnswer,
 }
 
-impl Doubt {
+impl IdentityConflict {
     pub(super) fn refusal(self) -> Refusal {
-        if matches!(self, Self::Uid) { Refusal::UidTaken } else { Refusal::StaleIncarnation }
+        if matches!(self, Self::UidTaken) { Refusal::UidTaken } else { Refusal::StaleIncarnation }
     }
 }
 
 impl Core {
     /// Checks the identity that a dialler claims, and returns the reason if the claim is rejected.
     ///
-    /// `is_named` is whether the dialler has presented a certificate.
-    pub(super) async fn doubt(&self, dialler: &UniqueAddress, is_named: bool) -> Option<Doubt> {
+    /// `has_certificate` is whether the dialler has presented a certificate.
+    pub(super) async fn check_identity(
+        &self,
+        dialler: &UniqueAddress,
+        has_certificate: bool,
+    ) -> Option<IdentityConflict> {
         if let Some(holder) = self.uid_holder(dialler) {
             if self.answers(dialler).await == Some(true) && self.release_uid(&holder).await {
                 return None;
             }
             self.log_uid_taken(&holder, dialler);
-            return Some(Doubt::Uid);
+            return Some(IdentityConflict::UidTaken);
         }
-        let at = dialler.address();
-        let last = || self.peers.view(at, |peer| peer.view().peer.as_ref().map(|it| it.uid()));
-        let known = self.linked_at(at).or_else(|| last().flatten())?;
-        let known = Some(UniqueAddress::new(at.clone(), known)).filter(|it| it != dialler)?;
-        let is_unproven = !is_named && self.privacy(at.scheme()) == Some(Privacy::Encrypted);
-        self.weigh(dialler, &known, is_unproven).await
+        let address = dialler.address();
+        let last_uid =
+            || self.peers.view(address, |peer| peer.view().peer.as_ref().map(|node| node.uid()));
+        let known = self.linked_uid(address).or_else(|| last_uid().flatten())?;
+        let known =
+            Some(UniqueAddress::new(address.clone(), known)).filter(|known| known != dialler)?;
+        let is_unauthenticated =
+            !has_certificate && self.privacy(address.scheme()) == Some(Privacy::Encrypted);
+        self.check_replacement(dialler, &known, is_unauthenticated).await
     }
 
     /// Decides whether a dialler may replace the known incarnation at its address, and returns the
     /// reason if not.
-    async fn weigh(
+    async fn check_replacement(
         &self,
         dialler: &UniqueAddress,
         known: &UniqueAddress,
-        is_unproven: bool,
-    ) -> Option<Doubt> {
-        let at = dialler.address();
-        let claim = self.claim(dialler, known, is_unproven)?;
-        if at.is_nowhere() {
+        is_unauthenticated: bool,
+    ) -> Option<IdentityConflict> {
+        let address = dialler.address();
+        let claim = self.classify_claim(dialler, known, is_unauthenticated)?;
+        if address.is_nowhere() {
             // A restarted client has a new address, so this dialler cannot be a restart.
-            return Some(Doubt::Taken);
+            return Some(IdentityConflict::AddressTaken);
         }
-        let heard = self.dial_back_in_turn(known).await;
-        let is_linked = self.linked_at(at) == Some(known.uid());
-        match (heard, claim) {
-            (Some(Heard::Node(node)), _) if node == *dialler => None,
-            (Some(Heard::Node(node)), _) => {
+        let result = self.dial_back_when_free(known).await;
+        let is_linked = self.linked_uid(address) == Some(known.uid());
+        match (result, claim) {
+            (Some(ProbeResult::Node(node)), _) if node == *dialler => None,
+            (Some(ProbeResult::Node(node)), _) => {
                 if node == *known {
-                    self.peers.view(at, |peer| peer.view().rival = Some(dialler.uid()));
+                    self.peers
+                        .view(address, |peer| peer.view().conflicting_uid = Some(dialler.uid()));
                 }
-                Some(Doubt::AnotherAnswers)
+                Some(IdentityConflict::OtherNodeAnswers)
             }
-            (Some(Heard::Nothing), Claim::Rival) => Some(Doubt::AnotherAnswers),
+            (Some(ProbeResult::NoAnswer), Claim::Concurrent) => {
+                Some(IdentityConflict::OtherNodeAnswers)
+            }
             // If the known process had exited, its operating system would also have closed the
             // link.
-            (Some(Heard::Nothing), Claim::Restart | Claim::UnprovenHeir) => {
-                is_linked.then_some(Doubt::Taken)
+            (Some(ProbeResult::NoAnswer), Claim::Restart | Claim::UnauthenticatedSuccessor) => {
+                is_linked.then_some(IdentityConflict::AddressTaken)
             }
             (Some(_), Claim::Restart) => None,
-            (Some(_), _) => Some(Doubt::NobodyAnswers),
+            (Some(_), _) => Some(IdentityConflict::NoAnswer),
             // Without this exception, two nodes that rejoin at the same time would wait for each
             // other forever.
-            (None, Claim::Restart) if !is_linked || self.peers.is_called_back(at) => None,
-            (None, _) => Some(Doubt::Taken),
+            (None, Claim::Restart) if !is_linked || self.peers.is_checking_identity(address) => {
+                None
+            }
+            (None, _) => Some(IdentityConflict::AddressTaken),
         }
     }
 
     /// Classifies a dialler's claim to the address of the known incarnation. Returns `None` if the
     /// claim needs no verification.
-    fn claim(
+    fn classify_claim(
         &self,
         dialler: &UniqueAddress,
         known: &UniqueAddress,
-        is_unproven: bool,
+        is_unauthenticated: bool,
     ) -> Option<Claim> {
         let is_member = self.gossip.is_member(known);
         let peer = self.peers.get(dialler.address())?;
         let view = peer.view();
-        if view.rival == Some(dialler.uid()) {
-            Some(Claim::Rival)
-        } else if is_unproven && is_member {
-            Some(Claim::UnprovenRestart)
-        } else if is_unproven && view.has_had_member {
-            Some(Claim::UnprovenHeir)
+        if view.conflicting_uid == Some(dialler.uid()) {
+            Some(Claim::Concurrent)
+        } else if is_unauthenticated && is_member {
+            Some(Claim::UnauthenticatedRestart)
+        } else if is_unauthenticated && view.has_had_member {
+            Some(Claim::UnauthenticatedSuccessor)
         } else {
             (is_member || view.linked == Some(known.uid())).then_some(Claim::Restart)
         }
@@ -160,24 +172,24 @@ impl Core {
 
     /// Returns the UID of the incarnation at an address that has a link to this node, even if the
     /// link is still in its handshake.
-    pub(super) fn linked_at(&self, at: &Address) -> Option<Uid> {
-        self.peers.view(at, |peer| peer.view().linked).flatten()
+    pub(super) fn linked_uid(&self, address: &Address) -> Option<Uid> {
+        self.peers.view(address, |peer| peer.view().linked).flatten()
     }
 
     /// Dials a node back, first waiting if the same address or too many other addresses are being
     /// checked. Returns `None` if the wait times out.
-    async fn dial_back_in_turn(&self, node: &UniqueAddress) -> Option<Heard> {
-        let given_up = Instant::now() + self.time_to_answer();
+    async fn dial_back_when_free(&self, node: &UniqueAddress) -> Option<ProbeResult> {
+        let deadline = Instant::now() + self.probe_timeout();
         loop {
-            let heard = self.dial_back(node).await;
-            if heard.is_some() || Instant::now() >= given_up {
-                return heard;
+            let result = self.dial_back(node).await;
+            if result.is_some() || Instant::now() >= deadline {
+                return result;
             }
-            tokio::time::sleep(TURN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(super) fn time_to_answer(&self) -> Duration {
+    pub(super) fn probe_timeout(&self) -> Duration {
         self.settings.association.handshake_timeout / 4
     }
 
@@ -210,8 +222,8 @@ impl Core {
     }
 
     /// Returns the incarnation at an address with which this node has an active link, if any.
-    pub(crate) fn live_incarnation(&self, at: &Address) -> Option<UniqueAddress> {
-        let peer = self.peers.get(at)?;
+    pub(crate) fn live_incarnation(&self, address: &Address) -> Option<UniqueAddress> {
+        let peer = self.peers.get(address)?;
         let view = peer.view();
         view.peer.clone().filter(|_| view.up_since.is_some())
     }
@@ -220,19 +232,21 @@ impl Core {
     ///
     /// No verification is needed if this node dials the address without encryption, because an
     /// answer would prove nothing. A node that may not be dialled at all counts as unverified.
-    pub(crate) fn has_answered(&self, node: &UniqueAddress) -> bool {
-        let at = node.address();
-        let has_to_answer = self.transports.get(at.scheme()).is_some_and(|it| match it.privacy() {
-            Privacy::Encrypted => true,
-            Privacy::Plaintext => !self.plaintext.allows(&**it, at.host()),
-            Privacy::Local => false,
+    pub(crate) fn is_address_verified(&self, node: &UniqueAddress) -> bool {
+        let address = node.address();
+        let needs_check = self.transports.get(address.scheme()).is_some_and(|transport| {
+            match transport.privacy() {
+                Privacy::Encrypted => true,
+                Privacy::Plaintext => !self.plaintext.allows(&**transport, address.host()),
+                Privacy::Local => false,
+            }
         });
-        !has_to_answer || self.was_dialled(node)
+        !needs_check || self.was_dialled(node)
     }
 
     /// Returns whether `node` has answered a dial from this node to its address.
     pub(crate) fn was_dialled(&self, node: &UniqueAddress) -> bool {
-        let has_answered = |peer: &Peer| peer.view().answered.as_ref() == Some(node);
+        let has_answered = |peer: &Peer| peer.view().dial_answered_by.as_ref() == Some(node);
         self.peers.view(node.address(), has_answered) == Some(true)
     }
 
@@ -242,20 +256,24 @@ impl Core {
     /// The absence of an answer proves nothing, because in many networks a node cannot reach its
     /// own advertised address.
     pub(crate) async fn other_at_own_address(&self) -> Option<String> {
-        let own = self.address();
-        let is_this_node = || self.peers.view(own, |it| take(&mut it.view().is_this_node));
+        let own_address = self.address();
+        let take_self_dial =
+            || self.peers.view(own_address, |peer| take(&mut peer.view().is_this_node));
         // Clear a flag that an abandoned dial may have left.
-        is_this_node();
-        let is_other = match self.greet(own).await {
-            Heard::Refusal(Refusal::OwnAddress) => is_this_node() == Some(false),
-            Heard::Refusal(Refusal::WrongTarget { address }) => return Some(address.to_string()),
-            Heard::Refusal(Refusal::System { system }) => {
+        take_self_dial();
+        let is_other = match self.probe(own_address).await {
+            ProbeResult::Refusal(Refusal::OwnAddress) => take_self_dial() == Some(false),
+            ProbeResult::Refusal(Refusal::WrongTarget { address }) => {
+                return Some(address.to_string());
+            }
+            ProbeResult::Refusal(Refusal::System { system }) => {
                 return Some(format!("a node of the system `{system}`"));
             }
             _ => self.peers.remote().iter().any(|peer| {
                 let view = peer.view();
-                let is_recent = |at| now() < at + self.settings.association.handshake_timeout;
-                view.up_since.is_none() && view.knows_other_at.is_some_and(is_recent)
+                let is_recent =
+                    |seen_at| now() < seen_at + self.settings.association.handshake_timeout;
+                view.up_since.is_none() && view.address_conflict_at.is_some_and(is_recent)
             }),
         };
         is_other.then(|| "another node with the same address".to_owned())
@@ -264,78 +282,84 @@ impl Core {
     /// Returns whether `node` itself answers at its address. Returns `None` if the same address or
     /// too many other addresses are already being checked.
     async fn answers(&self, node: &UniqueAddress) -> Option<bool> {
-        self.call_back(node).await.map(|answered| answered.is_ok())
+        self.verify_address(node).await.map(|answered| answered.is_ok())
     }
 
     /// Checks whether `node` answers at its address like `answers`, but returns the error on
     /// failure.
-    pub(crate) async fn call_back(&self, node: &UniqueAddress) -> Option<Result<(), LinkError>> {
+    pub(crate) async fn verify_address(
+        &self,
+        node: &UniqueAddress,
+    ) -> Option<Result<(), LinkError>> {
         Some(match self.dial_back(node).await? {
-            Heard::Node(answered) if answered == *node => Ok(()),
-            Heard::Node(other) => {
+            ProbeResult::Node(answered) if answered == *node => Ok(()),
+            ProbeResult::Node(other) => {
                 Err(LinkError::new(LinkErrorKind::Other, format!("{other} answers there")))
             }
-            Heard::Refusal(refusal) => {
+            ProbeResult::Refusal(refusal) => {
                 Err(refusal.error(refusal.to_string()).context("it refuses"))
             }
-            Heard::Nothing => Err(self.no_answer()),
-            Heard::Failure(error) => Err(error),
+            ProbeResult::NoAnswer => Err(self.no_answer()),
+            ProbeResult::Failure(error) => Err(error),
         })
     }
 
     /// Dials the address of `node` like `answers`, but returns the full outcome.
-    async fn dial_back(&self, node: &UniqueAddress) -> Option<Heard> {
-        let _begun = self.peers.call_back(node.address())?;
-        let heard = self.greet(node.address()).await;
-        if matches!(&heard, Heard::Node(answered) if answered == node) {
-            self.peers.view(node.address(), |peer| peer.view().answered = Some(node.clone()));
+    async fn dial_back(&self, node: &UniqueAddress) -> Option<ProbeResult> {
+        let _guard = self.peers.begin_identity_check(node.address())?;
+        let result = self.probe(node.address()).await;
+        if matches!(&result, ProbeResult::Node(answered) if answered == node) {
+            self.peers
+                .view(node.address(), |peer| peer.view().dial_answered_by = Some(node.clone()));
         }
-        Some(heard)
+        Some(result)
     }
 
     pub(super) fn no_answer(&self) -> LinkError {
-        let message = format!("no answer within {:?}", self.time_to_answer());
+        let message = format!("no answer within {:?}", self.probe_timeout());
         LinkError::new(LinkErrorKind::Timeout, message)
     }
 
     /// Dials an address only to identify the node that listens there.
-    async fn greet(&self, at: &Address) -> Heard {
-        let limit = self.time_to_answer();
-        let end = Instant::now() + limit;
-        match timeout_at(end, dial(self, at, limit)).await {
-            Ok(Ok(link)) => match timeout_at(end, self.ask_who(link, at)).await {
-                Ok(heard) => heard.unwrap_or_else(Heard::Failure),
-                Err(_) => Heard::Nothing,
+    async fn probe(&self, address: &Address) -> ProbeResult {
+        let limit = self.probe_timeout();
+        let deadline = Instant::now() + limit;
+        match timeout_at(deadline, dial(self, address, limit)).await {
+            Ok(Ok(link)) => match timeout_at(deadline, self.identify_peer(link, address)).await {
+                Ok(result) => result.unwrap_or_else(ProbeResult::Failure),
+                Err(_) => ProbeResult::NoAnswer,
             },
-            Ok(Err(error)) => Heard::Failure(error.into()),
-            Err(_) => Heard::Failure(self.no_answer()),
+            Ok(Err(error)) => ProbeResult::Failure(error.into()),
+            Err(_) => ProbeResult::Failure(self.no_answer()),
         }
     }
 
-    pub(super) async fn say_hello(
+    pub(super) async fn send_hello(
         &self,
-        at: &Address,
+        address: &Address,
         writer: &mut LinkWriter,
     ) -> Result<(), LinkError> {
-        let (hello, mut out) = (self.identity().hello(at.clone(), None), Vec::new());
+        let (hello, mut out) = (self.identity().hello(address.clone(), None), Vec::new());
         frame::encode_hello(&hello, frame::versions(self.secret.is_some()), &mut out)?;
         writer.write_all(&out).await.map_err(|error| classify(&error))?;
         writer.flush().await.map_err(|error| classify(&error))
     }
 
-    async fn ask_who(&self, link: Link, at: &Address) -> Result<Heard, LinkError> {
+    async fn identify_peer(&self, link: Link, address: &Address) -> Result<ProbeResult, LinkError> {
         let names = link.peer_names().cloned();
         let (mut reader, mut writer) = link.split();
-        self.say_hello(at, &mut writer).await?;
-        let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
+        self.send_hello(address, &mut writer).await?;
+        let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
         let answer = read_frame(&mut reader, &mut decoder, |frame| match frame {
-            ClusterFrame::Control(ControlPdu::Welcome(welcome)) => Ok(Heard::Node(welcome.from)),
-            ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Heard::Refusal(why)),
-            ClusterFrame::Proof(ProofPdu::Challenge { from, .. }) => Ok(Heard::Node(from)),
+            ClusterFrame::Control(ControlPdu::Welcome(welcome)) => {
+                Ok(ProbeResult::Node(welcome.from))
+            }
+            ClusterFrame::Control(ControlPdu::Refuse(refusal)) => Ok(ProbeResult::Refusal(refusal)),
+            ClusterFrame::Proof(ProofPdu::Challenge { from, .. }) => Ok(ProbeResult::Node(from)),
             _ => Err(FrameFault::OutOfTurn.into()),
         });
         let answer = answer.await?;
-        if let Heard::Node(node) = &answer {
+        if let ProbeResult::Node(node) = &answer {
             check_names(names.as_ref(), node.address())
                 .map_err(|refusal| refusal.error(refusal.to_string()))?;
         }
@@ -346,4 +370,4 @@ impl Core {
 }
 
 /// The interval at which a waiting dial-back polls for a free slot.
-const TURN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -62,9 +62,9 @@ pub(crate) struct LinkHandle {
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
     /// The socket address to which the peer's host name resolved, if this node dialled a host name.
-    pub(crate) place: Option<String>,
+    pub(crate) resolved_address: Option<String>,
     /// The host from which the peer has dialled.
-    pub(crate) caller: Option<String>,
+    pub(crate) remote_host: Option<String>,
     has_bulk_stream: bool,
 }
 
@@ -84,21 +84,21 @@ struct LinkControl {
     is_flushing: AtomicBool,
     /// Whether both nodes have enabled compression.
     #[cfg(feature = "lz4")]
-    packs: AtomicBool,
+    compression: AtomicBool,
     /// Whether the peer reads the link's bulk stream.
     peer_reads_bulk: AtomicBool,
     /// Whether the peer has a shared secret, as shown by requesting or providing a proof.
     has_secret: AtomicBool,
     /// The peer's incarnation, once the peer has proved that it knows the shared secret.
-    proved: OnceLock<UniqueAddress>,
+    authenticated_peer: OnceLock<UniqueAddress>,
     /// The time at which the peer's certificate was found to be no longer valid.
-    unwelcome: OnceLock<Instant>,
+    certificate_invalid_since: OnceLock<Instant>,
     /// The time at which this node found that the peer treats it as a client, but would not do so
     /// on a new link.
-    misjudged: OnceLock<Instant>,
+    treated_as_client_since: OnceLock<Instant>,
     /// The reason why this node is closing the link. The reason is reported instead of the peer's
     /// subsequent close.
-    own_reason: OnceLock<LinkError>,
+    close_reason: OnceLock<LinkError>,
 }
 
 /// The context that the halves of a link share.
@@ -121,7 +121,7 @@ impl LinkHandle {
         peer: &Arc<Peer>,
         inputs: &mpsc::Sender<Input>,
         link: LinkId,
-        new: NewLink,
+        new_link: NewLink,
     ) -> Self {
         let NewLink {
             reader,
@@ -130,16 +130,16 @@ impl LinkHandle {
             decoder,
             handshake,
             peer_names,
-            shown,
-            caller,
+            secret_proof: secret_check,
+            remote_host,
             is_local,
-        } = new;
+        } = new_link;
         let has_bulk_stream = bulk.is_some();
         let (bulk_reader, bulk_writer) = bulk.unzip();
         let (has_written, written) = oneshot::channel();
         let is_dialled = handshake.is_none();
         let (shared, closing) = (Arc::<LinkControl>::default(), core.tasks.cancel.child_token());
-        shared.note_shown(shown);
+        shared.record_secret_check(secret_check);
         let context = LinkContext {
             core: Arc::clone(core),
             peer: Arc::clone(peer),
@@ -154,13 +154,16 @@ impl LinkHandle {
         let read_half = ReadHalf::new((reader, bulk_reader), decoder, handshake);
         let reading = reader::read(context.clone(), read_half);
         let watching = async move {
-            tokio::join!(expiry::watch_right(&context), expiry::watch_own_right(&context));
+            tokio::join!(
+                expiry::watch_peer_certificate(&context),
+                expiry::watch_own_certificate(&context)
+            );
         };
-        let all = async {
+        let task = async {
             tokio::join!(biased; reading, writing, watching);
         };
-        core.tasks.spawn_uncancelled(all.in_current_span());
-        let place = None;
+        core.tasks.spawn_uncancelled(task.in_current_span());
+        let resolved_address = None;
         Self {
             shared,
             closing,
@@ -168,8 +171,8 @@ impl LinkHandle {
             peer_names,
             is_dialled,
             is_local,
-            place,
-            caller,
+            resolved_address,
+            remote_host,
             has_bulk_stream,
         }
     }
@@ -182,7 +185,7 @@ impl LinkHandle {
 
     /// Verifies that the accepting node is entitled to the address that it claims, by certificate
     /// and by shared secret.
-    pub(crate) fn check(&self, core: &Core, claimed: &UniqueAddress) -> Result<(), Refusal> {
+    pub(crate) fn authenticate(&self, core: &Core, claimed: &UniqueAddress) -> Result<(), Refusal> {
         check_names(self.peer_names.as_ref(), claimed.address())?;
         self.shared.check_proof(core, claimed)
     }
@@ -190,8 +193,8 @@ impl LinkHandle {
     /// Returns whether the peer has presented a certificate or has proved that it knows the shared
     /// secret.
     pub(crate) fn is_authenticated(&self) -> bool {
-        let is_certified = self.peer_names.as_ref().is_some_and(PeerNames::are_proved);
-        is_certified || self.shared.proved.get().is_some()
+        let is_certified = self.peer_names.as_ref().is_some_and(PeerNames::is_authenticated);
+        is_certified || self.shared.authenticated_peer.get().is_some()
     }
 
     /// Returns the signal that wakes the writer, for the outbox.
@@ -215,7 +218,7 @@ impl LinkHandle {
 
 /// Classifies a failed read or write. The message of a rejected certificate gets no prefix, because
 /// it is the same in both directions.
-fn failure(operation: &str, error: &io::Error) -> LinkError {
+fn io_error(operation: &str, error: &io::Error) -> LinkError {
     match error.kind() {
         io::ErrorKind::PermissionDenied => classify(error),
         _ => classify(error).context(format_args!("{operation} failed")),
@@ -230,6 +233,6 @@ async fn report(context: &LinkContext, input: Input) {
 
 /// The maximum frame length, in bytes, before a link is activated. With the length prefix, the
 /// total is 16 KiB.
-pub(crate) const HANDSHAKE_LIMIT: usize = 16 * 1024 - 4;
+pub(crate) const MAX_HANDSHAKE_FRAME_BYTES: usize = 16 * 1024 - 4;
 /// The maximum time that a closing link waits for the peer.
 pub(super) const LINGER: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::driver::Driver;
 use crate::node::peer::Peer;
-use crate::node::peer::input::INPUTS;
+use crate::node::peer::input::INPUT_CAPACITY;
 use crate::path::ActorPath;
 
 impl Core {
@@ -32,21 +32,21 @@ impl Core {
             return Ok(peer);
         }
         self.check_peer(address, is_client)?;
-        let (inputs, receiver) = mpsc::channel(INPUTS);
-        let bits = self.entropy.draw();
-        let made = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), bits));
-        made.outbox.share_overflow(&self.peers.reply_overflow);
-        // `made` holds the driver's reference in advance. Otherwise, another thread could regard
+        let (inputs, receiver) = mpsc::channel(INPUT_CAPACITY);
+        let seed = self.entropy.next_u64();
+        let created = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), seed));
+        created.outbox.share_overflow(&self.peers.reply_overflow);
+        // `created` holds the driver's reference in advance. Otherwise, another thread could regard
         // the peer as unused.
-        let (peer, is_new) = self.peers.add(Arc::clone(&made));
+        let (peer, is_new) = self.peers.add(Arc::clone(&created));
         if is_new {
             let machine = Association::new(
                 self.settings.association.clone(),
                 self.identity(),
                 address.clone(),
-                self.entropy.draw(),
+                self.entropy.next_u64(),
             );
-            let driver = Driver::new(Arc::clone(self), made, machine, receiver);
+            let driver = Driver::new_link(Arc::clone(self), created, machine, receiver);
             let span = tracing::info_span!("association", peer = %address);
             self.tasks.spawn_driver(driver.run().instrument(span));
             if self.tasks.closing.is_cancelled() {
@@ -64,8 +64,8 @@ impl Core {
     ) -> Result<(ActorPath, Arc<Peer>), ResolveError> {
         let address = path.address().unwrap_or(self.address()).clone();
         let peer = self.peer(&address)?;
-        let whole = if path.is_local() { path.at(&address)? } else { path };
-        Ok((whole, peer))
+        let qualified = if path.is_local() { path.at(&address)? } else { path };
+        Ok((qualified, peer))
     }
 
     fn check_peer(&self, address: &Address, is_client: bool) -> Result<(), ResolveError> {
@@ -84,7 +84,9 @@ impl Core {
         }
         // Nodes may exceed the limit, so that clients which fill the peer table cannot prevent
         // members from connecting to each other.
-        if !self.peers.make_room(limit) && (is_client || self.peers.has_nodes(limit / 2)) {
+        if !self.peers.evict_to_fit(limit)
+            && (is_client || self.peers.has_at_least_nodes(limit / 2))
+        {
             return Err(ResolveError::TooManyPeers { limit });
         }
         Ok(())
@@ -99,26 +101,27 @@ mod tests {
     use super::*;
     use crate::node::Context;
     use crate::transport::InProcessNetwork;
-    use crate::transport::mock_certificates::{self, Certified};
+    use crate::transport::mock_certificates::{self, MockCertificates};
     use crate::{Node, Settings};
 
     #[tokio::test(start_paused = true)]
     async fn clients_that_take_all_places_leave_half_as_many_to_nodes() {
-        let (net, is_of_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
-        let switch = Arc::clone(&is_of_client);
-        let shown = move || switch.load(Ordering::Relaxed).then(mock_certificates::of_client);
+        let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
+        let switch = Arc::clone(&is_client);
+        let certificate =
+            move || switch.load(Ordering::Relaxed).then(mock_certificates::client_certificate);
         let mut settings = Settings::local();
         settings.inbound.max_peers = 4;
         let full = Node::builder("Test").listen("mem://full:1").settings(settings);
-        let full = full.transport(Certified::new(&net, shown)).start().await.unwrap();
+        let full = full.transport(MockCertificates::new(&net, certificate)).start().await.unwrap();
         let echo = async |number: u64, context: &mut Context| drop(context.reply(&number));
         full.spawn("/user/echo", echo).unwrap();
 
-        let (mut callers, mut let_in) = (Vec::new(), String::new());
+        let (mut callers, mut admitted) = (Vec::new(), String::new());
         // `c` is a client without an address, `l` is a listening peer with a client certificate,
         // and `n` is a node.
         for (port, kind) in (1..).zip("ccllclnlnnc".chars()) {
-            is_of_client.store(kind == 'l', Ordering::Relaxed);
+            is_client.store(kind == 'l', Ordering::Relaxed);
             let caller = Node::builder("Test").transport(net.clone());
             let caller = match kind {
                 'c' => caller.client(),
@@ -127,17 +130,17 @@ mod tests {
             let caller = caller.start().await.unwrap();
             let echo = caller.resolve("mem://Test@full:1/user/echo").unwrap();
             if echo.ask::<u64, u64>(&1, Duration::from_secs(5)).await.is_ok() {
-                let_in.push(kind);
+                admitted.push(kind);
                 callers.push(caller);
             } else {
-                let_in.push('-');
+                admitted.push('-');
                 caller.shutdown(Duration::ZERO).await;
             }
         }
-        assert_eq!(let_in, "ccll--n-n--");
+        assert_eq!(admitted, "ccll--n-n--");
     }
 
-    async fn with_places(max_peers: usize) -> Node {
+    async fn node_with_max_peers(max_peers: usize) -> Node {
         let mut settings = Settings::local();
         settings.inbound.max_peers = max_peers;
         let node = Node::builder("Test").listen("mem://full:1").settings(settings);
@@ -146,7 +149,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_is_in_use_before_its_driver_has_run() {
-        let node = with_places(1).await;
+        let node = node_with_max_peers(1).await;
         let _first = node.resolve("mem://Test@first:1/user/a").unwrap();
         let second = node.resolve("mem://Test@second:1/user/a");
         assert!(matches!(second, Err(ResolveError::TooManyPeers { .. })), "{second:?}");
@@ -154,7 +157,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn many_that_come_at_once_get_the_places_of_those_that_are_gone() {
-        let node = with_places(64).await;
+        let node = node_with_max_peers(64).await;
         let mut callers = tokio::task::JoinSet::new();
         for caller in 0..4 {
             let core = Arc::clone(node.core());
@@ -163,7 +166,9 @@ mod tests {
                     let address = format!("mem://Test@caller-{caller}:{port}").parse().unwrap();
                     let peer = core.peer(&address).unwrap();
                     tokio::task::yield_now().await;
-                    assert!(core.peers.get(&address).is_some_and(|it| Arc::ptr_eq(&it, &peer)));
+                    assert!(
+                        core.peers.get(&address).is_some_and(|found| Arc::ptr_eq(&found, &peer))
+                    );
                 }
             });
         }

@@ -6,18 +6,18 @@
 use super::LinkContext;
 use crate::association::control::ControlPdu;
 use crate::frame;
-use crate::node::observers::log_own_fault;
+use crate::node::observers::log_invalid_own_frame;
 
 /// The pongs for the pings of one read.
 pub(super) struct Pongs<'a> {
     context: &'a LinkContext,
     /// Whether pongs have been queued since the writer was last signalled.
-    are_waiting: bool,
+    has_pending: bool,
 }
 
 impl<'a> Pongs<'a> {
     pub(super) fn new(context: &'a LinkContext) -> Self {
-        Self { context, are_waiting: false }
+        Self { context, has_pending: false }
     }
 
     /// Queues the pong for a ping.
@@ -27,20 +27,20 @@ impl<'a> Pongs<'a> {
     /// count, because another link may belong to a different incarnation.
     pub(super) fn add(&mut self, nonce: u64, is_active: bool) {
         let LinkContext { peer, shared, .. } = self.context;
-        let received = if is_active { peer.receipt() } else { 0 };
+        let received = if is_active { peer.take_ack() } else { 0 };
         let pdu = ControlPdu::Pong { nonce, received };
         let mut control = shared.control.lock();
         if control.len() < MAX_CONTROL_BYTES {
-            self.are_waiting = true;
+            self.has_pending = true;
             if let Err(fault) = frame::encode_control(&pdu, &mut control) {
-                log_own_fault(&fault);
+                log_invalid_own_frame(&fault);
             }
         }
     }
 
     /// Signals the writer to send the queued pongs.
     pub(super) fn write(&mut self) {
-        if std::mem::take(&mut self.are_waiting) {
+        if std::mem::take(&mut self.has_pending) {
             self.context.shared.cork.follow_reader();
         }
     }

@@ -6,11 +6,11 @@
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::HANDSHAKE_LIMIT;
+use super::MAX_HANDSHAKE_FRAME_BYTES;
 use super::dial::dial;
 use super::hello::read_frame;
-use super::proof::{answer, write};
-use super::refuse::tell_refusal;
+use super::proof::{answer_challenge, write_proof};
+use super::refuse::send_refusal;
 use crate::address::Address;
 use crate::association::control::{ControlPdu, Refusal};
 use crate::frame::{ClusterFrame, FrameFault};
@@ -22,7 +22,7 @@ use crate::transport::{Link, LinkError};
 use crate::wire::FrameDecoder;
 
 /// A handshake message from the accepting node.
-enum Said {
+enum HandshakeReply {
     Proof(ProofPdu),
     Welcome,
     Refusal(Refusal),
@@ -31,55 +31,64 @@ enum Said {
 impl Core {
     /// Performs a trial handshake with an address. Returns an error if no node at the address would
     /// accept this node.
-    pub(crate) async fn try_handshake(&self, at: &Address) -> Result<(), LinkError> {
-        if self.live_incarnation(at).is_some() {
+    pub(crate) async fn try_handshake(&self, address: &Address) -> Result<(), LinkError> {
+        if self.live_incarnation(address).is_some() {
             return Ok(());
         }
-        let limit = self.time_to_answer();
+        let limit = self.probe_timeout();
         let trial = async {
-            let link = dial(self, at, limit).await?;
-            self.try_over(link, at).await.inspect_err(|error| {
+            let link = dial(self, address, limit).await?;
+            self.try_handshake_on(link, address).await.inspect_err(|error| {
                 // The caller gets the error, so there is no lasting problem to report.
-                self.observers.handshake_notice(HandshakeFailure::of_peer(at, None, error.clone()));
+                self.observers.handshake_notice(HandshakeFailure::of_peer(
+                    address,
+                    None,
+                    error.clone(),
+                ));
             })
         };
         timeout(limit, trial).await.unwrap_or_else(|_| Err(self.no_answer()))
     }
 
-    async fn try_over(&self, link: Link, at: &Address) -> Result<(), LinkError> {
+    async fn try_handshake_on(&self, link: Link, address: &Address) -> Result<(), LinkError> {
         let names = link.peer_names().cloned();
         let (mut reader, mut writer) = link.split();
-        self.say_hello(at, &mut writer).await?;
-        let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
+        self.send_hello(address, &mut writer).await?;
+        let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
         // The refusal that applies unless the acceptor sends more. The probe only checks that a
         // proof arrives; the real link verifies the proof.
-        let mut lack = self.secret.as_ref().filter(|it| !it.is_optional).map(|_| Refusal::NoSecret);
+        let mut missing_proof =
+            self.secret.as_ref().filter(|secret| !secret.is_optional).map(|_| Refusal::NoSecret);
         let refusal = loop {
-            let said = read_frame(&mut reader, &mut decoder, |frame| match frame {
-                ClusterFrame::Proof(pdu) => Ok(Said::Proof(pdu)),
-                ClusterFrame::Control(ControlPdu::Welcome(_)) => Ok(Said::Welcome),
-                ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Said::Refusal(why)),
+            let reply = read_frame(&mut reader, &mut decoder, |frame| match frame {
+                ClusterFrame::Proof(pdu) => Ok(HandshakeReply::Proof(pdu)),
+                ClusterFrame::Control(ControlPdu::Welcome(_)) => Ok(HandshakeReply::Welcome),
+                ClusterFrame::Control(ControlPdu::Refuse(refusal)) => {
+                    Ok(HandshakeReply::Refusal(refusal))
+                }
                 _ => Err(FrameFault::OutOfTurn.into()),
             });
-            match said.await? {
-                Said::Proof(ProofPdu::Challenge { from, number }) => {
-                    let (_, pdu) = answer(self, at, from, number)?;
-                    write(&pdu, &mut writer).await?;
-                    lack = lack.and(Some(Refusal::OtherSecret));
+            match reply.await? {
+                HandshakeReply::Proof(ProofPdu::Challenge { from, number }) => {
+                    let (_, pdu) = answer_challenge(self, address, from, number)?;
+                    write_proof(&pdu, &mut writer).await?;
+                    missing_proof = missing_proof.and(Some(Refusal::OtherSecret));
                 }
-                Said::Proof(_) => lack = None,
-                Said::Welcome => {
-                    let Some(why) = check_names(names.as_ref(), at).err().or(lack) else {
+                HandshakeReply::Proof(_) => missing_proof = None,
+                HandshakeReply::Welcome => {
+                    let Some(refusal) =
+                        check_names(names.as_ref(), address).err().or(missing_proof)
+                    else {
                         break None;
                     };
-                    tell_refusal(self, &mut writer, why.clone()).await;
-                    break Some(why);
+                    send_refusal(self, &mut writer, refusal.clone()).await;
+                    break Some(refusal);
                 }
-                Said::Refusal(why) => break Some(why).filter(lasts),
+                HandshakeReply::Refusal(refusal) => break Some(refusal).filter(is_permanent),
             }
         };
         drop(writer.shutdown().await);
-        refusal.map_or(Ok(()), |why| Err(why.to_error(at, self.address())))
+        refusal.map_or(Ok(()), |refusal| Err(refusal.to_error(address, self.address())))
     }
 }
 
@@ -87,7 +96,7 @@ impl Core {
 ///
 /// A node that is dialled under another name only refuses in order to report its advertised
 /// address, and is then contacted at that address.
-fn lasts(why: &Refusal) -> bool {
-    why.is_about_proof()
-        || matches!(why, Refusal::System { .. } | Refusal::Version { .. } | Refusal::OwnAddress)
+fn is_permanent(refusal: &Refusal) -> bool {
+    refusal.is_about_proof()
+        || matches!(refusal, Refusal::System { .. } | Refusal::Version { .. } | Refusal::OwnAddress)
 }

@@ -12,9 +12,9 @@ use tokio::io::AsyncReadExt;
 use super::bulk_stream::BulkReader;
 use crate::association::LinkId;
 use crate::frame::FrameFault;
-use crate::node::admission::Seat;
+use crate::node::admission::ConnectionSlot;
 use crate::node::core::Core;
-use crate::node::inbound::HEADER_ROOM;
+use crate::node::inbound::MAX_FRAME_OVERHEAD;
 use crate::node::link::LINGER;
 use crate::node::peer::Peer;
 use crate::node::peer::input::LinkReader;
@@ -29,21 +29,21 @@ pub(super) struct ReadHalf {
     pub(super) decoder: FrameDecoder,
     /// The decompressed frames of a `PACKED` frame, which precede the frames in `decoder`.
     #[cfg(feature = "lz4")]
-    unpacked: Option<FrameDecoder>,
+    decompressed: Option<FrameDecoder>,
     /// The bulk stream, if the link has one.
     bulk: Option<BulkReader>,
     /// The slot of an inbound handshake. The slot is released when the link is activated.
-    handshake: Option<Seat>,
+    handshake: Option<ConnectionSlot>,
     pub(super) is_active: bool,
     /// Whether the peer has closed the link gracefully.
     pub(super) has_ended: bool,
     /// Whether the link was reset before the peer had sent any bytes.
-    pub(super) was_mute: bool,
+    pub(super) was_reset_before_data: bool,
     /// The number of bytes in the decoder after the last call to `is_late`, plus the bytes read
     /// since.
     unread: usize,
     /// The time at which the first frame in the decoder was first seen to be incomplete.
-    since: Option<Instant>,
+    incomplete_since: Option<Instant>,
     /// The total number of bytes read on this link.
     bytes: u64,
     /// The chunked message that is being reassembled, if any.
@@ -63,20 +63,20 @@ impl ReadHalf {
     pub(super) fn new(
         (reader, bulk): (LinkReader, Option<LinkReader>),
         decoder: FrameDecoder,
-        handshake: Option<Seat>,
+        handshake: Option<ConnectionSlot>,
     ) -> Self {
         Self {
             reader,
             decoder,
             #[cfg(feature = "lz4")]
-            unpacked: None,
+            decompressed: None,
             bulk: bulk.map(BulkReader::new),
             handshake,
             is_active: false,
             has_ended: false,
-            was_mute: false,
+            was_reset_before_data: false,
             unread: 0,
-            since: None,
+            incomplete_since: None,
             bytes: 0,
             partial: None,
         }
@@ -85,8 +85,8 @@ impl ReadHalf {
     /// Returns the decoder with the next frames to dispatch.
     pub(super) fn frames(&mut self) -> &mut FrameDecoder {
         #[cfg(feature = "lz4")]
-        if let Some(unpacked) = &mut self.unpacked {
-            return unpacked;
+        if let Some(decompressed) = &mut self.decompressed {
+            return decompressed;
         }
         match &mut self.bulk {
             Some(bulk) if bulk.is_ahead() => bulk.frames(&mut self.decoder),
@@ -98,7 +98,7 @@ impl ReadHalf {
     /// [`frames`](Self::frames) is exhausted.
     pub(super) fn has_more(&self) -> bool {
         #[cfg(feature = "lz4")]
-        if self.unpacked.is_some() {
+        if self.decompressed.is_some() {
             return true;
         }
         self.bulk.as_ref().is_some_and(|bulk| bulk.is_ahead() && !bulk.is_waiting())
@@ -106,24 +106,24 @@ impl ReadHalf {
 
     /// Advances past the decoder that was dispatched last. Returns an error if that decoder ended
     /// in the middle of a frame.
-    pub(super) fn go_on(&mut self) -> Result<(), FrameFault> {
+    pub(super) fn advance(&mut self) -> Result<(), FrameFault> {
         #[cfg(feature = "lz4")]
-        if let Some(unpacked) = self.unpacked.take() {
-            let is_whole = !unpacked.is_mid_frame();
-            return if is_whole {
+        if let Some(decompressed) = self.decompressed.take() {
+            let is_complete = !decompressed.is_mid_frame();
+            return if is_complete {
                 Ok(())
             } else {
                 Err(FrameError::Truncated { what: "pack" }.into())
             };
         }
-        self.bulk.as_mut().map_or(Ok(()), BulkReader::go_on)
+        self.bulk.as_mut().map_or(Ok(()), BulkReader::advance)
     }
 
     /// Starts waiting for `bytes` bytes on the bulk stream. A `BULK` frame inside a `PACKED` frame
     /// is a protocol violation.
     pub(super) fn await_bulk(&mut self, bytes: u32) -> Result<(), FrameFault> {
         #[cfg(feature = "lz4")]
-        if self.unpacked.is_some() {
+        if self.decompressed.is_some() {
             return Err(FrameFault::OutOfTurn);
         }
         self.bulk.as_mut().ok_or(FrameFault::OutOfTurn)?.begin(bytes)
@@ -132,20 +132,20 @@ impl ReadHalf {
     /// Switches to the decompressed frames of a `PACKED` frame. Nested `PACKED` frames are a
     /// protocol violation.
     #[cfg(feature = "lz4")]
-    pub(super) fn begin_pack(&mut self, frames: Vec<u8>) -> Result<(), FrameFault> {
-        let is_inside = self.unpacked.is_some();
-        self.unpacked = Some(FrameDecoder::of(frames));
-        if is_inside { Err(FrameFault::OutOfTurn) } else { Ok(()) }
+    pub(super) fn begin_decompressed(&mut self, frames: Vec<u8>) -> Result<(), FrameFault> {
+        let is_nested = self.decompressed.is_some();
+        self.decompressed = Some(FrameDecoder::of(frames));
+        if is_nested { Err(FrameFault::OutOfTurn) } else { Ok(()) }
     }
 
     /// Checks whether the link has been activated, and if so, allows full-size frames and releases
     /// the handshake slot.
     ///
     /// Activation always precedes any frame that depends on it.
-    pub(super) fn note_activation(&mut self, core: &Core, peer: &Peer, link: LinkId) {
+    pub(super) fn check_activation(&mut self, core: &Core, peer: &Peer, link: LinkId) {
         if !self.is_active && peer.gate().active == Some(link) {
             self.is_active = true;
-            self.decoder.set_limit(core.settings.inbound.max_message + HEADER_ROOM);
+            self.decoder.set_limit(core.settings.inbound.max_message + MAX_FRAME_OVERHEAD);
             self.handshake = None;
         }
     }
@@ -154,22 +154,23 @@ impl ReadHalf {
     ///
     /// The association detects a silent peer, whereas this check detects a peer that sends an
     /// occasional byte. The clock is read only if there is an incomplete frame.
-    pub(super) fn is_late(&mut self, now: fn() -> Instant, patience: Duration) -> bool {
-        if self.bulk.as_mut().is_some_and(|bulk| bulk.is_late(now, patience)) {
+    pub(super) fn is_frame_overdue(&mut self, now: fn() -> Instant, timeout: Duration) -> bool {
+        if self.bulk.as_mut().is_some_and(|bulk| bulk.has_timed_out(now, timeout)) {
             return true;
         }
-        let left = self.decoder.buffered();
-        let has_taken = left < self.unread;
-        self.unread = left;
-        if has_taken || left == 0 {
-            self.since = None;
+        let remaining = self.decoder.buffered();
+        let has_consumed = remaining < self.unread;
+        self.unread = remaining;
+        if has_consumed || remaining == 0 {
+            self.incomplete_since = None;
         }
-        if left == 0 {
+        if remaining == 0 {
             return false;
         }
         let now = now();
-        let since = *self.since.get_or_insert(now);
-        let allowed = patience.saturating_add(Duration::from_millis(left as u64 / MIN_RATE));
+        let since = *self.incomplete_since.get_or_insert(now);
+        let allowed =
+            timeout.saturating_add(Duration::from_millis(remaining as u64 / MIN_BYTES_PER_MS));
         now.saturating_duration_since(since) > allowed
     }
 
@@ -177,10 +178,10 @@ impl ReadHalf {
     /// occupies memory on this node.
     ///
     /// The limits are the same as for a single frame, and all bytes on the link count as progress.
-    pub(super) fn is_stalling(
+    pub(super) fn is_message_overdue(
         &mut self,
         now: fn() -> Instant,
-        patience: Duration,
+        timeout: Duration,
         message: Option<u32>,
     ) -> bool {
         let Some(message) = message else {
@@ -193,13 +194,13 @@ impl ReadHalf {
             .partial
             .insert(self.partial.filter(|partial| partial.message == message).unwrap_or(new));
         let bytes = self.bytes - partial.bytes;
-        let allowed = patience.saturating_add(Duration::from_millis(bytes / MIN_RATE));
+        let allowed = timeout.saturating_add(Duration::from_millis(bytes / MIN_BYTES_PER_MS));
         now.saturating_duration_since(partial.since) > allowed
     }
 
     /// Shrinks the buffer after a large frame, once all buffered frames are dispatched.
     pub(super) fn shrink(&mut self) {
-        if self.decoder.buffered() == 0 && self.decoder.capacity() > KEPT_BUFFER {
+        if self.decoder.buffered() == 0 && self.decoder.capacity() > MAX_RETAINED_BYTES {
             self.decoder.shrink();
         }
     }
@@ -223,8 +224,9 @@ impl ReadHalf {
                 Ok(bytes)
             }
             Err(error) => {
-                self.was_mute = self.bytes == 0 && error.kind() == ErrorKind::ConnectionReset;
-                Err(super::failure("reading", &error))
+                self.was_reset_before_data =
+                    self.bytes == 0 && error.kind() == ErrorKind::ConnectionReset;
+                Err(super::io_error("reading", &error))
             }
         }
     }
@@ -235,8 +237,8 @@ impl ReadHalf {
     /// peer has not read yet.
     pub(super) async fn linger(&mut self) {
         let (reader, decoder) = (&mut self.reader, &mut self.decoder);
-        let to_the_end = async { while matches!(reader.read(decoder.space()).await, Ok(1..)) {} };
-        if tokio::time::timeout(LINGER, to_the_end).await.is_err() {
+        let drain = async { while matches!(reader.read(decoder.space()).await, Ok(1..)) {} };
+        if tokio::time::timeout(LINGER, drain).await.is_err() {
             tracing::trace!("the peer kept a closed link open");
         }
     }
@@ -244,10 +246,10 @@ impl ReadHalf {
 
 /// The maximum buffer capacity that a link retains, in bytes. The capacity is enough for one read
 /// or one chunk frame.
-const KEPT_BUFFER: usize = 128 * 1024;
+const MAX_RETAINED_BYTES: usize = 128 * 1024;
 /// The minimum transfer rate of an incomplete frame after the liveness timeout has passed, in bytes
 /// per millisecond.
-const MIN_RATE: u64 = 64;
+const MIN_BYTES_PER_MS: u64 = 64;
 
 #[cfg(test)]
 mod tests {
@@ -266,9 +268,9 @@ mod tests {
         }
         let mut read_half = ReadHalf::new((Box::new(tokio::io::empty()), None), decoder, None);
         read_half.shrink();
-        assert!(read_half.decoder.capacity() > KEPT_BUFFER, "the frame is yet to be taken");
+        assert!(read_half.decoder.capacity() > MAX_RETAINED_BYTES, "the frame is yet to be taken");
         assert!(read_half.decoder.next_frame().unwrap().is_some());
         read_half.shrink();
-        assert!(read_half.decoder.capacity() <= KEPT_BUFFER);
+        assert!(read_half.decoder.capacity() <= MAX_RETAINED_BYTES);
     }
 }

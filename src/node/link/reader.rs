@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use super::delayed_ack::Silence;
-use super::expiry::Age;
+use super::delayed_ack::DelayedAckTimer;
+use super::expiry::LinkExpiry;
 use super::pongs::Pongs;
-use super::proof::Answering;
+use super::proof::DiallerExchange;
 use super::read_half::ReadHalf;
 use super::{LinkContext, report};
 use crate::association::control::ControlPdu;
@@ -18,7 +18,7 @@ use crate::node::clock::now;
 use crate::node::inbound::{Dispatcher, Pause};
 use crate::node::peer::input::Input;
 use crate::node::schedule::cancellation::cancelled;
-use crate::node::schedule::coop_budget::noting_wait;
+use crate::node::schedule::coop_budget::track_pending;
 use crate::transport::{LinkError, LinkErrorKind};
 
 /// The state of a link's read loop.
@@ -27,8 +27,8 @@ struct Reader<'a> {
     read_half: &'a mut ReadHalf,
     dispatcher: Dispatcher,
     pongs: Pongs<'a>,
-    answering: Answering,
-    silence: Silence,
+    secret_exchange: DiallerExchange,
+    ack_timer: DelayedAckTimer,
     bytes_since_yield: usize,
 }
 
@@ -42,7 +42,7 @@ enum Next {
 
 /// Reads until the link ends or is closed.
 pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
-    let (closing, age) = (context.closing.clone(), Age::new(&context));
+    let (closing, expiry) = (context.closing.clone(), LinkExpiry::new(&context));
     // Biased: a closed link must not deliver anything more.
     let error = tokio::select! { biased;
         () = cancelled(&closing) => None,
@@ -52,9 +52,10 @@ pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
         Some(error) => {
             // A proxy whose node is down resets the connection without sending data, which is not a
             // refusal. With certificates, the two cases cannot be distinguished.
-            let is_nobody = read_half.was_mute && context.peer_names.is_none();
-            let is_fault = !read_half.has_ended && !is_nobody;
-            let error = if read_half.has_ended { age.why_closed(&context, error) } else { error };
+            let is_proxy_reset = read_half.was_reset_before_data && context.peer_names.is_none();
+            let is_fault = !read_half.has_ended && !is_proxy_reset;
+            let error =
+                if read_half.has_ended { expiry.close_reason(&context, error) } else { error };
             report(&context, Input::Lost { link: context.link, error, is_fault }).await;
         }
         None => read_half.linger().await,
@@ -70,8 +71,8 @@ impl<'a> Reader<'a> {
             read_half,
             dispatcher,
             pongs: Pongs::new(context),
-            answering: Answering::default(),
-            silence: Silence::new(),
+            secret_exchange: DiallerExchange::default(),
+            ack_timer: DelayedAckTimer::new(),
             bytes_since_yield: 0,
         }
     }
@@ -80,9 +81,9 @@ impl<'a> Reader<'a> {
     async fn run(mut self) -> LinkError {
         loop {
             let Self { context, read_half, .. } = &mut self;
-            read_half.note_activation(&context.core, &context.peer, context.link);
+            read_half.check_activation(&context.core, &context.peer, context.link);
             let next = match self.dispatch() {
-                Ok(pause) => self.take(pause).await,
+                Ok(pause) => self.handle_pause(pause).await,
                 Err(fault) => Err(violation(self.context, fault)),
             };
             let outcome = match next {
@@ -100,95 +101,96 @@ impl<'a> Reader<'a> {
     fn dispatch(&mut self) -> Result<Pause, FrameFault> {
         let LinkContext { peer, shared, .. } = self.context;
         let pause = self.dispatcher.dispatch(self.read_half.frames());
-        if self.dispatcher.take_answered() > 1 {
+        if self.dispatcher.take_completed_count() > 1 {
             shared.cork.expect_asks();
         }
-        if peer.owes_news() {
+        if peer.has_due_control() {
             shared.cork.follow_reader();
         }
         pause
     }
 
     /// Handles the reason why dispatching has paused, and returns the next step.
-    async fn take(&mut self, pause: Pause) -> Result<Next, LinkError> {
+    async fn handle_pause(&mut self, pause: Pause) -> Result<Next, LinkError> {
         let Self { context, read_half, .. } = self;
         let context = *context;
-        let done = match pause {
-            Pause::ReadOn if read_half.has_more() => {
-                let begun = read_half.go_on();
+        let result = match pause {
+            Pause::NeedMoreData if read_half.has_more() => {
+                let advanced = read_half.advance();
                 // Yield, because one read can contain many `PACKED` frames, and each can expand to
                 // a hundred times its size.
                 yield_now().await;
-                begun
+                advanced
             }
-            Pause::ReadOn => {
+            Pause::NeedMoreData => {
                 self.pongs.write();
                 read_half.shrink();
                 return Ok(Next::Read);
             }
-            Pause::Turn => {
+            Pause::Yield => {
                 yield_now().await;
                 Ok(())
             }
             Pause::Control(pdu) => {
-                self.control(pdu).await;
+                self.handle_control(pdu).await;
                 Ok(())
             }
-            Pause::Proof(pdu) => self.answering.take(context, pdu),
+            Pause::Proof(pdu) => self.secret_exchange.handle_pdu(context, pdu),
             Pause::Bulk(0) => {
                 context.shared.peer_reads_bulk.store(true, Ordering::Release);
                 Ok(())
             }
             Pause::Bulk(bytes) => read_half.await_bulk(bytes),
             #[cfg(feature = "lz4")]
-            Pause::Packs => {
-                context.shared.packs.store(true, Ordering::Release);
+            Pause::CompressionAccepted => {
+                context.shared.compression.store(true, Ordering::Release);
                 Ok(())
             }
             #[cfg(feature = "lz4")]
-            Pause::Unpacked(frames) => read_half.begin_pack(frames),
+            Pause::Decompressed(frames) => read_half.begin_decompressed(frames),
             Pause::Replaced => {
                 return Err(LinkError::new(LinkErrorKind::Closed, "the link was replaced"));
             }
         };
-        done.map(|()| Next::Dispatch).map_err(|fault| violation(context, fault))
+        result.map(|()| Next::Dispatch).map_err(|fault| violation(context, fault))
     }
 
     /// Handles pings and pongs on the link itself, and passes other PDUs to the association.
-    async fn control(&mut self, pdu: ControlPdu) {
+    async fn handle_control(&mut self, pdu: ControlPdu) {
         match pdu {
             ControlPdu::Ping { nonce, .. } => self.pongs.add(nonce, self.read_half.is_active),
             ControlPdu::Pong { nonce, .. } if self.read_half.is_active => {
-                if let Some(took) = self.context.peer.pong(nonce, now()) {
-                    self.context.core.observers.counters.round_trips.add(took);
+                if let Some(round_trip) = self.context.peer.record_pong(nonce, now()) {
+                    self.context.core.observers.counters.round_trips.add(round_trip);
                 }
             }
             pdu => {
                 self.pongs.write();
-                hand_over(self.context, pdu).await;
+                send_to_driver(self.context, pdu).await;
             }
         }
     }
 
-    /// Reads once, and yields to other tasks after `READ_TURN` bytes without waiting.
+    /// Reads once, and yields to other tasks after `YIELD_AFTER_BYTES` bytes without waiting.
     async fn read(&mut self) -> Result<(), LinkError> {
-        let Self { context, read_half, dispatcher, silence, .. } = self;
-        let patience = context.core.settings.association.liveness_timeout;
-        if read_half.is_late(now, patience) {
+        let Self { context, read_half, dispatcher, ack_timer, .. } = self;
+        let timeout = context.core.settings.association.liveness_timeout;
+        if read_half.is_frame_overdue(now, timeout) {
             return Err(LinkError::new(LinkErrorKind::Timeout, "a frame took too long"));
         }
-        if read_half.is_stalling(now, patience, dispatcher.partial()) {
+        if read_half.is_message_overdue(now, timeout, dispatcher.partial()) {
             return Err(LinkError::new(
                 LinkErrorKind::Timeout,
                 "a message in chunks took too long",
             ));
         }
-        let (has_waited, bytes) = noting_wait(read_on(context, read_half, silence)).await;
+        let (has_waited, bytes) =
+            track_pending(read_or_acknowledge(context, read_half, ack_timer)).await;
         let bytes = bytes?;
         if read_half.is_active {
             // Only the active link counts as a sign of life, because another link may work while
             // the active link is broken.
-            context.peer.hear(now());
+            context.peer.record_read(now());
         }
         // A fast peer must not monopolize this task's thread. The writer needs the task in order to
         // send acknowledgements and pings, and actors may be waiting for the thread. Actors also
@@ -196,11 +198,11 @@ impl<'a> Reader<'a> {
         // budget does not help, because the budget counts reads rather than bytes.
         if has_waited {
             self.bytes_since_yield = 0;
-        } else if self.bytes_since_yield >= READ_TURN {
+        } else if self.bytes_since_yield >= YIELD_AFTER_BYTES {
             yield_now().await;
             self.bytes_since_yield = 0;
         }
-        self.bytes_since_yield += bytes.max(LEAST_OF_A_READ);
+        self.bytes_since_yield += bytes.max(MIN_READ_COST_BYTES);
         Ok(())
     }
 }
@@ -221,27 +223,27 @@ fn violation(context: &LinkContext, fault: FrameFault) -> LinkError {
 
 /// Reads once. If the link stays silent, wakes the writer to acknowledge the frames that have
 /// arrived.
-async fn read_on(
+async fn read_or_acknowledge(
     context: &LinkContext,
     read_half: &mut ReadHalf,
-    silence: &mut Silence,
+    ack_timer: &mut DelayedAckTimer,
 ) -> Result<usize, LinkError> {
     let mut reading = pin!(read_half.read(&context.peer));
     loop {
         tokio::select! { biased;
             read = reading.as_mut() => return read,
-            () = silence.owes_receipt(&context.peer) => context.shared.cork.wake(),
+            () = ack_timer.ack_due(&context.peer) => context.shared.cork.wake(),
         }
     }
 }
 
 /// Passes a PDU to the association, and waits until the resulting actions have been executed. The
 /// next frames on the link may depend on the actions.
-async fn hand_over(context: &LinkContext, pdu: ControlPdu) {
-    let (done, carried_out) = oneshot::channel();
+async fn send_to_driver(context: &LinkContext, pdu: ControlPdu) {
+    let (done, handled) = oneshot::channel();
     report(context, Input::Control { link: context.link, pdu, done }).await;
     // An error means that the driver has ended, in which case this task is about to end too.
-    drop(carried_out.await);
+    drop(handled.await);
 }
 
 /// The number of bytes that a link reads without waiting before yielding to other tasks, including
@@ -249,9 +251,9 @@ async fn hand_over(context: &LinkContext, pdu: ControlPdu) {
 ///
 /// The value corresponds to about 300 small tells, and one more read may add another 600. With 100
 /// senders, reading more than 64 KiB between yields lowers the throughput.
-const READ_TURN: usize = 32 * 1024;
+const YIELD_AFTER_BYTES: usize = 32 * 1024;
 /// The minimum number of bytes that a read counts as.
 ///
 /// The writer therefore gets a turn after at most 64 consecutive reads, when the task still has
 /// half of its cooperative budget in tokio.
-const LEAST_OF_A_READ: usize = READ_TURN / 64;
+const MIN_READ_COST_BYTES: usize = YIELD_AFTER_BYTES / 64;

@@ -12,9 +12,9 @@ use crate::diagnostic::Code;
 use crate::frame;
 use crate::node::core::Core;
 use crate::node::diagnostics::{Caller, HandshakeFailure};
-use crate::node::link::dial::places;
-use crate::node::link::identity_check::Doubt;
-use crate::node::observers::log_own_fault;
+use crate::node::link::dial::resolve;
+use crate::node::link::identity_check::IdentityConflict;
+use crate::node::observers::log_invalid_own_frame;
 use crate::node::peer::Peer;
 use crate::node::peer::input::LinkWriter;
 use crate::transport::{LinkError, LinkErrorKind};
@@ -26,20 +26,20 @@ pub(super) async fn refuse(
     (hello, remote): (&Hello, &str),
     refusal: Refusal,
 ) {
-    let is_asking = match &refusal {
+    let is_probe = match &refusal {
         Refusal::System { .. } => hello.from.address().system() == ASKING,
         // A client has reached this node under another name.
         Refusal::WrongTarget { .. } => hello.from.address().is_nowhere(),
         _ => false,
     };
-    if is_asking {
+    if is_probe {
         // The refusal carries the information that the dialler wanted, so there is no failure to
         // report.
-        return tell_refusal(core, writer, refusal).await;
+        return send_refusal(core, writer, refusal).await;
     }
     let host = host_of(remote);
-    let mut failure = failure_of(core, hello, host, refusal.error(refusal.to_string()));
-    if refusal.is_about_proof() && is_posing(core, &hello.from, host).await {
+    let mut failure = handshake_failure(core, hello, host, refusal.error(refusal.to_string()));
+    if refusal.is_about_proof() && is_spoofed(core, &hello.from, host).await {
         // The peer is not authenticated, so do not attribute the failure to the claimed address.
         failure.caller = Caller::Anonymous(host.to_owned());
         if failure.error.detail().is_none() {
@@ -50,35 +50,35 @@ pub(super) async fn refuse(
     }
     // If the peer's address has a host name, only the span shows where the connection came from.
     tracing::warn_span!("dialled", from = host).in_scope(|| report(core, &refusal, failure));
-    tell_refusal(core, writer, refusal).await;
+    send_refusal(core, writer, refusal).await;
 }
 
 /// Refuses a dialler that has failed an identity check. A dialler that uses another node's address
 /// is identified by its host in the report.
-pub(super) async fn refuse_doubted(
+pub(super) async fn refuse_identity(
     core: &Core,
     writer: &mut LinkWriter,
     from: (&Hello, &str),
-    doubt: Doubt,
+    conflict: IdentityConflict,
 ) {
-    if matches!(doubt, Doubt::Uid | Doubt::Taken) {
-        return refuse(core, writer, from, doubt.refusal()).await;
+    if matches!(conflict, IdentityConflict::UidTaken | IdentityConflict::AddressTaken) {
+        return refuse(core, writer, from, conflict.refusal()).await;
     }
-    note_copied_address(core, from.0, from.1, &doubt);
-    tell_refusal(core, writer, doubt.refusal()).await;
+    report_address_conflict(core, from.0, from.1, &conflict);
+    send_refusal(core, writer, conflict.refusal()).await;
 }
 
-pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {
+pub(super) async fn send_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {
     let mut out = Vec::new();
     if let Err(fault) = frame::encode_control(&ControlPdu::Refuse(refusal), &mut out) {
-        log_own_fault(&fault);
+        log_invalid_own_frame(&fault);
     }
-    let told = async {
+    let send = async {
         writer.write_all(&out).await?;
         writer.shutdown().await
     };
     let limit = core.settings.association.handshake_timeout;
-    if !matches!(tokio::time::timeout(limit, told).await, Ok(Ok(()))) {
+    if !matches!(tokio::time::timeout(limit, send).await, Ok(Ok(()))) {
         tracing::trace!("the refused peer did not listen");
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn report(core: &Core, refusal: &Refusal, failure: HandshakeFailure) 
 
 /// Returns the handshake failure for a peer that has connected from `host` and has sent its
 /// address.
-pub(super) fn failure_of(
+pub(super) fn handshake_failure(
     core: &Core,
     hello: &Hello,
     host: &str,
@@ -101,7 +101,7 @@ pub(super) fn failure_of(
 ) -> HandshakeFailure {
     let caller = match hello.from.address() {
         client if client.is_nowhere() => Caller::Client(host.to_owned()),
-        node if core.peers.get(node).is_none() => Caller::Stranger(host.to_owned()),
+        node if core.peers.get(node).is_none() => Caller::Unknown(host.to_owned()),
         _ => Caller::Known,
     };
     let failure = HandshakeFailure::of_peer(hello.from.address(), Some(hello.from.uid()), error);
@@ -109,9 +109,9 @@ pub(super) fn failure_of(
 }
 
 /// Reports a connection that has failed before the peer has sent its address.
-pub(super) fn note_unheard(core: &Core, remote: &str, error: HelloError) {
+pub(super) fn report_anonymous_failure(core: &Core, remote: &str, error: HelloError) {
     let host = host_of(remote);
-    let is_alarm = error.is_about_the_peer();
+    let is_alarm = error.is_peer_fault();
     let protocol = error.other_protocol();
     let mut error = LinkError::from(error);
     if let Some(protocol) = protocol {
@@ -121,14 +121,19 @@ pub(super) fn note_unheard(core: &Core, remote: &str, error: HelloError) {
         return core.observers.handshake_alarm(HandshakeFailure::of_host(host, error));
     }
     if let Some(held_back) = core.log.admit_once((host, error.summary())) {
-        let why = error.message();
-        tracing::warn!(remote, why, held_back, "a link ended before the other side said who it is");
+        let reason = error.message();
+        tracing::warn!(
+            remote,
+            reason,
+            held_back,
+            "a link ended before the other side said who it is"
+        );
     }
     core.observers.publish_handshake(HandshakeFailure::of_host(host, error));
 }
 
 /// Warns of a peer that is admitted only because the secret is optional, once a minute per host.
-pub(super) fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
+pub(super) fn warn_secret_mismatch(core: &Core, hello: &Hello, remote: &str) {
     let (code, from) = (Code::AuthSecretMismatch, host_of(remote));
     if let Some(held_back) = core.log.admit_once((code, from)) {
         tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has another shared secret");
@@ -137,13 +142,18 @@ pub(super) fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
 
 /// Reports a peer whose advertised address leads to another node or to no node, unless the peer is
 /// this node itself.
-pub(super) fn note_copied_address(core: &Core, hello: &Hello, remote: &str, doubt: &Doubt) {
+pub(super) fn report_address_conflict(
+    core: &Core,
+    hello: &Hello,
+    remote: &str,
+    conflict: &IdentityConflict,
+) {
     if hello.from != core.local() {
         let claimed = hello.from.address();
-        let is_silent = matches!(doubt, Doubt::NobodyAnswers);
-        let heard =
+        let is_silent = matches!(conflict, IdentityConflict::NoAnswer);
+        let outcome =
             if is_silent { "and does not answer there" } else { "where another node answers" };
-        let message = format!("it advertises {}, {heard}", claimed.endpoint());
+        let message = format!("it advertises {}, {outcome}", claimed.endpoint());
         let error = LinkError::new(LinkErrorKind::Refused, message);
         let failure = HandshakeFailure::of_host(host_of(remote), error);
         let disputed = is_silent.then(|| claimed.clone());
@@ -166,20 +176,23 @@ pub(super) fn host_of(remote: &str) -> &str {
 ///
 /// The claimed host name is resolved only if the address is already in the peer table, because a
 /// dialler can claim any name.
-async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
-    let at = node.address();
-    if core.live_incarnation(at).is_some_and(|live| live != *node) {
+async fn is_spoofed(core: &Core, node: &UniqueAddress, host: &str) -> bool {
+    let address = node.address();
+    if core.live_incarnation(address).is_some_and(|live| live != *node) {
         return true;
     }
     // Whether this node's own dial has already failed to resolve the name.
-    let is_gone = |peer: &Peer| peer.view().last_error_kind() == Some(LinkErrorKind::Dns);
-    let places = match core.transports.get(at.scheme()) {
-        Some(transport) if core.peers.get(at).is_some() => places(&**transport, at).await,
+    let has_dns_error = |peer: &Peer| peer.view().last_error_kind() == Some(LinkErrorKind::Dns);
+    let resolved = match core.transports.get(address.scheme()) {
+        Some(transport) if core.peers.get(address).is_some() => {
+            resolve(&**transport, address).await
+        }
         _ => Vec::new(),
     };
-    let is_nowhere = || core.peers.view(at, is_gone) == Some(true);
-    is_elsewhere(at, host)
-        || places.iter().all(|it| is_elsewhere(it, host)) && (!places.is_empty() || is_nowhere())
+    let is_unresolvable = || core.peers.view(address, has_dns_error) == Some(true);
+    is_elsewhere(address, host)
+        || resolved.iter().all(|candidate| is_elsewhere(candidate, host))
+            && (!resolved.is_empty() || is_unresolvable())
 }
 
 /// Returns whether `address` is known to be on a different machine than `host`.

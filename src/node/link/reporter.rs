@@ -17,9 +17,9 @@ use crate::transport::{LinkError, LinkErrorKind, Privacy};
 
 /// A link that ends within this time counts as short-lived. Such a link was of no use, even on a
 /// busy machine.
-const BRIEF: Duration = Duration::from_secs(1);
+const SHORT_LIVED: Duration = Duration::from_secs(1);
 /// The maximum number of consecutive short-lived links that are logged.
-const MOST_BRIEF_LINKS: u8 = 3;
+const MAX_LOGGED_SHORT_LINKS: u8 = 3;
 
 /// Reports the status of the association with one peer.
 pub(super) struct Reporter<'a> {
@@ -48,47 +48,52 @@ impl Reporter<'_> {
         let mut view = self.peer.view();
         view.peer_names = link.and_then(|link| link.peer_names.clone());
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
-        view.has_other_secret = link.is_some_and(|link| link.shared.has_other_secret());
+        view.has_secret_mismatch = link.is_some_and(|link| link.shared.has_other_secret());
         view.is_local = link.is_some_and(|link| link.is_local);
-        view.caller = link.and_then(|link| link.caller.clone());
-        let is_open = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
-        view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
-            && is_open(node.address().scheme())
-            && !self.core.bound.iter().any(|at| is_open(at.scheme()));
+        view.remote_host = link.and_then(|link| link.remote_host.clone());
+        let is_plaintext = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
+        view.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)
+            && is_plaintext(node.address().scheme())
+            && !self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()));
         if view.peer.replace(node.clone()).as_ref() != Some(node) {
-            (view.brief_links, view.denied) = (0, None);
+            (view.short_lived_links, view.denied_service) = (0, None);
         }
         if link.is_some_and(|link| link.is_dialled) {
-            view.note_answer(node);
+            view.record_dial_answer(node);
         }
         view.up_since = Some(now());
         view.linked_at = view.up_since;
         view.activations += 1;
-        (view.misfit, view.replaced_by, view.is_unproven) = (None, None, false);
-        (view.has_told_all, view.has_said_goodbye) = (false, false);
+        (view.incompatibility, view.replaced_by, view.auth_failed) = (None, None, false);
+        (view.has_final_count, view.has_sent_goodbye) = (false, false);
         drop(view);
         self.peer.linked.notify_waiters();
     }
 
     pub(super) fn up(&self, peer: UniqueAddress) {
-        let brief_links = self.peer.view().brief_links;
-        self.up_or_down(NodeEvent::AssociationUp { peer }, brief_links >= MOST_BRIEF_LINKS);
+        let short_links = self.peer.view().short_lived_links;
+        self.publish_link_event(
+            NodeEvent::AssociationUp { peer },
+            short_links >= MAX_LOGGED_SHORT_LINKS,
+        );
     }
 
     pub(super) fn down(&self, error: LinkError) {
-        let why = error.to_string();
-        let brief_links = {
+        let reason = error.to_string();
+        let short_links = {
             let mut view = self.peer.view();
-            let is_brief = view.up_since.take().is_some_and(|since| now() < since + BRIEF);
-            view.brief_links = if is_brief { view.brief_links.saturating_add(1) } else { 0 };
+            let is_short_lived =
+                view.up_since.take().is_some_and(|since| now() < since + SHORT_LIVED);
+            view.short_lived_links =
+                if is_short_lived { view.short_lived_links.saturating_add(1) } else { 0 };
             view.down_since = Some(now());
             view.last_error = Some(error);
-            view.brief_links
+            view.short_lived_links
         };
         let peer = &self.peer.address;
-        let event = NodeEvent::AssociationDown { peer: peer.clone(), why };
-        self.up_or_down(event, brief_links > MOST_BRIEF_LINKS);
-        let is_last_logged = brief_links == MOST_BRIEF_LINKS;
+        let event = NodeEvent::AssociationDown { peer: peer.clone(), why: reason };
+        self.publish_link_event(event, short_links > MAX_LOGGED_SHORT_LINKS);
+        let is_last_logged = short_links == MAX_LOGGED_SHORT_LINKS;
         if let Some(held_back) = is_last_logged.then(|| self.core.log.admit()).flatten() {
             tracing::info!(%peer, held_back, "its links end at once; the next ones are not logged");
         }
@@ -98,7 +103,7 @@ impl Reporter<'_> {
     ///
     /// Members keep dialling a removed seed to check for a new incarnation. The resulting links
     /// have a single cause, and should not produce a log line each.
-    fn up_or_down(&self, event: NodeEvent, is_repeated: bool) {
+    fn publish_link_event(&self, event: NodeEvent, is_repeated: bool) {
         if is_repeated {
             tracing::debug!("{event}, once more");
             self.core.observers.publish_event(event);
@@ -107,10 +112,10 @@ impl Reporter<'_> {
         }
     }
 
-    pub(super) fn gave_up(&self, reason: Reason, why: String) {
+    pub(super) fn gave_up(&self, reason: Reason, message: String) {
         // A stopping or quarantined peer is already reported by a separate event.
         if !matches!(reason, Reason::PeerStopped | Reason::Quarantined) {
-            self.event(|peer| NodeEvent::GaveUp { peer, why });
+            self.event(|peer| NodeEvent::GaveUp { peer, why: message });
         }
     }
 
@@ -142,7 +147,7 @@ impl Reporter<'_> {
         tracing::debug!(peer = %self.peer.address, why = error.message(), "dial failed");
         if is_forbidden {
             // Only the operator can allow plaintext, so retrying will not help.
-            self.peer.view().misfit = Some(error.to_string());
+            self.peer.view().incompatibility = Some(error.to_string());
         }
         // If the peer has dialled this node, the problem is reported only when the peer asks to
         // join.
@@ -189,43 +194,43 @@ impl Reporter<'_> {
     }
 
     /// Reports that this node has refused an incarnation of the peer.
-    pub(super) fn refused_here(&self, uid: Uid, why: &Refusal) {
-        if *why == Refusal::Quarantined {
+    pub(super) fn refused_peer(&self, uid: Uid, refusal: &Refusal) {
+        if *refusal == Refusal::Quarantined {
             // The peer has reached this node, so the error of the last dial is outdated.
             self.peer.view().last_error = Some(quarantined_peer());
         }
-        self.refusal(Some(uid), why, why.to_string());
+        self.report_refusal(Some(uid), refusal, refusal.to_string());
     }
 
     /// Reports that the peer has refused this node.
-    pub(super) fn refused_there(&self, why: &Refusal) {
-        if *why == Refusal::Quarantined {
+    pub(super) fn refused_by_peer(&self, refusal: &Refusal) {
+        if *refusal == Refusal::Quarantined {
             self.event(|peer| NodeEvent::QuarantinedBy { peer });
         }
-        let introduced = self.introduced(why);
-        let reason = why.of_peer(&self.peer.address, self.core.address());
-        let error = why.to_error(&self.peer.address, self.core.address());
-        let is_misfit = matches!(why, Refusal::System { .. } | Refusal::Version { .. });
+        let answering = self.answering_node(refusal);
+        let reason = refusal.of_peer(&self.peer.address, self.core.address());
+        let error = refusal.to_error(&self.peer.address, self.core.address());
+        let is_incompatible = matches!(refusal, Refusal::System { .. } | Refusal::Version { .. });
         {
             let mut view = self.peer.view();
-            if let Refusal::System { system } = why {
+            if let Refusal::System { system } = refusal {
                 view.other_system = Some(system.clone());
             }
-            view.knows_other_at = (*why == Refusal::StaleIncarnation).then(now);
-            view.replaced_by.clone_from(&introduced);
-            view.misfit = is_misfit.then(|| error.to_string());
-            view.is_unproven = why.is_about_proof();
+            view.address_conflict_at = (*refusal == Refusal::StaleIncarnation).then(now);
+            view.replaced_by.clone_from(&answering);
+            view.incompatibility = is_incompatible.then(|| error.to_string());
+            view.auth_failed = refusal.is_about_proof();
             view.last_error = Some(error);
         }
-        self.refusal(None, why, reason);
-        if let Some(answered) = introduced {
+        self.report_refusal(None, refusal, reason);
+        if let Some(answered) = answering {
             self.event(|asked| NodeEvent::Introduced { asked, answered });
         }
     }
 
-    fn refusal(&self, uid: Option<Uid>, refusal: &Refusal, why: String) {
-        let failure = HandshakeFailure::of_peer(&self.peer.address, uid, refusal.error(why));
-        if refusal.is_about_proof() {
+    fn report_refusal(&self, uid: Option<Uid>, cause: &Refusal, message: String) {
+        let failure = HandshakeFailure::of_peer(&self.peer.address, uid, cause.error(message));
+        if cause.is_about_proof() {
             self.core.observers.handshake_alarm(failure);
         } else {
             self.core.observers.handshake_notice(failure);
@@ -234,8 +239,8 @@ impl Reporter<'_> {
 
     /// Returns the address of the node that answered in place of the peer, if the refusal
     /// identifies that node.
-    fn introduced(&self, why: &Refusal) -> Option<Address> {
-        match why {
+    fn answering_node(&self, refusal: &Refusal) -> Option<Address> {
+        match refusal {
             Refusal::WrongTarget { address } => Some(address.clone()),
             Refusal::OwnAddress => std::mem::take(&mut self.peer.view().is_this_node)
                 .then(|| self.core.address().clone()),
@@ -243,7 +248,7 @@ impl Reporter<'_> {
         }
     }
 
-    fn event(&self, of_peer: impl FnOnce(Address) -> NodeEvent) {
-        self.core.observers.event(of_peer(self.peer.address.clone()));
+    fn event(&self, make_event: impl FnOnce(Address) -> NodeEvent) {
+        self.core.observers.event(make_event(self.peer.address.clone()));
     }
 }

@@ -11,24 +11,24 @@ use std::sync::atomic::Ordering;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 
-use super::expiry::Age;
+use super::expiry::LinkExpiry;
 use super::{LINGER, LinkContext, bulk_stream, report};
-use crate::node::outbox::{Batch, WORTH_A_WRITE};
+use crate::node::outbox::{Batch, FLUSH_THRESHOLD_BYTES};
 use crate::node::peer::input::{Input, LinkWriter};
-use crate::node::schedule::coop_budget::noting_wait;
-use crate::node::schedule::cork::Courtesy;
+use crate::node::schedule::coop_budget::track_pending;
+use crate::node::schedule::cork::YieldBackoff;
 
 /// The state of a link's write loop.
 struct Writer<'a> {
     context: &'a LinkContext,
     streams: Streams,
-    age: Age,
-    courtesy: Courtesy,
+    expiry: LinkExpiry,
+    coalescer: YieldBackoff,
     batch: Batch,
     /// The number of dictionary entries that have been defined on this link.
     defined: usize,
     /// The buffer for the compressed form of the part of the batch that is being written.
-    packed: Vec<u8>,
+    compressed: Vec<u8>,
     bytes_since_yield: usize,
 }
 
@@ -41,7 +41,7 @@ enum End {
     Closed,
     /// The link is closing after an interrupted write. A frame may be incomplete, so not even a
     /// `Goodbye` can follow.
-    CutOff,
+    Interrupted,
     Failed(io::Error),
 }
 
@@ -57,12 +57,12 @@ pub(super) async fn write(
     let closed = pin!(context.closing.cancelled());
     match writer.run(closed).await {
         End::Closed => writer.finish(has_written).await,
-        End::CutOff => {}
+        End::Interrupted => {}
         End::Failed(error) => {
             // Drop the sender first to avoid a deadlock: `report` waits for the driver, and the
             // driver may be waiting for this channel.
             drop(has_written);
-            let error = super::failure("writing", &error);
+            let error = super::io_error("writing", &error);
             // A refusing peer normally sends a refusal, but a rejected certificate may surface only
             // as a write error.
             let is_fault = context.peer_names.is_some();
@@ -76,23 +76,23 @@ impl<'a> Writer<'a> {
         Self {
             context,
             streams,
-            age: Age::new(context),
-            courtesy: Courtesy::default(),
+            expiry: LinkExpiry::new(context),
+            coalescer: YieldBackoff::default(),
             batch: Batch::default(),
             defined: 0,
-            packed: Vec::new(),
+            compressed: Vec::new(),
             bytes_since_yield: 0,
         }
     }
 
     async fn run(&mut self, mut closed: Pin<&mut impl Future<Output = ()>>) -> End {
         loop {
-            if self.age.ends(self.context) {
+            if self.expiry.should_close(self.context) {
                 // The peer closes the link after reading everything. Until then, this side keeps
                 // reading.
                 return End::Closed;
             }
-            self.gather();
+            self.fill_batch();
             if self.batch.is_empty() {
                 if !self.wait_for_work(closed.as_mut()).await {
                     return End::Closed;
@@ -100,10 +100,10 @@ impl<'a> Writer<'a> {
                 self.bytes_since_yield = 0;
                 continue;
             }
-            match noting_wait(unless_closing(closed.as_mut(), self.write_batch())).await {
+            match track_pending(unless_closing(closed.as_mut(), self.write_batch())).await {
                 (has_waited, Some(Ok(()))) => self.end_batch(has_waited).await,
                 (_, Some(Err(error))) => return End::Failed(error),
-                (_, None) => return End::CutOff,
+                (_, None) => return End::Interrupted,
             }
         }
     }
@@ -113,16 +113,16 @@ impl<'a> Writer<'a> {
     /// The lock on the control frames is held throughout. The driver queues `Activate` before
     /// allowing the link to take tells from the outbox. Without the lock, this method could miss
     /// the `Activate` and then take tells, which would be sent ahead of the `Activate`.
-    fn gather(&mut self) {
+    fn fill_batch(&mut self) {
         let Self { context: LinkContext { peer, shared, link, .. }, batch, defined, .. } = self;
-        let mut own = shared.control.lock();
-        std::mem::swap(&mut *own, &mut batch.control);
+        let mut link_control = shared.control.lock();
+        std::mem::swap(&mut *link_control, &mut batch.control);
         if batch.is_empty() {
             if peer.outbox.take(*link, batch, defined) {
-                let alone = batch.is_empty();
-                peer.tell_news(&mut batch.control, alone);
+                let is_empty = batch.is_empty();
+                peer.write_due_control(&mut batch.control, is_empty);
             }
-            peer.note_asks(batch.asks.drain(..));
+            peer.record_ask_positions(batch.asks.drain(..));
         }
     }
 
@@ -142,16 +142,16 @@ impl<'a> Writer<'a> {
             () = closed => return false,
         }
         let writable = || peer.outbox.writable_bytes();
-        self.courtesy.let_others_send(&shared.cork, WORTH_A_WRITE, writable).await;
+        self.coalescer.maybe_yield(&shared.cork, FLUSH_THRESHOLD_BYTES, writable).await;
         true
     }
 
     async fn write_batch(&mut self) -> io::Result<()> {
-        let Self { context, streams: (writer, bulk), batch, packed, .. } = self;
+        let Self { context, streams: (writer, bulk), batch, compressed, .. } = self;
         #[cfg(feature = "admin")]
-        if context.peer.tap.is_open() {
+        if context.peer.tap.is_attached() {
             let text = |id| context.peer.outbox.text(id);
-            batch.pieces().iter().for_each(|bytes| context.peer.tap.pass_written(bytes, &text));
+            batch.pieces().iter().for_each(|bytes| context.peer.tap.capture_written(bytes, &text));
         }
         match bulk {
             Some(bulk) if context.shared.peer_reads_bulk.load(Ordering::Acquire) => {
@@ -159,23 +159,23 @@ impl<'a> Writer<'a> {
                 // Do not compress control frames, because a `PACKED` frame cannot overtake bulk
                 // frames.
                 write_frames(context, writer, control).await?;
-                write_frames(context, writer, pack(context, ordinary, packed)).await?;
+                write_frames(context, writer, pack(context, ordinary, compressed)).await?;
                 if !large.is_empty() {
-                    let large = pack(context, large, packed);
+                    let large = pack(context, large, compressed);
                     bulk_stream::write(context, (writer, bulk), large).await?;
-                    count(context, large);
+                    count_written(context, large);
                 }
             }
             _ => {
                 for bytes in batch.pieces() {
-                    write_frames(context, writer, pack(context, bytes, packed)).await?;
+                    write_frames(context, writer, pack(context, bytes, compressed)).await?;
                 }
             }
         }
         writer.flush().await
     }
 
-    /// Clears the written batch, and yields to other tasks after `WRITE_TURN` bytes without
+    /// Clears the written batch, and yields to other tasks after `YIELD_AFTER_BYTES` bytes without
     /// waiting.
     ///
     /// A link that is always writable must not monopolize this task's thread, because the peer's
@@ -184,7 +184,7 @@ impl<'a> Writer<'a> {
         self.bytes_since_yield =
             if has_waited { 0 } else { self.bytes_since_yield + self.batch.bytes() };
         self.batch.clear();
-        if self.bytes_since_yield >= WRITE_TURN {
+        if self.bytes_since_yield >= YIELD_AFTER_BYTES {
             self.bytes_since_yield = 0;
             tokio::task::yield_now().await;
         }
@@ -196,7 +196,7 @@ impl<'a> Writer<'a> {
         let Self { context, streams: (writer, bulk), batch, .. } = self;
         batch.clear();
         std::mem::swap(&mut *context.shared.control.lock(), &mut batch.control);
-        let last = async {
+        let final_write = async {
             writer.write_all(&batch.control).await?;
             writer.flush().await?;
             if let Some(bulk) = bulk {
@@ -209,7 +209,7 @@ impl<'a> Writer<'a> {
             }
             writer.shutdown().await
         };
-        if !matches!(tokio::time::timeout(LINGER, last).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(LINGER, final_write).await, Ok(Ok(()))) {
             tracing::trace!(peer = %context.peer.address, "the peer did not take the last frames");
         }
     }
@@ -222,24 +222,24 @@ async fn write_frames(
 ) -> io::Result<()> {
     if !bytes.is_empty() {
         writer.write_all(bytes).await?;
-        count(context, bytes);
+        count_written(context, bytes);
     }
     Ok(())
 }
 
-fn count(context: &LinkContext, bytes: &[u8]) {
+fn count_written(context: &LinkContext, bytes: &[u8]) {
     context.peer.bytes_out.fetch_add(bytes.len() as u64, Ordering::Relaxed);
 }
 
 /// Returns the frames in their wire form, compressed if both nodes have enabled compression.
 #[cfg(feature = "lz4")]
-fn pack<'a>(context: &LinkContext, frames: &'a [u8], packed: &'a mut Vec<u8>) -> &'a [u8] {
-    if !context.shared.packs.load(Ordering::Acquire) {
+fn pack<'a>(context: &LinkContext, frames: &'a [u8], compressed: &'a mut Vec<u8>) -> &'a [u8] {
+    if !context.shared.compression.load(Ordering::Acquire) {
         return frames;
     }
-    packed.clear();
-    crate::pack::pack(frames, packed);
-    packed
+    compressed.clear();
+    crate::pack::pack(frames, compressed);
+    compressed
 }
 
 #[cfg(not(feature = "lz4"))]
@@ -262,4 +262,4 @@ async fn unless_closing<T>(
 }
 
 /// The number of bytes that a link writes without waiting before yielding to other tasks.
-const WRITE_TURN: usize = 192 * 1024;
+const YIELD_AFTER_BYTES: usize = 192 * 1024;

@@ -59,11 +59,11 @@ impl Peers {
 
     /// Returns an error if the rule does not allow `peer`.
     pub(crate) fn check(&self, peer: &Peer, cluster: &dyn GossipSink) -> Result<(), DeliverError> {
-        let includes = || {
+        let is_allowed = || {
             let view = peer.view();
             let is_member = || {
                 let is_member = |node| cluster.is_member(node);
-                !view.is_outsider() && view.peer.as_ref().is_some_and(is_member)
+                !view.is_client_only() && view.peer.as_ref().is_some_and(is_member)
             };
             match self {
                 Self::Any => true,
@@ -71,13 +71,17 @@ impl Peers {
                 Self::Authenticated => view.is_authenticated,
                 Self::Local => view.is_local,
                 Self::Trusted => {
-                    view.is_authenticated || view.is_local && !view.is_only_dialled || is_member()
+                    view.is_authenticated
+                        || view.is_local && !view.is_outbound_plaintext
+                        || is_member()
                 }
-                Self::Named(allowed) => view.peer_names.as_ref().is_some_and(|it| it.has(allowed)),
+                Self::Named(allowed) => {
+                    view.peer_names.as_ref().is_some_and(|names| names.matches_any(allowed))
+                }
                 Self::Nobody => false,
             }
         };
-        if peer.inputs.is_none() || includes() {
+        if peer.inputs.is_none() || is_allowed() {
             return Ok(());
         }
         // A client's address does not identify the client, so the detail includes the certificate's
@@ -88,7 +92,9 @@ impl Peers {
                 "{self}, but not of one that it has dialled in the clear: any user of the machine \
                  may have taken that port"
             ),
-            (Self::Named(_), Some(names)) => format!("{self}, not of {}", OneLine(names.owner())),
+            (Self::Named(_), Some(names)) => {
+                format!("{self}, not of {}", OneLine(names.describe_owner()))
+            }
             (Self::Named(_), None) => {
                 format!("{self}, and has asked for no certificate or got none")
             }

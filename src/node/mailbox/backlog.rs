@@ -24,7 +24,7 @@ use crate::association::control::Amount;
 use crate::codec::CodecEntry;
 use crate::event::Reason;
 use crate::node::mailbox::Room;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::Leftover;
 use crate::node::observers::{Counters, Observers};
@@ -35,7 +35,7 @@ use crate::node::schedule::panics::panics;
 
 /// A message that waits in a backlog, because its mailbox was full or because the message is still
 /// being decoded.
-pub(crate) trait Parked: Send {
+pub(crate) trait PendingMessage: Send {
     /// Returns the size of the encoded message in bytes.
     fn bytes(&self) -> u64;
     /// Offers the message to its mailbox.
@@ -44,7 +44,7 @@ pub(crate) trait Parked: Send {
     fn reject(self: Box<Self>, reason: Reason) -> Rejected;
     /// Returns a future that completes when the message should be offered again, or `None` if the
     /// mailbox cannot signal free capacity.
-    fn room(&self) -> Option<Room>;
+    fn wait_for_capacity(&self) -> Option<Room>;
     /// Returns the codec entry of the message.
     fn codec(&self) -> &'static CodecEntry;
 }
@@ -61,28 +61,28 @@ pub(crate) struct Backlog {
 
 #[derive(Default)]
 struct BacklogQueue {
-    waiting: VecDeque<ParkedMessage>,
-    has_keeper: bool,
+    waiting: VecDeque<BacklogEntry>,
+    has_drain_task: bool,
 }
 
 /// A message in a backlog, with the sending peer and the credit that the message uses.
-pub(crate) struct ParkedMessage {
-    pub(crate) parked: Box<dyn Parked>,
+pub(crate) struct BacklogEntry {
+    pub(crate) pending: Box<dyn PendingMessage>,
     pub(crate) peer: Arc<Peer>,
     pub(crate) ticket: Ticket,
 }
 
 /// Whether the keeper task of a backlog is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keeper {
+pub(crate) enum DrainTask {
     /// The task is running.
-    Present,
-    /// The task is not running yet, and the caller must spawn [`keep`].
-    Wanted,
+    Running,
+    /// The task is not running yet, and the caller must spawn [`drain`].
+    NeedsSpawn,
 }
 
 /// The outcome of offering one batch.
-enum Round {
+enum BatchOutcome {
     Empty,
     More,
     Full(Option<Room>),
@@ -114,40 +114,40 @@ impl Backlog {
     }
 
     /// Appends a message, or returns the message as an error if the registration has ended.
-    pub(crate) fn push(&self, waiting: ParkedMessage) -> Result<Keeper, ParkedMessage> {
+    pub(crate) fn push(&self, entry: BacklogEntry) -> Result<DrainTask, BacklogEntry> {
         let mut queue = self.queue.lock();
         if self.ended.is_cancelled() {
-            return Err(waiting);
+            return Err(entry);
         }
-        queue.waiting.push_back(waiting);
+        queue.waiting.push_back(entry);
         self.is_waiting.store(true, Ordering::Release);
-        let had_keeper = std::mem::replace(&mut queue.has_keeper, true);
+        let was_running = std::mem::replace(&mut queue.has_drain_task, true);
         drop(queue);
         self.work.notify_one();
-        Ok(if had_keeper { Keeper::Present } else { Keeper::Wanted })
+        Ok(if was_running { DrainTask::Running } else { DrainTask::NeedsSpawn })
     }
 
     /// Closes the backlog and returns the remaining messages.
-    pub(crate) fn end(&self) -> VecDeque<ParkedMessage> {
+    pub(crate) fn close(&self) -> VecDeque<BacklogEntry> {
         let mut queue = self.queue.lock();
         self.ended.cancel();
         std::mem::take(&mut queue.waiting)
     }
 
-    /// Moves up to [`ROUND`] messages from the front into `batch`.
-    fn take(&self, batch: &mut VecDeque<ParkedMessage>) {
+    /// Moves up to [`BATCH_SIZE`] messages from the front into `batch`.
+    fn take_batch(&self, batch: &mut VecDeque<BacklogEntry>) {
         let mut queue = self.queue.lock();
-        let count = queue.waiting.len().min(ROUND);
+        let count = queue.waiting.len().min(BATCH_SIZE);
         batch.extend(queue.waiting.drain(..count));
     }
 
     /// Returns undelivered messages to the front of the backlog, and returns whether the backlog is
     /// empty. If the registration has ended, the messages stay in `rest`.
-    fn put_back(&self, rest: &mut VecDeque<ParkedMessage>) -> bool {
+    fn put_back(&self, rest: &mut VecDeque<BacklogEntry>) -> bool {
         let mut queue = self.queue.lock();
         if !self.ended.is_cancelled() {
-            while let Some(waiting) = rest.pop_back() {
-                queue.waiting.push_front(waiting);
+            while let Some(entry) = rest.pop_back() {
+                queue.waiting.push_front(entry);
             }
         }
         let is_empty = queue.waiting.is_empty();
@@ -158,15 +158,15 @@ impl Backlog {
 
 /// Runs the keeper task: delivers the backlog of `registered` whenever the mailbox has capacity,
 /// until the registration ends.
-pub(crate) async fn keep(observers: Arc<Observers>, registered: Arc<Registered>) {
+pub(crate) async fn drain(observers: Arc<Observers>, registered: Arc<RegistrationState>) {
     let Some(backlog) = registered.backlog() else { return };
     loop {
-        let round = offer_batch(&observers, &registered, backlog);
+        let outcome = offer_batch(&observers, &registered, backlog);
         let next = async {
-            match round {
-                Round::Empty => backlog.work.notified().await,
-                Round::More => tokio::task::consume_budget().await,
-                Round::Full(room) => wait_for(room).await,
+            match outcome {
+                BatchOutcome::Empty => backlog.work.notified().await,
+                BatchOutcome::More => tokio::task::consume_budget().await,
+                BatchOutcome::Full(capacity) => wait_before_retry(capacity).await,
             }
         };
         // Biased: once the registration has ended, there is nothing left to deliver.
@@ -177,25 +177,29 @@ pub(crate) async fn keep(observers: Arc<Observers>, registered: Arc<Registered>)
     }
 }
 
-/// Waits until a message should be offered again. The `room` future is user code, and may panic.
-async fn wait_for(room: Option<Room>) {
-    let is_unknown = match room {
-        Some(room) => panics(pin!(room)).await,
+/// Waits until a message should be offered again. The `capacity` future is user code, and may panic.
+async fn wait_before_retry(capacity: Option<Room>) {
+    let needs_delay = match capacity {
+        Some(capacity) => panics(pin!(capacity)).await,
         None => true,
     };
-    if is_unknown {
-        tokio::time::sleep(RETRY_AFTER).await;
+    if needs_delay {
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Offers one batch of messages from the front of the backlog, stopping early if the mailbox is
 /// full.
-fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog) -> Round {
-    let (mut batch, mut delivered, mut room) = (VecDeque::new(), 0, None);
-    backlog.take(&mut batch);
-    while let Some(ParkedMessage { parked, peer, ticket }) = batch.pop_front() {
-        let codec = parked.codec();
-        match parked.offer() {
+fn offer_batch(
+    observers: &Observers,
+    registered: &RegistrationState,
+    backlog: &Backlog,
+) -> BatchOutcome {
+    let (mut batch, mut delivered, mut capacity) = (VecDeque::new(), 0, None);
+    backlog.take_batch(&mut batch);
+    while let Some(BacklogEntry { pending, peer, ticket }) = batch.pop_front() {
+        let codec = pending.codec();
+        match pending.offer() {
             Ok(()) => {
                 delivered += 1;
                 return_credit(observers, &peer, &ticket);
@@ -204,9 +208,9 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
                 return_credit(observers, &peer, &ticket);
                 report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
             }
-            Err(Leftover::Waits(parked)) => {
-                room = Some(parked.room());
-                batch.push_front(ParkedMessage { parked, peer, ticket });
+            Err(Leftover::Backlogged(pending)) => {
+                capacity = Some(pending.wait_for_capacity());
+                batch.push_front(BacklogEntry { pending, peer, ticket });
                 break;
             }
         }
@@ -214,10 +218,10 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
     Counters::add(&observers.counters.delivered, delivered);
     let is_empty = backlog.put_back(&mut batch);
     abandon(observers, registered, batch);
-    match room {
-        Some(room) => Round::Full(room),
-        None if is_empty => Round::Empty,
-        None => Round::More,
+    match capacity {
+        Some(capacity) => BatchOutcome::Full(capacity),
+        None if is_empty => BatchOutcome::Empty,
+        None => BatchOutcome::More,
     }
 }
 
@@ -225,13 +229,13 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
 /// senders.
 pub(crate) fn abandon(
     observers: &Observers,
-    registered: &Registered,
-    left: VecDeque<ParkedMessage>,
+    registered: &RegistrationState,
+    remaining: VecDeque<BacklogEntry>,
 ) {
-    for ParkedMessage { parked, peer, ticket } in left {
-        let codec = parked.codec();
+    for BacklogEntry { pending, peer, ticket } in remaining {
+        let codec = pending.codec();
         return_credit(observers, &peer, &ticket);
-        let rejected = parked.reject(Reason::ActorStopped);
+        let rejected = pending.reject(Reason::ActorStopped);
         report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
     }
 }
@@ -239,16 +243,16 @@ pub(crate) fn abandon(
 /// Turns a message into a dead letter, and notifies the sender.
 fn report(observers: &Observers, peer: &Peer, mut tell: RejectedTell) {
     if !tell.report(observers, &peer.address) {
-        peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
+        peer.record_refusal(tell.reason(), &tell.target, &tell.wire_name);
         peer.send_refusals();
     }
 }
 
 /// Returns the credit of a message to the sender, so that the sender may send another message.
 fn return_credit(observers: &Observers, peer: &Peer, ticket: &Ticket) {
-    observers.counters.held.fetch_sub(ticket.cost(), Ordering::Relaxed);
-    let mut receiving = peer.receiving();
-    receiving.leave(ticket);
+    observers.counters.held_bytes.fetch_sub(ticket.cost(), Ordering::Relaxed);
+    let mut receiving = peer.recv_window();
+    receiving.leave_backlog(ticket);
     let is_due = receiving.is_due();
     drop(receiving);
     if is_due {
@@ -257,6 +261,6 @@ fn return_credit(observers: &Observers, peer: &Peer, ticket: &Ticket) {
 }
 
 /// The maximum number of messages offered before other tasks get a chance to run.
-const ROUND: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// The retry interval for a mailbox that cannot signal free capacity.
-const RETRY_AFTER: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);

@@ -21,18 +21,21 @@ use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused, Room};
 /// being handled. The mailbox may therefore contain up to twice `capacity` messages.
 #[must_use]
 pub fn bounded<M>(capacity: usize) -> (MailboxSender<M>, Inbox<M>) {
-    bounded_by(capacity, usize::MAX)
+    bounded_with_bytes(capacity, usize::MAX)
 }
 
 /// Creates a mailbox that is bounded both by the number of messages and by their encoded size in
 /// bytes.
-pub(crate) fn bounded_by<M>(capacity: usize, max_bytes: usize) -> (MailboxSender<M>, Inbox<M>) {
+pub(crate) fn bounded_with_bytes<M>(
+    capacity: usize,
+    max_bytes: usize,
+) -> (MailboxSender<M>, Inbox<M>) {
     let messages = MessageQueue::new();
     let receiver = Receiver::Busy(None);
-    let queue = MailboxQueue { messages, is_closed: false, senders: 1, receiver, turns: 0 };
-    let (ready, room) = (Notify::new(), Notify::new());
+    let queue = MailboxQueue { messages, is_closed: false, senders: 1, receiver, swap_count: 0 };
+    let (ready, space) = (Notify::new(), Notify::new());
     let shared =
-        Arc::new(MailboxShared { queue: Mutex::new(queue), ready, room, capacity, max_bytes });
+        Arc::new(MailboxShared { queue: Mutex::new(queue), ready, space, capacity, max_bytes });
     (MailboxSender(Arc::clone(&shared)), Inbox { shared, local: MessageQueue::new() })
 }
 
@@ -51,7 +54,7 @@ struct MailboxShared<M> {
     /// Notifies the receiver when the queue becomes non-empty or the last sender is dropped.
     ready: Notify,
     /// Notifies the tasks that are waiting for capacity.
-    room: Notify,
+    space: Notify,
     capacity: usize,
     max_bytes: usize,
 }
@@ -62,7 +65,7 @@ struct MailboxQueue<M> {
     senders: usize,
     receiver: Receiver,
     /// The number of times that the receiver has swapped the queue.
-    turns: u64,
+    swap_count: u64,
 }
 
 /// The state of the receiver as of its last check of the queue.
@@ -110,7 +113,7 @@ impl<M> Inbox<M> {
                 return false;
             }
             if !self.local.is_empty() {
-                self.shared.room.notify_waiters();
+                self.shared.space.notify_waiters();
                 return true;
             }
             ready.await;
@@ -134,10 +137,10 @@ impl<M> Inbox<M> {
         queue.is_closed = true;
         let mut shared_messages = std::mem::replace(&mut queue.messages, MessageQueue::new());
         drop(queue);
-        self.shared.room.notify_waiters();
-        let mut left = std::mem::replace(&mut self.local, MessageQueue::new());
-        left.append(&mut shared_messages);
-        left
+        self.shared.space.notify_waiters();
+        let mut remaining = std::mem::replace(&mut self.local, MessageQueue::new());
+        remaining.append(&mut shared_messages);
+        remaining
     }
 }
 
@@ -155,7 +158,7 @@ impl<M: Send + 'static> Mailbox<M> for MailboxSender<M> {
         if queue.is_closed {
             return Err(Refused::Gone(delivery));
         }
-        if !self.0.has_room(&queue) {
+        if !self.0.has_capacity(&queue) {
             return Err(Refused::Full(delivery));
         }
         let was_empty = queue.messages.is_empty();
@@ -173,7 +176,7 @@ impl<M: Send + 'static> Mailbox<M> for MailboxSender<M> {
             return refused.extend(batch.drain(..).map(Refused::Gone));
         }
         let was_empty = queue.messages.is_empty();
-        while self.0.has_room(&queue) {
+        while self.0.has_capacity(&queue) {
             let Some(delivery) = batch.pop_front() else { break };
             queue.messages.push(delivery);
         }
@@ -186,15 +189,15 @@ impl<M: Send + 'static> Mailbox<M> for MailboxSender<M> {
         let shared = Arc::clone(&self.0);
         Some(Box::pin(async move {
             loop {
-                let room = shared.room.notified();
-                let is_over = {
+                let space = shared.space.notified();
+                let is_ready = {
                     let queue = shared.queue.lock();
-                    queue.is_closed || shared.has_room(&queue)
+                    queue.is_closed || shared.has_capacity(&queue)
                 };
-                if is_over {
+                if is_ready {
                     return;
                 }
-                room.await;
+                space.await;
             }
         }))
     }
@@ -214,7 +217,7 @@ impl<M> MailboxSender<M> {
         if after <= self.0.capacity && after_bytes <= self.0.max_bytes {
             queue.messages.append(messages);
         } else {
-            while !messages.is_empty() && self.0.has_room(&queue) {
+            while !messages.is_empty() && self.0.has_capacity(&queue) {
                 messages.move_first(&mut queue.messages);
             }
         }
@@ -223,30 +226,30 @@ impl<M> MailboxSender<M> {
         if messages.is_empty() { Ok(()) } else { Err(Reason::MailboxFull) }
     }
 
-    /// Returns whether all messages have been handled, ignoring a message that the task `asking` is
+    /// Returns whether all messages have been handled, ignoring a message that the task `caller` is
     /// currently handling.
-    pub(crate) fn is_idle(&self, asking: Option<task::Id>) -> bool {
+    pub(crate) fn is_idle(&self, caller: Option<task::Id>) -> bool {
         let queue = self.0.queue.lock();
         let is_waiting = match queue.receiver {
             Receiver::Waiting => true,
-            Receiver::Busy(task) => task.is_some() && task == asking,
+            Receiver::Busy(task) => task.is_some() && task == caller,
         };
         queue.messages.is_empty() && is_waiting
     }
 
     /// Returns the number of times that the receiver has checked the queue for messages.
-    pub(crate) fn turns(&self) -> u64 {
-        self.0.queue.lock().turns
+    pub(crate) fn swap_count(&self) -> u64 {
+        self.0.queue.lock().swap_count
     }
 
-    /// Returns the same count as `turns`, but only if messages are waiting.
+    /// Returns the same count as `swap_count`, but only if messages are waiting.
     ///
     /// As long as the count does not change, the receiver is still busy with the messages that it
     /// took earlier.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
-    pub(crate) fn turns_if_awaited(&self) -> Option<u64> {
+    pub(crate) fn swap_count_if_pending(&self) -> Option<u64> {
         let queue = self.0.queue.lock();
-        (!queue.messages.is_empty()).then_some(queue.turns)
+        (!queue.messages.is_empty()).then_some(queue.swap_count)
     }
 
     fn wake(&self, was_empty: bool) {
@@ -279,7 +282,7 @@ impl<M> MailboxShared<M> {
     fn swap_out(&self, local: &mut MessageQueue<M>) -> bool {
         let mut queue = self.queue.lock();
         std::mem::swap(&mut queue.messages, local);
-        queue.turns += 1;
+        queue.swap_count += 1;
         queue.receiver = match local.is_empty() {
             true => Receiver::Waiting,
             false => Receiver::Busy(task::try_id()),
@@ -287,13 +290,13 @@ impl<M> MailboxShared<M> {
         local.is_empty() && queue.senders == 0
     }
 
-    fn has_room(&self, queue: &MailboxQueue<M>) -> bool {
+    fn has_capacity(&self, queue: &MailboxQueue<M>) -> bool {
         queue.messages.len() < self.capacity && queue.messages.bytes() < self.max_bytes
     }
 }
 
-debug_by!(MailboxSender<M>, |it| capacity: it.0.capacity);
-debug_by!(Inbox<M>, |it| capacity: it.shared.capacity);
+debug_by!(MailboxSender<M>, |sender| capacity: sender.0.capacity);
+debug_by!(Inbox<M>, |inbox| capacity: inbox.shared.capacity);
 
 #[cfg(test)]
 mod tests {
@@ -327,8 +330,9 @@ mod tests {
         let mut batch: VecDeque<_> = (1..4).map(delivery).collect();
         let mut refused = Vec::new();
         sender.try_deliver_batch(&mut batch, &mut refused);
-        let back: Vec<_> = refused.into_iter().map(|r| r.into_parts().1.message).collect();
-        assert_eq!(back, [2, 3]);
+        let returned: Vec<_> =
+            refused.into_iter().map(|refusal| refusal.into_parts().1.message).collect();
+        assert_eq!(returned, [2, 3]);
         assert!(matches!(sender.try_deliver(delivery(9)), Err(Refused::Full(_))));
     }
 
@@ -345,7 +349,7 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_bound_a_mailbox_and_room_is_there_when_they_are_taken_out() {
-        let (sender, mut inbox) = bounded_by(100, 1000);
+        let (sender, mut inbox) = bounded_with_bytes(100, 1000);
         let sized = |bytes| {
             let mut delivery = delivery(0);
             delivery.envelope.bytes = bytes;
@@ -355,11 +359,11 @@ mod tests {
         let mut refused = Vec::new();
         sender.try_deliver_batch(&mut batch, &mut refused);
         assert_eq!(refused.len(), 1, "one may overshoot the bytes");
-        let mut room = sender.room().unwrap();
-        let poll = poll_once(&mut room).await;
+        let mut capacity = sender.room().unwrap();
+        let poll = poll_once(&mut capacity).await;
         assert!(poll.is_pending());
         inbox.recv().await.unwrap();
-        room.await;
+        capacity.await;
         sender.try_deliver(sized(1)).unwrap();
     }
 
@@ -367,13 +371,13 @@ mod tests {
     async fn nobody_waits_for_room_in_a_closed_mailbox() {
         let (sender, inbox) = bounded(1);
         sender.try_deliver(delivery(0)).unwrap();
-        let mut room = sender.room().unwrap();
-        assert!(poll_once(&mut room).await.is_pending());
+        let mut capacity = sender.room().unwrap();
+        assert!(poll_once(&mut capacity).await.is_pending());
         drop(inbox);
-        room.await;
+        capacity.await;
     }
 
-    async fn poll_once(room: &mut Room) -> std::task::Poll<()> {
-        std::future::poll_fn(|cx| std::task::Poll::Ready(room.as_mut().poll(cx))).await
+    async fn poll_once(capacity: &mut Room) -> std::task::Poll<()> {
+        std::future::poll_fn(|cx| std::task::Poll::Ready(capacity.as_mut().poll(cx))).await
     }
 }

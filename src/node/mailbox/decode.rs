@@ -13,24 +13,24 @@ pub(crate) trait Convert<M, T>: Fn(M) -> T + Clone + Send + Sync + 'static {}
 
 impl<M, T, F: Fn(M) -> T + Clone + Send + Sync + 'static> Convert<M, T> for F {}
 
-/// Decodes a message, and passes the message and its envelope to `take`.
+/// Decodes a message, and passes the message and its envelope to `consume`.
 #[inline]
-pub(super) fn open<M, T>(
+pub(super) fn decode_delivery<M, T>(
     codec: &'static CodecEntry,
     (from_bytes, convert): (Decode<M>, &impl Convert<M, T>),
     payload: &[u8],
     mut envelope: Envelope,
-    take: impl FnOnce(Delivery<T>),
+    consume: impl FnOnce(Delivery<T>),
 ) -> Result<(), Rejected> {
     envelope.bytes = payload.len();
-    let to_take = &mut envelope;
-    let opened = decode(codec, (from_bytes, convert), payload, |message| {
-        take(Delivery::new(message, std::mem::take(to_take)));
+    let envelope_slot = &mut envelope;
+    let result = decode(codec, (from_bytes, convert), payload, |message| {
+        consume(Delivery::new(message, std::mem::take(envelope_slot)));
     });
-    opened.map_err(|why| Rejected::new(*why, envelope))
+    result.map_err(|error| Rejected::new(*error, envelope))
 }
 
-/// Decodes a message, converts it, and passes the result to `take`.
+/// Decodes a message, converts it, and passes the result to `consume`.
 ///
 /// The three steps share a function because returning the message between steps would move the
 /// message in memory once more, which costs more than the step itself.
@@ -39,17 +39,17 @@ pub(super) fn decode<M, T, R>(
     codec: &'static CodecEntry,
     (from_bytes, convert): (impl Fn(&[u8]) -> Result<M, Box<CodecFault>>, &impl Convert<M, T>),
     payload: &[u8],
-    take: impl FnOnce(T) -> R,
+    consume: impl FnOnce(T) -> R,
 ) -> Result<R, Box<DeliverError>> {
     let mut is_decoded = false;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let message = from_bytes(payload)?;
         is_decoded = true;
         // The conversion is user code, and may also panic.
-        Ok::<_, Box<CodecFault>>(take(convert(message)))
+        Ok::<_, Box<CodecFault>>(consume(convert(message)))
     }));
     match outcome {
-        Ok(Ok(taken)) => Ok(taken),
+        Ok(Ok(value)) => Ok(value),
         Ok(Err(fault)) => Err(undecodable(&codec.error(*fault))),
         Err(_) if is_decoded => Err(Box::new(DeliverError {
             reason: Reason::Panicked,

@@ -23,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
-use crate::node::mailbox::backlog::Parked;
+use crate::node::mailbox::backlog::PendingMessage;
 use crate::node::mailbox::rejected::Rejected;
-use crate::node::mailbox::route::{Leftover, TypedParked};
+use crate::node::mailbox::route::{Leftover, TypedPending};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Room};
 
@@ -34,11 +34,11 @@ use crate::node::mailbox::{Delivery, Envelope, Mailbox, Room};
 #[derive(Debug)]
 pub(crate) struct EncodedFrame {
     frame: Vec<u8>,
-    begin: usize,
+    payload_start: usize,
 }
 
 /// A job that decodes one message. The job must run on a thread that may block.
-pub(crate) type Decoding = Box<dyn FnOnce() + Send>;
+pub(crate) type DecodeJob = Box<dyn FnOnce() + Send>;
 
 /// The FIFO job queue of a node's decoding threads.
 ///
@@ -51,7 +51,7 @@ pub(crate) struct Decoders {
 
 #[derive(Default)]
 struct DecodeQueue {
-    waiting: VecDeque<Decoding>,
+    waiting: VecDeque<DecodeJob>,
     threads: usize,
 }
 
@@ -72,12 +72,12 @@ struct DecodeOutcome<T> {
 impl EncodedFrame {
     /// Wraps a frame whose last `bytes` bytes are the message.
     pub(crate) fn new(frame: Vec<u8>, bytes: usize) -> Self {
-        Self { begin: frame.len().saturating_sub(bytes), frame }
+        Self { payload_start: frame.len().saturating_sub(bytes), frame }
     }
 
     /// Returns the encoded message.
     pub(crate) fn payload(&self) -> &[u8] {
-        self.frame.get(self.begin..).unwrap_or_default()
+        self.frame.get(self.payload_start..).unwrap_or_default()
     }
 }
 
@@ -91,22 +91,22 @@ impl Decoders {
 
     /// Queues a job. Returns `true` if the caller must start another thread that calls
     /// [`work`](Self::work).
-    pub(crate) fn add(&self, decoding: Decoding) -> bool {
+    pub(crate) fn add(&self, job: DecodeJob) -> bool {
         let mut queue = self.queue.lock();
-        queue.waiting.push_back(decoding);
-        let is_wanted = queue.threads < self.max_threads;
-        queue.threads += usize::from(is_wanted);
-        is_wanted
+        queue.waiting.push_back(job);
+        let needs_thread = queue.threads < self.max_threads;
+        queue.threads += usize::from(needs_thread);
+        needs_thread
     }
 
     /// Runs decoding jobs until the queue is empty.
     pub(crate) fn work(&self) {
-        while let Some(decoding) = self.next() {
-            decoding();
+        while let Some(job) = self.next() {
+            job();
         }
     }
 
-    fn next(&self) -> Option<Decoding> {
+    fn next(&self) -> Option<DecodeJob> {
         let mut queue = self.queue.lock();
         let next = queue.waiting.pop_front();
         queue.threads -= usize::from(next.is_none());
@@ -121,13 +121,13 @@ pub(crate) fn defer<T: Send + 'static>(
     encoded: EncodedFrame,
     mut envelope: Envelope,
     decode: impl FnOnce(&[u8]) -> Result<T, DeliverError> + Send + 'static,
-) -> (Box<dyn Parked>, Decoding) {
+) -> (Box<dyn PendingMessage>, DecodeJob) {
     envelope.bytes = encoded.payload().len();
     let outcome =
         Arc::new(DecodeOutcome { decoded: Mutex::new(None), is_decoded: CancellationToken::new() });
     let result = Arc::clone(&outcome);
-    let decoding = Box::new(move || result.complete(decode(encoded.payload())));
-    (Box::new(Deferred { codec, mailbox, envelope, outcome }), decoding)
+    let job = Box::new(move || result.complete(decode(encoded.payload())));
+    (Box::new(Deferred { codec, mailbox, envelope, outcome }), job)
 }
 
 impl<T> DecodeOutcome<T> {
@@ -141,20 +141,20 @@ impl<T> DecodeOutcome<T> {
     }
 }
 
-impl<T: Send + 'static> Parked for Deferred<T> {
+impl<T: Send + 'static> PendingMessage for Deferred<T> {
     fn bytes(&self) -> u64 {
         self.envelope.bytes as u64
     }
 
     fn offer(self: Box<Self>) -> Result<(), Leftover> {
-        let Some(decoded) = self.outcome.take() else { return Err(Leftover::Waits(self)) };
+        let Some(decoded) = self.outcome.take() else { return Err(Leftover::Backlogged(self)) };
         let Self { codec, mailbox, envelope, .. } = *self;
         match decoded {
             Ok(message) => {
                 let delivery = Delivery::new(message, envelope);
-                Box::new(TypedParked { codec, mailbox, delivery }).offer()
+                Box::new(TypedPending { codec, mailbox, delivery }).offer()
             }
-            Err(why) => Err(Leftover::Rejected(Rejected::new(why, envelope))),
+            Err(error) => Err(Leftover::Rejected(Rejected::new(error, envelope))),
         }
     }
 
@@ -162,7 +162,7 @@ impl<T: Send + 'static> Parked for Deferred<T> {
         Rejected::new(reason, self.envelope)
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<Room> {
         Some(Box::pin(self.outcome.is_decoded.clone().cancelled_owned()))
     }
 

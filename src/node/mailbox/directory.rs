@@ -30,13 +30,13 @@ pub struct Directory {
     /// Whether the directory has stopped accepting registrations.
     has_ended: AtomicBool,
     /// The sequence number of the most recent registration.
-    last: AtomicU64,
-    /// The default access rules for paths that are about to be registered; see `guarded`.
-    guards: DashMap<Box<str>, Peers>,
+    last_number: AtomicU64,
+    /// The default access rules for paths that are about to be registered; see `with_default_rule`.
+    default_rules: DashMap<Box<str>, Peers>,
     services: Arc<Services>,
     /// A placeholder registration for service messages whose target path is not registered, or is
     /// closed to the sender.
-    nowhere: Arc<Registered>,
+    placeholder: Arc<RegistrationState>,
 }
 
 /// A guard that tracks the lifetime of a registration, and notifies the services when dropped.
@@ -44,8 +44,8 @@ pub struct Directory {
 /// The guard is dropped once the path has been released and, for a built-in actor, the actor has
 /// stopped.
 #[derive(Debug)]
-pub(crate) struct Life {
-    registered: Arc<Registered>,
+pub(crate) struct RegistrationGuard {
+    registered: Arc<RegistrationState>,
     has_panicked: AtomicBool,
     services: Arc<Services>,
 }
@@ -54,32 +54,32 @@ pub(crate) struct Life {
 #[derive(Debug)]
 struct DirectoryEntry {
     acceptors: Vec<Box<dyn Acceptor>>,
-    registered: Arc<Registered>,
-    _life: Arc<Life>,
+    registered: Arc<RegistrationState>,
+    _guard: Arc<RegistrationGuard>,
 }
 
 /// The state that a registration shares with its routes.
 ///
 /// A route can outlive the registration, so users of a route must check `is_open_to`.
-pub(crate) struct Registered {
-    local: Box<str>,
+pub(crate) struct RegistrationState {
+    local_path: Box<str>,
     /// The sequence number of this registration, unique within the node.
     pub(crate) number: u64,
-    /// The most distant [`Sender`] whose messages are accepted.
+    /// The most distant [`MessageOrigin`] whose messages are accepted.
     open_to: AtomicU8,
     /// Whether peers may send messages until the registration ends, even during node shutdown.
     stays_open: AtomicBool,
     /// The queue for messages that a full mailbox has refused. `None` with `WhenFull::Refuse`.
     backlog: Option<Backlog>,
     /// The peers that may send to this registration. `None` allows all peers.
-    from: Option<Peers>,
+    allowed_peers: Option<Peers>,
     /// The id of the task that runs the actor, if the actor is built in.
     task: OnceLock<task::Id>,
 }
 
 /// The origin of a message, ordered from the nearest to the most distant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Sender {
+pub(crate) enum MessageOrigin {
     Nobody,
     ThisNode,
     Peer,
@@ -133,10 +133,10 @@ impl Default for Directory {
             entries: DashMap::default(),
             is_closed_to_peers: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
-            last: AtomicU64::new(0),
-            guards: DashMap::default(),
+            last_number: AtomicU64::new(0),
+            default_rules: DashMap::default(),
             services: Arc::default(),
-            nowhere: Arc::new(Registered::new("/system", 0, None, None)),
+            placeholder: Arc::new(RegistrationState::new("/system", 0, None, None)),
         }
     }
 }
@@ -150,45 +150,52 @@ impl Directory {
         path: &ActorPath,
         acceptors: Vec<Box<dyn Acceptor>>,
         backlog: Option<Backlog>,
-        from: Option<Peers>,
-    ) -> Result<(Arc<Registered>, Arc<Life>), RegisterError> {
-        let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let from = from.or_else(|| self.guards.view(path.local(), |_, from| from.clone()));
-        let registered = Arc::new(Registered::new(path.local(), number, backlog, from));
+        allowed_peers: Option<Peers>,
+    ) -> Result<(Arc<RegistrationState>, Arc<RegistrationGuard>), RegisterError> {
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let allowed_peers = allowed_peers.or_else(|| {
+            self.default_rules.view(path.local(), |_, allowed_peers| allowed_peers.clone())
+        });
+        let registered =
+            Arc::new(RegistrationState::new(path.local(), number, backlog, allowed_peers));
         let (has_panicked, services) = (AtomicBool::new(false), Arc::clone(&self.services));
-        let life = Arc::new(Life { registered: Arc::clone(&registered), has_panicked, services });
-        let (present, _life) = (Arc::clone(&registered), Arc::clone(&life));
-        let entry = DirectoryEntry { acceptors, registered: present, _life };
+        let guard = Arc::new(RegistrationGuard {
+            registered: Arc::clone(&registered),
+            has_panicked,
+            services,
+        });
+        let (shared, _guard) = (Arc::clone(&registered), Arc::clone(&guard));
+        let entry = DirectoryEntry { acceptors, registered: shared, _guard };
         match self.entries.entry(path.local().into()) {
             Slot::Occupied(mut slot) if slot.get().is_gone() => {
-                let former = slot.insert(entry);
-                // Release the map's lock first: dropping `former` runs callbacks that may use the
+                let previous = slot.insert(entry);
+                // Release the map's lock first: dropping `previous` runs callbacks that may use the
                 // directory.
                 drop(slot);
-                former.registered.open_to(Sender::Nobody);
-                Ok((registered, life))
+                previous.registered.restrict_to(MessageOrigin::Nobody);
+                Ok((registered, guard))
             }
             Slot::Occupied(_) => Err(RegisterError::Taken { path: path.clone() }),
             Slot::Vacant(slot) => {
                 slot.insert(entry);
-                Ok((registered, life))
+                Ok((registered, guard))
             }
         }
     }
 
-    /// Runs `register` with `from` as the default access rule for the path `local`.
+    /// Runs `register` with `allowed_peers` as the default access rule for the path `local`.
     ///
     /// A registration that specifies its own rule overrides the default.
-    pub(crate) fn guarded<T>(
+    pub(crate) fn with_default_rule<T>(
         &self,
         local: &str,
-        from: Option<&Peers>,
+        allowed_peers: Option<&Peers>,
         register: impl FnOnce() -> T,
     ) -> T {
-        let Some(from) = from else { return register() };
-        self.guards.insert(local.into(), from.clone());
+        let Some(allowed_peers) = allowed_peers else { return register() };
+        self.default_rules.insert(local.into(), allowed_peers.clone());
         let registered = register();
-        self.guards.remove(local);
+        self.default_rules.remove(local);
         registered
     }
 
@@ -198,26 +205,26 @@ impl Directory {
     }
 
     /// Returns the registration at a local path.
-    pub(crate) fn registered(&self, local: &str) -> Option<Arc<Registered>> {
+    pub(crate) fn registered(&self, local: &str) -> Option<Arc<RegistrationState>> {
         self.entries.view(local, |_, entry| Arc::clone(&entry.registered))
     }
 
     /// Returns the registration at a local path, unless the actor is known to have stopped.
-    pub(crate) fn living(&self, local: &str) -> Option<Arc<Registered>> {
-        let living =
+    pub(crate) fn live_registration(&self, local: &str) -> Option<Arc<RegistrationState>> {
+        let if_live =
             |entry: &DirectoryEntry| (!entry.is_gone()).then(|| Arc::clone(&entry.registered));
-        self.entries.view(local, |_, entry| living(entry))?
+        self.entries.view(local, |_, entry| if_live(entry))?
     }
 
     /// Returns whether the actor at a local path accepts the message type of `codec`.
-    pub(crate) fn takes(
+    pub(crate) fn accepts(
         &self,
         local: &str,
         codec: Option<&'static CodecEntry>,
         observers: &Arc<Observers>,
-        own: &Arc<Peer>,
+        local_peer: &Arc<Peer>,
     ) -> bool {
-        self.route(local, codec, observers, own).is_ok()
+        self.route(local, codec, observers, local_peer).is_ok()
     }
 
     /// Creates a route for a service message. Returns `None` if no service accepts the message type
@@ -229,9 +236,10 @@ impl Directory {
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
-        let sender = if peer.inputs.is_some() { Sender::Peer } else { Sender::ThisNode };
+        let sender =
+            if peer.inputs.is_some() { MessageOrigin::Peer } else { MessageOrigin::ThisNode };
         let registered = self.registered(local).filter(|registered| registered.is_open_to(sender));
-        let registered = registered.as_ref().unwrap_or(&self.nowhere);
+        let registered = registered.as_ref().unwrap_or(&self.placeholder);
         self.services.route(codec, registered, observers, peer)
     }
 
@@ -251,19 +259,19 @@ impl Directory {
 
     /// Removes and returns the registration at a local path. The caller must drain the
     /// registration's backlog.
-    pub(crate) fn remove(&self, local: &str) -> Option<Arc<Registered>> {
+    pub(crate) fn remove(&self, local: &str) -> Option<Arc<RegistrationState>> {
         let (_, entry) = self.entries.remove(local)?;
-        entry.registered.open_to(Sender::Nobody);
+        entry.registered.restrict_to(MessageOrigin::Nobody);
         Some(Arc::clone(&entry.registered))
     }
 
     /// Removes `registered`, but leaves a newer registration at the same path in place.
-    pub(crate) fn remove_registered(&self, registered: &Arc<Registered>) {
+    pub(crate) fn remove_registered(&self, registered: &Arc<RegistrationState>) {
         let removed = self
             .entries
             .remove_if(registered.local(), |_, entry| Arc::ptr_eq(&entry.registered, registered));
         drop(removed);
-        registered.open_to(Sender::Nobody);
+        registered.restrict_to(MessageOrigin::Nobody);
     }
 
     /// Returns the registered paths.
@@ -296,7 +304,7 @@ impl Directory {
     pub(crate) fn close_to_peers(&self) {
         self.is_closed_to_peers.store(true, Ordering::Release);
         let closed = self.entries.iter().filter(|entry| !entry.registered.stays_open());
-        closed.for_each(|entry| entry.registered.open_to(Sender::ThisNode));
+        closed.for_each(|entry| entry.registered.restrict_to(MessageOrigin::ThisNode));
     }
 
     /// Allows peers to send to an actor until the actor stops, even during node shutdown.
@@ -304,8 +312,9 @@ impl Directory {
     /// The shutdown waits for the actor to stop, so the caller is responsible for stopping the
     /// actor.
     pub(crate) fn keep_open(&self, local: &str) {
-        let keep =
-            |registered: Arc<Registered>| registered.stays_open.store(true, Ordering::Release);
+        let keep = |registered: Arc<RegistrationState>| {
+            registered.stays_open.store(true, Ordering::Release)
+        };
         self.registered(local).into_iter().for_each(keep);
     }
 
@@ -316,12 +325,12 @@ impl Directory {
 
     /// Returns whether all actors are idle: no message is queued or being handled.
     ///
-    /// A message that the task `asking` is handling is ignored. An actor that stays open to peers
+    /// A message that the task `caller` is handling is ignored. An actor that stays open to peers
     /// does not count as idle, because more messages may arrive.
-    pub(crate) fn is_idle(&self, asking: Option<task::Id>) -> bool {
+    pub(crate) fn is_idle(&self, caller: Option<task::Id>) -> bool {
         self.entries.iter().all(|entry| {
             let may_get_more = entry.registered.stays_open() && entry.is_idle(None);
-            entry.is_idle(asking) && !may_get_more
+            entry.is_idle(caller) && !may_get_more
         })
     }
 
@@ -334,28 +343,30 @@ impl Directory {
     /// Returns how many times the actor at a local path has fetched messages from its mailbox.
     ///
     /// Returns `None` if the actor has unhandled messages or the path is not registered.
-    pub(crate) fn turns_if_idle(&self, local: &str) -> Option<u64> {
-        let turns =
-            |entry: &DirectoryEntry| entry.acceptors.iter().map(|to| to.turns()).sum::<u64>();
-        self.entries.view(local, |_, entry| entry.is_idle(None).then(|| turns(entry)))?
+    pub(crate) fn fetch_count_if_idle(&self, local: &str) -> Option<u64> {
+        let fetch_count = |entry: &DirectoryEntry| {
+            entry.acceptors.iter().map(|acceptor| acceptor.fetch_count()).sum::<u64>()
+        };
+        self.entries.view(local, |_, entry| entry.is_idle(None).then(|| fetch_count(entry)))?
     }
 
     /// Returns the path of each actor that has queued messages, and the number of times that the
     /// actor has fetched messages.
     #[cfg(feature = "admin")]
-    pub(crate) fn awaited(&self) -> Vec<(Box<str>, u64)> {
-        let turns = |entry: &DirectoryEntry| {
-            entry.acceptors.iter().find_map(|acceptor| acceptor.turns_if_awaited())
+    pub(crate) fn actors_with_queued_messages(&self) -> Vec<(Box<str>, u64)> {
+        let fetch_count = |entry: &DirectoryEntry| {
+            entry.acceptors.iter().find_map(|acceptor| acceptor.fetch_count_if_pending())
         };
-        let awaited = self.entries.iter();
-        awaited.filter_map(|entry| Some((entry.key().clone(), turns(&entry)?))).collect()
+        let entries = self.entries.iter();
+        entries.filter_map(|entry| Some((entry.key().clone(), fetch_count(&entry)?))).collect()
     }
 
     /// Finds the codec entry of a composite type that the actor at `local` accepts. Codec
     /// registries do not contain composite types.
-    pub(crate) fn entry(&self, local: &str, wire_name: &str) -> Option<&'static CodecEntry> {
-        let find =
-            |entry: &DirectoryEntry| entry.acceptors.iter().find_map(|it| it.entry(wire_name));
+    pub(crate) fn codec_entry(&self, local: &str, wire_name: &str) -> Option<&'static CodecEntry> {
+        let find = |entry: &DirectoryEntry| {
+            entry.acceptors.iter().find_map(|acceptor| acceptor.codec_entry(wire_name))
+        };
         self.entries.view(local, |_, entry| find(entry))?
     }
 
@@ -376,7 +387,7 @@ impl Directory {
             let mut routes = entry
                 .acceptors
                 .iter()
-                .map(|to| to.route(codec, &entry.registered, observers, peer));
+                .map(|acceptor| acceptor.route(codec, &entry.registered, observers, peer));
             routes.find_map(|route| route).ok_or(Reason::NotAccepted)
         };
         let unknown = if is_closed { Reason::NodeStopped } else { Reason::UnknownPath };
@@ -389,58 +400,58 @@ impl DirectoryEntry {
         self.acceptors.iter().any(|acceptor| acceptor.is_gone())
     }
 
-    fn is_idle(&self, asking: Option<task::Id>) -> bool {
+    fn is_idle(&self, caller: Option<task::Id>) -> bool {
         !self.registered.backlog().is_some_and(Backlog::is_waiting)
-            && self.acceptors.iter().all(|acceptor| acceptor.is_idle(asking))
+            && self.acceptors.iter().all(|acceptor| acceptor.is_idle(caller))
     }
 }
 
-impl Life {
+impl RegistrationGuard {
     /// Records that the actor is stopping because of a panic.
-    pub(crate) fn note_panic(&self) {
+    pub(crate) fn record_panic(&self) {
         self.has_panicked.store(true, Ordering::Release);
     }
 }
 
-impl Drop for Life {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
-        self.services.ended(&self.registered, self.has_panicked.load(Ordering::Acquire));
+        self.services.notify_ended(&self.registered, self.has_panicked.load(Ordering::Acquire));
     }
 }
 
-impl Registered {
+impl RegistrationState {
     pub(crate) fn new(
         local: &str,
         number: u64,
         backlog: Option<Backlog>,
-        from: Option<Peers>,
+        allowed_peers: Option<Peers>,
     ) -> Self {
-        let open_to = AtomicU8::new(Sender::Peer as u8);
+        let open_to = AtomicU8::new(MessageOrigin::Peer as u8);
         let stays_open = AtomicBool::new(false);
         Self {
-            local: local.into(),
+            local_path: local.into(),
             number,
             open_to,
             stays_open,
             backlog,
-            from,
+            allowed_peers,
             task: OnceLock::new(),
         }
     }
 
     /// Records the calling task as the task that runs the actor.
-    pub(crate) fn note_task(&self) {
+    pub(crate) fn record_task(&self) {
         self.task.get_or_init(task::id);
     }
 
     /// Returns the local path.
     pub(crate) fn local(&self) -> &str {
-        &self.local
+        &self.local_path
     }
 
     /// Returns whether the registration still accepts messages from `sender`.
     #[inline]
-    pub(crate) fn is_open_to(&self, sender: Sender) -> bool {
+    pub(crate) fn is_open_to(&self, sender: MessageOrigin) -> bool {
         self.open_to.load(Ordering::Acquire) >= sender as u8
     }
 
@@ -449,8 +460,8 @@ impl Registered {
     }
 
     /// Returns the peers that may send to this registration, or `None` if all peers may.
-    pub(crate) fn from(&self) -> Option<&Peers> {
-        self.from.as_ref()
+    pub(crate) fn allowed_peers(&self) -> Option<&Peers> {
+        self.allowed_peers.as_ref()
     }
 
     /// Returns the queue for messages that a full mailbox has refused, or `None` with
@@ -461,13 +472,13 @@ impl Registered {
 
     /// Adds the target and the wire name to a rejected message.
     pub(crate) fn rejected(&self, wire_name: String, rejected: Rejected) -> RejectedTell {
-        RejectedTell { target: self.local.to_string(), wire_name, rejected }
+        RejectedTell { target: self.local_path.to_string(), wire_name, rejected }
     }
 
     /// Permanently closes the registration to origins that are more distant than `sender`.
-    fn open_to(&self, sender: Sender) {
+    fn restrict_to(&self, sender: MessageOrigin) {
         self.open_to.fetch_min(sender as u8, Ordering::Release);
     }
 }
 
-debug_by!(Registered, |it| it.local);
+debug_by!(RegistrationState, |registration| registration.local_path);

@@ -173,7 +173,7 @@ impl<M> Delivery<M> {
 impl Envelope {
     /// Completes a message that was delivered without its envelope. The receiver cannot reply, so
     /// an ask ends without a reply.
-    fn close(self) {
+    fn complete(self) {
         if let Some(reply) = self.reply {
             reply.confirm();
         }
@@ -201,8 +201,8 @@ impl Envelope {
     pub(crate) fn reject(mut self, reason: Reason) {
         if let Some(source) = self.source.take() {
             source.reject(reason, self);
-        } else if let Some(asker) = self.reply {
-            asker.fail(reason);
+        } else if let Some(reply) = self.reply {
+            reply.fail(reason);
         }
     }
 
@@ -258,14 +258,14 @@ impl<M: Send + 'static> Mailbox<M> for mpsc::Sender<M> {
         let Delivery { message, envelope } = delivery;
         match self.try_send(message) {
             Ok(()) => {
-                envelope.close();
+                envelope.complete();
                 Ok(())
             }
-            Err(mpsc::error::TrySendError::Full(m)) => {
-                Err(Refused::Full(Delivery::new(m, envelope)))
+            Err(mpsc::error::TrySendError::Full(message)) => {
+                Err(Refused::Full(Delivery::new(message, envelope)))
             }
-            Err(mpsc::error::TrySendError::Closed(m)) => {
-                Err(Refused::Gone(Delivery::new(m, envelope)))
+            Err(mpsc::error::TrySendError::Closed(message)) => {
+                Err(Refused::Gone(Delivery::new(message, envelope)))
             }
         }
     }
@@ -301,7 +301,7 @@ impl<M: Send + 'static> Mailbox<M> for mpsc::Sender<Delivery<M>> {
 impl<M, F: Fn(M) + Send + Sync + 'static> Mailbox<M> for F {
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         self(delivery.message);
-        delivery.envelope.close();
+        delivery.envelope.complete();
         Ok(())
     }
 }

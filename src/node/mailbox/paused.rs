@@ -50,12 +50,12 @@ impl<T> Paused<T> {
     /// Returns `delivery` if the actor may handle the message now, and pauses the message
     /// otherwise.
     ///
-    /// `has_room` reports whether the node can hold more messages from a peer. A message that must
+    /// `has_capacity` reports whether the node can hold more messages from a peer. A message that must
     /// be paused but exceeds the limits becomes a dead letter.
     pub(crate) fn admit(
         &mut self,
         delivery: Delivery<T>,
-        has_room: impl FnOnce(&Peer) -> bool,
+        has_capacity: impl FnOnce(&Peer) -> bool,
     ) -> Option<Delivery<T>> {
         let Some(source) = delivery.envelope.source.clone() else { return Some(delivery) };
         let Some(peer) = source.origin.peer() else { return Some(delivery) };
@@ -64,12 +64,13 @@ impl<T> Paused<T> {
             return Some(delivery);
         }
         let bytes = delivery.envelope.bytes as u64;
-        let Some(cost) = has_room(&peer).then(|| peer.receiving().set_aside(bytes)).flatten()
+        let Some(cost) =
+            has_capacity(&peer).then(|| peer.recv_window().charge_paused(bytes)).flatten()
         else {
             delivery.envelope.reject(Reason::MailboxFull);
             return None;
         };
-        source.origin.observers().counters.held.fetch_add(cost, Ordering::Relaxed);
+        source.origin.observers().counters.held_bytes.fetch_add(cost, Ordering::Relaxed);
         match queue {
             Some(queue) => queue.messages.push_back((delivery, cost)),
             None => self.queues.push_back(PeerQueue::new(peer, source, (delivery, cost))),
@@ -80,8 +81,8 @@ impl<T> Paused<T> {
     /// Removes and returns a message that no longer has to wait, possibly an expired ask. Peers are
     /// served round-robin.
     pub(crate) fn pop(&mut self) -> Option<Delivery<T>> {
-        let at = self.queues.iter().position(PeerQueue::is_ready)?;
-        let mut queue = self.queues.remove(at)?;
+        let index = self.queues.iter().position(PeerQueue::is_ready)?;
+        let mut queue = self.queues.remove(index)?;
         let delivery = queue.pop();
         if !queue.messages.is_empty() {
             self.queues.push_back(queue);
@@ -109,7 +110,7 @@ impl<T> Paused<T> {
 impl<T> PeerQueue<T> {
     fn new(peer: Arc<Peer>, source: Arc<TellSource>, first: (Delivery<T>, u64)) -> Self {
         if let Some(backlog) = source.registered.backlog() {
-            peer.receiving().withhold(backlog.budget());
+            peer.recv_window().withhold(backlog.budget());
         }
         Self { peer, source, messages: VecDeque::from([first]) }
     }
@@ -124,8 +125,8 @@ impl<T> PeerQueue<T> {
 
     fn pop(&mut self) -> Option<Delivery<T>> {
         let (delivery, cost) = self.messages.pop_front()?;
-        self.peer.receiving().take_back(cost);
-        self.source.origin.observers().counters.held.fetch_sub(cost, Ordering::Relaxed);
+        self.peer.recv_window().release_paused(cost);
+        self.source.origin.observers().counters.held_bytes.fetch_sub(cost, Ordering::Relaxed);
         Some(delivery)
     }
 }
@@ -134,7 +135,7 @@ impl<T> Drop for PeerQueue<T> {
     fn drop(&mut self) {
         while self.pop().is_some() {}
         let Some(backlog) = self.source.registered.backlog() else { return };
-        let mut receiving = self.peer.receiving();
+        let mut receiving = self.peer.recv_window();
         receiving.resume(backlog.budget());
         let is_due = receiving.is_due();
         drop(receiving);
@@ -147,16 +148,17 @@ impl<T> Drop for PeerQueue<T> {
 /// Waits until the outbox of any of `peers` has capacity again, or until `expiry`.
 async fn wait_for_any(peers: Vec<Arc<Peer>>, expiry: Option<Instant>) {
     // Create the futures before the check, so that no wakeup is missed.
-    let mut rooms: Vec<_> = peers.iter().map(|peer| Box::pin(peer.outbox.room())).collect();
+    let mut waiters: Vec<_> =
+        peers.iter().map(|peer| Box::pin(peer.outbox.capacity_available())).collect();
     if peers.iter().any(|peer| !peer.outbox.is_backed_up()) {
         return;
     }
-    let room = poll_fn(|cx| {
-        let has_room = rooms.iter_mut().any(|room| room.as_mut().poll(cx).is_ready());
-        if has_room { Poll::Ready(()) } else { Poll::Pending }
+    let any_ready = poll_fn(|cx| {
+        let has_capacity = waiters.iter_mut().any(|waiter| waiter.as_mut().poll(cx).is_ready());
+        if has_capacity { Poll::Ready(()) } else { Poll::Pending }
     });
     tokio::select! { biased;
-        () = room => {}
+        () = any_ready => {}
         () = sleep_until(expiry) => {}
     }
 }

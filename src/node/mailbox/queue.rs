@@ -31,10 +31,10 @@ pub(crate) struct MessageQueue<T> {
     /// The encoded messages of all runs, in their frames.
     encoded: Vec<u8>,
     /// The offset in `encoded` of the first message that is still queued.
-    begin: usize,
+    read_offset: usize,
     /// The route of the most recently popped message, if the message was the last of an encoded
     /// run.
-    last: Option<Arc<TellSource>>,
+    last_source: Option<Arc<TellSource>>,
     messages: usize,
     /// The encoded size of all messages, decoded ones included.
     bytes: usize,
@@ -42,7 +42,7 @@ pub(crate) struct MessageQueue<T> {
 
 /// A sequence of consecutive messages that are stored in the same way.
 enum Run<T> {
-    One(Delivery<T>),
+    Decoded(Delivery<T>),
     /// Encoded messages that share a decoder: the decoder, the number of messages, and whether a
     /// message has already been popped from the run.
     Encoded(Arc<LazyDecoder<T>>, usize, bool),
@@ -84,33 +84,33 @@ impl<T> LazyDecoder<T> {
     }
 
     #[inline]
-    fn open(&self, payload: &[u8], message: &mut Option<T>) -> Envelope {
-        if let Err(why) = (self.decode)(payload, message) {
-            self.reject(*why, payload.len());
+    fn decode_message(&self, payload: &[u8], message: &mut Option<T>) -> Envelope {
+        if let Err(error) = (self.decode)(payload, message) {
+            self.reject(*error, payload.len());
         }
         Envelope { bytes: payload.len(), ..Envelope::default() }
     }
 
     #[cold]
-    fn reject(&self, why: DeliverError, bytes: usize) {
-        // The message was counted as delivered when the mailbox accepted the message. `undecoded`
+    fn reject(&self, error: DeliverError, bytes: usize) {
+        // The message was counted as delivered when the mailbox accepted the message. `decode_failures`
         // is subtracted from that count.
-        self.source.origin.observers().counters.undecoded.fetch_add(1, Ordering::Release);
-        self.source.reject(why, Envelope { bytes, ..Envelope::default() });
+        self.source.origin.observers().counters.decode_failures.fetch_add(1, Ordering::Release);
+        self.source.reject(error, Envelope { bytes, ..Envelope::default() });
     }
 }
 
 impl<T> MessageQueue<T> {
     pub(crate) fn new() -> Self {
         let (runs, encoded) = (VecDeque::new(), Vec::new());
-        Self { runs, encoded, begin: 0, last: None, messages: 0, bytes: 0 }
+        Self { runs, encoded, read_offset: 0, last_source: None, messages: 0, bytes: 0 }
     }
 
     /// Adds a decoded message.
     pub(crate) fn push(&mut self, delivery: Delivery<T>) {
         self.messages += 1;
         self.bytes = self.bytes.saturating_add(delivery.envelope.bytes);
-        self.runs.push_back(Run::One(delivery));
+        self.runs.push_back(Run::Decoded(delivery));
     }
 
     /// Appends an encoded tell that has no sender and is not an ask.
@@ -119,18 +119,18 @@ impl<T> MessageQueue<T> {
     #[inline]
     pub(crate) fn push_encoded(&mut self, decoder: &Arc<LazyDecoder<T>>, payload: &[u8]) {
         PlainTells::append_nameless(payload, &mut self.encoded);
-        self.note_encoded(decoder, 1, payload.len());
+        self.record_encoded(decoder, 1, payload.len());
     }
 
     /// Appends several encoded tells with a single copy.
     #[inline]
     pub(crate) fn push_tells(&mut self, decoder: &Arc<LazyDecoder<T>>, tells: &PlainTells<'_>) {
         self.encoded.extend_from_slice(tells.frames);
-        self.note_encoded(decoder, tells.count, tells.payload_bytes());
+        self.record_encoded(decoder, tells.count, tells.payload_bytes());
     }
 
     #[inline]
-    fn note_encoded(&mut self, decoder: &Arc<LazyDecoder<T>>, messages: usize, bytes: usize) {
+    fn record_encoded(&mut self, decoder: &Arc<LazyDecoder<T>>, messages: usize, bytes: usize) {
         self.messages += messages;
         self.bytes = self.bytes.saturating_add(bytes);
         match self.runs.back_mut() {
@@ -139,31 +139,31 @@ impl<T> MessageQueue<T> {
         }
     }
 
-    /// Moves all messages from `others` to the end of this queue.
+    /// Moves all messages from `other` to the end of this queue.
     ///
     /// If this queue is empty, the queues are swapped to avoid copying. The exception is a queue
     /// whose buffers have grown large in a burst: large buffers stay here, because the link that
-    /// owns `others` may never need that much memory.
-    pub(crate) fn append(&mut self, others: &mut Self) {
+    /// owns `other` may never need that much memory.
+    pub(crate) fn append(&mut self, other: &mut Self) {
         if self.runs.is_empty()
-            && self.encoded.capacity() <= KEPT
-            && self.runs.capacity() <= KEPT_RUNS
+            && self.encoded.capacity() <= RETAINED_BYTES
+            && self.runs.capacity() <= MAX_SWAPPED_RUNS
         {
-            return std::mem::swap(self, others);
+            return std::mem::swap(self, other);
         }
-        self.encoded.extend_from_slice(others.encoded.get(others.begin..).unwrap_or_default());
-        self.messages += others.messages;
-        self.bytes = self.bytes.saturating_add(others.bytes);
-        self.runs.append(&mut others.runs);
-        others.reset();
+        self.encoded.extend_from_slice(other.encoded.get(other.read_offset..).unwrap_or_default());
+        self.messages += other.messages;
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.runs.append(&mut other.runs);
+        other.reset();
     }
 
-    /// Moves the first message to the end of `others`, without decoding.
-    pub(crate) fn move_first(&mut self, others: &mut Self) {
+    /// Moves the first message to the end of `other`, without decoding.
+    pub(crate) fn move_first(&mut self, other: &mut Self) {
         match self.take_first() {
-            Some(First::One(delivery)) => others.push(delivery),
-            Some(First::Encoded(decoder, range)) => {
-                others.push_encoded(&decoder, self.encoded.get(range).unwrap_or_default());
+            Some(Popped::Decoded(delivery)) => other.push(delivery),
+            Some(Popped::Encoded(decoder, range)) => {
+                other.push_encoded(&decoder, self.encoded.get(range).unwrap_or_default());
             }
             None => {}
         }
@@ -176,23 +176,23 @@ impl<T> MessageQueue<T> {
     #[inline]
     pub(crate) fn pop(&mut self, message: &mut Option<T>) -> Option<Envelope> {
         let envelope = match self.runs.front_mut()? {
-            Run::Encoded(decoder, count, is_begun) if *count > 1 => {
-                (*count, *is_begun) = (*count - 1, true);
-                let range = next(&self.encoded, &mut self.begin);
+            Run::Encoded(decoder, count, is_started) if *count > 1 => {
+                (*count, *is_started) = (*count - 1, true);
+                let range = next_payload(&self.encoded, &mut self.read_offset);
                 let payload = self.encoded.get(range).unwrap_or_default();
                 self.messages -= 1;
                 self.bytes -= payload.len();
-                return Some(decoder.open(payload, message));
+                return Some(decoder.decode_message(payload, message));
             }
-            Run::Encoded(..) | Run::One(_) => match self.take_first()? {
-                First::One(delivery) => {
-                    self.last = None;
+            Run::Encoded(..) | Run::Decoded(_) => match self.take_first()? {
+                Popped::Decoded(delivery) => {
+                    self.last_source = None;
                     *message = Some(delivery.message);
                     delivery.envelope
                 }
-                First::Encoded(decoder, range) => {
-                    self.last = Some(Arc::clone(&decoder.source));
-                    decoder.open(self.encoded.get(range).unwrap_or_default(), message)
+                Popped::Encoded(decoder, range) => {
+                    self.last_source = Some(Arc::clone(&decoder.source));
+                    decoder.decode_message(self.encoded.get(range).unwrap_or_default(), message)
                 }
             },
         };
@@ -205,16 +205,16 @@ impl<T> MessageQueue<T> {
     pub(crate) fn source_of_last(&self) -> Option<&Arc<TellSource>> {
         match self.runs.front() {
             Some(Run::Encoded(decoder, _, true)) => Some(&decoder.source),
-            _ => self.last.as_ref(),
+            _ => self.last_source.as_ref(),
         }
     }
 
     /// Returns and clears the route that [`source_of_last`](Self::source_of_last) would return.
     pub(crate) fn take_source_of_last(&mut self) -> Option<Arc<TellSource>> {
-        let last = self.last.take();
+        let last = self.last_source.take();
         match self.runs.front_mut() {
-            Some(Run::Encoded(decoder, _, is_begun)) if *is_begun => {
-                *is_begun = false;
+            Some(Run::Encoded(decoder, _, is_started)) if *is_started => {
+                *is_started = false;
                 Some(Arc::clone(&decoder.source))
             }
             _ => last,
@@ -222,10 +222,10 @@ impl<T> MessageQueue<T> {
     }
 
     /// Removes the first message without decoding, and returns the envelope.
-    pub(crate) fn pop_unread(&mut self) -> Option<Envelope> {
+    pub(crate) fn pop_undecoded(&mut self) -> Option<Envelope> {
         let first = match self.take_first()? {
-            First::One(delivery) => delivery.envelope,
-            First::Encoded(decoder, range) => {
+            Popped::Decoded(delivery) => delivery.envelope,
+            Popped::Encoded(decoder, range) => {
                 let source = Some(Arc::clone(&decoder.source));
                 Envelope { bytes: range.len(), source, ..Envelope::default() }
             }
@@ -250,20 +250,20 @@ impl<T> MessageQueue<T> {
 
     /// Removes the first message from the runs and the counters. The bytes of an encoded message
     /// remain in the buffer until the next reset.
-    fn take_first(&mut self) -> Option<First<T>> {
+    fn take_first(&mut self) -> Option<Popped<T>> {
         let first = match self.runs.pop_front()? {
-            Run::One(delivery) => {
+            Run::Decoded(delivery) => {
                 self.bytes = self.bytes.saturating_sub(delivery.envelope.bytes);
-                First::One(delivery)
+                Popped::Decoded(delivery)
             }
-            Run::Encoded(decoder, count, is_begun) => {
+            Run::Encoded(decoder, count, is_started) => {
                 if count > 1 {
-                    let rest = Run::Encoded(Arc::clone(&decoder), count - 1, is_begun);
+                    let rest = Run::Encoded(Arc::clone(&decoder), count - 1, is_started);
                     self.runs.push_front(rest);
                 }
-                let range = next(&self.encoded, &mut self.begin);
+                let range = next_payload(&self.encoded, &mut self.read_offset);
                 self.bytes = self.bytes.saturating_sub(range.len());
-                First::Encoded(decoder, range)
+                Popped::Encoded(decoder, range)
             }
         };
         self.messages -= 1;
@@ -275,7 +275,7 @@ impl<T> MessageQueue<T> {
         if self.runs.is_empty() && self.encoded.capacity() > bytes {
             self.encoded.clear();
             self.encoded.shrink_to(bytes);
-            self.begin = 0;
+            self.read_offset = 0;
         }
     }
 
@@ -290,10 +290,10 @@ impl<T> MessageQueue<T> {
     fn reset(&mut self) {
         let used = self.encoded.len();
         self.encoded.clear();
-        if self.encoded.capacity() > (4 * used).clamp(KEPT, KEPT_IN_USE) {
-            self.encoded.shrink_to(KEPT);
+        if self.encoded.capacity() > (4 * used).clamp(RETAINED_BYTES, MAX_RETAINED_BYTES) {
+            self.encoded.shrink_to(RETAINED_BYTES);
         }
-        (self.begin, self.messages, self.bytes) = (0, 0, 0);
+        (self.read_offset, self.messages, self.bytes) = (0, 0, 0);
     }
 }
 
@@ -304,33 +304,33 @@ fn decode_into<M: RemoteMessage, T>(
     convert: impl Convert<M, T>,
 ) -> Box<DecodeInto<T>> {
     Box::new(move |payload, message| {
-        decode(codec, (&from_bytes, &convert), payload, |it| *message = Some(it))
+        decode(codec, (&from_bytes, &convert), payload, |decoded| *message = Some(decoded))
     })
 }
 
 /// A message that `take_first` has removed from its run.
-enum First<T> {
-    One(Delivery<T>),
+enum Popped<T> {
+    Decoded(Delivery<T>),
     /// An encoded message: the decoder, and the payload's range in `encoded`.
     Encoded(Arc<LazyDecoder<T>>, std::ops::Range<usize>),
 }
 
-/// Returns the range of the encoded message at `begin`, and advances `begin` to the next one.
+/// Returns the range of the encoded message at `offset`, and advances `offset` to the next one.
 #[inline]
-fn next(encoded: &[u8], begin: &mut usize) -> std::ops::Range<usize> {
-    let payload = PlainTells::payload(encoded, *begin);
-    *begin = payload.end;
+fn next_payload(encoded: &[u8], offset: &mut usize) -> std::ops::Range<usize> {
+    let payload = PlainTells::payload(encoded, *offset);
+    *offset = payload.end;
     payload
 }
 
 /// The buffer capacity in bytes that an empty queue may always retain: the size of a single read
 /// from a link, rounded up by vector growth.
-const KEPT: usize = 128 * 1024;
+const RETAINED_BYTES: usize = 128 * 1024;
 /// The maximum buffer capacity in bytes that an empty queue retains after heavy use: enough for a
 /// full mailbox of small tells.
-const KEPT_IN_USE: usize = 1024 * 1024;
+const MAX_RETAINED_BYTES: usize = 1024 * 1024;
 /// The maximum capacity, in runs, of an empty queue that may be swapped with another queue.
-const KEPT_RUNS: usize = 1024;
+const MAX_SWAPPED_RUNS: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -362,7 +362,7 @@ mod tests {
     fn decoder(node: &Node, path: &str) -> Arc<LazyDecoder<Number>> {
         let registered =
             node.core().directory.insert(&path.parse().unwrap(), Vec::new(), None, None).unwrap().0;
-        let origin = TellOrigin::new(&node.core().observers, node.core().peers.own());
+        let origin = TellOrigin::new(&node.core().observers, node.core().peers.local());
         let decode = NUMBER.decoder::<Number>().unwrap();
         let source = TellSource { codec: &NUMBER, registered, origin };
         Arc::new(LazyDecoder::new(decode, |number: Number| number, Arc::new(source)))
@@ -375,7 +375,7 @@ mod tests {
     }
 
     /// Drains the queue and returns the messages that decode successfully.
-    fn open_all(queue: &mut MessageQueue<Number>) -> Vec<u32> {
+    fn decode_all(queue: &mut MessageQueue<Number>) -> Vec<u32> {
         let pop = || {
             let mut message = None;
             queue.pop(&mut message).map(|_| message)
@@ -417,7 +417,7 @@ mod tests {
                         continue;
                     }
                     _ => {
-                        seen += u32::from(left.pop_unread().is_some());
+                        seen += u32::from(left.pop_undecoded().is_some());
                         continue;
                     }
                 }
@@ -427,7 +427,7 @@ mod tests {
                 assert_eq!(left.bytes() + right.bytes(), messages, "seed {seed}");
             }
             left.append(&mut right);
-            assert_eq!(open_all(&mut left), (seen..next).collect::<Vec<_>>(), "seed {seed}");
+            assert_eq!(decode_all(&mut left), (seen..next).collect::<Vec<_>>(), "seed {seed}");
             assert!(left.is_empty() && left.encoded.is_empty() && left.bytes() == 0);
         }
     }
@@ -440,7 +440,7 @@ mod tests {
             queue.push_encoded(&decoder, &payload);
         }
         node.core().observers.counters.delivered.fetch_add(3, Ordering::Relaxed);
-        assert_eq!(open_all(&mut queue), [1, 3]);
+        assert_eq!(decode_all(&mut queue), [1, 3]);
         let stats = node.stats();
         assert_eq!((stats.delivered, stats.dead_letters_for(Reason::Undecodable)), (2, 1));
     }
@@ -449,19 +449,21 @@ mod tests {
     async fn a_burst_s_memory_stays_where_it_was_used_or_is_given_back() {
         let node = node().await;
         let (mut queue, decoder) = (MessageQueue::new(), decoder(&node, "/user/a"));
-        let kept_after = |messages: usize, queue: &mut MessageQueue<Number>| {
+        let capacity_after = |messages: usize, queue: &mut MessageQueue<Number>| {
             (0..messages).for_each(|_| queue.push_encoded(&decoder, &[0; 1_000]));
-            assert_eq!(std::iter::from_fn(|| queue.pop_unread()).count(), messages);
+            assert_eq!(std::iter::from_fn(|| queue.pop_undecoded()).count(), messages);
             queue.encoded.capacity()
         };
-        assert!(kept_after(5_000, &mut queue) <= KEPT, "more than may be kept");
-        let much = kept_after(500, &mut queue);
-        assert!(much > KEPT, "a busy mailbox does not grow anew each time");
-        let mut others = MessageQueue::new();
-        others.push_encoded(&decoder, &encoded(1));
-        queue.append(&mut others);
-        assert!(others.encoded.capacity() <= KEPT && queue.encoded.capacity() == much);
-        assert_eq!(open_all(&mut queue), [1]);
-        assert!(kept_after(1, &mut queue) <= KEPT, "a past burst");
+        assert!(capacity_after(5_000, &mut queue) <= RETAINED_BYTES, "more than may be kept");
+        let busy_capacity = capacity_after(500, &mut queue);
+        assert!(busy_capacity > RETAINED_BYTES, "a busy mailbox does not grow anew each time");
+        let mut other = MessageQueue::new();
+        other.push_encoded(&decoder, &encoded(1));
+        queue.append(&mut other);
+        assert!(
+            other.encoded.capacity() <= RETAINED_BYTES && queue.encoded.capacity() == busy_capacity
+        );
+        assert_eq!(decode_all(&mut queue), [1]);
+        assert!(capacity_after(1, &mut queue) <= RETAINED_BYTES, "a past burst");
     }
 }

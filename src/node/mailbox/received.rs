@@ -9,7 +9,7 @@ use tokio::task;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::{Acceptor, Route, TypedRoute};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Mailbox};
@@ -32,17 +32,17 @@ impl Delivery<Received> {
     /// Reports a message as a dead letter after the mailbox has accepted the message.
     ///
     /// Use this method when the actor cannot handle the message, for example with
-    /// [`Reason::Undecodable`] or [`Reason::ActorStopped`]. `why` becomes the detail of the dead
+    /// [`Reason::Undecodable`] or [`Reason::ActorStopped`]. `detail` becomes the detail of the dead
     /// letter. If the message is an ask, the caller receives `reason`.
-    pub fn reject(self, reason: Reason, why: impl fmt::Display) {
+    pub fn reject(self, reason: Reason, detail: impl fmt::Display) {
         let Self { mut envelope, .. } = self;
         let Some(source) = envelope.source.take() else { return };
         if reason == Reason::Undecodable {
             // The message was counted as delivered when the mailbox accepted the message.
-            // `undecoded` is subtracted from that count.
-            source.origin.observers().counters.undecoded.fetch_add(1, Ordering::Release);
+            // `decode_failures` is subtracted from that count.
+            source.origin.observers().counters.decode_failures.fetch_add(1, Ordering::Release);
         }
-        source.reject(DeliverError { reason, detail: Some(why.to_string()) }, envelope);
+        source.reject(DeliverError { reason, detail: Some(detail.to_string()) }, envelope);
     }
 }
 
@@ -63,7 +63,7 @@ impl Acceptor for ReceivedAcceptor {
     fn route(
         &self,
         entry: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
@@ -74,7 +74,7 @@ impl Acceptor for ReceivedAcceptor {
         let receive = move |payload| Received { codec, manifest, payload };
         let mailbox = Arc::downgrade(&self.mailbox);
         let copy = |payload: &[u8]| Ok(payload.to_vec());
-        let route = TypedRoute::by(copy, entry, registered, mailbox, receive);
+        let route = TypedRoute::with_decoder(copy, entry, registered, mailbox, receive);
         Some(Box::new(route.with_source(observers, peer)))
     }
 

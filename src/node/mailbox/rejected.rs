@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use crate::address::Address;
 use crate::codec::CodecEntry;
 use crate::event::{DeadLetter, Reason};
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::services::SYSTEM;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Envelope, Refused};
@@ -17,7 +17,7 @@ use crate::path::ActorPath;
 /// A message that was not delivered to its actor.
 #[derive(Debug)]
 pub(crate) struct Rejected {
-    pub(crate) why: DeliverError,
+    pub(crate) error: DeliverError,
     /// The envelope. For an ask, the envelope's reply handle reports the reason to the caller.
     pub(crate) envelope: Envelope,
 }
@@ -34,7 +34,7 @@ pub(crate) struct RejectedTell {
 /// has accepted the tell.
 pub(crate) struct TellSource {
     pub(crate) codec: &'static CodecEntry,
-    pub(crate) registered: Arc<Registered>,
+    pub(crate) registered: Arc<RegistrationState>,
     pub(crate) origin: TellOrigin,
 }
 
@@ -50,12 +50,12 @@ pub(crate) struct TellOrigin {
 }
 
 impl Rejected {
-    pub(crate) fn new(why: impl Into<DeliverError>, envelope: Envelope) -> Self {
-        Self { why: why.into(), envelope }
+    pub(crate) fn new(error: impl Into<DeliverError>, envelope: Envelope) -> Self {
+        Self { error: error.into(), envelope }
     }
 
-    pub(crate) fn panicked(what: &str, envelope: Envelope) -> Self {
-        let detail = Some(format!("{what} panicked"));
+    pub(crate) fn panicked(component: &str, envelope: Envelope) -> Self {
+        let detail = Some(format!("{component} panicked"));
         Self::new(DeliverError { reason: Reason::Panicked, detail }, envelope)
     }
 }
@@ -72,26 +72,26 @@ impl RejectedTell {
     /// Returns whether the message was an ask.
     pub(crate) fn report(&mut self, observers: &Observers, peer: &Address) -> bool {
         observers.dead_letter(self.reason(), 1, || self.describe(&observers.local, peer));
-        self.answer()
+        self.fail_ask()
     }
 
     /// Fails the ask with the rejection's reason. Returns `false` if the message is not an ask.
-    pub(crate) fn answer(&mut self) -> bool {
+    pub(crate) fn fail_ask(&mut self) -> bool {
         let (reason, reply) = (self.reason(), self.rejected.envelope.reply.take());
         let is_ask = reply.is_some();
         if let Some(reply) = reply {
-            reply.refuse(reason, self.rejected.why.detail.as_deref());
+            reply.refuse(reason, self.rejected.error.detail.as_deref());
         }
         is_ask
     }
 
     /// Returns whether the message is an ask to a built-in or custom service.
-    pub(crate) fn asks_a_service(&self) -> bool {
+    pub(crate) fn is_service_ask(&self) -> bool {
         self.rejected.envelope.reply.is_some() && self.target.starts_with(SYSTEM)
     }
 
     pub(crate) fn reason(&self) -> Reason {
-        self.rejected.why.reason
+        self.rejected.error.reason
     }
 
     /// Builds the dead letter for a tell from `peer` to this node, whose address is `local`.
@@ -101,7 +101,7 @@ impl RejectedTell {
         letter.target = target.and_then(|target| target.at(local).ok());
         letter.manifest = Some(self.wire_name.clone());
         letter.peer = Some(peer.clone());
-        letter.detail = self.rejected.why.detail.clone();
+        letter.detail = self.rejected.error.detail.clone();
         letter
     }
 }
@@ -109,7 +109,7 @@ impl RejectedTell {
 impl TellSource {
     /// Returns whether the route's messages come from a client.
     #[cfg(feature = "entities")]
-    pub(crate) fn is_of_client(&self) -> bool {
+    pub(crate) fn is_from_client(&self) -> bool {
         self.origin
             .peer
             .upgrade()
@@ -117,13 +117,13 @@ impl TellSource {
     }
 
     /// Reports a tell that arrived by this route as a dead letter, and notifies the sender.
-    pub(crate) fn reject(&self, why: impl Into<DeliverError>, envelope: Envelope) {
-        let rejected = Rejected::new(why, envelope);
+    pub(crate) fn reject(&self, error: impl Into<DeliverError>, envelope: Envelope) {
+        let rejected = Rejected::new(error, envelope);
         self.origin.report(self.registered.rejected(self.codec.wire_name(), rejected));
     }
 }
 
-debug_by!(TellSource, |it| codec: it.codec.wire_name());
+debug_by!(TellSource, |source| codec: source.codec.wire_name());
 
 impl TellOrigin {
     pub(crate) fn new(observers: &Arc<Observers>, peer: &Arc<Peer>) -> Self {
@@ -131,7 +131,7 @@ impl TellOrigin {
             observers: Arc::clone(observers),
             peer: Arc::downgrade(peer),
             address: peer.address.clone(),
-            incarnation: peer.receiving().incarnation(),
+            incarnation: peer.recv_window().incarnation(),
         }
     }
 
@@ -154,8 +154,8 @@ impl TellOrigin {
     pub(crate) fn report(&self, mut tell: RejectedTell) {
         let is_ask = tell.report(&self.observers, &self.address);
         let Some(peer) = self.peer.upgrade().filter(|_| !is_ask) else { return };
-        if peer.receiving().incarnation() == self.incarnation {
-            peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
+        if peer.recv_window().incarnation() == self.incarnation {
+            peer.record_refusal(tell.reason(), &tell.target, &tell.wire_name);
             peer.send_refusals();
         }
     }

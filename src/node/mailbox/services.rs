@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::codec::CodecEntry;
 use crate::node::mailbox::access::Peers;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
@@ -23,13 +23,13 @@ use crate::node::peer::Peer;
 #[derive(Default)]
 pub(crate) struct Services {
     started: OnceLock<Vec<StartedService>>,
-    on_end: Calls<OnEnd>,
+    on_end: Callbacks<OnEnd>,
     /// The handoff hooks of custom services. These hooks run first, while all actors are still
     /// running.
-    handing_over: Calls<BeforeLeaving>,
+    handoff_hooks: Callbacks<LeaveHook>,
     /// Whether a built-in service failed to complete its handoff.
-    is_undone: AtomicBool,
-    before_leaving: Calls<BeforeLeaving>,
+    handoff_failed: AtomicBool,
+    leave_hooks: Callbacks<LeaveHook>,
 }
 
 /// A service that was started together with the node.
@@ -39,7 +39,7 @@ pub(crate) struct StartedService {
     /// The service's message types.
     pub(crate) codecs: &'static [CodecEntry],
     /// The peers that may send the service's message types, to any path.
-    pub(crate) from: Peers,
+    pub(crate) allowed_peers: Peers,
     /// Accepts the service's messages at any path, so that they stay ordered behind earlier
     /// messages from the same peer to that path.
     pub(crate) acceptor: Option<Box<dyn Acceptor>>,
@@ -47,84 +47,85 @@ pub(crate) struct StartedService {
 
 /// A list of callbacks. The callbacks are invoked in sequence without holding the lock, because a
 /// callback may use the registry.
-type Calls<F> = RwLock<Arc<Vec<Arc<F>>>>;
+type Callbacks<F> = RwLock<Arc<Vec<Arc<F>>>>;
 
 /// A callback for each registration that ends. Receives the registration and whether the actor
 /// panicked.
-pub(crate) type OnEnd = dyn Fn(&Registered, bool) + Send + Sync;
+pub(crate) type OnEnd = dyn Fn(&RegistrationState, bool) + Send + Sync;
 /// A hook that runs before the node leaves its cluster. Receives a time limit.
-pub(crate) type BeforeLeaving = dyn Fn(Duration) -> Farewell + Send + Sync;
-pub(crate) type Farewell = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type LeaveHook = dyn Fn(Duration) -> LeaveFuture + Send + Sync;
+pub(crate) type LeaveFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl Services {
     /// Sets the services that start with the node. Must be called once, before any path is
     /// registered.
-    pub(crate) fn begin(&self, started: Vec<StartedService>) {
+    pub(crate) fn init(&self, started: Vec<StartedService>) {
         self.started.get_or_init(|| started);
     }
 
-    pub(crate) fn on_end(&self, call: Arc<OnEnd>) {
-        Arc::make_mut(&mut self.on_end.write()).push(call);
+    pub(crate) fn on_end(&self, callback: Arc<OnEnd>) {
+        Arc::make_mut(&mut self.on_end.write()).push(callback);
     }
 
-    pub(crate) fn handing_over(&self, call: Arc<BeforeLeaving>) {
-        Arc::make_mut(&mut self.handing_over.write()).push(call);
+    pub(crate) fn on_handoff(&self, hook: Arc<LeaveHook>) {
+        Arc::make_mut(&mut self.handoff_hooks.write()).push(hook);
     }
 
-    pub(crate) fn before_leaving(&self, call: Arc<BeforeLeaving>) {
-        Arc::make_mut(&mut self.before_leaving.write()).push(call);
+    pub(crate) fn before_leaving(&self, hook: Arc<LeaveHook>) {
+        Arc::make_mut(&mut self.leave_hooks.write()).push(hook);
     }
 
     /// Notifies all `on_end` callbacks that a registration has ended.
-    pub(crate) fn ended(&self, registered: &Registered, has_panicked: bool) {
-        let calls = Arc::clone(&self.on_end.read());
-        calls.iter().for_each(|call| call(registered, has_panicked));
+    pub(crate) fn notify_ended(&self, registered: &RegistrationState, has_panicked: bool) {
+        let callbacks = Arc::clone(&self.on_end.read());
+        callbacks.iter().for_each(|callback| callback(registered, has_panicked));
     }
 
     /// Runs the hooks through which custom services hand off data that only this node holds.
     ///
-    /// Returns whether all hooks completed within a total of `wait`.
-    pub(crate) async fn hand_over(&self, wait: Duration) -> bool {
-        let (calls, until) = (Arc::clone(&self.handing_over.read()), Instant::now() + wait);
-        let mut is_whole = true;
-        for call in calls.iter().map(Arc::clone) {
+    /// Returns whether all hooks completed within a total of `timeout`.
+    pub(crate) async fn run_handoff_hooks(&self, timeout: Duration) -> bool {
+        let (hooks, deadline) = (Arc::clone(&self.handoff_hooks.read()), Instant::now() + timeout);
+        let mut is_complete = true;
+        for hook in hooks.iter().map(Arc::clone) {
             // Run the hook in a separate task, so that a panic cannot abort the shutdown.
-            let mut work = JoinSet::new();
-            let working: Farewell = Box::pin(async move { call(wait).await });
-            work.spawn(working);
-            let why = match timeout_at(until, work.join_next()).await {
+            let mut tasks = JoinSet::new();
+            let future: LeaveFuture = Box::pin(async move { hook(timeout).await });
+            tasks.spawn(future);
+            let reason = match timeout_at(deadline, tasks.join_next()).await {
                 Ok(Some(Err(_))) => "it has panicked",
                 Ok(_) => continue,
                 Err(_) => "it took too long",
             };
-            tracing::warn!(why, "a service has not handed over all before its node leaves");
-            is_whole = false;
+            tracing::warn!(reason, "a service has not handed over all before its node leaves");
+            is_complete = false;
         }
-        is_whole
+        is_complete
     }
 
     /// Returns whether a built-in service failed to complete its handoff.
-    pub(crate) fn is_undone(&self) -> bool {
-        self.is_undone.load(Ordering::Relaxed)
+    pub(crate) fn handoff_failed(&self) -> bool {
+        self.handoff_failed.load(Ordering::Relaxed)
     }
 
     /// Records that a service failed to complete its handoff. The service reports the cause
     /// separately.
     #[cfg(feature = "entities")]
-    pub(crate) fn leave_undone(&self) {
-        self.is_undone.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_handoff_failed(&self) {
+        self.handoff_failed.store(true, Ordering::Relaxed);
     }
 
     /// Runs the hooks that precede leaving the cluster.
     ///
     /// Hooks run in reverse order of registration, because a later service may leave work for the
-    /// services that it depends on. Each hook's time limit is `wait`, or half of the time remaining
-    /// until `end` if that is shorter.
-    pub(crate) async fn take_leave(&self, wait: Duration, end: Option<Instant>) {
-        let calls = Arc::clone(&self.before_leaving.read());
-        for call in calls.iter().rev() {
-            let left = end.map(|end| end.saturating_duration_since(Instant::now()));
-            call(left.map_or(wait, |left| wait.min(left / 2))).await;
+    /// services that it depends on. Each hook's time limit is `timeout`, or half of the time remaining
+    /// until `deadline` if that is shorter.
+    pub(crate) async fn run_leave_hooks(&self, timeout: Duration, deadline: Option<Instant>) {
+        let hooks = Arc::clone(&self.leave_hooks.read());
+        for hook in hooks.iter().rev() {
+            let remaining =
+                deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            hook(remaining.map_or(timeout, |remaining| timeout.min(remaining / 2))).await;
         }
     }
 
@@ -135,27 +136,30 @@ impl Services {
 
     /// Returns whether a message is service traffic: any message to a service's path, or a
     /// service's message type sent to an entity path.
-    pub(crate) fn is_theirs(&self, local: &str, wire_name: &str) -> bool {
-        self.has_path(local) || local.starts_with(ENTITIES) && self.say(wire_name)
+    pub(crate) fn is_service_traffic(&self, local: &str, wire_name: &str) -> bool {
+        self.has_path(local) || local.starts_with(ENTITIES) && self.owns_wire_name(wire_name)
     }
 
     /// Returns whether `wire_name` names a message type of a service.
-    pub(crate) fn say(&self, wire_name: &str) -> bool {
-        wire_name.split_once(':').is_some_and(|(codec, manifest)| self.own(codec, manifest))
+    pub(crate) fn owns_wire_name(&self, wire_name: &str) -> bool {
+        wire_name
+            .split_once(':')
+            .is_some_and(|(codec, manifest)| self.owns_manifest(codec, manifest))
     }
 
     /// Returns whether `codec` and `manifest`, the two parts of a wire name, name a message type of
     /// a service.
-    pub(crate) fn own(&self, codec: &str, manifest: &str) -> bool {
+    pub(crate) fn owns_manifest(&self, codec: &str, manifest: &str) -> bool {
         let mut codecs = self.all().flat_map(|service| service.codecs);
-        codecs.any(|it| it.manifest() == manifest && it.codec() == codec)
+        codecs.any(|entry| entry.manifest() == manifest && entry.codec() == codec)
     }
 
     /// Returns the peers that may send a message type to any path, if the type belongs to a
     /// service.
-    pub(crate) fn speakers(&self, codec: &CodecEntry) -> Option<&Peers> {
-        let is_of = |it: &&StartedService| it.codecs.iter().any(|own| own.is_alike(codec));
-        self.all().find(is_of).map(|service| &service.from)
+    pub(crate) fn allowed_senders(&self, codec: &CodecEntry) -> Option<&Peers> {
+        let owns_codec =
+            |service: &&StartedService| service.codecs.iter().any(|entry| entry.is_alike(codec));
+        self.all().find(owns_codec).map(|service| &service.allowed_peers)
     }
 
     /// Creates a route for a service message. Returns `None` if no service has an acceptor for
@@ -163,12 +167,12 @@ impl Services {
     pub(crate) fn route(
         &self,
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
         let mut acceptors = self.all().filter_map(|service| service.acceptor.as_ref());
-        acceptors.find_map(|to| to.route(codec, registered, observers, peer))
+        acceptors.find_map(|acceptor| acceptor.route(codec, registered, observers, peer))
     }
 
     fn all(&self) -> impl Iterator<Item = &StartedService> {
@@ -176,7 +180,7 @@ impl Services {
     }
 }
 
-debug_by!(Services, |it| services: it.all().count());
+debug_by!(Services, |services| services: services.all().count());
 
 /// The path prefix of services.
 pub(crate) const SYSTEM: &str = "/system/";

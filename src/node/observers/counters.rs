@@ -21,36 +21,36 @@ pub struct RoundTrips {
 /// Records round-trip times in a histogram.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCounter {
-    /// The non-cumulative count for each bound in `ROUND_TRIPS`: round trips up to that bound and
+    /// The non-cumulative count for each bound in `ROUND_TRIP_BUCKETS_MICROS`: round trips up to that bound and
     /// above the previous bound.
-    within: [AtomicU64; ROUND_TRIPS.len()],
-    longer: AtomicU64,
-    micros: AtomicU64,
+    buckets: [AtomicU64; ROUND_TRIP_BUCKETS_MICROS.len()],
+    overflow: AtomicU64,
+    total_micros: AtomicU64,
 }
 
 impl RoundTripCounter {
-    pub(crate) fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let place = ROUND_TRIPS.iter().position(|bound| micros <= *bound);
-        Counters::add(place.map_or(&self.longer, |place| &self.within[place]), 1);
-        Counters::add(&self.micros, micros);
+    pub(crate) fn add(&self, elapsed: Duration) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let bucket = ROUND_TRIP_BUCKETS_MICROS.iter().position(|bound| micros <= *bound);
+        Counters::add(bucket.map_or(&self.overflow, |index| &self.buckets[index]), 1);
+        Counters::add(&self.total_micros, micros);
     }
 
     pub(crate) fn counts(&self) -> RoundTrips {
         let mut count = 0;
-        let up_to = |(bound, counter): (&u64, &AtomicU64)| {
+        let accumulate = |(bound, counter): (&u64, &AtomicU64)| {
             count += counter.load(Ordering::Relaxed);
             (Duration::from_micros(*bound), count)
         };
-        let within = ROUND_TRIPS.iter().zip(&self.within).map(up_to).collect();
-        let total = Duration::from_micros(self.micros.load(Ordering::Relaxed));
-        RoundTrips { within, count: count + self.longer.load(Ordering::Relaxed), total }
+        let within = ROUND_TRIP_BUCKETS_MICROS.iter().zip(&self.buckets).map(accumulate).collect();
+        let total = Duration::from_micros(self.total_micros.load(Ordering::Relaxed));
+        RoundTrips { within, count: count + self.overflow.load(Ordering::Relaxed), total }
     }
 }
 
 /// The upper bounds of the histogram's buckets, in microseconds. The range covers a fast link
 /// within a rack to a slow intercontinental link.
-const ROUND_TRIPS: [u64; 12] =
+const ROUND_TRIP_BUCKETS_MICROS: [u64; 12] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// A node's traffic counters.
@@ -58,7 +58,7 @@ const ROUND_TRIPS: [u64; 12] =
 pub(crate) struct Counters {
     pub(crate) delivered: AtomicU64,
     /// The tells counted in `delivered` that the actor later failed to decode.
-    pub(crate) undecoded: AtomicU64,
+    pub(crate) decode_failures: AtomicU64,
     pub(crate) tells_in: AtomicU64,
     pub(crate) replies_in: AtomicU64,
     pub(crate) gossip_in: AtomicU64,
@@ -67,7 +67,7 @@ pub(crate) struct Counters {
     pub(crate) fenced_links: AtomicU64,
     pub(crate) handshakes_refused: AtomicU64,
     /// The bytes currently waiting in front of mailboxes, summed over all peers.
-    pub(crate) held: AtomicU64,
+    pub(crate) held_bytes: AtomicU64,
     /// Outbound tells and replies that became dead letters on this node or may have been lost.
     /// Excludes asks, whose callers are notified.
     pub(crate) unsent: AtomicU64,
@@ -83,16 +83,16 @@ impl Counters {
     /// Returns the number of tells that a mailbox or the sink accepted, minus the tells that later
     /// failed to decode.
     pub(crate) fn delivered(&self) -> u64 {
-        let undecoded = self.undecoded.load(Ordering::Acquire);
-        self.delivered.load(Ordering::Relaxed).saturating_sub(undecoded)
+        let decode_failures = self.decode_failures.load(Ordering::Acquire);
+        self.delivered.load(Ordering::Relaxed).saturating_sub(decode_failures)
     }
 }
 
 /// A counter for each dead letter reason.
 #[derive(Debug, Default)]
-pub(super) struct ByReason([AtomicU64; Reason::ALL.len()]);
+pub(super) struct ReasonCounters([AtomicU64; Reason::ALL.len()]);
 
-impl ByReason {
+impl ReasonCounters {
     pub(super) fn add(&self, reason: Reason, count: u64) {
         if let Some(counter) = self.0.get(reason as usize) {
             counter.fetch_add(count, Ordering::Relaxed);

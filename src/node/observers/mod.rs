@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use self::counters::ByReason;
 pub(crate) use self::counters::Counters;
+use self::counters::ReasonCounters;
 pub use self::counters::RoundTrips;
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
@@ -27,18 +27,18 @@ use crate::settings::ObserveSettings;
 use crate::transport::LinkError;
 
 /// Logs a warning, escaped to a single line.
-pub(crate) fn log_trouble(what: &str) {
-    tracing::warn!("{}", crate::event::OneLine(what));
+pub(crate) fn log_warning(message: &str) {
+    tracing::warn!("{}", crate::event::OneLine(message));
 }
 
-/// Logs an unexpected error. `what` describes the context.
-pub(crate) fn log_error(error: &dyn std::fmt::Display, what: &str) {
-    tracing::error!(%error, "{what}");
+/// Logs an unexpected error. `context` describes the context.
+pub(crate) fn log_error(error: &dyn std::fmt::Display, context: &str) {
+    tracing::error!(%error, "{context}");
 }
 
 /// Logs that this node produced an invalid frame, which indicates a bug.
-pub(crate) fn log_own_fault(fault: &dyn std::fmt::Display) {
-    log_error(fault, "a frame of this node's own");
+pub(crate) fn log_invalid_own_frame(error: &dyn std::fmt::Display) {
+    log_error(error, "a frame of this node's own");
 }
 
 /// Counts and publishes dead letters and events.
@@ -47,43 +47,43 @@ pub(crate) struct Observers {
     /// The address of the observed node.
     pub(crate) local: Address,
     pub(crate) counters: Counters,
-    ended: ByReason,
-    refused_by_peers: ByReason,
+    dead_letter_counts: ReasonCounters,
+    refused_by_peers: ReasonCounters,
     dead_letters: Publisher<DeadLetter>,
     events: Publisher<NodeEvent>,
     /// The typed form of the events that report failed handshakes.
     pub(crate) handshakes: Publisher<HandshakeFailure>,
     pub(crate) diagnostics: Registry,
     /// Throttles log lines about events, separately from log lines about problems.
-    event_lines: Throttle,
+    event_throttle: Throttle,
     /// Throttles log lines about dead letters, so that a flood of dead letters does not hide the
     /// cause.
-    letter_lines: Throttle,
+    dead_letter_throttle: Throttle,
     /// Suppresses log lines about duplicates of a recent dead letter.
-    letter_repeats: Throttle,
-    last_letter_line: Mutex<Option<Instant>>,
-    letter_held_back: Notify,
+    duplicate_throttle: Throttle,
+    last_dead_letter_logged_at: Mutex<Option<Instant>>,
+    dead_letter_suppressed: Notify,
 }
 
 /// The period during which duplicates of a dead letter are not logged.
-const LETTER_REPEAT_PERIOD: Duration = Duration::from_secs(10);
+const DUPLICATE_SUPPRESSION_PERIOD: Duration = Duration::from_secs(10);
 
 impl Observers {
     pub(crate) fn new(local: Address, settings: &ObserveSettings) -> Self {
         Self {
             local,
             counters: Counters::default(),
-            ended: ByReason::default(),
-            refused_by_peers: ByReason::default(),
+            dead_letter_counts: ReasonCounters::default(),
+            refused_by_peers: ReasonCounters::default(),
             dead_letters: Publisher::new(settings.stream_capacity),
             events: Publisher::new(settings.stream_capacity),
             handshakes: Publisher::new(settings.stream_capacity),
             diagnostics: Registry::new(settings.log_lines_per_second),
-            event_lines: Throttle::new(settings.log_lines_per_second),
-            letter_lines: Throttle::new(settings.log_lines_per_second),
-            letter_repeats: Throttle::of_repeats(LETTER_REPEAT_PERIOD),
-            last_letter_line: Mutex::default(),
-            letter_held_back: Notify::new(),
+            event_throttle: Throttle::new(settings.log_lines_per_second),
+            dead_letter_throttle: Throttle::new(settings.log_lines_per_second),
+            duplicate_throttle: Throttle::repeats_only(DUPLICATE_SUPPRESSION_PERIOD),
+            last_dead_letter_logged_at: Mutex::default(),
+            dead_letter_suppressed: Notify::new(),
         }
     }
 
@@ -95,7 +95,7 @@ impl Observers {
         count: u64,
         describe: impl FnOnce() -> DeadLetter,
     ) {
-        self.ended.add(reason, count);
+        self.dead_letter_counts.add(reason, count);
         self.publish(count, describe);
     }
 
@@ -114,9 +114,9 @@ impl Observers {
         if count == 0 {
             return;
         }
-        let admitted = self.letter_lines.admit();
+        let admitted = self.dead_letter_throttle.admit();
         if admitted.is_none() {
-            self.letter_held_back.notify_one();
+            self.dead_letter_suppressed.notify_one();
             if !self.dead_letters.has_subscribers() {
                 return;
             }
@@ -130,13 +130,13 @@ impl Observers {
 
     fn log_dead_letter(&self, letter: &DeadLetter, count: u64, held_back: u64) {
         let DeadLetter { reason, target, manifest, peer, detail, .. } = letter;
-        self.letter_repeats.hold_back(held_back);
+        self.duplicate_throttle.hold_back(held_back);
         let Some(held_back) =
-            self.letter_repeats.admit_once((reason, target, manifest, peer, detail))
+            self.duplicate_throttle.admit_once((reason, target, manifest, peer, detail))
         else {
-            return self.letter_held_back.notify_one();
+            return self.dead_letter_suppressed.notify_one();
         };
-        *self.last_letter_line.lock() = Some(now());
+        *self.last_dead_letter_logged_at.lock() = Some(now());
         tracing::warn!(
             %reason, count, held_back,
             target_path = target.as_ref().map(tracing::field::display),
@@ -149,9 +149,10 @@ impl Observers {
 
     /// Logs the number of dead letters whose log lines were suppressed and have not been counted in
     /// another line.
-    fn log_held_back_letters(&self) {
-        let count = self.letter_lines.take_held_back() + self.letter_repeats.take_held_back();
-        if count > 0 && self.last_letter_line.lock().is_some() {
+    fn log_suppressed_dead_letters(&self) {
+        let count =
+            self.dead_letter_throttle.take_held_back() + self.duplicate_throttle.take_held_back();
+        if count > 0 && self.last_dead_letter_logged_at.lock().is_some() {
             tracing::warn!("{count} more dead letters have had no line of their own");
         }
     }
@@ -160,11 +161,11 @@ impl Observers {
     pub(crate) fn event(&self, event: NodeEvent) {
         use NodeEvent::{GaveUp, Introduced, QuarantinedBy};
         let admitted = match &event {
-            GaveUp { peer, .. } => self.event_lines.admit_once(("gave up", peer)),
+            GaveUp { peer, .. } => self.event_throttle.admit_once(("gave up", peer)),
             Introduced { .. } | QuarantinedBy { .. } => {
-                self.event_lines.admit_once(event.to_string())
+                self.event_throttle.admit_once(event.to_string())
             }
-            _ => self.event_lines.admit(),
+            _ => self.event_throttle.admit(),
         };
         match admitted {
             Some(held_back) => tracing::info!(held_back, "{event}"),
@@ -205,7 +206,7 @@ impl Observers {
     /// each peer.
     pub(crate) fn handshake_notice(&self, failure: HandshakeFailure) {
         let peer = failure.host().or(failure.peer.as_ref().map(Address::as_str));
-        if let Some(held_back) = self.event_lines.admit_once((peer, failure.error.summary())) {
+        if let Some(held_back) = self.event_throttle.admit_once((peer, failure.error.summary())) {
             tracing::info!(held_back, "{}", failure.describe());
         }
         self.publish_handshake(failure);
@@ -220,16 +221,16 @@ impl Observers {
     }
 
     /// Logs when problems expire and when bursts of dead letters end. Never returns.
-    pub(crate) async fn follow(&self) {
+    pub(crate) async fn run(&self) {
         let letters = async {
             loop {
-                self.letter_held_back.notified().await;
+                self.dead_letter_suppressed.notified().await;
                 // If the burst continues, the next dead letter is logged before this sleep ends,
                 // and that line includes the suppressed count.
-                sleep(LETTER_REPEAT_PERIOD + Duration::from_secs(1)).await;
-                let last = *self.last_letter_line.lock();
-                if last.is_some_and(|at| now() >= at + LETTER_REPEAT_PERIOD) {
-                    self.log_held_back_letters();
+                sleep(DUPLICATE_SUPPRESSION_PERIOD + Duration::from_secs(1)).await;
+                let last = *self.last_dead_letter_logged_at.lock();
+                if last.is_some_and(|at| now() >= at + DUPLICATE_SUPPRESSION_PERIOD) {
+                    self.log_suppressed_dead_letters();
                 }
             }
         };
@@ -237,16 +238,16 @@ impl Observers {
     }
 
     /// Closes the streams. Called once the node can produce no further events.
-    pub(crate) fn end(&self) {
-        self.log_held_back_letters();
-        self.dead_letters.end();
-        self.events.end();
-        self.handshakes.end();
+    pub(crate) fn close(&self) {
+        self.log_suppressed_dead_letters();
+        self.dead_letters.close();
+        self.events.close();
+        self.handshakes.close();
     }
 
     /// Returns the nonzero dead letter counts, by reason.
-    pub(crate) fn counts(&self) -> Vec<(Reason, u64)> {
-        self.ended.non_zero()
+    pub(crate) fn dead_letter_counts(&self) -> Vec<(Reason, u64)> {
+        self.dead_letter_counts.non_zero()
     }
 
     /// Returns the nonzero counts of messages that peers reported as refused, by reason.
@@ -269,6 +270,6 @@ mod tests {
             observers.dead_letter(Reason::UnknownPath, 1, || DeadLetter::new(Reason::UnknownPath));
         }
         assert_eq!(stream.next().await, Some(Observed::Missed(3)));
-        assert_eq!(observers.counts(), [(Reason::UnknownPath, 5)]);
+        assert_eq!(observers.dead_letter_counts(), [(Reason::UnknownPath, 5)]);
     }
 }

@@ -44,7 +44,7 @@ impl<T: Clone + Send + 'static> Publisher<T> {
         Subscription::new(receiver.unwrap_or_else(|| broadcast::channel(1).1))
     }
 
-    pub(crate) fn end(&self) {
+    pub(crate) fn close(&self) {
         let sender = self.0.lock().take();
         // Dropping the sender also wakes the subscribers, so the lock is released first.
         drop(sender);
@@ -54,9 +54,9 @@ impl<T: Clone + Send + 'static> Publisher<T> {
 /// A pollable subscription to a bounded stream. The receiver waits in a reusable future that is
 /// allocated only once.
 #[derive(Debug)]
-pub(crate) struct Subscription<T>(ReusableBoxFuture<'static, Received<T>>);
+pub(crate) struct Subscription<T>(ReusableBoxFuture<'static, RecvOutput<T>>);
 
-type Received<T> = (Result<T, RecvError>, broadcast::Receiver<T>);
+type RecvOutput<T> = (Result<T, RecvError>, broadcast::Receiver<T>);
 
 impl<T: Clone + Send + 'static> Subscription<T> {
     pub(crate) fn new(receiver: broadcast::Receiver<T>) -> Self {
@@ -78,7 +78,7 @@ impl<T: Clone + Send + 'static> Subscription<T> {
     }
 }
 
-async fn receive<T: Clone>(mut receiver: broadcast::Receiver<T>) -> Received<T> {
+async fn receive<T: Clone>(mut receiver: broadcast::Receiver<T>) -> RecvOutput<T> {
     (receiver.recv().await, receiver)
 }
 

@@ -20,15 +20,15 @@ pub(crate) enum Position {
 
 /// The number of frames that have left each lane, whether taken by the writer or discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Passed {
+pub(crate) struct LaneCounts {
     pub(crate) ordinary: u64,
     pub(crate) bulk: u64,
 }
 
-impl Passed {
+impl LaneCounts {
     /// Advances the count to include the frame at `position` and all earlier frames in the same
     /// lane.
-    pub(crate) fn add(&mut self, position: Option<Position>) {
+    pub(crate) fn advance_to(&mut self, position: Option<Position>) {
         match position {
             Some(Position::Ordinary(number)) => self.ordinary = self.ordinary.max(number),
             Some(Position::Bulk(number)) => self.bulk = self.bulk.max(number),
@@ -48,43 +48,43 @@ impl Passed {
 /// How to account for the loss of an *unmissed* frame: a frame whose sender retries or has already
 /// been notified, so that no message disappears silently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum LossAccounting {
     /// The frame is included in the count of lost frames.
-    Counts,
+    Counted,
     /// The frame is excluded from the count of lost frames.
-    IsNone,
+    Ignored,
 }
 
 /// Tracks the frames written to the peer's current incarnation, and how many were acknowledged or
 /// lost.
 #[derive(Debug, Default)]
 pub(crate) struct AckTracker {
-    written: Passed,
+    written: LaneCounts,
     /// The places of the most recent bulk frames.
-    places: VecDeque<u64>,
+    bulk_places: VecDeque<u64>,
     /// The number of ordinary frames written before the last bulk frame that was evicted from
-    /// `places`.
-    forgotten: Option<u64>,
+    /// `bulk_places`.
+    ordinary_before_evicted: Option<u64>,
     received: u64,
-    /// The number of frames already reported as lost. After `settle`, exactly the number of frames
+    /// The number of frames already reported as lost. After `reconcile`, exactly the number of frames
     /// that the peer did not count.
-    reported: u64,
+    reported_lost: u64,
     /// The number of frames in the peer's count that were written before this tracker was created.
-    earlier: u64,
-    /// The number of frames written before the current link was activated. `settle` applies only to
+    baseline: u64,
+    /// The number of frames written before the current link was activated. `reconcile` applies only to
     /// these frames.
-    before_link: u64,
-    /// The unmissed frames; see `Loss`. These positions count only the frames written to this
+    written_before_link: u64,
+    /// The unmissed frames; see `LossAccounting`. These positions count only the frames written to this
     /// incarnation.
-    unmissed: Vec<(Position, Loss)>,
-    /// The number of unmissed frames that were reported as lost since the last `take_unmissed`.
-    unmissed_of_lost: u64,
+    loss_handled: Vec<(Position, LossAccounting)>,
+    /// The number of unmissed frames that were reported as lost since the last `take_handled_losses`.
+    handled_losses: u64,
 }
 
 impl AckTracker {
     /// Resets the counts for a new incarnation of the peer.
-    pub(crate) fn begin_anew(&mut self) {
-        *self = Self { unmissed_of_lost: self.unmissed_of_lost, ..Self::default() };
+    pub(crate) fn reset(&mut self) {
+        *self = Self { handled_losses: self.handled_losses, ..Self::default() };
     }
 
     /// Records that ordinary frames were handed to a link.
@@ -96,84 +96,92 @@ impl AckTracker {
     pub(crate) fn write_bulk(&mut self, frames: u64) {
         for _ in 0..frames {
             self.written.bulk += 1;
-            self.places.push_back(self.written());
-            if self.places.len() > PLACES {
-                let bulk = self.written.bulk - PLACES as u64;
-                self.forgotten = self.places.pop_front().map(|place| place - bulk);
+            self.bulk_places.push_back(self.written());
+            if self.bulk_places.len() > MAX_TRACKED_BULK_FRAMES {
+                let bulk = self.written.bulk - MAX_TRACKED_BULK_FRAMES as u64;
+                self.ordinary_before_evicted =
+                    self.bulk_places.pop_front().map(|place| place - bulk);
             }
         }
     }
 
     /// Records that a new link has become active.
     pub(crate) fn begin_link(&mut self) {
-        self.before_link = self.written();
+        self.written_before_link = self.written();
     }
 
     /// Records the peer's acknowledgement. `received` is the cumulative count over all links.
     pub(crate) fn acknowledge(&mut self, received: u64) {
-        let received = received.saturating_sub(self.earlier);
-        self.note_received(received);
+        let received = received.saturating_sub(self.baseline);
+        self.record_received(received);
     }
 
-    fn note_received(&mut self, received: u64) {
+    fn record_received(&mut self, received: u64) {
         self.received = self.received.max(received.min(self.written()));
     }
 
     /// Records an answer to the frame at `position`, which implicitly acknowledges that frame and
     /// all earlier frames.
     ///
-    /// `passed` is the total number of frames that have left each lane. Frames that were not
+    /// `dequeued` is the total number of frames that have left each lane. Frames that were not
     /// written to this incarnation are assumed to be the earliest. If the assumption is wrong, too
     /// few frames count as received, never too many.
-    pub(crate) fn answer(&mut self, position: Position, passed: Passed) {
-        let here = |number: u64, passed: u64, written: u64| {
-            number.saturating_sub(passed.saturating_sub(written)).min(written)
+    pub(crate) fn record_answer(&mut self, position: Position, dequeued: LaneCounts) {
+        let rebase = |number: u64, dequeued: u64, written: u64| {
+            number.saturating_sub(dequeued.saturating_sub(written)).min(written)
         };
         let written = self.written;
         let place = match position {
             Position::Ordinary(number) => {
-                self.place_of_ordinary(here(number, passed.ordinary, written.ordinary))
+                self.place_of_ordinary(rebase(number, dequeued.ordinary, written.ordinary))
             }
-            Position::Bulk(number) => self.place_of_bulk(here(number, passed.bulk, written.bulk)),
+            Position::Bulk(number) => {
+                self.place_of_bulk(rebase(number, dequeued.bulk, written.bulk))
+            }
         };
-        self.note_received(place.saturating_sub(self.reported));
+        self.record_received(place.saturating_sub(self.reported_lost));
     }
 
     /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
     ///
-    /// The frame need not have been written yet. `passed` has the same meaning as in `answer`.
-    pub(crate) fn note_unmissed(&mut self, position: Position, passed: Passed, loss: Loss) {
-        if self.unmissed.len() == self.unmissed.capacity() {
-            self.forget_unmissed(self.received + self.reported);
-            self.unmissed.reserve(self.unmissed.len() + 1);
+    /// The frame need not have been written yet. `dequeued` has the same meaning as in `record_answer`.
+    pub(crate) fn mark_loss_handled(
+        &mut self,
+        position: Position,
+        dequeued: LaneCounts,
+        accounting: LossAccounting,
+    ) {
+        if self.loss_handled.len() == self.loss_handled.capacity() {
+            self.prune_marks(self.received + self.reported_lost);
+            self.loss_handled.reserve(self.loss_handled.len() + 1);
         }
-        let here = |number: u64, passed: u64, written: u64| {
-            number.saturating_sub(passed.saturating_sub(written))
+        let rebase = |number: u64, dequeued: u64, written: u64| {
+            number.saturating_sub(dequeued.saturating_sub(written))
         };
         let written = self.written;
         let position = match position {
             Position::Ordinary(number) => {
-                Position::Ordinary(here(number, passed.ordinary, written.ordinary))
+                Position::Ordinary(rebase(number, dequeued.ordinary, written.ordinary))
             }
-            Position::Bulk(number) => Position::Bulk(here(number, passed.bulk, written.bulk)),
+            Position::Bulk(number) => Position::Bulk(rebase(number, dequeued.bulk, written.bulk)),
         };
-        self.unmissed.push((position, loss));
+        self.loss_handled.push((position, accounting));
     }
 
     /// Returns the number of unmissed frames that were reported as lost since the last call.
-    pub(crate) fn take_unmissed(&mut self) -> u64 {
-        std::mem::take(&mut self.unmissed_of_lost)
+    pub(crate) fn take_handled_losses(&mut self) -> u64 {
+        std::mem::take(&mut self.handled_losses)
     }
 
     /// Removes the marks of unmissed frames that have not been written, and will never be written
     /// at their recorded positions.
-    pub(crate) fn forget_unwritten(&mut self) {
+    pub(crate) fn unmark_unwritten(&mut self) {
         let written = self.written;
-        self.unmissed.retain(|(position, _)| written.covers(*position));
+        self.loss_handled.retain(|(position, _)| written.covers(*position));
     }
 
     /// Returns the place of an unmissed frame, or `None` if the frame has not been written yet.
-    fn place_of_unmissed(&self, position: Position) -> Option<u64> {
+    fn place_if_written(&self, position: Position) -> Option<u64> {
         self.written.covers(position).then(|| match position {
             Position::Ordinary(number) => self.place_of_ordinary(number),
             Position::Bulk(number) => self.place_of_bulk(number),
@@ -181,10 +189,12 @@ impl AckTracker {
     }
 
     /// Removes the marks of unmissed frames among the first `written` frames.
-    fn forget_unmissed(&mut self, written: u64) {
-        let mut unmissed = std::mem::take(&mut self.unmissed);
-        unmissed.retain(|(it, _)| self.place_of_unmissed(*it).is_none_or(|place| place > written));
-        self.unmissed = unmissed;
+    fn prune_marks(&mut self, written: u64) {
+        let mut marks = std::mem::take(&mut self.loss_handled);
+        marks.retain(|(position, _)| {
+            self.place_if_written(*position).is_none_or(|place| place > written)
+        });
+        self.loss_handled = marks;
     }
 
     /// Reconciles all earlier links with the peer's final receive count, and returns the number of
@@ -198,53 +208,54 @@ impl AckTracker {
     ///   all.
     ///
     /// In each case, later reports cover exactly the frames that are lost from this point on.
-    pub(crate) fn settle(&mut self, received: u64) -> u64 {
-        self.earlier = if received < self.earlier { 0 } else { self.earlier };
-        self.earlier += (received - self.earlier).saturating_sub(self.before_link);
-        let counted = received - self.earlier;
-        self.note_received(counted);
-        let lost = self.report(self.before_link);
+    pub(crate) fn reconcile(&mut self, received: u64) -> u64 {
+        self.baseline = if received < self.baseline { 0 } else { self.baseline };
+        self.baseline += (received - self.baseline).saturating_sub(self.written_before_link);
+        let counted = received - self.baseline;
+        self.record_received(counted);
+        let lost = self.mark_lost(self.written_before_link);
         self.received = counted;
-        self.reported = self.before_link - counted;
+        self.reported_lost = self.written_before_link - counted;
         lost
     }
 
     /// Treats every unacknowledged written frame as lost, and returns the number of newly lost
     /// frames.
-    pub(crate) fn settle_unknown(&mut self) -> u64 {
-        self.report(self.written())
+    pub(crate) fn mark_unacked_lost(&mut self) -> u64 {
+        self.mark_lost(self.written())
     }
 
     /// Returns whether every written frame was acknowledged or reported as lost.
     pub(crate) fn is_settled(&self) -> bool {
-        self.received + self.reported >= self.written()
+        self.received + self.reported_lost >= self.written()
     }
 
     /// Marks all written frames as received. Called after both sides have sent a goodbye.
-    pub(crate) fn settle_drained(&mut self) {
+    pub(crate) fn mark_all_received(&mut self) {
         self.received = self.written();
     }
 
     /// Marks as lost the frames among the first `written` that were neither received nor already
     /// reported.
     ///
-    /// Returns the number of these frames, excluding frames marked with `Loss::IsNone`.
-    fn report(&mut self, written: u64) -> u64 {
-        let lost = written.saturating_sub(self.received).saturating_sub(self.reported);
-        let is_lost = |place: &u64| (self.received + self.reported + 1..=written).contains(place);
+    /// Returns the number of these frames, excluding frames marked with `LossAccounting::Ignored`.
+    fn mark_lost(&mut self, written: u64) -> u64 {
+        let lost = written.saturating_sub(self.received).saturating_sub(self.reported_lost);
+        let is_lost =
+            |place: &u64| (self.received + self.reported_lost + 1..=written).contains(place);
         // Deduplicate, because a service's ask is marked a second time if the link closes while the
         // ask is pending.
         let mut counted = BTreeSet::new();
-        let mut count = |loss: Loss| {
-            let unmissed = self.unmissed.iter().filter(|(_, it)| *it == loss);
-            let places = unmissed.filter_map(|(it, _)| self.place_of_unmissed(*it));
+        let mut count = |accounting: LossAccounting| {
+            let marks = self.loss_handled.iter().filter(|(_, marked)| *marked == accounting);
+            let places = marks.filter_map(|(position, _)| self.place_if_written(*position));
             places.filter(|place| is_lost(place) && counted.insert(*place)).count() as u64
         };
-        let (none, unmissed) = (count(Loss::IsNone), count(Loss::Counts));
-        self.unmissed_of_lost += unmissed;
-        self.forget_unmissed(written);
-        self.reported += lost;
-        lost.saturating_sub(none)
+        let (ignored, handled) = (count(LossAccounting::Ignored), count(LossAccounting::Counted));
+        self.handled_losses += handled;
+        self.prune_marks(written);
+        self.reported_lost += lost;
+        lost.saturating_sub(ignored)
     }
 
     fn written(&self) -> u64 {
@@ -253,26 +264,26 @@ impl AckTracker {
 
     /// Returns the place of the ordinary frame `number`, or a lower bound if the frame is too old.
     fn place_of_ordinary(&self, number: u64) -> u64 {
-        if self.forgotten.is_some_and(|before| number <= before) {
+        if self.ordinary_before_evicted.is_some_and(|before| number <= before) {
             return number;
         }
-        let first = self.written.bulk - self.places.len() as u64;
+        let first = self.written.bulk - self.bulk_places.len() as u64;
         // The bulk frame numbered `bulk` at `place` is preceded by `place - bulk` ordinary frames.
-        let places = self.places.iter().zip(first + 1..);
+        let places = self.bulk_places.iter().zip(first + 1..);
         number + first + places.take_while(|(place, bulk)| **place - bulk < number).count() as u64
     }
 
     /// Returns the place of the bulk frame `number`, or a lower bound if the frame is too old.
     fn place_of_bulk(&self, number: u64) -> u64 {
-        let first = self.written.bulk - self.places.len() as u64;
+        let first = self.written.bulk - self.bulk_places.len() as u64;
         let index = number.checked_sub(first + 1).and_then(|index| usize::try_from(index).ok());
-        index.and_then(|index| self.places.get(index)).copied().unwrap_or(number)
+        index.and_then(|index| self.bulk_places.get(index)).copied().unwrap_or(number)
     }
 }
 
 /// The number of bulk frames whose places are retained, at 8 bytes each. An answer to an older
 /// frame acknowledges fewer frames than were actually received.
-const PLACES: usize = 1024;
+const MAX_TRACKED_BULK_FRAMES: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -286,12 +297,12 @@ mod tests {
 
     #[test]
     fn an_answer_says_what_was_written_before_it_in_either_lane() {
-        let mut passed = Passed::default();
+        let mut dequeued = LaneCounts::default();
         let mut acks = AckTracker::default();
         for _ in 0..10 {
             acks.write_ordinary(3);
             acks.write_bulk(1);
-            (passed.ordinary, passed.bulk) = (passed.ordinary + 3, passed.bulk + 1);
+            (dequeued.ordinary, dequeued.bulk) = (dequeued.ordinary + 3, dequeued.bulk + 1);
         }
         let cases = [
             (Position::Ordinary(1), 1),
@@ -302,35 +313,35 @@ mod tests {
             (Position::Bulk(10), 40),
         ];
         for (position, place) in cases {
-            acks.answer(position, passed);
+            acks.record_answer(position, dequeued);
             assert_eq!(acks.received, place, "{position:?}");
         }
     }
 
     #[test]
     fn what_has_passed_in_each_lane_is_the_last_that_was_added() {
-        let mut passed = Passed::default();
+        let mut dequeued = LaneCounts::default();
         let added = [Position::Bulk(2), Position::Ordinary(7), Position::Ordinary(3)];
-        added.into_iter().for_each(|position| passed.add(Some(position)));
-        passed.add(None);
-        assert_eq!(passed, Passed { ordinary: 7, bulk: 2 });
+        added.into_iter().for_each(|position| dequeued.advance_to(Some(position)));
+        dequeued.advance_to(None);
+        assert_eq!(dequeued, LaneCounts { ordinary: 7, bulk: 2 });
     }
 
     #[test]
     fn an_answer_from_long_ago_never_says_too_much() {
         let mut acks = AckTracker::default();
-        let rounds = 2 * PLACES as u64;
+        let rounds = 2 * MAX_TRACKED_BULK_FRAMES as u64;
         for _ in 0..rounds {
             acks.write_ordinary(1);
             acks.write_bulk(1);
         }
-        let passed = Passed { ordinary: rounds, bulk: rounds };
+        let dequeued = LaneCounts { ordinary: rounds, bulk: rounds };
         for (number, place) in [(10, 10), (rounds - 10, 2 * (rounds - 10) - 1)] {
-            acks.answer(Position::Ordinary(number), passed);
+            acks.record_answer(Position::Ordinary(number), dequeued);
             assert_eq!(acks.received, place);
         }
-        acks.answer(Position::Bulk(5), passed);
-        acks.answer(Position::Bulk(rounds - 4), passed);
+        acks.record_answer(Position::Bulk(5), dequeued);
+        acks.record_answer(Position::Bulk(rounds - 4), dequeued);
         assert_eq!(acks.received, 2 * (rounds - 4));
     }
 
@@ -339,24 +350,24 @@ mod tests {
         let mut acks = written(100);
         acks.begin_link();
         acks.write_ordinary(50);
-        assert_eq!(acks.settle(90), 10);
+        assert_eq!(acks.reconcile(90), 10);
         acks.begin_link();
-        assert_eq!(acks.settle(140), 0);
+        assert_eq!(acks.reconcile(140), 0);
         acks.write_ordinary(5);
-        assert_eq!(acks.settle_unknown(), 5);
-        assert_eq!(acks.settle_unknown(), 0);
+        assert_eq!(acks.mark_unacked_lost(), 5);
+        assert_eq!(acks.mark_unacked_lost(), 0);
     }
 
     #[test]
     fn the_losses_after_a_give_up_are_announced_exactly() {
         let mut acks = written(100);
         acks.acknowledge(90);
-        assert_eq!(acks.settle_unknown(), 10);
+        assert_eq!(acks.mark_unacked_lost(), 10);
         acks.begin_link();
-        assert_eq!(acks.settle(97), 0, "seven had arrived, the others are known to be lost");
+        assert_eq!(acks.reconcile(97), 0, "seven had arrived, the others are known to be lost");
         acks.write_ordinary(50);
         acks.begin_link();
-        assert_eq!(acks.settle(97 + 45), 5);
+        assert_eq!(acks.reconcile(97 + 45), 5);
     }
 
     #[test]
@@ -364,28 +375,28 @@ mod tests {
         let mut acks = written(100);
         acks.acknowledge(90);
         acks.begin_link();
-        assert_eq!(acks.settle(0), 10, "the end of the last ten is not known");
+        assert_eq!(acks.reconcile(0), 10, "the end of the last ten is not known");
         for round in 1..4 {
             acks.write_ordinary(50);
             acks.begin_link();
-            assert_eq!(acks.settle(49 * round), 1);
+            assert_eq!(acks.reconcile(49 * round), 1);
         }
         acks.write_ordinary(7);
         acks.acknowledge(49 * 3 + 7);
-        assert_eq!(acks.settle_unknown(), 0);
+        assert_eq!(acks.mark_unacked_lost(), 0);
     }
 
     #[test]
     fn what_a_peer_counts_of_books_that_were_forgotten_hides_no_loss() {
         let mut acks = AckTracker::default();
         acks.begin_link();
-        assert_eq!(acks.settle(1000), 0);
+        assert_eq!(acks.reconcile(1000), 0);
         acks.write_ordinary(50);
         acks.acknowledge(1020);
         acks.begin_link();
-        assert_eq!(acks.settle(1045), 5);
+        assert_eq!(acks.reconcile(1045), 5);
         acks.write_ordinary(10);
-        assert_eq!(acks.settle_unknown(), 10);
+        assert_eq!(acks.mark_unacked_lost(), 10);
     }
 
     #[test]
@@ -393,38 +404,45 @@ mod tests {
         let mut acks = written(10);
         acks.acknowledge(u64::MAX);
         acks.write_ordinary(10);
-        assert_eq!(acks.settle_unknown(), 10);
+        assert_eq!(acks.mark_unacked_lost(), 10);
     }
 
     #[test]
     fn frames_that_nobody_misses_are_told_apart_from_the_other_lost_ones() {
         let mut acks = written(10);
-        let passed = Passed { ordinary: 15, bulk: 0 };
-        [7, 12, 14, 14]
-            .into_iter()
-            .for_each(|it| acks.note_unmissed(Position::Ordinary(it), passed, Loss::Counts));
+        let dequeued = LaneCounts { ordinary: 15, bulk: 0 };
+        [7, 12, 14, 14].into_iter().for_each(|number| {
+            acks.mark_loss_handled(Position::Ordinary(number), dequeued, LossAccounting::Counted)
+        });
         acks.acknowledge(5);
-        assert_eq!((acks.settle_unknown(), acks.take_unmissed(), acks.take_unmissed()), (5, 2, 0));
-        acks.note_unmissed(Position::Ordinary(17), passed, Loss::Counts);
-        assert_eq!((acks.settle_unknown(), acks.take_unmissed()), (0, 0), "it is not written yet");
+        assert_eq!(
+            (acks.mark_unacked_lost(), acks.take_handled_losses(), acks.take_handled_losses()),
+            (5, 2, 0)
+        );
+        acks.mark_loss_handled(Position::Ordinary(17), dequeued, LossAccounting::Counted);
+        assert_eq!(
+            (acks.mark_unacked_lost(), acks.take_handled_losses()),
+            (0, 0),
+            "it is not written yet"
+        );
         acks.write_ordinary(3);
-        assert_eq!((acks.settle_unknown(), acks.take_unmissed()), (3, 1));
+        assert_eq!((acks.mark_unacked_lost(), acks.take_handled_losses()), (3, 1));
         for number in 1..10_000 {
             acks.write_ordinary(1);
             acks.acknowledge(5 + number);
-            acks.note_unmissed(
+            acks.mark_loss_handled(
                 Position::Ordinary(18 + number),
-                Passed { ordinary: 18 + number, bulk: 0 },
-                Loss::IsNone,
+                LaneCounts { ordinary: 18 + number, bulk: 0 },
+                LossAccounting::Ignored,
             );
         }
-        assert!(acks.unmissed.capacity() < 100, "what has arrived is forgotten");
+        assert!(acks.loss_handled.capacity() < 100, "what has arrived is forgotten");
     }
 
     #[test]
     fn a_goodbye_settles_everything() {
         let mut acks = written(10);
-        acks.settle_drained();
-        assert_eq!(acks.settle_unknown(), 0);
+        acks.mark_all_received();
+        assert_eq!(acks.mark_unacked_lost(), 0);
     }
 }

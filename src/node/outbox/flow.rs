@@ -11,79 +11,81 @@
 
 use std::collections::VecDeque;
 
-use super::held::{Gone, Held, HeldItem};
+use super::held::{HeldItem, HeldTells, Released};
 use super::lanes::Lanes;
-use super::message::{Message, WaitingTell};
+use super::message::{Message, QueuedTellHeader};
 use super::{OfferError, QUANTUM};
 use crate::association::control::{Grant, Standing};
 use crate::lane::Lane;
-use crate::node::outbox::acks::{Loss, Position};
+use crate::node::outbox::acks::{LossAccounting, Position};
 use crate::node::outbox::send_window::{AccountId, SendWindow};
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind, RawFrame};
 
 /// The credit of each target, and the tells that are waiting for credit.
 #[derive(Debug, Default)]
-pub(super) struct Flow {
+pub(super) struct FlowControl {
     pub(super) credit: SendWindow,
-    pub(super) held: Held,
+    pub(super) held: HeldTells,
     /// The accounts whose held tells may have received credit.
     ready: VecDeque<AccountId>,
     /// Whether a tell was refused because the table of held tells was full, since senders were last
     /// woken.
-    has_refused: bool,
+    has_refused_for_capacity: bool,
     /// Whether a patient sender was refused for lack of credit, since senders were last woken.
-    has_refused_patient: bool,
+    has_refused_for_credit: bool,
     /// Whether any target has released all of its held tells, since senders were last woken.
-    has_emptied: bool,
+    has_drained_account: bool,
 }
 
-impl Flow {
+impl FlowControl {
     /// Returns whether any held tells may have received credit.
     pub(super) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Returns whether any sender is waiting for credit, and clears the flags.
-    pub(super) fn has_credit_again(&mut self) -> bool {
-        std::mem::take(&mut self.has_refused_patient) | std::mem::take(&mut self.has_refused)
+    pub(super) fn take_credit_wakeup(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_for_credit)
+            | std::mem::take(&mut self.has_refused_for_capacity)
     }
 
     /// Returns whether waiting senders should retry, and clears the corresponding flags.
     ///
     /// Senders retry when the table of held tells is at most half full, or when any target has
     /// released all of its held tells, regardless of how much is held for other targets.
-    pub(super) fn has_room_again(&mut self, settings: &OutboxSettings) -> bool {
-        let has_emptied = std::mem::take(&mut self.has_emptied);
-        let is_half = self.held.bytes() <= settings.max_held_bytes / 2
+    pub(super) fn take_capacity_wakeup(&mut self, settings: &OutboxSettings) -> bool {
+        let has_drained_account = std::mem::take(&mut self.has_drained_account);
+        let is_half_empty = self.held.bytes() <= settings.max_held_bytes / 2
             && self.held.frames() <= settings.max_held_frames / 2;
-        let has_room = self.has_refused && (is_half || has_emptied);
-        self.has_refused &= !has_room;
-        let was_left = self.has_refused_patient && has_emptied;
-        self.has_refused_patient &= !was_left;
-        has_room || was_left
+        let wake_for_capacity =
+            self.has_refused_for_capacity && (is_half_empty || has_drained_account);
+        self.has_refused_for_capacity &= !wake_for_capacity;
+        let wake_for_credit = self.has_refused_for_credit && has_drained_account;
+        self.has_refused_for_credit &= !wake_for_credit;
+        wake_for_capacity || wake_for_credit
     }
 
     /// Checks that the table has capacity for another held tell.
     fn admit(&mut self, settings: &OutboxSettings) -> Result<(), OfferError> {
-        if self.has_room(settings) {
+        if self.has_capacity(settings) {
             return Ok(());
         }
-        self.has_refused = true;
+        self.has_refused_for_capacity = true;
         Err(OfferError::Full)
     }
 
-    fn has_room(&self, settings: &OutboxSettings) -> bool {
+    fn has_capacity(&self, settings: &OutboxSettings) -> bool {
         self.held.bytes() < settings.max_held_bytes && self.held.frames() < settings.max_held_frames
     }
 
     /// Marks every account with held tells as ready.
-    pub(super) fn ready_all(&mut self) {
+    pub(super) fn mark_all_ready(&mut self) {
         self.ready = self.held.accounts().into();
     }
 
-    fn ready(&mut self, id: AccountId) {
-        if self.held.has(id) && !self.ready.contains(&id) {
+    fn mark_ready(&mut self, id: AccountId) {
+        if self.held.contains(id) && !self.ready.contains(&id) {
             self.ready.push_back(id);
         }
     }
@@ -97,7 +99,7 @@ impl Lanes {
         settings: &OutboxSettings,
     ) -> Result<(), OfferError> {
         let account = message.account(&mut self.names);
-        let has_credit = account.is_none_or(|id| self.flow.credit.has_some(id));
+        let has_credit = account.is_none_or(|id| self.flow.credit.has_credit(id));
         if has_credit || self.is_closed {
             self.admit(Lane::Bulk, settings)
         } else {
@@ -114,7 +116,7 @@ impl Lanes {
         settings: &OutboxSettings,
     ) -> Result<(), OfferError> {
         if message.can_wait() && self.active.is_some() {
-            self.flow.has_refused_patient = true;
+            self.flow.has_refused_for_credit = true;
             return Err(OfferError::Full);
         }
         self.flow.admit(settings)
@@ -134,9 +136,9 @@ impl Lanes {
                 return self.hold(id, message, settings).map(|()| None);
             }
         }
-        let position = self.append_paid(message, settings);
+        let position = self.append_charged(message, settings);
         match (&position, account) {
-            (Ok(_), _) => self.count::<M>(),
+            (Ok(_), _) => self.count_message::<M>(),
             (Err(_), Some(id)) => self.flow.credit.refund(id, size),
             (Err(_), None) => {}
         }
@@ -157,14 +159,14 @@ impl Lanes {
         self.admit_held(message, settings)?;
         let names = &mut self.names;
         self.flow.held.push(id, |out| message.frame(names, out))?;
-        self.flow.credit.hold(id, true);
-        self.count::<M>();
+        self.flow.credit.set_held(id, true);
+        self.count_message::<M>();
         Ok(())
     }
 
     /// Spends credit and returns the chunks if the target has credit. Otherwise, holds the chunks
     /// and returns `None`.
-    pub(super) fn pay_or_hold<M: Message>(
+    pub(super) fn spend_or_hold<M: Message>(
         &mut self,
         chunks: Vec<u8>,
         message: &M,
@@ -174,23 +176,23 @@ impl Lanes {
             return Some(chunks);
         }
         self.flow.held.push_chunks(id, chunks);
-        self.flow.credit.hold(id, true);
+        self.flow.credit.set_held(id, true);
         None
     }
 
     /// Removes and returns the held messages larger than `limit` bytes.
-    pub(super) fn void_held_above(&mut self, limit: usize) -> Vec<Vec<u8>> {
-        let is_above = |chunks: &[u8]| {
-            let first = wire::split_frame(chunks).and_then(|(raw, _)| WaitingTell::parse(raw));
+    pub(super) fn remove_held_larger_than(&mut self, limit: usize) -> Vec<Vec<u8>> {
+        let is_too_large = |chunks: &[u8]| {
+            let first = wire::split_frame(chunks).and_then(|(raw, _)| QueuedTellHeader::parse(raw));
             first.is_some_and(|tell| tell.payload > limit)
         };
         let accounts = self.flow.held.accounts();
-        self.flow.held.change_undecided(|message| message.limit(limit));
-        let void = self.flow.held.void(is_above);
+        self.flow.held.map_undecided(|message| message.retain_within(limit));
+        let removed = self.flow.held.remove_chunked_where(is_too_large);
         for id in accounts {
-            self.flow.credit.hold(id, self.flow.held.has(id));
+            self.flow.credit.set_held(id, self.flow.held.contains(id));
         }
-        void
+        removed
     }
 
     /// Applies the receiver's grants, and marks accounts with held tells as ready.
@@ -198,16 +200,16 @@ impl Lanes {
         for grant in grants {
             let Some(id) = AccountId::new(grant.account) else { continue };
             self.flow.credit.grant(id, grant.granted);
-            self.flow.ready(id);
+            self.flow.mark_ready(id);
         }
     }
 
     /// Applies the receiver's account totals at the beginning of a link.
-    pub(super) fn settle_credit(&mut self, accounts: &[Standing], is_last: bool) {
-        accounts.iter().for_each(|standing| self.flow.credit.settle(standing));
+    pub(super) fn reconcile_credit(&mut self, accounts: &[Standing], is_last: bool) {
+        accounts.iter().for_each(|totals| self.flow.credit.reconcile(totals));
         if is_last {
-            self.flow.credit.settle_rest();
-            self.flow.ready_all();
+            self.flow.credit.reconcile_unreported();
+            self.flow.mark_all_ready();
         }
     }
 
@@ -216,10 +218,10 @@ impl Lanes {
     ///
     /// Returns the correlation ids of the moved asks. Must be called only while no link is active.
     pub(super) fn hold_all(&mut self) -> Vec<u64> {
-        let (mut earlier, mut asks) = (Held::default(), Vec::new());
+        let (mut earlier, mut asks) = (HeldTells::default(), Vec::new());
         for slab in self.ordinary.drain() {
             for (raw, frame) in frames(&slab) {
-                match WaitingTell::parse(raw) {
+                match QueuedTellHeader::parse(raw) {
                     Some(tell) => {
                         earlier.push_frame(AccountId::of(tell.target), frame);
                         asks.extend(tell.correlation);
@@ -229,11 +231,11 @@ impl Lanes {
             }
         }
         let is_tell = |bytes: &[u8]| {
-            frames(bytes).next().is_some_and(|(raw, _)| WaitingTell::parse(raw).is_some())
+            frames(bytes).next().is_some_and(|(raw, _)| QueuedTellHeader::parse(raw).is_some())
         };
-        for item in self.bulk.void_where(is_tell) {
+        for item in self.bulk.remove_where(is_tell) {
             for (raw, frame) in frames(&item) {
-                let Some(tell) = WaitingTell::parse(raw) else { continue };
+                let Some(tell) = QueuedTellHeader::parse(raw) else { continue };
                 asks.extend(tell.correlation);
                 let id = AccountId::of(tell.target);
                 match raw.kind {
@@ -244,33 +246,33 @@ impl Lanes {
                 }
             }
         }
-        self.flow.held.put_before(earlier);
+        self.flow.held.prepend(earlier);
         for id in self.flow.held.accounts() {
-            self.flow.credit.hold(id, true);
+            self.flow.credit.set_held(id, true);
         }
         asks
     }
 
     /// Resets the credit of all accounts for a new incarnation of the peer.
-    pub(super) fn begin_credit(&mut self) {
-        let waiting = self.waiting();
-        self.flow.credit.begin(waiting.into_iter());
-        self.flow.ready_all();
+    pub(super) fn reset_credit(&mut self) {
+        let queued = self.queued_tells();
+        self.flow.credit.reset(queued.into_iter());
+        self.flow.mark_all_ready();
     }
 
     /// Resets the per-link counts for a new link to the same incarnation.
-    pub(super) fn renew_credit(&mut self) {
-        let waiting = self.waiting();
-        self.flow.credit.begin_link(waiting.into_iter());
+    pub(super) fn begin_link_credit(&mut self) {
+        let queued = self.queued_tells();
+        self.flow.credit.begin_link(queued.into_iter());
     }
 
     /// Refunds the credit spent on the tells in the lanes, which are about to be discarded.
     pub(super) fn refund(&mut self) {
-        for (id, bytes) in self.waiting() {
+        for (id, bytes) in self.queued_tells() {
             self.flow.credit.refund(id, bytes);
         }
         for id in self.flow.held.accounts() {
-            self.flow.credit.hold(id, false);
+            self.flow.credit.set_held(id, false);
         }
         self.flow.ready.clear();
     }
@@ -284,9 +286,9 @@ impl Lanes {
             let bytes = self.release_some(id, asks);
             released += bytes;
             if bytes == 0 {
-                let is_held = self.flow.held.has(id);
-                self.flow.credit.hold(id, is_held);
-                self.flow.has_emptied |= !is_held;
+                let is_held = self.flow.held.contains(id);
+                self.flow.credit.set_held(id, is_held);
+                self.flow.has_drained_account |= !is_held;
                 self.flow.ready.pop_front();
             }
         }
@@ -297,14 +299,14 @@ impl Lanes {
     /// Moves an account's first held tells into their lane, as far as credit allows. Returns the
     /// number of bytes moved.
     fn release_some(&mut self, id: AccountId, asks: &mut Vec<(u64, Position)>) -> usize {
-        let Some(item) = self.flow.held.lend_first(id) else { return 0 };
-        let (gone, rest) = match item {
+        let Some(item) = self.flow.held.take_first(id) else { return 0 };
+        let (released, rest) = match item {
             HeldItem::Chunks(chunks) => self.release_chunks(id, chunks, asks),
-            HeldItem::Frames { bytes, begin } => self.release_frames(id, bytes, begin, asks),
-            HeldItem::Undecided(_) => (Gone::default(), Some(item)),
+            HeldItem::Frames { bytes, start } => self.release_frames(id, bytes, start, asks),
+            HeldItem::Undecided(_) => (Released::default(), Some(item)),
         };
-        self.flow.held.settle(id, gone, rest);
-        gone.bytes
+        self.flow.held.put_back(id, released, rest);
+        released.bytes
     }
 
     fn release_chunks(
@@ -312,36 +314,38 @@ impl Lanes {
         id: AccountId,
         chunks: Vec<u8>,
         asks: &mut Vec<(u64, Position)>,
-    ) -> (Gone, Option<HeldItem>) {
+    ) -> (Released, Option<HeldItem>) {
         let Self { flow, names, ordinary, bulk, .. } = self;
-        let first = wire::split_frame(&chunks).and_then(|(raw, _)| WaitingTell::parse(raw));
-        let paid = first.filter(|tell| flow.credit.spend_for_held(id, tell.payload as u64));
-        let Some(tell) = paid else { return (Gone::default(), Some(HeldItem::Chunks(chunks))) };
+        let first = wire::split_frame(&chunks).and_then(|(raw, _)| QueuedTellHeader::parse(raw));
+        let charged = first.filter(|tell| flow.credit.spend_for_held(id, tell.payload as u64));
+        let Some(tell) = charged else {
+            return (Released::default(), Some(HeldItem::Chunks(chunks)));
+        };
         let (ask, payload, bytes) = (tell.correlation, tell.payload, chunks.len());
-        let (target, is_of_service) =
-            (names.text(tell.target).to_owned(), names.is_of_service(&tell));
-        let number = bulk.push(chunks, payload, Some(&target), ordinary.offered());
+        let (target, is_service_message) =
+            (names.text(tell.target).to_owned(), names.is_service_message(&tell));
+        let number = bulk.push(chunks, payload, Some(&target), ordinary.enqueued());
         asks.extend(ask.map(|ask| (ask, Position::Bulk(number))));
-        if is_of_service {
-            self.note_unmissed(Position::Bulk(number), Loss::IsNone);
+        if is_service_message {
+            self.mark_loss_handled(Position::Bulk(number), LossAccounting::Ignored);
         }
-        (Gone { frames: 1, bytes }, None)
+        (Released { frames: 1, bytes }, None)
     }
 
     fn release_frames(
         &mut self,
         id: AccountId,
         bytes: Vec<u8>,
-        begin: usize,
+        start: usize,
         asks: &mut Vec<(u64, Position)>,
-    ) -> (Gone, Option<HeldItem>) {
+    ) -> (Released, Option<HeldItem>) {
         let Self { flow, names, ordinary, bulk, .. } = self;
-        let (mut at, mut frames, mut of_services) = (begin, 0, Vec::new());
-        while at - begin < QUANTUM {
-            let waiting = bytes.get(at..).unwrap_or_default();
-            let Some((raw, behind)) = wire::split_frame(waiting) else { break };
-            let (frame, _) = waiting.split_at(waiting.len() - behind.len());
-            let Some(tell) = WaitingTell::parse(raw) else { break };
+        let (mut offset, mut frames, mut service_positions) = (start, 0, Vec::new());
+        while offset - start < QUANTUM {
+            let unreleased = bytes.get(offset..).unwrap_or_default();
+            let Some((raw, remaining)) = wire::split_frame(unreleased) else { break };
+            let (frame, _) = unreleased.split_at(unreleased.len() - remaining.len());
+            let Some(tell) = QueuedTellHeader::parse(raw) else { break };
             if !flow.credit.spend_for_held(id, tell.payload as u64) {
                 break;
             }
@@ -350,37 +354,39 @@ impl Lanes {
                 Ok(())
             };
             let target = if bulk.is_empty() { "" } else { names.text(tell.target) };
-            let position = if bulk.holds(target) {
-                bulk.follow(target, tell.payload, append).map(Position::Bulk)
+            let position = if bulk.has_frame_for(target) {
+                bulk.push_small(target, tell.payload, append).map(Position::Bulk)
             } else {
                 ordinary.append(tell.payload, append).map(Position::Ordinary)
             };
             asks.extend(tell.correlation.zip(position.ok()));
-            of_services.extend(position.ok().filter(|_| names.is_of_service(&tell)));
-            at += frame.len();
+            service_positions.extend(position.ok().filter(|_| names.is_service_message(&tell)));
+            offset += frame.len();
             frames += 1;
         }
-        of_services.into_iter().for_each(|it| self.note_unmissed(it, Loss::IsNone));
-        (Gone { frames, bytes: at - begin }, HeldItem::rest(bytes, at))
+        service_positions
+            .into_iter()
+            .for_each(|position| self.mark_loss_handled(position, LossAccounting::Ignored));
+        (Released { frames, bytes: offset - start }, HeldItem::remainder(bytes, offset))
     }
 
     /// Returns the account and payload size of each tell in the lanes.
-    fn waiting(&self) -> Vec<(AccountId, u64)> {
-        let mut waiting = Vec::new();
+    fn queued_tells(&self) -> Vec<(AccountId, u64)> {
+        let mut queued = Vec::new();
         for bytes in self.ordinary.slabs().chain(self.bulk.messages()) {
-            let tells = frames(bytes).filter_map(|(raw, _)| WaitingTell::parse(raw));
-            waiting.extend(tells.map(|tell| (AccountId::of(tell.target), tell.payload as u64)));
+            let tells = frames(bytes).filter_map(|(raw, _)| QueuedTellHeader::parse(raw));
+            queued.extend(tells.map(|tell| (AccountId::of(tell.target), tell.payload as u64)));
         }
-        waiting
+        queued
     }
 }
 
 /// Iterates over consecutive frames, yielding each parsed frame with its raw bytes.
 fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (RawFrame<'_>, &[u8])> {
     std::iter::from_fn(move || {
-        let (raw, behind) = wire::split_frame(bytes)?;
-        let (frame, _) = bytes.split_at(bytes.len() - behind.len());
-        bytes = behind;
+        let (raw, remaining) = wire::split_frame(bytes)?;
+        let (frame, _) = bytes.split_at(bytes.len() - remaining.len());
+        bytes = remaining;
         Some((raw, frame))
     })
 }

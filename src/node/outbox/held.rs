@@ -11,7 +11,7 @@ use crate::node::outbox::undecided::Undecided;
 
 /// The tells that are waiting for credit.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct HeldTells {
     /// The queue of each account, indexed by account number. A peer has at most about two thousand
     /// accounts.
     queues: Vec<VecDeque<HeldItem>>,
@@ -24,7 +24,7 @@ pub(super) struct Held {
 pub(super) enum HeldItem {
     /// Consecutive complete frames. The frames before the offset `begin` have already been
     /// released.
-    Frames { bytes: Vec<u8>, begin: usize },
+    Frames { bytes: Vec<u8>, start: usize },
     /// A single large message, split into chunks.
     Chunks(Vec<u8>),
     /// A single message that cannot be sent until its version and format have been chosen.
@@ -33,12 +33,12 @@ pub(super) enum HeldItem {
 
 /// The number and total size of tells that were removed from the table.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Gone {
+pub(super) struct Released {
     pub(super) frames: usize,
     pub(super) bytes: usize,
 }
 
-impl Held {
+impl HeldTells {
     pub(super) fn frames(&self) -> usize {
         self.frames
     }
@@ -54,21 +54,21 @@ impl Held {
         id: AccountId,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut new = Vec::new();
+        let mut new_buffer = Vec::new();
         let queue = self.queue(id);
         let last = match queue.back_mut() {
             Some(HeldItem::Frames { bytes, .. }) => Some(bytes),
             Some(HeldItem::Chunks(_) | HeldItem::Undecided(_)) | None => None,
         };
         let is_new = last.is_none();
-        let into = last.unwrap_or(&mut new);
-        let before = into.len();
-        let encoded = encode(into);
-        let more = into.len() - before;
+        let buffer = last.unwrap_or(&mut new_buffer);
+        let before = buffer.len();
+        let encoded = encode(buffer);
+        let added = buffer.len() - before;
         if is_new && encoded.is_ok() {
-            queue.push_back(HeldItem::Frames { bytes: new, begin: 0 });
+            queue.push_back(HeldItem::Frames { bytes: new_buffer, start: 0 });
         }
-        encoded.inspect(|()| self.count(more))
+        encoded.inspect(|()| self.record_push(added))
     }
 
     /// Appends a frame that is already encoded.
@@ -87,12 +87,12 @@ impl Held {
 
     /// Appends an item that contains a single message.
     pub(super) fn push_item(&mut self, id: AccountId, item: HeldItem) {
-        self.count(item.bytes());
+        self.record_push(item.bytes());
         self.queue(id).push_back(item);
     }
 
     /// Replaces each undecided message with the result of `change`.
-    pub(super) fn change_undecided(&mut self, change: impl Fn(Undecided) -> HeldItem) {
+    pub(super) fn map_undecided(&mut self, change: impl Fn(Undecided) -> HeldItem) {
         for item in self.queues.iter_mut().flatten() {
             let before = item.bytes();
             if let HeldItem::Undecided(message) = item {
@@ -103,7 +103,7 @@ impl Held {
     }
 
     /// Inserts the tells of `earlier` in front of the tells in this table.
-    pub(super) fn put_before(&mut self, earlier: Self) {
+    pub(super) fn prepend(&mut self, earlier: Self) {
         self.frames += earlier.frames;
         self.bytes += earlier.bytes;
         for (mut queue, number) in earlier.queues.into_iter().zip(0..) {
@@ -114,47 +114,50 @@ impl Held {
     }
 
     /// Returns whether the account has held tells.
-    pub(super) fn has(&self, id: AccountId) -> bool {
+    pub(super) fn contains(&self, id: AccountId) -> bool {
         self.queues.get(id.index()).is_some_and(|queue| !queue.is_empty())
     }
 
     /// Removes the first item of an account without updating the counters. The caller must pass the
-    /// outcome to [`settle`](Self::settle).
-    pub(super) fn lend_first(&mut self, id: AccountId) -> Option<HeldItem> {
+    /// outcome to [`put_back`](Self::settle).
+    pub(super) fn take_first(&mut self, id: AccountId) -> Option<HeldItem> {
         self.queues.get_mut(id.index())?.pop_front()
     }
 
-    /// Puts back the unreleased remainder of the item from [`lend_first`](Self::lend_first), and
-    /// subtracts `gone` from the counters.
-    pub(super) fn settle(&mut self, id: AccountId, gone: Gone, rest: Option<HeldItem>) {
-        self.frames -= gone.frames;
-        self.bytes -= gone.bytes;
+    /// Puts back the unreleased remainder of the item from [`take_first`](Self::take_first), and
+    /// subtracts `released` from the counters.
+    pub(super) fn put_back(&mut self, id: AccountId, released: Released, rest: Option<HeldItem>) {
+        self.frames -= released.frames;
+        self.bytes -= released.bytes;
         if let Some(item) = rest {
             self.queue(id).push_front(item);
         }
     }
 
-    /// Removes and returns the large messages that `is_void` selects.
-    pub(super) fn void(&mut self, is_void: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
-        let mut void = Vec::new();
+    /// Removes and returns the large messages that `predicate` selects.
+    pub(super) fn remove_chunked_where(
+        &mut self,
+        predicate: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Vec<u8>> {
+        let mut removed = Vec::new();
         for queue in &mut self.queues {
-            let (gone, kept) = std::mem::take(queue).into_iter().partition(|item| match item {
-                HeldItem::Chunks(chunks) => is_void(chunks),
+            let (selected, kept) = std::mem::take(queue).into_iter().partition(|item| match item {
+                HeldItem::Chunks(chunks) => predicate(chunks),
                 HeldItem::Frames { .. } | HeldItem::Undecided(_) => false,
             });
             *queue = kept;
-            let gone: VecDeque<HeldItem> = gone;
-            void.extend(gone.into_iter().map(HeldItem::into_bytes));
+            let selected: VecDeque<HeldItem> = selected;
+            removed.extend(selected.into_iter().map(HeldItem::into_bytes));
         }
-        self.frames -= void.len();
-        self.bytes -= void.iter().map(Vec::len).sum::<usize>();
-        void
+        self.frames -= removed.len();
+        self.bytes -= removed.iter().map(Vec::len).sum::<usize>();
+        removed
     }
 
     /// Returns the accounts that have held tells.
     pub(super) fn accounts(&self) -> Vec<AccountId> {
-        let filled = self.queues.iter().zip(0..).filter(|(queue, _)| !queue.is_empty());
-        filled.filter_map(|(_, number)| AccountId::new(number)).collect()
+        let non_empty = self.queues.iter().zip(0..).filter(|(queue, _)| !queue.is_empty());
+        non_empty.filter_map(|(_, number)| AccountId::new(number)).collect()
     }
 
     /// Empties the table and returns the tells, preserving the order for each target.
@@ -171,31 +174,31 @@ impl Held {
         &mut self.queues[id.index()]
     }
 
-    fn count(&mut self, bytes: usize) {
+    fn record_push(&mut self, bytes: usize) {
         self.frames += 1;
         self.bytes += bytes;
     }
 }
 
 impl HeldItem {
-    /// Returns an item with the frames from offset `at` onwards, or `None` if no frames remain.
-    pub(super) fn rest(mut bytes: Vec<u8>, at: usize) -> Option<Self> {
-        if at == bytes.len() {
+    /// Returns an item with the frames from offset `offset` onwards, or `None` if no frames remain.
+    pub(super) fn remainder(mut bytes: Vec<u8>, offset: usize) -> Option<Self> {
+        if offset == bytes.len() {
             return None;
         }
-        if at <= bytes.len() / 2 {
-            return Some(Self::Frames { bytes, begin: at });
+        if offset <= bytes.len() / 2 {
+            return Some(Self::Frames { bytes, start: offset });
         }
         // Compact only when the remainder is the smaller part, so that the amortized cost is at
         // most one move per frame.
-        bytes.drain(..at);
-        Some(Self::Frames { bytes, begin: 0 })
+        bytes.drain(..offset);
+        Some(Self::Frames { bytes, start: 0 })
     }
 
     /// Returns the number of bytes that have not been released yet.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Frames { bytes, begin } => bytes.len() - begin,
+            Self::Frames { bytes, start } => bytes.len() - start,
             Self::Chunks(chunks) => chunks.len(),
             Self::Undecided(message) => message.bytes(),
         }
@@ -205,8 +208,8 @@ impl HeldItem {
         match self {
             Self::Chunks(chunks) => chunks,
             Self::Undecided(message) => message.decide(|_| false).into_bytes(),
-            Self::Frames { mut bytes, begin } => {
-                bytes.drain(..begin);
+            Self::Frames { mut bytes, start } => {
+                bytes.drain(..start);
                 bytes
             }
         }
@@ -215,7 +218,7 @@ impl HeldItem {
 
 impl Default for HeldItem {
     fn default() -> Self {
-        Self::Frames { bytes: Vec::new(), begin: 0 }
+        Self::Frames { bytes: Vec::new(), start: 0 }
     }
 }
 
@@ -236,7 +239,7 @@ mod tests {
         out
     }
 
-    fn push(held: &mut Held, account: u16, body: u8) {
+    fn push(held: &mut HeldTells, account: u16, body: u8) {
         let push = |out: &mut Vec<u8>| {
             out.extend(frame(body));
             Ok::<(), ()>(())
@@ -245,26 +248,26 @@ mod tests {
     }
 
     /// Removes an account's tells individually, and returns the last byte of each tell.
-    fn pop_all(held: &mut Held, account: u16) -> Vec<u8> {
+    fn pop_all(held: &mut HeldTells, account: u16) -> Vec<u8> {
         let mut seen = Vec::new();
-        while let Some(item) = held.lend_first(id(account)) {
+        while let Some(item) = held.take_first(id(account)) {
             let (bytes, rest) = match item {
                 HeldItem::Chunks(chunks) => (chunks, None),
                 HeldItem::Undecided(_) => panic!("nothing is undecided here"),
-                HeldItem::Frames { bytes, begin } => {
-                    let at = begin + frame(0).len();
-                    (bytes[begin..at].to_vec(), HeldItem::rest(bytes, at))
+                HeldItem::Frames { bytes, start } => {
+                    let end = start + frame(0).len();
+                    (bytes[start..end].to_vec(), HeldItem::remainder(bytes, end))
                 }
             };
             seen.push(bytes[bytes.len() - 1]);
-            held.settle(id(account), Gone { frames: 1, bytes: bytes.len() }, rest);
+            held.put_back(id(account), Released { frames: 1, bytes: bytes.len() }, rest);
         }
         seen
     }
 
     #[test]
     fn each_account_gives_its_tells_in_order_and_counts_them() {
-        let mut held = Held::default();
+        let mut held = HeldTells::default();
         for body in 0..100 {
             push(&mut held, u16::from(body % 2), body);
             if body % 10 == 9 {
@@ -283,18 +286,22 @@ mod tests {
 
     #[test]
     fn a_frame_that_cannot_be_encoded_leaves_nothing() {
-        let mut held = Held::default();
+        let mut held = HeldTells::default();
         held.push(id(7), |_| Err(())).unwrap_err();
         assert_eq!((held.frames(), held.bytes(), held.accounts().len()), (0, 0, 0));
     }
 
     #[test]
     fn what_is_drained_begins_behind_what_was_taken() {
-        let mut held = Held::default();
+        let mut held = HeldTells::default();
         (0..3).for_each(|body| push(&mut held, 4, body));
-        let Some(HeldItem::Frames { bytes, .. }) = held.lend_first(id(4)) else { panic!("three") };
+        let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else { panic!("three") };
         let length = frame(0).len();
-        held.settle(id(4), Gone { frames: 1, bytes: length }, HeldItem::rest(bytes, length));
+        held.put_back(
+            id(4),
+            Released { frames: 1, bytes: length },
+            HeldItem::remainder(bytes, length),
+        );
         assert_eq!(held.drain(), [[frame(1), frame(2)].concat()]);
         assert_eq!((held.frames(), held.bytes()), (0, 0));
     }

@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use super::bulk::{Bulk, Piece};
-use super::flow::Flow;
+use super::bulk::{BulkLane, Piece};
+use super::flow::FlowControl;
 use super::message::{Message, NameTable};
-use super::ordinary::Ordinary;
+use super::ordinary::OrdinaryLane;
 use super::overflow::Overflow;
 use super::{OfferError, QUANTUM};
 use crate::association::LinkId;
 use crate::lane::Lane;
-use crate::node::outbox::acks::{AckTracker, Loss, Passed, Position};
+use crate::node::outbox::acks::{AckTracker, LaneCounts, LossAccounting, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
 use crate::wire::FrameKind;
@@ -22,19 +22,19 @@ use crate::wire::FrameKind;
 pub(super) struct Lanes {
     pub(super) control: Vec<u8>,
     pub(super) control_frames: usize,
-    pub(super) ordinary: Ordinary,
-    pub(super) bulk: Bulk,
+    pub(super) ordinary: OrdinaryLane,
+    pub(super) bulk: BulkLane,
     pub(super) overflow: Overflow,
     is_bulk_next: bool,
     /// Whether the ordinary lane has refused a frame since senders were last woken.
     has_refused_ordinary: bool,
     has_refused_bulk: bool,
-    pub(super) flow: Flow,
+    pub(super) flow: FlowControl,
     pub(super) names: NameTable,
     pub(super) active: Option<(LinkId, Arc<Cork>)>,
     pub(super) is_closed: bool,
     /// The peer's maximum message size in bytes, once the peer has announced the limit.
-    pub(super) largest: Option<usize>,
+    pub(super) max_message_bytes: Option<usize>,
     pub(super) tells: u64,
     pub(super) replies: u64,
     pub(super) acks: AckTracker,
@@ -78,12 +78,12 @@ impl Lanes {
         if bytes < max_bytes && frames < settings.max_frames {
             return Ok(());
         }
-        self.admit_beside_overflow(lane, max_bytes, settings.max_frames)
+        self.admit_excluding_overflow(lane, max_bytes, settings.max_frames)
     }
 
     /// Repeats the capacity check, excluding the overflow replies in the lane.
     #[cold]
-    fn admit_beside_overflow(
+    fn admit_excluding_overflow(
         &mut self,
         lane: Lane,
         max_bytes: usize,
@@ -103,17 +103,17 @@ impl Lanes {
     /// The frame goes to the ordinary lane, unless the frame would then overtake a frame for the
     /// same target in the bulk lane.
     #[inline]
-    pub(super) fn append_paid<M: Message>(
+    pub(super) fn append_charged<M: Message>(
         &mut self,
         message: &M,
         settings: &OutboxSettings,
     ) -> Result<Position, OfferError> {
         let size = message.payload().len();
         Ok(match message.target() {
-            Some(target) if self.bulk.holds(target) => {
+            Some(target) if self.bulk.has_frame_for(target) => {
                 self.admit(Lane::Bulk, settings)?;
                 let names = &mut self.names;
-                Position::Bulk(self.bulk.follow(target, size, |out| message.frame(names, out))?)
+                Position::Bulk(self.bulk.push_small(target, size, |out| message.frame(names, out))?)
             }
             Some(_) | None => {
                 self.admit(Lane::Ordinary, settings)?;
@@ -136,13 +136,13 @@ impl Lanes {
             return Err(OfferError::Closed);
         }
         let size = message.payload().len();
-        if let Some(limit) = self.largest.filter(|limit| size > *limit) {
+        if let Some(limit) = self.max_message_bytes.filter(|limit| size > *limit) {
             return Err(OfferError::TooLarge { limit });
         }
         let chunks = chunks?;
-        self.count::<M>();
-        let Some(chunks) = self.pay_or_hold(chunks, message) else { return Ok(None) };
-        let ordinary = self.ordinary.offered();
+        self.count_message::<M>();
+        let Some(chunks) = self.spend_or_hold(chunks, message) else { return Ok(None) };
+        let ordinary = self.ordinary.enqueued();
         let number = self.bulk.push(chunks, size, message.target(), ordinary);
         Ok(Some(Position::Bulk(number)))
     }
@@ -164,9 +164,9 @@ impl Lanes {
         std::mem::swap(&mut self.control, &mut batch.control);
         self.control_frames = 0;
         self.names.define(defined, &mut batch.control);
-        self.ordinary.give_back(std::mem::take(&mut batch.ordinary));
+        self.ordinary.recycle(std::mem::take(&mut batch.ordinary));
         if self.is_bulk_next || self.ordinary.is_empty() {
-            if let Some((piece, frames)) = self.bulk.take(self.ordinary.passed()) {
+            if let Some((piece, frames)) = self.bulk.take(self.ordinary.dequeued()) {
                 batch.bulk = Some(piece);
                 self.acks.write_bulk(frames);
                 self.is_bulk_next = false;
@@ -184,7 +184,7 @@ impl Lanes {
     ///
     /// Senders retry when a lane that refused a frame has drained to half of its limits, or when
     /// released tells have freed capacity in the held table.
-    pub(super) fn has_room_again(&mut self, settings: &OutboxSettings) -> bool {
+    pub(super) fn take_capacity_wakeup(&mut self, settings: &OutboxSettings) -> bool {
         let is_half_empty = |lane, max_bytes: usize| {
             let load = self.load(lane);
             load.bytes <= max_bytes / 2 && load.frames <= settings.max_frames / 2
@@ -194,11 +194,11 @@ impl Lanes {
         let bulk = self.has_refused_bulk && is_half_empty(Lane::Bulk, settings.max_bulk_bytes);
         self.has_refused_ordinary &= !ordinary;
         self.has_refused_bulk &= !bulk;
-        let held = self.flow.has_room_again(settings);
+        let held = self.flow.take_capacity_wakeup(settings);
         ordinary || bulk || held
     }
 
-    pub(super) fn count<M: Message>(&mut self) {
+    pub(super) fn count_message<M: Message>(&mut self) {
         match M::KIND {
             FrameKind::REPLY => self.replies += 1,
             _ => self.tells += 1,
@@ -206,16 +206,16 @@ impl Lanes {
     }
 
     /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
-    pub(super) fn note_unmissed(&mut self, position: Position, loss: Loss) {
-        let mut passed = self.passed();
+    pub(super) fn mark_loss_handled(&mut self, position: Position, accounting: LossAccounting) {
+        let mut dequeued = self.dequeued();
         if let Position::Bulk(number) = position {
-            passed.bulk += self.bulk.void_before(number);
+            dequeued.bulk += self.bulk.placeholders_before(number);
         }
-        self.acks.note_unmissed(position, passed, loss);
+        self.acks.mark_loss_handled(position, dequeued, accounting);
     }
 
-    pub(super) fn passed(&self) -> Passed {
-        Passed { ordinary: self.ordinary.passed(), bulk: self.bulk.passed() }
+    pub(super) fn dequeued(&self) -> LaneCounts {
+        LaneCounts { ordinary: self.ordinary.dequeued(), bulk: self.bulk.dequeued() }
     }
 
     #[inline]

@@ -46,7 +46,7 @@ pub(crate) struct OutgoingReply<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ReplyName<'a> {
     /// The name of a type that this node encoded.
-    Own(WireName),
+    Local(WireName),
     /// The wire name of a reply that is relayed from another node.
     Relayed(&'a str),
 }
@@ -55,7 +55,7 @@ pub(crate) enum ReplyName<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AskHeader<'a> {
     pub(crate) correlation: u64,
-    pub(crate) wait: Duration,
+    pub(crate) timeout: Duration,
     /// The reply formats that the original caller accepts, if the ask is forwarded. A forwarded ask
     /// always has a sender.
     pub(crate) formats: Option<&'a str>,
@@ -104,9 +104,9 @@ pub(super) trait Message {
         out: &mut Vec<u8>,
     ) -> Result<(), OfferError> {
         let mark = wire::begin(out, Self::KIND);
-        if let Err(refused) = self.header(names, out) {
+        if let Err(error) = self.header(names, out) {
             wire::abandon(out, mark);
-            return Err(refused);
+            return Err(error);
         }
         out.extend_from_slice(self.payload());
         wire::finish(out, mark, usize::MAX).map_err(|_| OfferError::Unframeable)?;
@@ -147,12 +147,12 @@ impl Message for Outgoing<'_> {
             if let Some((target, manifest)) = target.zip(names.last_manifest(self.manifest)) {
                 let written = match self.ask {
                     None => wire::TellHeader::encode_plain(target, manifest, self.payload, out),
-                    Some(AskHeader { correlation, wait, .. }) => {
+                    Some(AskHeader { correlation, timeout, .. }) => {
                         wire::TellHeader::encode_plain_ask(
                             target,
                             manifest,
                             correlation,
-                            Extensions::spelt(&frame::deadline_record(wait)),
+                            Extensions::spelt(&frame::deadline_record(timeout)),
                             self.payload,
                             out,
                         )
@@ -170,7 +170,7 @@ impl Message for Outgoing<'_> {
         let sender = self.sender.map(|text| text_ref(text, names.definitions.intern(text)));
         let mut literal = String::new();
         let manifest = names.manifest(self.manifest, &mut literal);
-        let deadline = self.ask.map(|ask| frame::deadline_record(ask.wait));
+        let deadline = self.ask.map(|ask| frame::deadline_record(ask.timeout));
         let mut records = Vec::new();
         let formats = self.ask.and_then(|ask| ask.formats);
         let extensions = match (self.trace.bytes(), self.key, &deadline) {
@@ -223,7 +223,7 @@ impl Message for OutgoingReply<'_> {
 
     #[inline(always)]
     fn frame(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
-        if let ReplyName::Own(name) = self.manifest {
+        if let ReplyName::Local(name) = self.manifest {
             if let Some(manifest) = names.last_manifest(name) {
                 let (ask, payload) = (self.correlation, self.payload);
                 return wire::ReplyHeader::encode_plain(ask, manifest, payload, out)
@@ -237,7 +237,7 @@ impl Message for OutgoingReply<'_> {
     fn header(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         let mut literal = String::new();
         let manifest = match self.manifest {
-            ReplyName::Own(name) => names.manifest(name, &mut literal),
+            ReplyName::Local(name) => names.manifest(name, &mut literal),
             ReplyName::Relayed(text) => TextRef::Literal(text),
         };
         let header = wire::ReplyHeader::new(self.correlation, manifest);
@@ -254,7 +254,7 @@ pub(super) struct NameTable {
     /// the same type.
     last: Option<((TypeId, u16), TextId)>,
     /// The manifests that belong to built-in services.
-    of_services: Vec<TextId>,
+    service_manifests: Vec<TextId>,
 }
 
 impl NameTable {
@@ -279,15 +279,16 @@ impl NameTable {
     }
 
     /// Records that a manifest belongs to a built-in service.
-    pub(super) fn note_of_service(&mut self, name: WireName) {
+    pub(super) fn mark_service_manifest(&mut self, name: WireName) {
         if let TextRef::Id(id) = self.find_manifest(name, &mut String::new()) {
-            self.of_services.extend(Some(id).filter(|id| !self.of_services.contains(id)));
+            self.service_manifests
+                .extend(Some(id).filter(|id| !self.service_manifests.contains(id)));
         }
     }
 
     /// Returns whether the tell's manifest belongs to a built-in service.
-    pub(super) fn is_of_service(&self, tell: &WaitingTell<'_>) -> bool {
-        matches!(tell.manifest, TextRef::Id(id) if self.of_services.contains(&id))
+    pub(super) fn is_service_message(&self, tell: &QueuedTellHeader<'_>) -> bool {
+        matches!(tell.manifest, TextRef::Id(id) if self.service_manifests.contains(&id))
     }
 
     /// Returns all texts in the order of their ids.
@@ -323,14 +324,14 @@ impl NameTable {
 
     fn find_manifest<'a>(&mut self, name: WireName, literal: &'a mut String) -> TextRef<'a> {
         let definitions = &mut self.definitions;
-        let spell = || format!("{}:{}", name.codec, name.manifest);
+        let full_name = || format!("{}:{}", name.codec, name.manifest);
         let id = *self
             .manifests
             .entry((name.type_id, name.form))
-            .or_insert_with(|| definitions.intern(&spell()));
+            .or_insert_with(|| definitions.intern(&full_name()));
         match id {
             Some(id) => self.last = Some(((name.type_id, name.form), id)),
-            None => *literal = spell(),
+            None => *literal = full_name(),
         }
         text_ref(literal, id)
     }
@@ -357,7 +358,7 @@ impl<'a> Undelivered<'a> {
             TextRef::Literal(text) => text,
             TextRef::Id(id) => texts.get(id.index()).map_or("", String::as_str),
         };
-        Some(match ClusterFrame::parse(whole(raw)?) {
+        Some(match ClusterFrame::parse(unwrap_first_chunk(raw)?) {
             Ok(ClusterFrame::Tell(header, _)) => Self::Tell {
                 target: resolve(header.target),
                 manifest: resolve(header.manifest),
@@ -373,7 +374,7 @@ impl<'a> Undelivered<'a> {
 
 /// The fields of a queued tell that flow control needs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct WaitingTell<'a> {
+pub(super) struct QueuedTellHeader<'a> {
     pub(super) target: TextRef<'a>,
     manifest: TextRef<'a>,
     /// The total payload size in bytes, over all chunks.
@@ -381,10 +382,10 @@ pub(super) struct WaitingTell<'a> {
     pub(super) correlation: Option<u64>,
 }
 
-impl<'a> WaitingTell<'a> {
+impl<'a> QueuedTellHeader<'a> {
     /// Parses a frame or a first chunk. Returns `None` if the message is not a tell.
     pub(super) fn parse(raw: RawFrame<'a>) -> Option<Self> {
-        let frame = whole(raw)?;
+        let frame = unwrap_first_chunk(raw)?;
         if frame.kind != FrameKind::TELL {
             return None;
         }
@@ -394,18 +395,18 @@ impl<'a> WaitingTell<'a> {
                 return Some(Self { target, manifest, payload: payload.len(), correlation: None });
             }
         }
-        let (header, here) = wire::TellHeader::parse(frame.body).ok()?;
-        let beyond = match raw.kind {
-            FrameKind::CHUNK => total(raw)?.checked_sub(frame.body.len())?,
+        let (header, first_part) = wire::TellHeader::parse(frame.body).ok()?;
+        let remaining_bytes = match raw.kind {
+            FrameKind::CHUNK => total_body_size(raw)?.checked_sub(frame.body.len())?,
             _ => 0,
         };
         let wire::TellHeader { target, manifest, correlation, .. } = header;
-        Some(Self { target, manifest, payload: here.len() + beyond, correlation })
+        Some(Self { target, manifest, payload: first_part.len() + remaining_bytes, correlation })
     }
 }
 
 /// Returns the total body size that a first chunk announces.
-fn total(raw: RawFrame<'_>) -> Option<usize> {
+fn total_body_size(raw: RawFrame<'_>) -> Option<usize> {
     let (header, _) = ChunkHeader::parse(raw.body).ok()?;
     usize::try_from(header.start?.total).ok()
 }
@@ -414,7 +415,7 @@ fn total(raw: RawFrame<'_>) -> Option<usize> {
 /// The frame's header is always complete.
 ///
 /// Returns other frames unchanged, and `None` for a continuation chunk.
-fn whole(raw: RawFrame<'_>) -> Option<RawFrame<'_>> {
+fn unwrap_first_chunk(raw: RawFrame<'_>) -> Option<RawFrame<'_>> {
     if raw.kind != FrameKind::CHUNK {
         return Some(raw);
     }

@@ -2,7 +2,7 @@
 
 /// A snapshot of the metrics of an outbox.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counts {
+pub(crate) struct OutboxMetrics {
     pub(crate) tells: u64,
     pub(crate) replies: u64,
     pub(crate) lost: u64,
@@ -24,7 +24,7 @@ pub struct Queued {
     pub frames: usize,
 }
 
-impl Counts {
+impl OutboxMetrics {
     /// Returns the number of queued tells and replies.
     pub(crate) fn queued_frames(&self) -> usize {
         self.ordinary.frames + self.bulk.frames + self.held.frames

@@ -41,7 +41,7 @@ pub(crate) use self::lanes::Batch;
 pub(crate) use self::message::{
     AskHeader, Outgoing, OutgoingReply, ReplyName, Undelivered, WireName,
 };
-pub(crate) use self::metrics::Counts;
+pub(crate) use self::metrics::OutboxMetrics;
 pub use self::metrics::Queued;
 pub(crate) use self::undecided::Form;
 
@@ -50,7 +50,7 @@ use self::message::Message;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Grant, Standing};
 use crate::event::Reason;
-use crate::node::outbox::acks::{Loss, Passed, Position};
+use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
 use crate::wire::Failure;
@@ -62,7 +62,7 @@ pub(crate) struct Outbox {
     inner: Mutex<Lanes>,
     settings: OutboxSettings,
     /// Wakes senders that are waiting for capacity.
-    room: Notify,
+    capacity_available: Notify,
     /// Wakes the association's driver when frames are queued and no link is active.
     demand: Notify,
     /// Whether the peer's asks are paused. Written only under the lock.
@@ -84,7 +84,7 @@ pub(crate) enum OfferError {
 
 /// Whether a link is the first link to the peer's current incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IsFirst {
+pub(crate) enum IsFirstLink {
     /// No message has been sent to this incarnation yet.
     Yes,
     /// The peer will report how much it received over earlier links.
@@ -93,7 +93,7 @@ pub(crate) enum IsFirst {
 
 /// The effect on the outbox of switching to a new incarnation of the peer.
 #[derive(Debug)]
-pub(crate) struct Renewed {
+pub(crate) struct IncarnationChange {
     /// The number of frames that the old incarnation may not have received.
     pub(crate) lost: u64,
     /// The correlation ids of asks that were removed from their lane, and whose positions are no
@@ -106,7 +106,7 @@ impl Outbox {
         Self {
             inner: Mutex::default(),
             settings,
-            room: Notify::new(),
+            capacity_available: Notify::new(),
             demand: Notify::new(),
             is_backed_up: AtomicBool::new(false),
         }
@@ -122,14 +122,15 @@ impl Outbox {
 
     /// Appends a tell or ask of a built-in service. Services retry lost messages, so a loss is not
     /// reported as a dead letter.
-    pub(crate) fn offer_of_service(
+    pub(crate) fn offer_service_message(
         &self,
         tell: &Outgoing<'_>,
     ) -> Result<Option<Position>, OfferError> {
         // Record the manifest first, because the message may be held and then released immediately.
-        self.inner.lock().names.note_of_service(tell.manifest);
-        self.offer(tell)
-            .inspect(|position| position.iter().for_each(|it| self.note_of_service(*it)))
+        self.inner.lock().names.mark_service_manifest(tell.manifest);
+        self.offer(tell).inspect(|position| {
+            position.iter().for_each(|position| self.mark_service_frame(*position))
+        })
     }
 
     /// Appends a reply to an ask from the peer. If the lane is full, the reply is appended as
@@ -182,8 +183,8 @@ impl Outbox {
     /// The future completes when a lane that refused a frame has drained to half of its limits, or
     /// when credit arrives for a refused tell. Create the future before the offer, so that no
     /// wakeup is missed.
-    pub(crate) fn room(&self) -> Notified<'_> {
-        self.room.notified()
+    pub(crate) fn capacity_available(&self) -> Notified<'_> {
+        self.capacity_available.notified()
     }
 
     /// Waits until a frame is offered while no link is active.
@@ -201,7 +202,7 @@ impl Outbox {
             return false;
         }
         inner.take(batch, defined, &self.settings);
-        self.wake_if_room(inner);
+        self.wake_if_capacity(inner);
         true
     }
 
@@ -210,7 +211,7 @@ impl Outbox {
     pub(crate) fn take_local(&self, batch: &mut Batch, defined: &mut usize) {
         let mut inner = self.inner.lock();
         inner.take(batch, defined, &self.settings);
-        self.wake_if_room(inner);
+        self.wake_if_capacity(inner);
     }
 
     /// Moves the contents of the control lane to `out`. Returns `false`, without taking any frames,
@@ -240,9 +241,9 @@ impl Outbox {
     }
 
     /// Applies the receiver's account totals at the beginning of a link.
-    pub(crate) fn settle_credit(&self, accounts: &[Standing], is_last: bool) {
+    pub(crate) fn reconcile_credit(&self, accounts: &[Standing], is_last: bool) {
         let mut inner = self.inner.lock();
-        inner.settle_credit(accounts, is_last);
+        inner.reconcile_credit(accounts, is_last);
         self.wake_for_credit(inner);
     }
 
@@ -252,27 +253,34 @@ impl Outbox {
         self.wake_now(self.inner.lock());
     }
 
-    /// Sets the maximum message size to `limit` bytes. Removes larger queued messages and passes
-    /// them to `dead`.
-    pub(crate) fn limit(&self, limit: usize, dead: impl FnMut(Undelivered<'_>)) {
+    /// Sets the maximum message size to `set_max_message_size` bytes. Removes larger queued messages and passes
+    /// them to `on_undelivered`.
+    pub(crate) fn set_max_message_size(
+        &self,
+        set_max_message_size: usize,
+        on_undelivered: impl FnMut(Undelivered<'_>),
+    ) {
         let mut inner = self.inner.lock();
-        inner.largest = Some(limit);
-        let (void, held) = (inner.bulk.void_above(limit), inner.void_held_above(limit));
-        if void.is_empty() && held.is_empty() {
+        inner.max_message_bytes = Some(set_max_message_size);
+        let (removed, held) = (
+            inner.bulk.remove_larger_than(set_max_message_size),
+            inner.remove_held_larger_than(set_max_message_size),
+        );
+        if removed.is_empty() && held.is_empty() {
             return;
         }
         let texts = inner.names.texts();
-        self.wake_if_room(inner);
-        visit_frames(void.iter().map(Arc::as_ref).chain(&held), &texts, dead);
+        self.wake_if_capacity(inner);
+        visit_frames(removed.iter().map(Arc::as_ref).chain(&held), &texts, on_undelivered);
     }
 
     /// Makes `link` the active link. From now on, only the writer of `link` takes frames.
-    pub(crate) fn activate(&self, link: LinkId, writer: Arc<Cork>, is_first: IsFirst) {
+    pub(crate) fn activate(&self, link: LinkId, writer: Arc<Cork>, is_first: IsFirstLink) {
         let mut inner = self.inner.lock();
         inner.acks.begin_link();
         match is_first {
-            IsFirst::Yes => inner.begin_credit(),
-            IsFirst::No => inner.renew_credit(),
+            IsFirstLink::Yes => inner.reset_credit(),
+            IsFirstLink::No => inner.begin_link_credit(),
         }
         writer.wake();
         inner.active = Some((link, writer));
@@ -280,29 +288,29 @@ impl Outbox {
 
     /// Deactivates the active link, so that no writer takes frames. Returns the number of frames
     /// that have left each lane.
-    pub(crate) fn deactivate(&self) -> Passed {
+    pub(crate) fn deactivate(&self) -> LaneCounts {
         let mut inner = self.inner.lock();
         inner.active = None;
         if !inner.is_empty() || inner.flow.held.frames() > 0 {
             self.demand.notify_one();
         }
-        if inner.flow.has_credit_again() {
+        if inner.flow.take_credit_wakeup() {
             // No grant can arrive without a link, so wake the senders that are waiting for credit.
-            self.room.notify_waiters();
+            self.capacity_available.notify_waiters();
         }
-        inner.passed()
+        inner.dequeued()
     }
 
     /// Restarts a large message whose transfer was interrupted by a broken link. After too many
-    /// attempts, passes the message to `dead` instead.
+    /// attempts, passes the message to `on_undelivered` instead.
     ///
     /// Must be called only while no link is active.
-    pub(crate) fn rewind(&self, dead: impl FnMut(Undelivered<'_>)) {
+    pub(crate) fn rewind(&self, on_undelivered: impl FnMut(Undelivered<'_>)) {
         let mut inner = self.inner.lock();
-        let Some(void) = inner.bulk.rewind() else { return };
+        let Some(removed) = inner.bulk.rewind() else { return };
         let texts = inner.names.texts();
-        self.wake_if_room(inner);
-        visit_frames([void.as_ref()].into_iter(), &texts, dead);
+        self.wake_if_capacity(inner);
+        visit_frames([removed.as_ref()].into_iter(), &texts, on_undelivered);
     }
 
     /// Records the peer's acknowledgement. `received` is the peer's cumulative count of frames.
@@ -310,52 +318,54 @@ impl Outbox {
         self.inner.lock().acks.acknowledge(received);
     }
 
-    /// Records that the peer has received the frames up to `reached` in each lane, and all frames
+    /// Records that the peer has received the frames up to `received` in each lane, and all frames
     /// written before them.
     ///
     /// Only frames written to the peer's current incarnation are affected. A count of 0 carries no
     /// information about its lane.
-    pub(crate) fn answered(&self, reached: Passed) {
-        if reached == Passed::default() {
+    pub(crate) fn record_answered(&self, received: LaneCounts) {
+        if received == LaneCounts::default() {
             return;
         }
         let mut inner = self.inner.lock();
-        let passed = inner.passed();
-        let last = [Position::Ordinary(reached.ordinary), Position::Bulk(reached.bulk)];
-        last.into_iter().for_each(|position| inner.acks.answer(position, passed));
+        let dequeued = inner.dequeued();
+        let last = [Position::Ordinary(received.ordinary), Position::Bulk(received.bulk)];
+        last.into_iter().for_each(|position| inner.acks.record_answer(position, dequeued));
     }
 
     /// Marks frames as unmissed, because their senders have already been notified of a failure.
-    pub(crate) fn note_unmissed(&self, positions: &[Position]) {
+    pub(crate) fn mark_loss_handled(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
-        positions.iter().for_each(|position| inner.note_unmissed(*position, Loss::Counts));
+        positions
+            .iter()
+            .for_each(|position| inner.mark_loss_handled(*position, LossAccounting::Counted));
     }
 
     /// Marks a frame as internal to tellwire, so that its loss is not reported.
     ///
     /// The service either resends the message or, for an ask, is notified that the link broke.
-    pub(crate) fn note_of_service(&self, position: Position) {
-        self.inner.lock().note_unmissed(position, Loss::IsNone);
+    pub(crate) fn mark_service_frame(&self, position: Position) {
+        self.inner.lock().mark_loss_handled(position, LossAccounting::Ignored);
     }
 
     /// Returns the number of unmissed frames that were reported as lost since the last call.
-    pub(crate) fn take_unmissed(&self) -> u64 {
-        self.inner.lock().acks.take_unmissed()
+    pub(crate) fn take_handled_losses(&self) -> u64 {
+        self.inner.lock().acks.take_handled_losses()
     }
 
     /// Reconciles all earlier links with the peer's receive count, and returns the number of lost
     /// frames.
-    pub(crate) fn settle(&self, received: u64) -> u64 {
+    pub(crate) fn reconcile(&self, received: u64) -> u64 {
         let mut inner = self.inner.lock();
-        let lost = inner.acks.settle(received);
+        let lost = inner.acks.reconcile(received);
         inner.count_lost(lost)
     }
 
     /// Treats every unacknowledged written frame as lost, and returns the number of newly lost
     /// frames.
-    pub(crate) fn settle_unknown(&self) -> u64 {
+    pub(crate) fn mark_unacked_lost(&self) -> u64 {
         let mut inner = self.inner.lock();
-        let lost = inner.acks.settle_unknown();
+        let lost = inner.acks.mark_unacked_lost();
         inner.count_lost(lost)
     }
 
@@ -363,60 +373,60 @@ impl Outbox {
     /// its final receive count.
     ///
     /// The outcome of these frames is known, so they are not counted as possibly lost.
-    pub(crate) fn settle_untaken(&self) -> u64 {
-        self.inner.lock().acks.settle_unknown()
+    pub(crate) fn mark_unacked_refused(&self) -> u64 {
+        self.inner.lock().acks.mark_unacked_lost()
     }
 
     /// Marks all written frames as received. Called after both sides have sent a goodbye.
-    pub(crate) fn settle_drained(&self) {
-        self.inner.lock().acks.settle_drained();
+    pub(crate) fn mark_all_received(&self) {
+        self.inner.lock().acks.mark_all_received();
     }
 
     /// Resets acknowledgement tracking for a new incarnation of the peer, and holds the queued
     /// tells until the new incarnation grants credit.
-    pub(crate) fn new_incarnation(&self) -> Renewed {
-        let lost = self.settle_unknown();
+    pub(crate) fn new_incarnation(&self) -> IncarnationChange {
+        let lost = self.mark_unacked_lost();
         let mut inner = self.inner.lock();
-        inner.acks.begin_anew();
+        inner.acks.reset();
         let asks = inner.hold_all();
-        inner.begin_credit();
+        inner.reset_credit();
         // The new incarnation would misinterpret acknowledgements and ask failures that were meant
         // for the old incarnation.
         inner.control.clear();
         inner.control_frames = 0;
-        Renewed { lost, asks }
+        IncarnationChange { lost, asks }
     }
 
     /// Refuses further tells, replies and gossip. Queued frames remain for the writer or for
     /// `discard`.
     pub(crate) fn close(&self) {
         self.inner.lock().is_closed = true;
-        self.room.notify_waiters();
+        self.capacity_available.notify_waiters();
         self.demand.notify_one();
     }
 
-    /// Empties the outbox, and passes each queued tell and reply to `dead` with its dictionary ids
+    /// Empties the outbox, and passes each queued tell and reply to `on_undelivered` with its dictionary ids
     /// resolved.
     ///
     /// Returns the total number of frames that have been taken or discarded from each lane.
-    pub(crate) fn discard(&self, dead: impl FnMut(Undelivered<'_>)) -> Passed {
+    pub(crate) fn discard(&self, on_undelivered: impl FnMut(Undelivered<'_>)) -> LaneCounts {
         let mut inner = self.inner.lock();
         inner.refund();
-        inner.acks.forget_unwritten();
+        inner.acks.unmark_unwritten();
         let held = inner.flow.held.drain();
         let (ordinary, bulk) = (inner.ordinary.drain(), inner.bulk.drain());
         inner.control.clear();
         inner.control_frames = 0;
-        self.settle_overflow(&mut inner);
-        let (passed, texts) = (inner.passed(), inner.names.texts());
+        self.release_overflow(&mut inner);
+        let (dequeued, texts) = (inner.dequeued(), inner.names.texts());
         drop(inner);
-        self.room.notify_waiters();
+        self.capacity_available.notify_waiters();
         visit_frames(
             ordinary.iter().chain(bulk.iter().map(Arc::as_ref)).chain(&held),
             &texts,
-            dead,
+            on_undelivered,
         );
-        passed
+        dequeued
     }
 
     /// Returns the text for a dictionary id of this outbox.
@@ -426,9 +436,9 @@ impl Outbox {
     }
 
     /// Returns a snapshot of the outbox's metrics.
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn metrics(&self) -> OutboxMetrics {
         let inner = self.inner.lock();
-        Counts {
+        OutboxMetrics {
             tells: inner.tells,
             replies: inner.replies,
             lost: inner.lost,
@@ -468,7 +478,7 @@ impl Outbox {
         inner.ordinary.shrink();
         inner.bulk.shrink();
         if inner.control.is_empty() {
-            inner.control.shrink_to(KEPT_CAPACITY);
+            inner.control.shrink_to(RETAINED_BYTES);
         }
     }
 
@@ -482,8 +492,8 @@ impl Outbox {
         let position = inner.append(message, &self.settings)?;
         // A held tell cannot be written yet, so the writer is not woken. If no link is active, the
         // driver is woken to open a link.
-        let is_wanted = position.is_some() || inner.active.is_none();
-        if was_empty && is_wanted {
+        let should_wake = position.is_some() || inner.active.is_none();
+        if was_empty && should_wake {
             self.wake_now(inner);
         }
         Ok(position)
@@ -502,9 +512,9 @@ impl Outbox {
         let (mut header, size) = (Vec::new(), message.payload().len());
         inner.admit_large(message, &self.settings)?;
         message.header(&mut inner.names, &mut header)?;
-        let number = inner.bulk.reserve(size);
+        let message_id = inner.bulk.reserve(size);
         drop(inner);
-        let chunks = bulk::cut(number, M::KIND, &header, message.payload());
+        let chunks = bulk::split_into_chunks(message_id, M::KIND, &header, message.payload());
         let mut inner = self.inner.lock();
         inner.bulk.release(size);
         let was_empty = inner.is_empty();
@@ -512,7 +522,7 @@ impl Outbox {
         match pushed {
             Ok(_) if was_empty => self.wake_now(inner),
             Ok(_) => {}
-            Err(_) => self.wake_if_room(inner),
+            Err(_) => self.wake_if_capacity(inner),
         }
         pushed
     }
@@ -551,39 +561,39 @@ impl Outbox {
     /// Wakes the writer if held tells have received credit, and wakes the senders that are waiting
     /// for credit.
     fn wake_for_credit(&self, mut inner: MutexGuard<'_, Lanes>) {
-        let (is_ready, has_credit) = (inner.flow.is_ready(), inner.flow.has_credit_again());
+        let (is_ready, has_credit) = (inner.flow.is_ready(), inner.flow.take_credit_wakeup());
         if is_ready {
             self.wake_now(inner);
         } else {
             drop(inner);
         }
         if has_credit {
-            self.room.notify_waiters();
+            self.capacity_available.notify_waiters();
         }
     }
 
     /// Wakes waiting senders if capacity is available again.
-    fn wake_if_room(&self, mut inner: MutexGuard<'_, Lanes>) {
-        let may_resume = !inner.overflow.is_empty() && self.settle_overflow(&mut inner);
-        let has_room = inner.has_room_again(&self.settings);
+    fn wake_if_capacity(&self, mut inner: MutexGuard<'_, Lanes>) {
+        let may_resume = !inner.overflow.is_empty() && self.release_overflow(&mut inner);
+        let has_capacity = inner.take_capacity_wakeup(&self.settings);
         drop(inner);
-        if has_room || may_resume {
-            self.room.notify_waiters();
+        if has_capacity || may_resume {
+            self.capacity_available.notify_waiters();
         }
     }
 }
 
-/// Passes each tell and reply in `unwritten` to `dead`.
+/// Passes each tell and reply in `unwritten` to `on_undelivered`.
 fn visit_frames<'a>(
     unwritten: impl Iterator<Item = &'a Vec<u8>>,
     texts: &[String],
-    mut dead: impl FnMut(Undelivered<'_>),
+    mut on_undelivered: impl FnMut(Undelivered<'_>),
 ) {
     for bytes in unwritten {
         let mut rest = bytes.as_slice();
-        while let Some((raw, behind)) = wire::split_frame(rest) {
-            Undelivered::parse(raw, texts).into_iter().for_each(&mut dead);
-            rest = behind;
+        while let Some((raw, remaining)) = wire::split_frame(rest) {
+            Undelivered::parse(raw, texts).into_iter().for_each(&mut on_undelivered);
+            rest = remaining;
         }
     }
 }
@@ -599,9 +609,9 @@ const QUANTUM: usize = 68 * 1024;
 ///
 /// With a single thread per process, thresholds of 2 KiB and 3 KiB achieve 87 % and 93 % of the ask
 /// throughput of 4 KiB.
-pub(crate) const WORTH_A_WRITE: usize = 4 * 1024;
+pub(crate) const FLUSH_THRESHOLD_BYTES: usize = 4 * 1024;
 /// The capacity in bytes that an idle outbox retains in each buffer.
-const KEPT_CAPACITY: usize = 4 * 1024;
+const RETAINED_BYTES: usize = 4 * 1024;
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use super::{OfferError, QUANTUM};
 
 /// The frames of the ordinary lane.
 #[derive(Debug, Default)]
-pub(super) struct Ordinary {
+pub(super) struct OrdinaryLane {
     /// The slabs that accept no more frames, oldest first.
     full: VecDeque<Slab>,
     full_bytes: usize,
@@ -19,7 +19,7 @@ pub(super) struct Ordinary {
     /// Emptied buffers for new slabs. Their number never exceeds the peak number in use.
     spare: Vec<Vec<u8>>,
     /// The number of frames taken or discarded over the lifetime of the outbox.
-    passed: u64,
+    dequeued: u64,
 }
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ struct Slab {
     frames: usize,
 }
 
-impl Ordinary {
+impl OrdinaryLane {
     /// Appends the frame that `write` encodes, and returns its position in this lane. `payload` is
     /// the payload size in bytes.
     #[inline]
@@ -37,12 +37,12 @@ impl Ordinary {
         payload: usize,
         write: impl FnOnce(&mut Vec<u8>) -> Result<(), OfferError>,
     ) -> Result<u64, OfferError> {
-        if self.last.bytes.len() + payload + HEADER > QUANTUM {
+        if self.last.bytes.len() + payload + RESERVED_HEADER_BYTES > QUANTUM {
             self.begin_slab();
         }
         write(&mut self.last.bytes)?;
         self.last.frames += 1;
-        Ok(self.offered())
+        Ok(self.enqueued())
     }
 
     /// Appends a frame that is already encoded.
@@ -54,9 +54,9 @@ impl Ordinary {
         self.last.frames += 1;
     }
 
-    /// Moves the first slab into `into`, which must be empty. Returns the number of frames in the
+    /// Moves the first slab into `out`, which must be empty. Returns the number of frames in the
     /// slab.
-    pub(super) fn take(&mut self, into: &mut Vec<u8>) -> u64 {
+    pub(super) fn take(&mut self, out: &mut Vec<u8>) -> u64 {
         let slab = match self.full.pop_front() {
             Some(slab) => {
                 self.full_bytes -= slab.bytes.len();
@@ -68,13 +68,13 @@ impl Ordinary {
                 std::mem::replace(&mut self.last, Slab { bytes, frames: 0 })
             }
         };
-        *into = slab.bytes;
-        self.passed += slab.frames as u64;
+        *out = slab.bytes;
+        self.dequeued += slab.frames as u64;
         slab.frames as u64
     }
 
     /// Stores an emptied buffer for reuse as a slab.
-    pub(super) fn give_back(&mut self, mut buffer: Vec<u8>) {
+    pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
         if buffer.capacity() > 0 {
             buffer.clear();
             self.spare.push(buffer);
@@ -83,7 +83,7 @@ impl Ordinary {
 
     /// Empties the lane, counts the frames as discarded, and returns the slabs.
     pub(super) fn drain(&mut self) -> Vec<Vec<u8>> {
-        self.passed = self.offered();
+        self.dequeued = self.enqueued();
         let last = std::mem::take(&mut self.last);
         let slabs = std::mem::take(&mut self.full).into_iter().chain([last]);
         (self.full_bytes, self.full_frames) = (0, 0);
@@ -100,19 +100,19 @@ impl Ordinary {
         if self.is_empty() {
             self.full = VecDeque::new();
             self.spare = Vec::new();
-            self.last.bytes.shrink_to(super::KEPT_CAPACITY);
+            self.last.bytes.shrink_to(super::RETAINED_BYTES);
         }
     }
 
     /// Returns how many frames were ever appended.
     #[inline]
-    pub(super) fn offered(&self) -> u64 {
-        self.passed + self.frames() as u64
+    pub(super) fn enqueued(&self) -> u64 {
+        self.dequeued + self.frames() as u64
     }
 
     /// Returns how many frames were taken or discarded.
-    pub(super) fn passed(&self) -> u64 {
-        self.passed
+    pub(super) fn dequeued(&self) -> u64 {
+        self.dequeued
     }
 
     #[inline]
@@ -146,13 +146,13 @@ impl Ordinary {
 
 /// The bytes reserved for a frame's header. A header with long literals can exceed the reservation,
 /// and the slab then grows by the excess.
-const HEADER: usize = 256;
+const RESERVED_HEADER_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn append(lane: &mut Ordinary, size: usize) -> u64 {
+    fn append(lane: &mut OrdinaryLane, size: usize) -> u64 {
         lane.append(size, |out| {
             out.resize(out.len() + size, 0);
             Ok(())
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn slabs_end_with_whole_frames_and_hold_no_more_than_a_quantum() {
-        let mut lane = Ordinary::default();
+        let mut lane = OrdinaryLane::default();
         for number in 1..=100 {
             assert_eq!(append(&mut lane, 10_000), number);
         }
@@ -173,31 +173,33 @@ mod tests {
             assert_eq!(slab.len() as u64, 10_000 * taken);
             assert!(slab.len() <= QUANTUM);
             frames += taken;
-            lane.give_back(std::mem::take(&mut slab));
+            lane.recycle(std::mem::take(&mut slab));
         }
-        assert_eq!((frames, lane.passed(), lane.bytes()), (100, 100, 0));
+        assert_eq!((frames, lane.dequeued(), lane.bytes()), (100, 100, 0));
     }
 
     #[test]
     fn a_warm_lane_uses_its_slabs_again_and_an_idle_one_gives_them_back() {
-        let mut lane = Ordinary::default();
+        let mut lane = OrdinaryLane::default();
         let mut slab = Vec::new();
         for _ in 0..1000 {
             append(&mut lane, 40_000);
             append(&mut lane, 40_000);
             lane.take(&mut slab);
-            lane.give_back(std::mem::take(&mut slab));
+            lane.recycle(std::mem::take(&mut slab));
             lane.take(&mut slab);
-            lane.give_back(std::mem::take(&mut slab));
+            lane.recycle(std::mem::take(&mut slab));
         }
         assert!(lane.spare.len() <= 2, "{} spare slabs", lane.spare.len());
         lane.shrink();
-        assert!(lane.spare.is_empty() && lane.last.bytes.capacity() <= super::super::KEPT_CAPACITY);
+        assert!(
+            lane.spare.is_empty() && lane.last.bytes.capacity() <= super::super::RETAINED_BYTES
+        );
     }
 
     #[test]
     fn a_frame_that_failed_leaves_nothing_to_take() {
-        let mut lane = Ordinary::default();
+        let mut lane = OrdinaryLane::default();
         assert_eq!(lane.append(9, |_| Err(OfferError::Unframeable)), Err(OfferError::Unframeable));
         assert!(lane.is_empty());
         assert_eq!(append(&mut lane, 1), 1);

@@ -73,14 +73,15 @@ impl Outbox {
         if lane == Lane::Bulk {
             let mut header = Vec::new();
             reply.header(&mut inner.names, &mut header)?;
-            let number = inner.bulk.reserve(size);
-            let cut = || bulk::cut(number, OutgoingReply::KIND, &header, reply.payload);
-            chunks = Some(MutexGuard::unlocked(&mut inner, cut));
+            let message_id = inner.bulk.reserve(size);
+            let split =
+                || bulk::split_into_chunks(message_id, OutgoingReply::KIND, &header, reply.payload);
+            chunks = Some(MutexGuard::unlocked(&mut inner, split));
             inner.bulk.release(size);
         }
         let was_empty = inner.is_empty();
         let position = inner.append_overflow(reply, chunks)?;
-        if inner.overflow.weight() >= pause_at(&self.settings) {
+        if inner.overflow.memory_bytes() >= pause_threshold(&self.settings) {
             self.is_backed_up.store(true, Ordering::Release);
         }
         if was_empty {
@@ -92,12 +93,13 @@ impl Outbox {
     /// Stops tracking the overflow replies that have left the lanes. Returns whether paused actors
     /// may resume.
     #[cold]
-    pub(super) fn settle_overflow(&self, inner: &mut Lanes) -> bool {
-        let passed = inner.passed();
+    pub(super) fn release_overflow(&self, inner: &mut Lanes) -> bool {
+        let dequeued = inner.dequeued();
         let overflow = &mut inner.overflow;
-        let freed = overflow.ordinary.settle(passed.ordinary) + overflow.bulk.settle(passed.bulk);
+        let freed = overflow.ordinary.remove_up_to(dequeued.ordinary)
+            + overflow.bulk.remove_up_to(dequeued.bulk);
         overflow.node_total.fetch_sub(freed, Ordering::Relaxed);
-        overflow.weight() <= pause_at(&self.settings) / 2
+        overflow.memory_bytes() <= pause_threshold(&self.settings) / 2
             && self.is_backed_up.swap(false, Ordering::AcqRel)
     }
 }
@@ -124,19 +126,23 @@ impl Lanes {
         let limit = settings.max_reply_bytes;
         // Also check the size of the lane, because a restart of the peer renumbers the lane's
         // frames, which turns overflow into regular load.
-        let beyond = match lane {
+        let excess = match lane {
             Lane::Bulk => self.bulk.bytes().saturating_sub(settings.max_bulk_bytes),
             Lane::Control | Lane::Ordinary => {
                 self.ordinary.bytes().saturating_sub(settings.max_bytes)
             }
         };
-        let weight = self.overflow.weight();
+        let memory_bytes = self.overflow.memory_bytes();
         // Every peer may fill its overflow up to the pause threshold, regardless of how much other
         // peers use.
-        let node_has_room = weight < pause_at(settings)
+        let node_has_capacity = memory_bytes < pause_threshold(settings)
             || self.overflow.node_total.load(Ordering::Relaxed)
-                < limit.saturating_mul(PEERS_IN_ALL);
-        if weight.max(beyond) < limit && node_has_room { Ok(()) } else { Err(OfferError::Full) }
+                < limit.saturating_mul(NODE_LIMIT_FACTOR);
+        if memory_bytes.max(excess) < limit && node_has_capacity {
+            Ok(())
+        } else {
+            Err(OfferError::Full)
+        }
     }
 
     /// Appends a reply to the bulk lane if the reply was split into `chunks`, and to the ordinary
@@ -177,7 +183,7 @@ impl Overflow {
     }
 
     /// Returns the memory used by the overflow in bytes, including bookkeeping.
-    fn weight(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         let queued = self.queued();
         queued.bytes + queued.frames * size_of::<Entry>()
     }
@@ -200,9 +206,9 @@ impl Drop for Overflow {
 }
 
 impl LaneOverflow {
-    /// Removes the replies up to position `passed`, and returns their size in bytes.
-    fn settle(&mut self, passed: u64) -> usize {
-        let count = self.entries.partition_point(|entry| entry.number <= passed);
+    /// Removes the replies up to position `dequeued`, and returns their size in bytes.
+    fn remove_up_to(&mut self, dequeued: u64) -> usize {
+        let count = self.entries.partition_point(|entry| entry.number <= dequeued);
         let freed = self.entries.drain(..count).map(|entry| entry.bytes).sum();
         self.bytes -= freed;
         if self.entries.is_empty() {
@@ -213,9 +219,9 @@ impl LaneOverflow {
 }
 
 /// Returns the overflow size in bytes at which a peer's asks are paused.
-fn pause_at(settings: &OutboxSettings) -> usize {
+fn pause_threshold(settings: &OutboxSettings) -> usize {
     settings.max_bytes.min(settings.max_reply_bytes / 2)
 }
 
 /// The limit on the total overflow of all peers, as a multiple of the per-peer limit.
-const PEERS_IN_ALL: usize = 4;
+const NODE_LIMIT_FACTOR: usize = 4;

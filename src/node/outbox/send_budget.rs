@@ -7,16 +7,16 @@ use std::cell::Cell;
 ///
 /// tokio's cooperative budget would also work, but costs several times as much.
 #[inline]
-pub(crate) fn is_turn_over() -> bool {
+pub(crate) fn should_yield() -> bool {
     let sends = SENDS.get().wrapping_add(1);
     SENDS.set(sends);
-    sends % SENDS_IN_A_TURN == 0
+    sends % SENDS_PER_YIELD == 0
 }
 
 /// Reduces this thread's budget to a single send, because a large message has already delayed other
 /// tasks.
-pub(crate) fn give_way() {
-    SENDS.set(SENDS_IN_A_TURN - 1);
+pub(crate) fn yield_soon() {
+    SENDS.set(SENDS_PER_YIELD - 1);
 }
 
 thread_local! {
@@ -24,7 +24,7 @@ thread_local! {
 }
 
 /// The number of sends on a thread between two yields.
-const SENDS_IN_A_TURN: u32 = 256;
+const SENDS_PER_YIELD: u32 = 256;
 
 #[cfg(test)]
 mod tests {
@@ -32,10 +32,10 @@ mod tests {
 
     #[test]
     fn a_turn_has_256_sends_unless_one_was_large() {
-        let length = || (1..1000).find(|_| is_turn_over());
-        length();
-        assert_eq!((length(), length()), (Some(256), Some(256)));
-        give_way();
-        assert_eq!((length(), length()), (Some(1), Some(256)));
+        let sends_until_yield = || (1..1000).find(|_| should_yield());
+        sends_until_yield();
+        assert_eq!((sends_until_yield(), sends_until_yield()), (Some(256), Some(256)));
+        yield_soon();
+        assert_eq!((sends_until_yield(), sends_until_yield()), (Some(1), Some(256)));
     }
 }

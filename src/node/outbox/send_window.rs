@@ -56,7 +56,7 @@ struct SendAccount {
     /// The part of `offered` that the receiver cannot have counted before the current link.
     on_link: Amount,
     /// Whether the receiver has yet to report its totals on the current link.
-    is_unsettled: bool,
+    awaits_totals: bool,
     /// Whether the account has held tells, in which case later tells must queue behind them.
     is_held: bool,
 }
@@ -101,7 +101,7 @@ impl SendWindow {
     }
 
     /// Returns whether a new tell could be sent now.
-    pub(crate) fn has_some(&mut self, id: AccountId) -> bool {
+    pub(crate) fn has_credit(&mut self, id: AccountId) -> bool {
         let account = self.account(id);
         !account.is_held && account.offered.is_below(account.granted)
     }
@@ -125,7 +125,7 @@ impl SendWindow {
     }
 
     /// Records whether the account has held tells.
-    pub(crate) fn hold(&mut self, id: AccountId, is_held: bool) {
+    pub(crate) fn set_held(&mut self, id: AccountId, is_held: bool) {
         self.account(id).is_held = is_held;
     }
 
@@ -135,46 +135,46 @@ impl SendWindow {
         account.granted = account.granted.max(granted);
     }
 
-    /// Resets all accounts for the first link to an incarnation. `waiting` yields the tells in the
+    /// Resets all accounts for the first link to an incarnation. `queued` yields the tells in the
     /// lanes.
-    pub(crate) fn begin(&mut self, waiting: impl Iterator<Item = (AccountId, u64)>) {
-        self.begin_link(waiting);
+    pub(crate) fn reset(&mut self, queued: impl Iterator<Item = (AccountId, u64)>) {
+        self.begin_link(queued);
         for account in &mut self.accounts {
-            (account.offered, account.granted) = (account.on_link, INITIAL);
-            account.is_unsettled = false;
+            (account.offered, account.granted) = (account.on_link, INITIAL_CREDIT);
+            account.awaits_totals = false;
         }
     }
 
-    /// Prepares the accounts for a new link to the same incarnation. `waiting` yields the tells in
+    /// Prepares the accounts for a new link to the same incarnation. `queued` yields the tells in
     /// the lanes.
     ///
-    /// `settle` later restores the credit of tells that were lost on earlier links.
-    pub(crate) fn begin_link(&mut self, waiting: impl Iterator<Item = (AccountId, u64)>) {
+    /// `reconcile` later restores the credit of tells that were lost on earlier links.
+    pub(crate) fn begin_link(&mut self, queued: impl Iterator<Item = (AccountId, u64)>) {
         for account in &mut self.accounts {
-            (account.on_link, account.is_unsettled) = (Amount::default(), true);
+            (account.on_link, account.awaits_totals) = (Amount::default(), true);
         }
-        for (id, bytes) in waiting {
+        for (id, bytes) in queued {
             let account = self.account(id);
             account.on_link = account.on_link.plus(Amount::one(bytes));
         }
     }
 
     /// Corrects an account using the totals that the receiver reported.
-    pub(crate) fn settle(&mut self, standing: &Standing) {
-        let Grant { account, granted } = standing.grant;
+    pub(crate) fn reconcile(&mut self, totals: &Standing) {
+        let Grant { account, granted } = totals.grant;
         let Some(id) = AccountId::new(account) else { return };
         self.grant(id, granted);
         let account = self.account(id);
-        if std::mem::take(&mut account.is_unsettled) {
-            account.offered = standing.received.plus(account.on_link);
+        if std::mem::take(&mut account.awaits_totals) {
+            account.offered = totals.received.plus(account.on_link);
         }
     }
 
     /// Corrects the accounts that the receiver did not report, which means that none of their tells
     /// arrived.
-    pub(crate) fn settle_rest(&mut self) {
+    pub(crate) fn reconcile_unreported(&mut self) {
         for account in &mut self.accounts {
-            if std::mem::take(&mut account.is_unsettled) {
+            if std::mem::take(&mut account.awaits_totals) {
                 account.offered = account.on_link;
             }
         }
@@ -193,9 +193,9 @@ impl SendWindow {
 impl SendAccount {
     const NEW: Self = Self {
         offered: Amount { messages: 0, bytes: 0 },
-        granted: INITIAL,
+        granted: INITIAL_CREDIT,
         on_link: Amount { messages: 0, bytes: 0 },
-        is_unsettled: false,
+        awaits_totals: false,
         is_held: false,
     };
 
@@ -211,7 +211,7 @@ fn hash(text: &str) -> u16 {
 }
 
 /// The implicit initial grant of every account. This value is part of the protocol.
-pub(crate) const INITIAL: Amount = Amount { messages: 256, bytes: 64 * 1024 };
+pub(crate) const INITIAL_CREDIT: Amount = Amount { messages: 256, bytes: 64 * 1024 };
 /// The number of accounts that literal targets share.
 const LITERAL_ACCOUNTS: u16 = 1024;
 /// The number of accounts in each direction between two nodes.
@@ -229,7 +229,7 @@ mod tests {
         (0..).take_while(|_| credit.spend(id, bytes)).count() as u64
     }
 
-    fn standing(account: u16, received: u64, granted: u64) -> Standing {
+    fn totals(account: u16, received: u64, granted: u64) -> Standing {
         let amount = |messages| Amount { messages, bytes: messages * 1000 };
         Standing { received: amount(received), grant: Grant { account, granted: amount(granted) } }
     }
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn nothing_passes_tells_that_wait() {
         let mut credit = SendWindow::default();
-        credit.hold(id(0), true);
+        credit.set_held(id(0), true);
         assert!(!credit.spend(id(0), 1));
         assert!(credit.spend_for_held(id(0), 1));
         assert!(credit.spend(id(1), 1), "another target's go on");
@@ -271,8 +271,8 @@ mod tests {
         // Account 0 has 6 tells in the lanes, and 200 of its 250 written tells have arrived.
         credit.begin_link((0..6).map(|_| (id(0), 1)));
         assert!(!credit.spend(id(0), 1), "not before the receiver's word");
-        credit.settle(&standing(0, 200, 256));
-        credit.settle_rest();
+        credit.reconcile(&totals(0, 200, 256));
+        credit.reconcile_unreported();
         assert_eq!(spend_all(&mut credit, id(0), 1), 50);
         assert_eq!(spend_all(&mut credit, id(1), 1), 256, "nothing of it has come");
     }
@@ -283,9 +283,9 @@ mod tests {
         (0..100).for_each(|_| assert!(credit.spend(id(0), 1)));
         credit.begin_link(std::iter::empty());
         (0..10).for_each(|_| assert!(credit.spend(id(0), 1)));
-        credit.settle(&standing(0, 90, 256));
-        credit.settle(&standing(0, 256, 256));
-        credit.settle_rest();
+        credit.reconcile(&totals(0, 90, 256));
+        credit.reconcile(&totals(0, 256, 256));
+        credit.reconcile_unreported();
         assert_eq!(spend_all(&mut credit, id(0), 1), 256 - 90 - 10);
     }
 
@@ -294,7 +294,7 @@ mod tests {
         let mut credit = SendWindow::default();
         credit.grant(id(0), Amount { messages: 10_000, bytes: 1 << 30 });
         (0..300).for_each(|_| assert!(credit.spend(id(0), 1)));
-        credit.begin((0..6).map(|_| (id(0), 1)));
+        credit.reset((0..6).map(|_| (id(0), 1)));
         assert_eq!(spend_all(&mut credit, id(0), 1), 250);
     }
 
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(AccountId::new(2047).map(AccountId::get), Some(2047));
         assert_eq!(AccountId::new(2048), None);
         let mut credit = SendWindow::default();
-        credit.settle(&standing(u16::MAX, 1, 1));
+        credit.reconcile(&totals(u16::MAX, 1, 1));
         assert!(credit.accounts.is_empty());
     }
 }

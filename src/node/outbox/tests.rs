@@ -35,10 +35,10 @@ fn tell(outbox: &Outbox, target: &str, size: usize) -> Result<Position, OfferErr
 }
 
 fn offer_tell(outbox: &Outbox, target: &str, size: usize) -> Result<Option<Position>, OfferError> {
-    offer_as(false, None, outbox, target, size)
+    offer_with(false, None, outbox, target, size)
 }
 
-fn offer_as(
+fn offer_with(
     can_wait: bool,
     ask: Option<AskHeader<'_>>,
     outbox: &Outbox,
@@ -71,8 +71,8 @@ fn write(outbox: &Outbox) -> Vec<Batch> {
 
 /// Activates a link, and settles the credit as if the receiver had reported no accounts.
 fn activate(outbox: &Outbox) {
-    outbox.activate(LinkId::default(), Arc::default(), IsFirst::No);
-    outbox.settle_credit(&[], true);
+    outbox.activate(LinkId::default(), Arc::default(), IsFirstLink::No);
+    outbox.reconcile_credit(&[], true);
 }
 
 fn take(outbox: &Outbox, defined: &mut usize) -> Batch {
@@ -87,8 +87,8 @@ fn an_answer_shows_that_everything_up_to_its_ask_has_arrived() {
     let outbox = outbox();
     assert_eq!([(); 4].map(|()| offer(&outbox)), [1, 2, 3, 4].map(Position::Ordinary));
     write(&outbox);
-    outbox.answered(Passed { ordinary: 3, bulk: 0 });
-    assert_eq!(outbox.settle_unknown(), 1);
+    outbox.record_answered(LaneCounts { ordinary: 3, bulk: 0 });
+    assert_eq!(outbox.mark_unacked_lost(), 1);
 }
 
 #[test]
@@ -100,13 +100,13 @@ fn an_answer_says_nothing_of_what_a_former_incarnation_had() {
     let position = offer(&outbox);
     offer(&outbox);
     write(&outbox);
-    let mut reached = Passed::default();
-    reached.add(Some(position));
-    outbox.answered(reached);
-    assert_eq!(outbox.settle_unknown(), 1);
+    let mut received = LaneCounts::default();
+    received.advance_to(Some(position));
+    outbox.record_answered(received);
+    assert_eq!(outbox.mark_unacked_lost(), 1);
 }
 
-fn offer_of_service(outbox: &Outbox, size: usize) -> Option<Position> {
+fn offer_service_message(outbox: &Outbox, size: usize) -> Option<Position> {
     let manifest = WireName { type_id: TypeId::of::<u16>(), form: 0, codec: "c", manifest: "s" };
     let tell = Outgoing {
         target: "/system/state",
@@ -119,26 +119,30 @@ fn offer_of_service(outbox: &Outbox, size: usize) -> Option<Position> {
         can_wait: false,
         payload: &vec![1; size],
     };
-    outbox.offer_of_service(&tell).unwrap()
+    outbox.offer_service_message(&tell).unwrap()
 }
 
 #[test]
 fn nothing_of_a_service_is_lost_whichever_way_it_has_taken_and_all_of_users_is() {
-    let waiting: [fn(&Outbox); 3] = [
+    let interruptions: [fn(&Outbox); 3] = [
         |_| {},
         |outbox| assert_eq!(outbox.new_incarnation().lost, 0),
         |outbox| _ = outbox.discard(|_| {}),
     ];
-    for (case, meanwhile) in waiting.into_iter().enumerate() {
+    for (case, interrupt) in interruptions.into_iter().enumerate() {
         for size in [7, 300_000] {
             let outbox = outbox();
-            offer_of_service(&outbox, size);
-            meanwhile(&outbox);
+            offer_service_message(&outbox, size);
+            interrupt(&outbox);
             offer_tell(&outbox, "/user/till", size).unwrap();
-            offer_of_service(&outbox, size);
+            offer_service_message(&outbox, size);
             (0..8).for_each(|account| grant(&outbox, account, u64::from(u32::MAX)));
             write(&outbox);
-            assert_eq!((outbox.settle_unknown(), outbox.take_unmissed()), (1, 0), "{case}, {size}");
+            assert_eq!(
+                (outbox.mark_unacked_lost(), outbox.take_handled_losses()),
+                (1, 0),
+                "{case}, {size}"
+            );
         }
     }
 }
@@ -160,10 +164,10 @@ fn no_write_brings_more_user_frames_than_a_quantum_and_lanes_take_turns() {
     offer_sized(&outbox, 1_000_000).unwrap();
     let batches = write(&outbox);
     assert!(batches.iter().all(|batch| batch.ordinary.is_empty() != batch.bulk.is_none()));
-    let most = batches.iter().map(|batch| batch.pieces().concat().len()).max();
-    assert!(most <= Some(QUANTUM + 64), "{most:?}");
-    let turns: Vec<_> = batches.iter().take(30).map(|batch| batch.bulk.is_some()).collect();
-    assert!(turns.windows(2).all(|pair| pair[0] != pair[1]), "{turns:?}");
+    let largest = batches.iter().map(|batch| batch.pieces().concat().len()).max();
+    assert!(largest <= Some(QUANTUM + 64), "{largest:?}");
+    let is_bulk: Vec<_> = batches.iter().take(30).map(|batch| batch.bulk.is_some()).collect();
+    assert!(is_bulk.windows(2).all(|pair| pair[0] != pair[1]), "{is_bulk:?}");
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn control_frames_go_out_with_the_next_quantum_whatever_waits() {
     for _ in 0..10 {
         outbox.offer_control(&ControlPdu::Received { received: 1 }).unwrap();
         let batch = take(&outbox, &mut defined);
-        assert!(!batch.control.is_empty() && outbox.counts().control == Queued::default());
+        assert!(!batch.control.is_empty() && outbox.metrics().control == Queued::default());
     }
 }
 
@@ -205,15 +209,15 @@ fn a_large_tell_is_complete_after_the_earlier_and_before_the_later_ones() {
 fn a_large_message_whose_link_broke_begins_anew_and_is_counted_once() {
     let outbox = outbox();
     offer_sized(&outbox, 200_000).unwrap();
-    let whole: usize = outbox.counts().bulk.bytes;
+    let total_bytes: usize = outbox.metrics().bulk.bytes;
     activate(&outbox);
     take(&outbox, &mut 0);
-    assert_eq!(outbox.deactivate(), Passed::default());
+    assert_eq!(outbox.deactivate(), LaneCounts::default());
     outbox.rewind(|_| panic!("there is another link to come"));
-    assert_eq!(outbox.settle_unknown(), 0);
+    assert_eq!(outbox.mark_unacked_lost(), 0);
     let written: usize = write(&outbox).iter().map(|batch| batch.pieces().concat().len()).sum();
-    assert_eq!(written, whole);
-    assert_eq!(outbox.settle_unknown(), 1);
+    assert_eq!(written, total_bytes);
+    assert_eq!(outbox.mark_unacked_lost(), 1);
 }
 
 #[test]
@@ -223,7 +227,7 @@ fn a_large_message_that_breaks_link_after_link_is_given_up_and_holds_nothing_up(
     tell(&outbox, "/a", 200_000).unwrap();
     tell(&outbox, "/a", 1).unwrap();
     let mut dead = Vec::new();
-    for number in 1..=bulk::MAX_TRIES {
+    for number in 1..=bulk::MAX_ATTEMPTS {
         activate(&outbox);
         let mut batch = Batch::default();
         while batch.bulk.is_none() {
@@ -232,11 +236,11 @@ fn a_large_message_that_breaks_link_after_link_is_given_up_and_holds_nothing_up(
         outbox.deactivate();
         outbox.rewind(|undelivered| dead.push((number, format!("{undelivered:?}"))));
     }
-    let told = Undelivered::Tell { target: "/a", manifest: "c:m", ask: None };
-    assert_eq!(dead, [(bulk::MAX_TRIES, format!("{told:?}"))]);
+    let expected = Undelivered::Tell { target: "/a", manifest: "c:m", ask: None };
+    assert_eq!(dead, [(bulk::MAX_ATTEMPTS, format!("{expected:?}"))]);
     activate(&outbox);
     assert_eq!(written_payloads(&outbox), [1]);
-    assert!(outbox.is_empty() && outbox.counts().bulk == Queued::default());
+    assert!(outbox.is_empty() && outbox.metrics().bulk == Queued::default());
 }
 
 #[test]
@@ -248,7 +252,7 @@ fn what_was_told_behind_a_message_that_is_dropped_still_comes_after_what_was_tol
     tell(&outbox, "/a", 200_000).unwrap();
     assert_eq!(tell(&outbox, "/a", 1), Ok(Position::Bulk(2)));
     let mut dead = 0;
-    outbox.limit(100_000, |_| dead += 1);
+    outbox.set_max_message_size(100_000, |_| dead += 1);
     activate(&outbox);
     assert_eq!((dead, written_payloads(&outbox)), (1, vec![60_000, 60_000, 60_000, 1]));
     assert_eq!(tell(&outbox, "/a", 200_000), Err(OfferError::TooLarge { limit: 100_000 }));
@@ -261,8 +265,8 @@ fn each_lane_has_bounds_of_its_own() {
     assert_eq!(tell(&outbox, "/large", 1), Err(OfferError::Full));
     assert!(tell(&outbox, "/small", 1).is_ok());
     let limit = Settings::default().outbox.max_bulk_bytes;
-    let waiting = outbox.counts().bulk.bytes;
-    assert!((limit..limit + (2 << 20)).contains(&waiting), "{waiting}");
+    let queued = outbox.metrics().bulk.bytes;
+    assert!((limit..limit + (2 << 20)).contains(&queued), "{queued}");
 }
 
 #[test]
@@ -281,10 +285,10 @@ fn reply_overflow_does_not_keep_tells_out() {
         while tell(&outbox, "/a", size).is_err() {
             outbox.take_local(&mut batch, &mut defined);
         }
-        assert_eq!(outbox.counts().overflow.frames, 50);
+        assert_eq!(outbox.metrics().overflow.frames, 50);
         assert!(wakes(&outbox, || _ = outbox.discard(|_| {})));
         assert!(!outbox.is_backed_up());
-        assert_eq!(outbox.counts().overflow, Queued::default());
+        assert_eq!(outbox.metrics().overflow, Queued::default());
     }
 }
 
@@ -293,10 +297,10 @@ async fn whoever_waits_for_room_in_a_lane_gets_it() {
     for size in [50_000, 1 << 20] {
         let outbox = outbox();
         while tell(&outbox, "/a", size).is_ok() {}
-        let room = outbox.room();
+        let capacity = outbox.capacity_available();
         assert_eq!(tell(&outbox, "/a", size), Err(OfferError::Full));
         write(&outbox);
-        room.await;
+        capacity.await;
         assert!(tell(&outbox, "/a", size).is_ok());
     }
 }
@@ -312,26 +316,26 @@ fn whatever_waits_becomes_one_dead_letter_each() {
     take(&outbox, &mut 0);
     take(&outbox, &mut 0);
     let mut dead = Vec::new();
-    let passed = outbox.discard(|undelivered| {
+    let dequeued = outbox.discard(|undelivered| {
         dead.push(match undelivered {
             Undelivered::Tell { target, manifest, .. } => format!("{target} {manifest}"),
             Undelivered::Reply { manifest, .. } => manifest.to_owned(),
         });
     });
     assert_eq!(dead, ["/large c:m", "/large c:m", "c:m"]);
-    assert_eq!(passed, Passed { ordinary: 1, bulk: 3 });
+    assert_eq!(dequeued, LaneCounts { ordinary: 1, bulk: 3 });
     assert!(outbox.is_empty());
 }
 
 #[test]
 fn tells_without_credit_are_held_and_others_go_on() {
     let outbox = Outbox::new(Settings::default().outbox);
-    let told = (0..1000).map(|_| offer_tell(&outbox, "/slow", 1).unwrap().is_some());
-    assert_eq!(told.filter(|is_on_its_way| *is_on_its_way).count(), 256);
+    let offers = (0..1000).map(|_| offer_tell(&outbox, "/slow", 1).unwrap().is_some());
+    assert_eq!(offers.filter(|is_in_lane| *is_in_lane).count(), 256);
     assert_eq!(offer_tell(&outbox, "/other", 1), Ok(Some(Position::Ordinary(257))));
-    let counts = outbox.counts();
-    assert_eq!((counts.held.frames, counts.ordinary.frames, counts.tells), (744, 257, 1001));
-    outbox.activate(LinkId::default(), Arc::default(), IsFirst::Yes);
+    let metrics = outbox.metrics();
+    assert_eq!((metrics.held.frames, metrics.ordinary.frames, metrics.tells), (744, 257, 1001));
+    outbox.activate(LinkId::default(), Arc::default(), IsFirstLink::Yes);
     while !outbox.is_drained() {
         take(&outbox, &mut 0);
     }
@@ -340,10 +344,10 @@ fn tells_without_credit_are_held_and_others_go_on() {
     let mut batch = take(&outbox, &mut 0);
     let mut frames = 0;
     let mut rest = batch.ordinary.as_slice();
-    while let Some((_, behind)) = wire::split_frame(rest) {
-        (frames, rest) = (frames + 1, behind);
+    while let Some((_, remaining)) = wire::split_frame(rest) {
+        (frames, rest) = (frames + 1, remaining);
     }
-    assert_eq!((frames, outbox.counts().held.frames), (44, 700));
+    assert_eq!((frames, outbox.metrics().held.frames), (44, 700));
     batch.clear();
 }
 
@@ -352,8 +356,8 @@ fn a_full_hold_refuses_the_starved_target_alone_and_wakes_its_senders_by_credit(
     let mut settings = Settings::default().outbox;
     settings.max_held_frames = 10;
     let outbox = Outbox::new(settings);
-    let taken = (0..1000).take_while(|_| offer_tell(&outbox, "/slow", 1).is_ok()).count();
-    assert_eq!(taken, 256 + 10);
+    let accepted = (0..1000).take_while(|_| offer_tell(&outbox, "/slow", 1).is_ok()).count();
+    assert_eq!(accepted, 256 + 10);
     assert!(offer_tell(&outbox, "/other", 1).is_ok());
     assert!(wakes(&outbox, || grant(&outbox, 0, 257)));
 }
@@ -363,9 +367,9 @@ fn what_its_sender_would_rather_wait_with_is_not_held_while_a_link_may_bring_cre
     for size in [1, 100_000] {
         let outbox = Outbox::new(Settings::default().outbox);
         activate_first(&outbox);
-        let offer = || offer_as(true, None, &outbox, "/slow", size);
+        let offer = || offer_with(true, None, &outbox, "/slow", size);
         while offer() != Err(OfferError::Full) {}
-        assert_eq!(outbox.counts().held.frames, 0);
+        assert_eq!(outbox.metrics().held.frames, 0);
         assert!(!wakes(&outbox, || drop(written_payloads(&outbox))), "nothing is granted yet");
         assert!(wakes(&outbox, || grant(&outbox, 0, 257)));
         assert!(offer().unwrap().is_some());
@@ -390,11 +394,11 @@ fn what_its_sender_would_rather_wait_with_is_not_held_while_a_link_may_bring_cre
 
 /// Returns whether `run` wakes a sender that is waiting for capacity.
 fn wakes(outbox: &Outbox, run: impl FnOnce()) -> bool {
-    let mut room = std::pin::pin!(outbox.room());
-    room.as_mut().enable();
+    let mut capacity = std::pin::pin!(outbox.capacity_available());
+    capacity.as_mut().enable();
     run();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    Future::poll(room, &mut context).is_ready()
+    Future::poll(capacity, &mut context).is_ready()
 }
 
 #[test]
@@ -404,7 +408,7 @@ fn what_is_held_keeps_its_order_across_the_lanes() {
     for size in [70_000, 1, 80_000, 2, 3, 90_000, 4] {
         offer_tell(&outbox, "/a", size).unwrap();
     }
-    assert_eq!(outbox.counts().held.frames, 6);
+    assert_eq!(outbox.metrics().held.frames, 6);
     grant(&outbox, 0, 99);
     activate_first(&outbox);
     grant(&outbox, 0, 99);
@@ -421,8 +425,8 @@ fn what_waits_in_the_lanes_waits_for_the_credit_of_another_incarnation_in_its_or
     outbox.deactivate();
     outbox.new_incarnation();
     offer_tell(&outbox, "/a", 5).unwrap();
-    let counts = outbox.counts();
-    assert_eq!((counts.held.frames, counts.ordinary.frames, counts.bulk.bytes), (7, 0, 0));
+    let metrics = outbox.metrics();
+    assert_eq!((metrics.held.frames, metrics.ordinary.frames, metrics.bulk.bytes), (7, 0, 0));
     activate_first(&outbox);
     assert_eq!(written_payloads(&outbox), [1, 70_000], "the initial window, and one beyond it");
     grant(&outbox, 0, 99);
@@ -439,9 +443,9 @@ fn written_payloads(outbox: &Outbox) -> Vec<usize> {
         assert!(outbox.take(LinkId::default(), &mut batch, &mut 0));
         for bytes in &batch.pieces()[1..] {
             let mut rest = *bytes;
-            while let Some((raw, behind)) = wire::split_frame(rest) {
-                sizes.extend(message::WaitingTell::parse(raw).map(|tell| tell.payload));
-                rest = behind;
+            while let Some((raw, remaining)) = wire::split_frame(rest) {
+                sizes.extend(message::QueuedTellHeader::parse(raw).map(|tell| tell.payload));
+                rest = remaining;
             }
         }
     }
@@ -449,7 +453,7 @@ fn written_payloads(outbox: &Outbox) -> Vec<usize> {
 }
 
 fn activate_first(outbox: &Outbox) {
-    outbox.activate(LinkId::default(), Arc::default(), IsFirst::Yes);
+    outbox.activate(LinkId::default(), Arc::default(), IsFirstLink::Yes);
 }
 
 #[test]
@@ -458,7 +462,7 @@ fn what_is_held_is_discarded_with_the_rest_and_its_credit_comes_back() {
     assert!((0..300).all(|_| offer_tell(&outbox, "/a", 1).is_ok()));
     let mut dead = 0;
     outbox.discard(|_| dead += 1);
-    assert_eq!((dead, outbox.counts().held.frames), (300, 0));
+    assert_eq!((dead, outbox.metrics().held.frames), (300, 0));
     assert!(outbox.is_empty());
     assert_eq!(offer_tell(&outbox, "/a", 1), Ok(Some(Position::Ordinary(257))));
 }
@@ -471,8 +475,8 @@ fn offer_forms(outbox: &Outbox, sizes: &[usize]) -> Result<(), OfferError> {
     let forms: Vec<_> = names
         .zip(sizes)
         .map(|(name, size)| {
-            let is_last_resort = usize::from(name.form) + 1 == sizes.len();
-            (Form { name, schema: None, are_taken: None, is_last_resort }, vec![1; *size])
+            let is_fallback = usize::from(name.form) + 1 == sizes.len();
+            (Form { name, schema: None, parts_accepted: None, is_fallback }, vec![1; *size])
         })
         .collect();
     let tell = Outgoing {
@@ -490,7 +494,7 @@ fn offer_forms(outbox: &Outbox, sizes: &[usize]) -> Result<(), OfferError> {
 }
 
 /// Discards the queued tells and returns their manifests.
-fn waiting(outbox: &Outbox) -> Vec<String> {
+fn discard_manifests(outbox: &Outbox) -> Vec<String> {
     let mut names = Vec::new();
     outbox.discard(|undelivered| match undelivered {
         Undelivered::Tell { manifest, .. } => names.push(manifest.to_owned()),
@@ -501,19 +505,19 @@ fn waiting(outbox: &Outbox) -> Vec<String> {
 
 #[test]
 fn a_message_keeps_its_place_until_its_form_is_decided() {
-    for (taken, form) in [("second", "c:second"), ("fourth", "c:third")] {
+    for (accepted, form) in [("second", "c:second"), ("fourth", "c:third")] {
         let outbox = outbox();
         tell(&outbox, "/a", 1).unwrap();
         offer_forms(&outbox, &[10, 100_000, 20]).unwrap();
         assert_eq!(offer_tell(&outbox, "/a", 1), Ok(None));
-        outbox.decide(|form| form.name.manifest == taken);
+        outbox.decide(|form| form.name.manifest == accepted);
         let written: usize = write(&outbox).iter().map(Batch::bytes).sum();
-        assert_eq!(written > 100_000, taken == "second");
-        assert_eq!(outbox.counts().held, Queued { bytes: 0, frames: 0 });
+        assert_eq!(written > 100_000, accepted == "second");
+        assert_eq!(outbox.metrics().held, Queued { bytes: 0, frames: 0 });
 
         offer_forms(&outbox, &[10, 100_000, 20]).unwrap();
-        outbox.decide(|form| form.name.manifest == taken);
-        assert_eq!(waiting(&outbox), [form]);
+        outbox.decide(|form| form.name.manifest == accepted);
+        assert_eq!(discard_manifests(&outbox), [form]);
     }
 }
 
@@ -523,9 +527,9 @@ fn a_form_that_is_too_large_for_the_peer_is_left_out() {
     offer_forms(&outbox, &[10, 100_000, 200_000]).unwrap();
     offer_forms(&outbox, &[100_000, 200_000]).unwrap();
     let mut dead = 0;
-    outbox.limit(50_000, |_| dead += 1);
-    assert_eq!((dead, outbox.counts().held.frames), (1, 1));
+    outbox.set_max_message_size(50_000, |_| dead += 1);
+    assert_eq!((dead, outbox.metrics().held.frames), (1, 1));
     outbox.decide(|form| form.name.manifest == "second");
-    assert_eq!(waiting(&outbox), ["c:first"]);
+    assert_eq!(discard_manifests(&outbox), ["c:first"]);
     assert_eq!(offer_forms(&outbox, &[60_000]), Err(OfferError::TooLarge { limit: 50_000 }));
 }

@@ -20,9 +20,9 @@ pub(crate) struct Form {
     pub(crate) name: WireName,
     pub(crate) schema: Option<u64>,
     /// For a composite message, a function that checks whether a peer accepts all parts.
-    pub(crate) are_taken: Option<AreTaken>,
+    pub(crate) parts_accepted: Option<AreTaken>,
     /// Whether this is the fallback form, sent to a peer that is not known to accept any form.
-    pub(crate) is_last_resort: bool,
+    pub(crate) is_fallback: bool,
 }
 
 /// A message in all of its forms, in order of preference. Contains at least one form.
@@ -40,30 +40,32 @@ struct FramedForm {
 impl Undecided {
     /// Returns the total size of all forms, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.0.iter().map(|it| it.item.bytes()).sum()
+        self.0.iter().map(|framed| framed.item.bytes()).sum()
     }
 
-    /// Returns the first form for which `takes` returns `true`, or else the fallback form.
-    pub(super) fn decide(self, takes: impl Fn(&Form) -> bool) -> HeldItem {
-        let place = |picks: &dyn Fn(&Form) -> bool| self.0.iter().position(|it| picks(&it.form));
-        let place = place(&takes).or_else(|| place(&|form| form.is_last_resort)).unwrap_or(0);
-        self.0.into_iter().nth(place).map(|it| it.item).unwrap_or_default()
+    /// Returns the first form for which `accepts` returns `true`, or else the fallback form.
+    pub(super) fn decide(self, accepts: impl Fn(&Form) -> bool) -> HeldItem {
+        let find = |predicate: &dyn Fn(&Form) -> bool| {
+            self.0.iter().position(|framed| predicate(&framed.form))
+        };
+        let index = find(&accepts).or_else(|| find(&|form| form.is_fallback)).unwrap_or(0);
+        self.0.into_iter().nth(index).map(|framed| framed.item).unwrap_or_default()
     }
 
-    /// Removes the forms larger than `limit` bytes.
+    /// Removes the forms larger than `retain_within` bytes.
     ///
     /// If all forms are too large, returns the fallback form, which the caller then rejects as too
     /// large.
-    pub(super) fn limit(mut self, limit: usize) -> HeldItem {
-        if self.is_above(limit) {
+    pub(super) fn retain_within(mut self, retain_within: usize) -> HeldItem {
+        if self.all_exceed(retain_within) {
             return self.decide(|_| false);
         }
-        self.0.retain(|it| it.payload <= limit);
+        self.0.retain(|framed| framed.payload <= retain_within);
         HeldItem::Undecided(self)
     }
 
-    fn is_above(&self, limit: usize) -> bool {
-        self.0.iter().all(|it| it.payload > limit)
+    fn all_exceed(&self, limit: usize) -> bool {
+        self.0.iter().all(|framed| framed.payload > limit)
     }
 }
 
@@ -76,7 +78,7 @@ impl Outbox {
         tell: &Outgoing<'_>,
         forms: &[(Form, Vec<u8>)],
     ) -> Result<(), OfferError> {
-        let headers = self.inner.lock().begin_undecided(tell, forms, &self.settings)?;
+        let headers = self.inner.lock().encode_undecided_headers(tell, forms, &self.settings)?;
         // Build the frames without holding the lock, because copying a large message is slow.
         let frame = |((form, payload), header): (&(Form, Vec<u8>), Header)| {
             let item = header.frame(payload)?;
@@ -91,12 +93,12 @@ impl Outbox {
         Ok(())
     }
 
-    /// Resolves each undecided message to the first form for which `takes` returns `true`.
-    pub(crate) fn decide(&self, takes: impl Fn(&Form) -> bool) {
+    /// Resolves each undecided message to the first form for which `accepts` returns `true`.
+    pub(crate) fn decide(&self, accepts: impl Fn(&Form) -> bool) {
         let mut inner = self.inner.lock();
-        inner.flow.held.change_undecided(|message| message.decide(&takes));
+        inner.flow.held.map_undecided(|message| message.decide(&accepts));
         if inner.active.is_some() {
-            inner.flow.ready_all();
+            inner.flow.mark_all_ready();
         }
         self.wake_for_credit(inner);
     }
@@ -105,14 +107,14 @@ impl Outbox {
 /// The encoded header of a message in a single form.
 struct Header {
     /// The message id, used if the message is split into chunks.
-    number: u32,
+    message_id: u32,
     bytes: Vec<u8>,
 }
 
 impl Header {
     fn frame(&self, payload: &[u8]) -> Result<HeldItem, OfferError> {
         if payload.len() > QUANTUM {
-            return bulk::cut(self.number, FrameKind::TELL, &self.bytes, payload)
+            return bulk::split_into_chunks(self.message_id, FrameKind::TELL, &self.bytes, payload)
                 .map(HeldItem::Chunks);
         }
         let mut bytes = Vec::new();
@@ -120,13 +122,13 @@ impl Header {
         bytes.extend_from_slice(&self.bytes);
         bytes.extend_from_slice(payload);
         wire::finish(&mut bytes, mark, usize::MAX).map_err(|_| OfferError::Unframeable)?;
-        Ok(HeldItem::Frames { bytes, begin: 0 })
+        Ok(HeldItem::Frames { bytes, start: 0 })
     }
 }
 
 impl Lanes {
     /// Checks that the message may be held, and encodes the header of each form.
-    fn begin_undecided(
+    fn encode_undecided_headers(
         &mut self,
         tell: &Outgoing<'_>,
         forms: &[(Form, Vec<u8>)],
@@ -136,12 +138,12 @@ impl Lanes {
             return Err(OfferError::Closed);
         }
         self.admit_held(tell, settings)?;
-        let begin = |(form, _): &(Form, Vec<u8>)| {
+        let encode_header = |(form, _): &(Form, Vec<u8>)| {
             let mut bytes = Vec::new();
             Outgoing { manifest: form.name, ..*tell }.header(&mut self.names, &mut bytes)?;
-            Ok(Header { number: self.bulk.reserve(0), bytes })
+            Ok(Header { message_id: self.bulk.reserve(0), bytes })
         };
-        forms.iter().map(begin).collect()
+        forms.iter().map(encode_header).collect()
     }
 
     fn hold_undecided(
@@ -152,15 +154,15 @@ impl Lanes {
         if self.is_closed {
             return Err(OfferError::Closed);
         }
-        let item = match self.largest {
-            Some(limit) if message.is_above(limit) => return Err(OfferError::TooLarge { limit }),
-            Some(limit) => message.limit(limit),
+        let item = match self.max_message_bytes {
+            Some(limit) if message.all_exceed(limit) => return Err(OfferError::TooLarge { limit }),
+            Some(limit) => message.retain_within(limit),
             None => HeldItem::Undecided(message),
         };
         if let Some(id) = tell.account(&mut self.names) {
             self.flow.held.push_item(id, item);
-            self.flow.credit.hold(id, true);
-            self.count::<Outgoing<'_>>();
+            self.flow.credit.set_held(id, true);
+            self.count_message::<Outgoing<'_>>();
         }
         Ok(())
     }

@@ -28,13 +28,13 @@ use crate::transport::{LinkError, LinkErrorKind, PeerNames};
 impl Peer {
     /// Records that this node contacts the peer's address for cluster discovery. Closes the link of
     /// a client that claimed the address earlier.
-    pub(crate) fn seek(&self) {
+    pub(crate) fn mark_discovery_target(&self) {
         let mut view = self.view();
-        view.sought_at = Some(now());
-        let is_of_client = view.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+        view.last_discovery_at = Some(now());
+        let is_client_only = view.peer_names.as_ref().is_some_and(PeerNames::is_client_only);
         drop(view);
         let link = self.gate().active;
-        if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_of_client) {
+        if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_client_only) {
             let error = LinkError::new(LinkErrorKind::Closed, "a client has had this address");
             // If the driver's queue is full, the next discovery round retries.
             drop(inputs.try_send(Input::Lost { link, error, is_fault: false }));
@@ -44,18 +44,18 @@ impl Peer {
 
 impl AssociationView {
     /// Returns whether this node has recently contacted the peer's address for cluster discovery.
-    pub(crate) fn is_sought(&self) -> bool {
-        self.sought_at.is_some_and(|at| now() < at + SOUGHT_FOR)
+    pub(crate) fn is_discovery_target(&self) -> bool {
+        self.last_discovery_at.is_some_and(|at| now() < at + DISCOVERY_TARGET_TTL)
     }
 
     /// Records the certificate, if any, with which `node` dialed this node.
-    pub(crate) fn note_dialler(
+    pub(crate) fn record_dialler(
         &mut self,
         node: &UniqueAddress,
-        shown: Option<&PeerNames>,
+        certificate: Option<&PeerNames>,
         is_member: bool,
     ) {
-        match shown.map(PeerNames::are_of_client) {
+        match certificate.map(PeerNames::is_client_only) {
             // The dialer may be impersonating the member, and must not be able to exclude the
             // member by claiming its address. Cluster traffic on the client's link is still
             // ignored.
@@ -70,32 +70,32 @@ impl AssociationView {
 
     /// Records the node that answered at the peer's address. `peer_names` must already contain the
     /// node's certificate names.
-    pub(crate) fn note_answer(&mut self, node: &UniqueAddress) {
-        self.answered = Some(node.clone());
+    pub(crate) fn record_dial_answer(&mut self, node: &UniqueAddress) {
+        self.dial_answered_by = Some(node.clone());
         // Only a node's certificate can authenticate the accepting side, so the peer is not a
         // client.
-        if self.peer_names.as_ref().is_some_and(PeerNames::are_proved) {
+        if self.peer_names.as_ref().is_some_and(PeerNames::is_authenticated) {
             self.client = None;
         }
     }
 
     /// Returns the IP address from which the peer dialed, if it differs from the IP address in the
-    /// peer's address `own`.
-    pub(crate) fn calls_from_elsewhere(&self, own: &Address) -> Option<IpAddr> {
+    /// peer's address `address`.
+    pub(crate) fn mismatched_source_ip(&self, address: &Address) -> Option<IpAddr> {
         let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let claimed = ip(own.host())?;
-        ip(self.caller.as_deref()?).filter(|caller| caller.to_canonical() != claimed)
+        let claimed = ip(address.host())?;
+        ip(self.remote_host.as_deref()?).filter(|source| source.to_canonical() != claimed)
     }
 
     /// Returns whether the peer is excluded from the cluster because of a client-only certificate.
-    pub(crate) fn is_outsider(&self) -> bool {
-        self.client.is_some() || self.peer_names.as_ref().is_some_and(PeerNames::are_of_client)
+    pub(crate) fn is_client_only(&self) -> bool {
+        self.client.is_some() || self.peer_names.as_ref().is_some_and(PeerNames::is_client_only)
     }
 }
 
 /// How long an address counts as a discovery target. Longer than the interval between discovery
 /// rounds in every preset.
-const SOUGHT_FOR: Duration = Duration::from_secs(15);
+const DISCOVERY_TARGET_TTL: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests {
@@ -103,7 +103,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::transport::mock_certificates::{self, Certified};
+    use crate::transport::mock_certificates::{self, MockCertificates};
     use crate::transport::{InProcessNetwork, MayBe};
     use crate::{Node, Settings};
 
@@ -113,33 +113,37 @@ mod tests {
 
     #[test]
     fn a_client_stays_one_on_links_without_certificates_until_it_shows_that_of_a_node() {
-        let (of_client, of_node) = (PeerNames::default(), PeerNames::default());
-        of_client.note(mock_certificates::of_client());
-        of_node.prove(Vec::new(), MayBe::Named);
+        let (client_names, node_names) = (PeerNames::default(), PeerNames::default());
+        client_names.record(mock_certificates::client_certificate());
+        node_names.prove(Vec::new(), MayBe::Named);
         let mut view = AssociationView::default();
-        let mut is_outsider = |uid, shown, is_member| {
-            view.note_dialler(&node(uid), shown, is_member);
-            view.is_outsider()
+        let mut is_client_only = |uid, certificate, is_member| {
+            view.record_dialler(&node(uid), certificate, is_member);
+            view.is_client_only()
         };
-        assert!(!is_outsider(1, None, false));
-        assert!(!is_outsider(1, Some(&of_client), true), "a member is not shut out by its name");
-        assert!(is_outsider(1, Some(&of_client), false));
-        assert!(is_outsider(1, None, false));
-        assert!(!is_outsider(2, None, false));
-        assert!(is_outsider(2, Some(&of_client), false));
-        assert!(!is_outsider(2, Some(&of_node), false));
-        assert!(is_outsider(2, Some(&of_client), false));
-        view.peer_names = Some(of_node);
-        view.note_answer(&node(2));
-        assert!(!view.is_outsider(), "it has shown that of a node where it is dialled");
+        assert!(!is_client_only(1, None, false));
+        assert!(
+            !is_client_only(1, Some(&client_names), true),
+            "a member is not shut out by its name"
+        );
+        assert!(is_client_only(1, Some(&client_names), false));
+        assert!(is_client_only(1, None, false));
+        assert!(!is_client_only(2, None, false));
+        assert!(is_client_only(2, Some(&client_names), false));
+        assert!(!is_client_only(2, Some(&node_names), false));
+        assert!(is_client_only(2, Some(&client_names), false));
+        view.peer_names = Some(node_names);
+        view.record_dial_answer(&node(2));
+        assert!(!view.is_client_only(), "it has shown that of a node where it is dialled");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_shows_the_certificate_of_a_client_is_heard_by_nobody_and_removed() {
         let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
         let switch = Arc::clone(&is_client);
-        let shown = move || switch.load(Ordering::Relaxed).then(mock_certificates::of_client);
-        let certified = Certified::new(&net, shown);
+        let certificate =
+            move || switch.load(Ordering::Relaxed).then(mock_certificates::client_certificate);
+        let certified = MockCertificates::new(&net, certificate);
         let builder = |name: &str| {
             let builder = Node::builder("Test").listen(format!("mem://{name}:1"));
             builder.seeds(["mem://Test@ada:1"]).settings(Settings::local())
@@ -154,7 +158,8 @@ mod tests {
             node.cluster().when_up().await.unwrap();
         }
         let bob = bob.unique_address();
-        let knows_bob = |node: &&Node| node.cluster().members().iter().any(|it| *it.node() == bob);
+        let knows_bob =
+            |node: &&Node| node.cluster().members().iter().any(|member| *member.node() == bob);
         while ![&ada, &cyd].iter().all(knows_bob) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

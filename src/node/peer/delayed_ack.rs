@@ -15,15 +15,15 @@ use std::time::Duration;
 /// Only the link that holds the gate increments the count, but the writer may read the count at any
 /// time.
 #[derive(Debug, Default)]
-pub(crate) struct Receipts {
+pub(crate) struct DelayedAck {
     received: AtomicU64,
     /// The part of `received` that has been acknowledged.
-    told: AtomicU64,
+    acked: AtomicU64,
     /// The time of the last acknowledgement, in nanoseconds since the `Peer` was created.
-    told_at: AtomicU64,
+    acked_at: AtomicU64,
 }
 
-impl Receipts {
+impl DelayedAck {
     /// Returns the number of tells and replies received.
     pub(crate) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
@@ -35,50 +35,51 @@ impl Receipts {
     }
 
     /// Returns whether enough messages are unacknowledged to justify a timer on an idle link.
-    pub(crate) fn are_worth_a_look(&self) -> bool {
-        self.untold() >= WORTH_A_LOOK
+    pub(crate) fn needs_idle_timer(&self) -> bool {
+        self.unacked() >= IDLE_TIMER_THRESHOLD
     }
 
-    fn untold(&self) -> u64 {
-        self.received().saturating_sub(self.told.load(Ordering::Relaxed))
+    fn unacked(&self) -> u64 {
+        self.received().saturating_sub(self.acked.load(Ordering::Relaxed))
     }
 
-    /// Returns whether an acknowledgement should be sent. If `alone` is set, the acknowledgement
+    /// Returns whether an acknowledgement should be sent. If `is_standalone` is set, the acknowledgement
     /// needs a separate write, and a higher threshold applies.
-    pub(crate) fn is_due(&self, now: u64, alone: bool) -> bool {
-        let untold = self.untold();
-        let waited = now.saturating_sub(self.told_at.load(Ordering::Relaxed));
-        let is_late = u128::from(waited) >= LATE.as_nanos();
-        untold >= if alone { WORTH_A_WRITE } else { WORTH_BYTES } || (untold > 0 && is_late)
+    pub(crate) fn is_due(&self, now: u64, is_standalone: bool) -> bool {
+        let unacked = self.unacked();
+        let elapsed = now.saturating_sub(self.acked_at.load(Ordering::Relaxed));
+        let is_overdue = u128::from(elapsed) >= MAX_ACK_DELAY.as_nanos();
+        unacked >= if is_standalone { WRITE_THRESHOLD } else { PIGGYBACK_THRESHOLD }
+            || (unacked > 0 && is_overdue)
     }
 
     /// Returns the receive count, and marks the count as acknowledged at `now`.
-    pub(crate) fn tell(&self, now: u64) -> u64 {
+    pub(crate) fn take_ack(&self, now: u64) -> u64 {
         let received = self.received();
-        self.told.store(received, Ordering::Relaxed);
-        self.told_at.store(now, Ordering::Relaxed);
+        self.acked.store(received, Ordering::Relaxed);
+        self.acked_at.store(now, Ordering::Relaxed);
         received
     }
 
     /// Resets the counts for a new incarnation.
     pub(crate) fn reset(&self) {
         self.received.store(0, Ordering::Relaxed);
-        self.told.store(0, Ordering::Relaxed);
+        self.acked.store(0, Ordering::Relaxed);
     }
 }
 
 /// The number of unacknowledged messages that justifies piggybacking an acknowledgement.
-const WORTH_BYTES: u64 = 32;
+const PIGGYBACK_THRESHOLD: u64 = 32;
 /// The number of unacknowledged messages that justifies a timer on an idle link.
 ///
-/// The value exceeds `WORTH_BYTES`, so that sequential asks, whose replies carry acknowledgements,
+/// The value exceeds `PIGGYBACK_THRESHOLD`, so that sequential asks, whose replies carry acknowledgements,
 /// never need the timer.
-const WORTH_A_LOOK: u64 = 64;
+const IDLE_TIMER_THRESHOLD: u64 = 64;
 /// The number of unacknowledged messages that justifies a separate write.
-const WORTH_A_WRITE: u64 = 16_384;
+const WRITE_THRESHOLD: u64 = 16_384;
 /// The time since the last acknowledgement after which a single unacknowledged message justifies a
 /// write.
-const LATE: Duration = Duration::from_millis(10);
+const MAX_ACK_DELAY: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
@@ -86,17 +87,18 @@ mod tests {
 
     #[test]
     fn a_receipt_is_due_when_it_tells_much_or_is_late() {
-        let (receipts, late) = (Receipts::default(), u64::try_from(LATE.as_nanos()).unwrap());
-        let due = |now| [false, true].map(|alone| receipts.is_due(now, alone));
-        assert_eq!(due(late), [false, false], "there is nothing");
-        receipts.add(1);
-        assert_eq!((due(late - 1), due(late)), ([false, false], [true, true]));
-        assert_eq!(receipts.tell(late), 1);
-        receipts.add(WORTH_BYTES);
-        assert_eq!(due(late), [true, false]);
-        receipts.add(WORTH_A_WRITE);
-        assert_eq!(due(late), [true, true]);
-        receipts.reset();
-        assert_eq!(due(late), [false, false]);
+        let (acks, max_delay) =
+            (DelayedAck::default(), u64::try_from(MAX_ACK_DELAY.as_nanos()).unwrap());
+        let due = |now| [false, true].map(|is_standalone| acks.is_due(now, is_standalone));
+        assert_eq!(due(max_delay), [false, false], "there is nothing");
+        acks.add(1);
+        assert_eq!((due(max_delay - 1), due(max_delay)), ([false, false], [true, true]));
+        assert_eq!(acks.take_ack(max_delay), 1);
+        acks.add(PIGGYBACK_THRESHOLD);
+        assert_eq!(due(max_delay), [true, false]);
+        acks.add(WRITE_THRESHOLD);
+        assert_eq!(due(max_delay), [true, true]);
+        acks.reset();
+        assert_eq!(due(max_delay), [false, false]);
     }
 }

@@ -7,7 +7,7 @@ use crate::node::error::TellError;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{Form, OfferError, send_budget};
 use crate::node::peer::Peer;
-use crate::node::peer::negotiation::{Chosen, forms};
+use crate::node::peer::negotiation::{ChosenEncoding, forms};
 
 /// Encodes a reply and appends the reply to the outbox of the caller's node. Returns the reply's
 /// position in the outbox.
@@ -15,25 +15,25 @@ pub(crate) fn encode_reply<R: RemoteMessage>(
     peer: &Peer,
     correlation: u64,
     reply: &R,
-    chosen: &Chosen<R>,
+    chosen: &ChosenEncoding<R>,
 ) -> Result<Option<Position>, TellError> {
     with_scratch(|scratch| {
         encode_within(reply, chosen, peer.max_message(), scratch)?;
         let replied = peer.reply(correlation, chosen.wire_name(), scratch);
-        Ok(replied.map_err(|why| Unsent::of(why, scratch.len()))?)
+        Ok(replied.map_err(|error| SendFailure::from_offer(error, scratch.len()))?)
     })
 }
 
 #[inline]
 pub(crate) fn encode_within<M: RemoteMessage>(
     message: &M,
-    chosen: &Chosen<M>,
+    chosen: &ChosenEncoding<M>,
     limit: usize,
     out: &mut Vec<u8>,
-) -> Result<(), Unsent> {
-    chosen.encoding.encode(message, out).map_err(Unsent::because)?;
+) -> Result<(), SendFailure> {
+    chosen.encoding.encode(message, out).map_err(SendFailure::other)?;
     if out.len() > limit {
-        return Err(Unsent::because(TellError::TooLarge { size: out.len(), limit }));
+        return Err(SendFailure::other(TellError::TooLarge { size: out.len(), limit }));
     }
     Ok(())
 }
@@ -42,13 +42,13 @@ pub(crate) fn encode_within<M: RemoteMessage>(
 pub(crate) fn encode_forms<M: RemoteMessage>(
     message: &M,
     limit: usize,
-) -> Result<Vec<(Form, Vec<u8>)>, Unsent> {
+) -> Result<Vec<(Form, Vec<u8>)>, SendFailure> {
     let mut encoded = Vec::new();
     for (chosen, form) in forms::<M>() {
         let mut bytes = Vec::new();
         match encode_within(message, &chosen, limit, &mut bytes) {
             Ok(()) => encoded.push((form, bytes)),
-            Err(why) if form.is_last_resort => return Err(why),
+            Err(error) if form.is_fallback => return Err(error),
             // Skip this form, because the peer may accept another.
             Err(_) => {}
         }
@@ -60,39 +60,39 @@ pub(crate) fn encode_forms<M: RemoteMessage>(
 ///
 /// Every tell reserves space for this error, so the `TellError` is boxed to keep the size to a
 /// machine word.
-pub(crate) enum Unsent {
+pub(crate) enum SendFailure {
     Full,
-    Because(Box<TellError>),
+    Other(Box<TellError>),
 }
 
-impl Unsent {
+impl SendFailure {
     #[cold]
-    pub(crate) fn because(why: impl Into<TellError>) -> Self {
-        Self::Because(Box::new(why.into()))
+    pub(crate) fn other(error: impl Into<TellError>) -> Self {
+        Self::Other(Box::new(error.into()))
     }
 
     /// Converts the outbox's refusal of a message of `size` bytes.
     #[cold]
-    pub(crate) fn of(refused: OfferError, size: usize) -> Self {
-        match refused {
+    pub(crate) fn from_offer(error: OfferError, size: usize) -> Self {
+        match error {
             OfferError::Full => Self::Full,
-            OfferError::Closed => Self::because(TellError::Stopped),
-            OfferError::TooLarge { limit } => Self::because(TellError::TooLarge { size, limit }),
+            OfferError::Closed => Self::other(TellError::Stopped),
+            OfferError::TooLarge { limit } => Self::other(TellError::TooLarge { size, limit }),
             // Valid names always fit in a frame, so the payload must have overflowed the `u32`
             // length.
             OfferError::Unframeable => {
-                Self::because(TellError::TooLarge { size, limit: MAX_FRAMED })
+                Self::other(TellError::TooLarge { size, limit: MAX_FRAME_BYTES })
             }
         }
     }
 }
 
-impl From<Unsent> for TellError {
+impl From<SendFailure> for TellError {
     #[cold]
-    fn from(unsent: Unsent) -> Self {
-        match unsent {
-            Unsent::Full => Self::Full,
-            Unsent::Because(why) => *why,
+    fn from(failure: SendFailure) -> Self {
+        match failure {
+            SendFailure::Full => Self::Full,
+            SendFailure::Other(error) => *error,
         }
     }
 }
@@ -104,20 +104,20 @@ pub(crate) fn with_scratch<T>(run: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let Ok(mut scratch) = scratch.try_borrow_mut() else { return run(&mut Vec::new()) };
         scratch.clear();
         let result = run(&mut scratch);
-        if scratch.capacity() > SCRATCH_KEPT {
+        if scratch.capacity() > MAX_SCRATCH_BYTES {
             *scratch = Vec::new();
-            send_budget::give_way();
+            send_budget::yield_soon();
         }
         result
     })
 }
 
 /// Stores `buffer` as this thread's scratch buffer, unless `buffer` is too large to retain.
-pub(crate) fn give_back(buffer: Vec<u8>) {
-    if buffer.capacity() <= SCRATCH_KEPT {
+pub(crate) fn recycle_scratch(buffer: Vec<u8>) {
+    if buffer.capacity() <= MAX_SCRATCH_BYTES {
         SCRATCH.set(buffer);
     } else {
-        send_budget::give_way();
+        send_budget::yield_soon();
     }
 }
 
@@ -126,6 +126,6 @@ thread_local! {
 }
 
 /// The maximum frame size in bytes, imposed by the `u32` length field.
-const MAX_FRAMED: usize = u32::MAX as usize;
+const MAX_FRAME_BYTES: usize = u32::MAX as usize;
 /// The maximum capacity in bytes of the scratch buffer that a thread retains.
-const SCRATCH_KEPT: usize = 256 * 1024;
+const MAX_SCRATCH_BYTES: usize = 256 * 1024;

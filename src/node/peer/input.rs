@@ -12,9 +12,11 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Hello, Identity, Refusal};
 use crate::association::quarantine::FenceCause;
 use crate::diagnostic::Code;
-use crate::node::admission::Seat;
+use crate::node::admission::ConnectionSlot;
 use crate::node::peer::Peer;
-use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, TransportError, how_to_add};
+use crate::transport::{
+    Link, LinkError, LinkErrorKind, PeerNames, TransportError, missing_transport_hint,
+};
 use crate::wire::FrameDecoder;
 
 /// An event or command for an association's driver.
@@ -33,10 +35,10 @@ pub(crate) enum Input {
     Quarantine { uid: Uid, cause: FenceCause, done: oneshot::Sender<()> },
     /// This node is about to rejoin as a new incarnation, and must first exchange acknowledgements
     /// with the peer.
-    Settle,
+    ExchangeAcks,
     /// This node has a new identity. `done` is dropped once all links of the old identity are
     /// closed.
-    Renew { identity: Identity, done: oneshot::Sender<()> },
+    Rejoin { identity: Identity, done: oneshot::Sender<()> },
     /// The peer may be reachable again, so the driver should skip the remaining backoff and dial
     /// now.
     RedialNow,
@@ -63,33 +65,33 @@ pub(crate) struct NewLink {
     pub(crate) decoder: FrameDecoder,
     /// The link's slot in the limit on concurrent handshakes. `None` for a link that this node
     /// dialed.
-    pub(crate) handshake: Option<Seat>,
+    pub(crate) handshake: Option<ConnectionSlot>,
     /// The peer's authenticated names. `None` if the transport does not identify peers.
     pub(crate) peer_names: Option<PeerNames>,
     /// The result of the shared secret exchange so far.
-    pub(crate) shown: Shown,
+    pub(crate) secret_proof: SecretProof,
     /// The host from which the peer dialed. `None` for a link that this node dialed.
-    pub(crate) caller: Option<String>,
+    pub(crate) remote_host: Option<String>,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
 }
 
 /// The result of the shared secret exchange with an admitted dialer.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Shown {
-    Nothing,
+pub(crate) enum SecretProof {
+    Absent,
     /// The dialer has a different secret, and was admitted because this node's secret is optional.
-    Other,
+    Mismatch,
     /// The dialer with this address proved knowledge of the secret.
-    Same(UniqueAddress),
+    Verified(UniqueAddress),
 }
 
 /// An inbound link, with its `Hello` and any bytes read after the `Hello`.
 pub(crate) struct AcceptedLink {
     pub(crate) hello: Hello,
     /// The incarnation that already had a link when this link was admitted.
-    pub(crate) beside: Option<Uid>,
-    pub(crate) new: NewLink,
+    pub(crate) existing_uid: Option<Uid>,
+    pub(crate) link: NewLink,
 }
 
 /// The reason why a dial failed.
@@ -102,20 +104,20 @@ pub(crate) enum DialError {
     #[error("it is a client, which nobody can dial")]
     Client,
     /// This node has no transport for the address's scheme.
-    #[error("no transport for scheme `{0}`: {how}", how = how_to_add(.0))]
+    #[error("no transport for scheme `{0}`: {how}", how = missing_transport_hint(.0))]
     UnknownScheme(String),
     /// The link would be unencrypted and open to eavesdropping and forgery, and this node's
     /// configuration forbids such links.
     #[error("{0}")]
     Plaintext(String),
     /// The dial timed out.
-    #[error("dialling took longer than {limit:?}{way}")]
-    Late {
+    #[error("dialling took longer than {limit:?}{resolution}")]
+    Timeout {
         /// The dial timeout.
         limit: Duration,
         /// A suffix for the message that shows how the host name resolves. Empty if the address has
         /// no host name.
-        way: String,
+        resolution: String,
     },
 }
 
@@ -123,7 +125,7 @@ impl From<DialError> for LinkError {
     fn from(error: DialError) -> Self {
         match error {
             DialError::Transport(error) => error.into(),
-            DialError::Late { .. } => Self::new(LinkErrorKind::Timeout, error.to_string()),
+            DialError::Timeout { .. } => Self::new(LinkErrorKind::Timeout, error.to_string()),
             DialError::UnknownScheme(_) => {
                 Self::new(LinkErrorKind::Other, error.to_string()).with_code(Code::LinkNoTransport)
             }
@@ -136,15 +138,15 @@ impl From<DialError> for LinkError {
 pub(crate) fn check_names(names: Option<&PeerNames>, claimed: &Address) -> Result<(), Refusal> {
     match names {
         Some(names) if !names.cover(claimed) => {
-            Err(Refusal::Certificate { claimed: claimed.clone(), names: listed(names) })
+            Err(Refusal::Certificate { claimed: claimed.clone(), names: truncated_names(names) })
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the names in a certificate, truncated to fit in a refusal.
-pub(crate) fn listed(names: &PeerNames) -> String {
-    names.to_string().chars().take(LONGEST_NAMES).collect()
+pub(crate) fn truncated_names(names: &PeerNames) -> String {
+    names.to_string().chars().take(MAX_NAMES_CHARS).collect()
 }
 
 impl std::fmt::Debug for AcceptedLink {
@@ -156,30 +158,30 @@ impl std::fmt::Debug for AcceptedLink {
 impl Peer {
     /// Tells the driver to flush and stop. Has no effect if the driver has already stopped.
     pub(crate) fn stop(&self) {
-        self.hand(Input::Stop);
+        self.send_input(Input::Stop);
     }
 
     /// Tells the driver to quarantine an incarnation that the cluster has removed. Does not wait
     /// for the quarantine to take effect.
     pub(crate) fn quarantine_removed(&self, uid: Uid) {
         let (done, _) = oneshot::channel();
-        self.hand(Input::Quarantine { uid, cause: FenceCause::Removed, done });
+        self.send_input(Input::Quarantine { uid, cause: FenceCause::Removed, done });
     }
 
     /// Tells the driver to exchange acknowledgements with the peer, before this node rejoins as a
     /// new incarnation.
-    pub(crate) fn settle_soon(&self) {
-        self.hand(Input::Settle);
+    pub(crate) fn request_ack_exchange(&self) {
+        self.send_input(Input::ExchangeAcks);
     }
 
     /// Passes this node's new identity to the driver, and waits until all links of the old identity
     /// are closed.
-    pub(crate) async fn renew(&self, identity: Identity) {
+    pub(crate) async fn rejoin(&self, identity: Identity) {
         let Some(inputs) = &self.inputs else { return };
-        let (done, carried_out) = oneshot::channel();
-        if inputs.send(Input::Renew { identity, done }).await.is_ok() {
+        let (done, completion) = oneshot::channel();
+        if inputs.send(Input::Rejoin { identity, done }).await.is_ok() {
             // Completion is signaled by dropping the sender, so an error is the expected result.
-            drop(carried_out.await);
+            drop(completion.await);
         }
     }
 
@@ -195,7 +197,7 @@ impl Peer {
     }
 
     /// Sends an input to the driver. If the queue is full, spawns a task that waits for capacity.
-    fn hand(&self, input: Input) {
+    fn send_input(&self, input: Input) {
         let Some(inputs) = self.inputs.clone() else { return };
         match inputs.try_send(input) {
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
@@ -207,6 +209,6 @@ impl Peer {
 }
 
 /// The capacity of a driver's input queue. Links wait for capacity, so their inputs are never lost.
-pub(crate) const INPUTS: usize = 256;
+pub(crate) const INPUT_CAPACITY: usize = 256;
 /// The maximum number of characters of a certificate's names that a refusal includes.
-const LONGEST_NAMES: usize = 500;
+const MAX_NAMES_CHARS: usize = 500;

@@ -31,10 +31,10 @@ use crate::event::Reason;
 use crate::frame::{self, ClusterFrame};
 use crate::node::ask::Asks;
 use crate::node::clock::now;
-use crate::node::observers::log_own_fault;
+use crate::node::observers::log_invalid_own_frame;
 use crate::node::outbox::acks::Position;
-use crate::node::outbox::{IsFirst, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
-use crate::node::peer::delayed_ack::Receipts;
+use crate::node::outbox::{IsFirstLink, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
+use crate::node::peer::delayed_ack::DelayedAck;
 use crate::node::peer::input::Input;
 use crate::node::peer::negotiation::Negotiation;
 use crate::node::peer::recv_window::RecvWindow;
@@ -51,15 +51,15 @@ pub(crate) struct Peer {
     /// The input channel of the association's driver. `None` if the peer is this node itself.
     pub(crate) inputs: Option<mpsc::Sender<Input>>,
     gate: Mutex<Gate>,
-    receipts: Receipts,
-    receiving: Mutex<RecvWindow>,
+    delayed_ack: DelayedAck,
+    recv_window: Mutex<RecvWindow>,
     refusals: Mutex<Refusals>,
     /// The unreported refusals from before either node changed its incarnation.
-    owed_refusals: Mutex<Refusals>,
+    carried_refusals: Mutex<Refusals>,
     view: Mutex<AssociationView>,
     started: Instant,
     /// The time of the last read from the active link, in nanoseconds since `started`.
-    heard: AtomicU64,
+    last_read_nanos: AtomicU64,
     max_message: AtomicU32,
     /// The number of tells that the peer has reported as refused.
     pub(crate) refused: AtomicU64,
@@ -69,9 +69,9 @@ pub(crate) struct Peer {
     pub(crate) linked: Notify,
     /// Whether the peer has been sent this node's final receive count and understands the `LAST`
     /// frame. Such a peer accounts for its later messages itself.
-    pub(crate) has_heard_last: AtomicBool,
+    pub(crate) was_sent_final_count: AtomicBool,
     /// Whether the peer is currently disconnected, in backoff, or quarantined.
-    pub(crate) is_away: AtomicBool,
+    pub(crate) is_disconnected: AtomicBool,
     /// The number of asks from the peer that this node has not answered yet.
     pub(crate) unanswered: AtomicUsize,
     pub(crate) bytes_in: AtomicU64,
@@ -97,36 +97,36 @@ pub(crate) struct AssociationView {
     pub(crate) peer: Option<UniqueAddress>,
     pub(crate) up_since: Option<Instant>,
     /// The incarnation that answered when this node dialed the address.
-    pub(crate) answered: Option<UniqueAddress>,
+    pub(crate) dial_answered_by: Option<UniqueAddress>,
     /// Another incarnation that claimed the address while the known incarnation still answered, and
     /// is therefore not a restart.
-    pub(crate) rival: Option<Uid>,
+    pub(crate) conflicting_uid: Option<Uid>,
     /// The incarnation that has a link, even if the link is still in its handshake.
     pub(crate) linked: Option<Uid>,
     /// When this node last contacted the address during cluster discovery.
-    pub(crate) sought_at: Option<Instant>,
+    pub(crate) last_discovery_at: Option<Instant>,
     /// Whether a member at this address has been downed or removed.
     pub(crate) has_had_member: bool,
     /// When the peer last reported that another node has this node's address.
-    pub(crate) knows_other_at: Option<Instant>,
+    pub(crate) address_conflict_at: Option<Instant>,
     /// The peer's authenticated names on its most recent link.
     pub(crate) peer_names: Option<PeerNames>,
     /// The incarnation that dialed this node with a client-only certificate.
     pub(crate) client: Option<UniqueAddress>,
     /// Whether this node had a client-only certificate when this node last dialed the peer.
-    pub(crate) takes_for_client: bool,
+    pub(crate) dialled_as_client: bool,
     /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
     pub(crate) is_authenticated: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
     /// Whether the peer's shared secret differs from this node's secret, with both secrets being
     /// optional.
-    pub(crate) has_other_secret: bool,
+    pub(crate) has_secret_mismatch: bool,
     /// Whether this node dialed the peer in plaintext but has no plaintext listener, so that the
     /// peer could not have opened such a link itself.
-    pub(crate) is_only_dialled: bool,
+    pub(crate) is_outbound_plaintext: bool,
     /// The IP address from which the peer dialed, if the link is inbound.
-    pub(crate) caller: Option<String>,
+    pub(crate) remote_host: Option<String>,
     /// When the most recent link was established, whether or not the link is still up.
     pub(crate) linked_at: Option<Instant>,
     /// When the most recent link broke.
@@ -134,36 +134,36 @@ pub(crate) struct AssociationView {
     pub(crate) activations: u64,
     /// The number of consecutive links to this incarnation that closed shortly after being
     /// established.
-    pub(crate) brief_links: u8,
+    pub(crate) short_lived_links: u8,
     pub(crate) round_trip: Option<Duration>,
     /// The nonce and send time of the most recent `Ping`.
-    pub(crate) pinged: Option<(u64, Instant)>,
+    pub(crate) last_ping: Option<(u64, Instant)>,
     /// The most recent failure of a dial or a link.
     pub(crate) last_error: Option<LinkError>,
     /// The service to which this incarnation of the peer was most recently denied access.
-    pub(crate) denied: Option<String>,
+    pub(crate) denied_service: Option<String>,
     /// The reason why the two nodes are incompatible as currently built and configured. `None` if
     /// no incompatibility is known.
-    pub(crate) misfit: Option<String>,
+    pub(crate) incompatibility: Option<String>,
     /// Whether authentication between the two nodes failed on the most recent attempt. Only an
     /// operator can resolve such a failure.
-    pub(crate) is_unproven: bool,
+    pub(crate) auth_failed: bool,
     /// The peer's system name, if the peer refused this node because the names differ.
     pub(crate) other_system: Option<String>,
     /// The address of the node that answered instead of the peer on the most recent attempt.
     pub(crate) replaced_by: Option<Address>,
     /// Whether the stopping peer has sent its final receive count. The peer has then answered every
     /// counted ask, and refused all uncounted messages.
-    pub(crate) has_told_all: bool,
+    pub(crate) has_final_count: bool,
     /// Whether the most recent link ended because the peer is stopping.
-    pub(crate) has_said_goodbye: bool,
+    pub(crate) has_sent_goodbye: bool,
     /// Whether a link to this address turned out to lead to this node itself.
     pub(crate) is_this_node: bool,
 }
 
 impl AssociationView {
     /// Returns the message of the last error, for display.
-    pub(crate) fn last_message(&self) -> Option<String> {
+    pub(crate) fn last_error_message(&self) -> Option<String> {
         self.last_error.as_ref().map(LinkError::to_string)
     }
 
@@ -183,7 +183,7 @@ impl Peer {
         let max_message = u32::try_from(settings.inbound.max_message).unwrap_or(u32::MAX);
         let negotiation = match &inputs {
             Some(_) => Negotiation::default(),
-            None => Negotiation::with_itself(),
+            None => Negotiation::loopback(),
         };
         Self {
             address,
@@ -192,19 +192,19 @@ impl Peer {
             asks: Arc::new(Asks::new(settings.outbox.max_asks, random_bits)),
             inputs,
             gate: Mutex::default(),
-            receipts: Receipts::default(),
+            delayed_ack: DelayedAck::default(),
             refusals: Mutex::default(),
-            owed_refusals: Mutex::default(),
-            receiving: Mutex::new(RecvWindow::new(&settings.inbound)),
+            carried_refusals: Mutex::default(),
+            recv_window: Mutex::new(RecvWindow::new(&settings.inbound)),
             view: Mutex::new(AssociationView::default()),
             started: now(),
-            heard: AtomicU64::new(0),
+            last_read_nanos: AtomicU64::new(0),
             max_message: AtomicU32::new(max_message),
             refused: AtomicU64::new(0),
             dial_failed: Notify::new(),
             linked: Notify::new(),
-            has_heard_last: AtomicBool::new(false),
-            is_away: AtomicBool::new(false),
+            was_sent_final_count: AtomicBool::new(false),
+            is_disconnected: AtomicBool::new(false),
             unanswered: AtomicUsize::new(0),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
@@ -228,15 +228,15 @@ impl Peer {
     }
 
     /// Deactivates the link, and fails the pending asks that were already written with `reason`.
-    pub(crate) fn end_asks(&self, reason: Reason) {
-        let told = self.asks.fail_passed(self.outbox.deactivate(), reason);
-        self.outbox.note_unmissed(&told);
+    pub(crate) fn fail_written_asks(&self, reason: Reason) {
+        let failed = self.asks.fail_passed(self.outbox.deactivate(), reason);
+        self.outbox.mark_loss_handled(&failed);
     }
 
     /// Triggers a dial if the peer has no link, by queueing a no-op control frame.
-    pub(crate) fn call(&self) {
-        let nothing = ControlPdu::Received { received: 0 };
-        if self.outbox.is_empty() && self.outbox.offer_control(&nothing).is_err() {
+    pub(crate) fn request_dial(&self) {
+        let no_op = ControlPdu::Received { received: 0 };
+        if self.outbox.is_empty() && self.outbox.offer_control(&no_op).is_err() {
             tracing::trace!(peer = %self.address, "there is enough to dial for");
         }
     }
@@ -244,8 +244,8 @@ impl Peer {
     /// Chooses the version and format of the held undecided messages, if the peer's accepted forms
     /// are now known.
     pub(crate) fn decide_forms(&self) {
-        if self.negotiation.is_settled() {
-            self.outbox.decide(|form| self.negotiation.takes(form));
+        if self.negotiation.is_current() {
+            self.outbox.decide(|form| self.negotiation.accepts(form));
         }
     }
 
@@ -262,76 +262,77 @@ impl Peer {
         &self,
         link: LinkId,
         node: UniqueAddress,
-        is_first: IsFirst,
+        is_first: IsFirstLink,
     ) -> (u64, Vec<ControlPdu>) {
         let mut gate = self.gate();
         (gate.active, gate.peer) = (Some(link), Some(node));
-        if is_first == IsFirst::Yes {
+        if is_first == IsFirstLink::Yes {
             // The peer may have evicted this node without restarting, in which case the peer counts
             // from zero again.
-            self.receive_anew();
-            return (self.receipt(), Vec::new());
+            self.reset_inbound();
+            return (self.take_ack(), Vec::new());
         }
         // Read the totals while the gate is locked, so that they include no frame of the new link.
-        (self.receipt(), self.standing())
+        (self.take_ack(), self.account_totals())
     }
 
     /// Adds to the count of received tells and replies.
     pub(crate) fn add_received(&self, count: u64) {
-        self.receipts.add(count);
+        self.delayed_ack.add(count);
     }
 
     /// Returns the number of tells and replies received from the peer's current incarnation.
     pub(crate) fn received(&self) -> u64 {
-        self.receipts.received()
+        self.delayed_ack.received()
     }
 
     /// Returns the receive count, and marks the count as acknowledged. The caller must send the
     /// count to the peer.
-    pub(crate) fn receipt(&self) -> u64 {
-        self.receipts.tell(self.heard.load(Ordering::Relaxed))
+    pub(crate) fn take_ack(&self) -> u64 {
+        self.delayed_ack.take_ack(self.last_read_nanos.load(Ordering::Relaxed))
     }
 
     /// Locks the peer's receive windows. The lock must be held only briefly, and never while user
     /// code runs.
-    pub(crate) fn receiving(&self) -> MutexGuard<'_, RecvWindow> {
-        self.receiving.lock()
+    pub(crate) fn recv_window(&self) -> MutexGuard<'_, RecvWindow> {
+        self.recv_window.lock()
     }
 
     /// Returns whether an acknowledgement or a credit grant must be sent to the peer immediately.
-    pub(crate) fn owes_news(&self) -> bool {
-        self.owes_receipt(true) || self.receiving().is_due()
+    pub(crate) fn has_due_control(&self) -> bool {
+        self.is_ack_due(true) || self.recv_window().is_due()
     }
 
-    /// Appends any due acknowledgement and credit grants to `out`. `alone` indicates that the write
+    /// Appends any due acknowledgement and credit grants to `out`. `is_standalone` indicates that the write
     /// contains no other frames.
-    pub(crate) fn tell_news(&self, out: &mut Vec<u8>, alone: bool) {
+    pub(crate) fn write_due_control(&self, out: &mut Vec<u8>, is_standalone: bool) {
         // Use the current time, because after an idle period the time of the last read is too old
         // to show that the acknowledgement is overdue.
-        let is_late = alone && self.receipts.is_due(self.nanos(now()), alone);
-        if is_late || self.owes_receipt(alone) {
-            append(&ControlPdu::Received { received: self.receipt() }, out);
+        let is_overdue =
+            is_standalone && self.delayed_ack.is_due(self.nanos_since_start(now()), is_standalone);
+        if is_overdue || self.is_ack_due(is_standalone) {
+            append(&ControlPdu::Received { received: self.take_ack() }, out);
         }
-        self.tell_credit(out);
+        self.write_due_credit(out);
     }
 
     /// Returns whether enough messages are unacknowledged to justify a delayed acknowledgement
     /// timer when the link goes idle.
-    pub(crate) fn owes_last_receipt(&self) -> bool {
-        self.receipts.are_worth_a_look()
+    pub(crate) fn needs_idle_ack_timer(&self) -> bool {
+        self.delayed_ack.needs_idle_timer()
     }
 
-    fn owes_receipt(&self, alone: bool) -> bool {
-        self.receipts.is_due(self.heard.load(Ordering::Relaxed), alone)
+    fn is_ack_due(&self, is_standalone: bool) -> bool {
+        self.delayed_ack.is_due(self.last_read_nanos.load(Ordering::Relaxed), is_standalone)
     }
 
-    fn tell_credit(&self, out: &mut Vec<u8>) {
+    fn write_due_credit(&self, out: &mut Vec<u8>) {
         let due = {
-            let mut receiving = self.receiving();
-            if !receiving.is_due() {
+            let mut window = self.recv_window();
+            if !window.is_due() {
                 return;
             }
-            receiving.take_due()
+            window.take_due()
         };
         for grants in due.chunks(MAX_ACCOUNTS_TOLD) {
             append(&ControlPdu::Credit { grants: grants.to_vec() }, out);
@@ -339,45 +340,45 @@ impl Peer {
     }
 
     /// Applies the credit that this node grants to itself for local delivery.
-    pub(crate) fn grant_itself(&self) {
-        let mut receiving = self.receiving();
-        if receiving.is_due() {
-            let due = receiving.take_due();
-            drop(receiving);
+    pub(crate) fn grant_local_credit(&self) {
+        let mut window = self.recv_window();
+        if window.is_due() {
+            let due = window.take_due();
+            drop(window);
             self.outbox.grant(&due);
         }
     }
 
     /// Resets the receive state for a new incarnation of the peer. Unreported refusals are kept for
     /// the next link.
-    pub(crate) fn receive_anew(&self) {
-        self.receipts.reset();
-        self.receiving().restart();
-        let mut untold = std::mem::take(&mut *self.refusals.lock());
-        let mut owed = self.owed_refusals.lock();
-        untold.take().into_iter().for_each(|pdu| owed.take_back(pdu));
+    pub(crate) fn reset_inbound(&self) {
+        self.delayed_ack.reset();
+        self.recv_window().restart();
+        let mut unreported = std::mem::take(&mut *self.refusals.lock());
+        let mut carried = self.carried_refusals.lock();
+        unreported.take().into_iter().for_each(|pdu| carried.requeue(pdu));
     }
 
     /// Saves the refusal reports from the control lane, before the outbox clears the lane for a new
     /// incarnation.
-    pub(crate) fn keep_refusals(&self) {
-        let (waiting, mut owed) = (self.outbox.take_control(), self.owed_refusals.lock());
-        let mut rest = &waiting[..];
-        while let Some((raw, behind)) = crate::wire::split_frame(rest) {
+    pub(crate) fn save_queued_refusals(&self) {
+        let (control, mut carried) = (self.outbox.take_control(), self.carried_refusals.lock());
+        let mut rest = &control[..];
+        while let Some((raw, remaining)) = crate::wire::split_frame(rest) {
             if let Ok(ClusterFrame::Control(pdu)) = ClusterFrame::parse(raw) {
-                owed.take_back(pdu);
+                carried.requeue(pdu);
             }
-            rest = behind;
+            rest = remaining;
         }
     }
 
     /// Takes the refusals that were still unreported when either node changed its incarnation.
-    pub(crate) fn take_owed_refusals(&self) -> Vec<ControlPdu> {
-        self.owed_refusals.lock().take()
+    pub(crate) fn take_carried_refusals(&self) -> Vec<ControlPdu> {
+        self.carried_refusals.lock().take()
     }
 
     /// Records a tell that this node refused, for inclusion in the next report to the peer.
-    pub(crate) fn note_refusal(&self, reason: Reason, target: &str, wire_name: &str) {
+    pub(crate) fn record_refusal(&self, reason: Reason, target: &str, wire_name: &str) {
         if self.inputs.is_some() {
             self.refusals.lock().add(reason.for_peer(), target, wire_name);
         }
@@ -389,7 +390,7 @@ impl Peer {
         if refusals.is_empty() {
             return;
         }
-        for pdu in refusals.due(now()) {
+        for pdu in refusals.take_due(now()) {
             if self.outbox.offer_control(&pdu).is_err() {
                 tracing::trace!(peer = %self.address, "no room to tell what was refused");
             }
@@ -399,43 +400,43 @@ impl Peer {
     /// Returns the frames to send before this node's goodbye: the queued control frames and the
     /// pending refusal reports.
     ///
-    /// The final receive count is also included if this node accepts no more messages (`is_taken`
+    /// The final receive count is also included if this node accepts no more messages (`is_accepting`
     /// is `false`) and has answered all of the peer's asks.
-    pub(crate) fn last_words(&self, is_taken: bool) -> Vec<u8> {
+    pub(crate) fn final_frames(&self, is_accepting: bool) -> Vec<u8> {
         // Hold the gate, so that no frames are dispatched in the meantime.
         let gate = self.gate();
-        self.refusals.lock().hurry();
+        self.refusals.lock().reset_rate_limit();
         self.send_refusals();
-        let mut words = self.outbox.take_control();
-        if !is_taken && self.unanswered.load(Ordering::Acquire) == 0 {
-            match frame::encode_last(self.receipt(), &mut words) {
+        let mut frames = self.outbox.take_control();
+        if !is_accepting && self.unanswered.load(Ordering::Acquire) == 0 {
+            match frame::encode_last(self.take_ack(), &mut frames) {
                 // Nodes of the first release ignore the `LAST` frame. Such nodes are recognized by
                 // not listing built-in types such as `u64`.
                 Ok(()) => {
-                    let heeds = self.negotiation.lists::<u64>() == Some(true);
-                    self.has_heard_last.store(heeds, Ordering::Release);
+                    let supports_last = self.negotiation.lists::<u64>() == Some(true);
+                    self.was_sent_final_count.store(supports_last, Ordering::Release);
                 }
-                Err(fault) => log_own_fault(&fault),
+                Err(error) => log_invalid_own_frame(&error),
             }
         }
         drop(gate);
-        words
+        frames
     }
 
     /// Returns the PDUs that report the account totals, sent at the start of every link after the
     /// first.
-    fn standing(&self) -> Vec<ControlPdu> {
-        let all = self.receiving().standing();
-        let chunks = all.chunks(MAX_ACCOUNTS_TOLD).map(<[_]>::to_vec);
+    fn account_totals(&self) -> Vec<ControlPdu> {
+        let totals = self.recv_window().account_totals();
+        let chunks = totals.chunks(MAX_ACCOUNTS_TOLD).map(<[_]>::to_vec);
         let pdus = chunks.map(|accounts| ControlPdu::Standing { accounts, is_last: false });
         let last = ControlPdu::Standing { accounts: Vec::new(), is_last: true };
         pdus.chain([last]).collect()
     }
 
     /// Records the outbox positions of asks to the peer.
-    pub(crate) fn note_asks(&self, asks: impl IntoIterator<Item = (u64, Position)>) {
+    pub(crate) fn record_ask_positions(&self, asks: impl IntoIterator<Item = (u64, Position)>) {
         for (correlation, position) in asks {
-            self.asks.sent(correlation, position);
+            self.asks.mark_sent(correlation, position);
         }
     }
 
@@ -444,35 +445,35 @@ impl Peer {
         self.view.lock()
     }
 
-    /// Returns whether a remote peer has had no link for at least `time`, or has never had a link.
-    pub(crate) fn was_away_for(&self, time: Duration) -> bool {
+    /// Returns whether a remote peer has had no link for at least `duration`, or has never had a link.
+    pub(crate) fn has_been_disconnected_for(&self, duration: Duration) -> bool {
         let view = self.view();
         let is_remote = self.inputs.is_some();
-        let is_long = |since| now().saturating_duration_since(since) >= time;
+        let is_long = |since| now().saturating_duration_since(since) >= duration;
         is_remote && view.up_since.is_none() && view.down_since.is_none_or(is_long)
     }
 
     /// Records a `Pong`. Returns the round-trip time if the `Pong` answers the most recent `Ping`.
-    pub(crate) fn pong(&self, nonce: u64, now: Instant) -> Option<Duration> {
+    pub(crate) fn record_pong(&self, nonce: u64, now: Instant) -> Option<Duration> {
         let mut view = self.view();
-        let (_, at) = view.pinged.take_if(|(pinged, _)| *pinged == nonce)?;
-        view.round_trip = Some(now.saturating_duration_since(at));
+        let (_, sent_at) = view.last_ping.take_if(|(sent_nonce, _)| *sent_nonce == nonce)?;
+        view.round_trip = Some(now.saturating_duration_since(sent_at));
         view.round_trip
     }
 
     /// Records that data was received at `now`.
-    pub(crate) fn hear(&self, now: Instant) {
-        self.heard.store(self.nanos(now), Ordering::Relaxed);
+    pub(crate) fn record_read(&self, now: Instant) {
+        self.last_read_nanos.store(self.nanos_since_start(now), Ordering::Relaxed);
     }
 
-    fn nanos(&self, at: Instant) -> u64 {
+    fn nanos_since_start(&self, at: Instant) -> u64 {
         let nanos = at.saturating_duration_since(self.started).as_nanos();
         u64::try_from(nanos).unwrap_or(u64::MAX)
     }
 
     /// Returns when data was last received.
-    pub(crate) fn heard_at(&self) -> Instant {
-        self.started + Duration::from_nanos(self.heard.load(Ordering::Relaxed))
+    pub(crate) fn last_read_at(&self) -> Instant {
+        self.started + Duration::from_nanos(self.last_read_nanos.load(Ordering::Relaxed))
     }
 
     /// Returns the maximum message size that both nodes accept, in bytes.
@@ -481,9 +482,9 @@ impl Peer {
     }
 
     /// Sets the maximum message size to the smaller of the two nodes' limits.
-    pub(crate) fn limit_message(&self, own: usize, theirs: u32) {
-        let own = u32::try_from(own).unwrap_or(u32::MAX);
-        self.max_message.store(own.min(theirs), Ordering::Relaxed);
+    pub(crate) fn set_max_message(&self, local: usize, remote: u32) {
+        let local = u32::try_from(local).unwrap_or(u32::MAX);
+        self.max_message.store(local.min(remote), Ordering::Relaxed);
     }
 
     /// Queues an encoded reply that is relayed from another node, keeping its wire name.
@@ -509,7 +510,7 @@ impl Peer {
         manifest: WireName,
         payload: &[u8],
     ) -> Result<Option<Position>, OfferError> {
-        let manifest = ReplyName::Own(manifest);
+        let manifest = ReplyName::Local(manifest);
         let reply = OutgoingReply { correlation, manifest, payload };
         self.outbox.offer_reply(&reply)
     }
@@ -521,44 +522,44 @@ impl Default for AssociationView {
             state: AssociationState::Idle,
             peer: None,
             up_since: None,
-            answered: None,
-            rival: None,
+            dial_answered_by: None,
+            conflicting_uid: None,
             linked: None,
-            sought_at: None,
+            last_discovery_at: None,
             has_had_member: false,
-            knows_other_at: None,
+            address_conflict_at: None,
             peer_names: None,
             client: None,
-            takes_for_client: false,
+            dialled_as_client: false,
             is_authenticated: false,
             is_local: false,
-            has_other_secret: false,
-            is_only_dialled: false,
-            caller: None,
+            has_secret_mismatch: false,
+            is_outbound_plaintext: false,
+            remote_host: None,
             linked_at: None,
             down_since: None,
             activations: 0,
-            brief_links: 0,
+            short_lived_links: 0,
             round_trip: None,
-            pinged: None,
+            last_ping: None,
             last_error: None,
-            denied: None,
-            misfit: None,
-            is_unproven: false,
+            denied_service: None,
+            incompatibility: None,
+            auth_failed: false,
             other_system: None,
             replaced_by: None,
-            has_told_all: false,
-            has_said_goodbye: false,
+            has_final_count: false,
+            has_sent_goodbye: false,
             is_this_node: false,
         }
     }
 }
 
-debug_by!(Peer, |it| address: it.address);
+debug_by!(Peer, |peer| address: peer.address);
 
 fn append(pdu: &ControlPdu, out: &mut Vec<u8>) {
-    if let Err(fault) = frame::encode_control(pdu, out) {
-        log_own_fault(&fault);
+    if let Err(error) = frame::encode_control(pdu, out) {
+        log_invalid_own_frame(&error);
     }
 }
 

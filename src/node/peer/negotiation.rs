@@ -34,15 +34,15 @@ use crate::event::{RegistryDifference, SchemaMismatch};
 use crate::frame::FrameFault;
 use crate::node::error::TellError;
 use crate::node::outbox::{Form, WireName};
-use crate::node::peer::encode::Unsent;
+use crate::node::peer::encode::SendFailure;
 use crate::node::peer::reply_formats::ReplyFormats;
 
 /// The current knowledge of which encodings a peer accepts.
 #[derive(Debug, Default)]
 pub(crate) struct Negotiation {
-    is_same: AtomicBool,
+    has_same_registry: AtomicBool,
     /// Whether the current knowledge applies to the incarnation that will receive the next message.
-    is_settled: AtomicBool,
+    is_current: AtomicBool,
     has_mismatches: AtomicBool,
     known: RwLock<Option<KnownRegistry>>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct Negotiation {
 #[derive(Debug)]
 struct KnownRegistry {
     accepted: Accepted,
-    takes_unlisted: bool,
+    accepts_unlisted: bool,
     reply_formats: Option<ReplyFormats>,
     mismatches: Vec<Mismatch>,
     /// The cached choice for each message type. Bounded by the number of types that this program
@@ -65,7 +65,7 @@ enum Choice {
     /// Send a composite message as JSON, for an untyped caller.
     InJson,
     Unknown,
-    Differs {
+    SchemaMismatch {
         manifest: &'static str,
         here: u64,
         there: u64,
@@ -75,53 +75,53 @@ enum Choice {
 /// Reassembles the list of a peer's accepted encodings from its parts. Each link carries the list
 /// at most once.
 #[derive(Debug)]
-pub(crate) struct Listing(Option<Accepted>);
+pub(crate) struct ListAssembler(Option<Accepted>);
 
 /// The encoding chosen for a message of type `M`.
 #[derive(Debug)]
-pub(crate) struct Chosen<M: 'static> {
+pub(crate) struct ChosenEncoding<M: 'static> {
     pub(crate) encoding: &'static Encoding<M>,
     form: u8,
     /// Whether the choice is provisional, because the peer may turn out to accept a different form.
-    pub(crate) is_guess: bool,
+    pub(crate) is_provisional: bool,
 }
 
 impl Negotiation {
     /// Creates the negotiation state for a node's messages to itself.
-    pub(crate) fn with_itself() -> Self {
-        let (is_same, is_settled) = (AtomicBool::new(true), AtomicBool::new(true));
-        Self { is_same, is_settled, ..Self::default() }
+    pub(crate) fn loopback() -> Self {
+        let (has_same_registry, is_current) = (AtomicBool::new(true), AtomicBool::new(true));
+        Self { has_same_registry, is_current, ..Self::default() }
     }
 
     /// Compares the registry fingerprints from a handshake. Returns whether the two sides must
     /// exchange their lists.
-    pub(crate) fn meet(&self, own: u64, theirs: u64) -> bool {
-        self.is_same.store(own == theirs, Ordering::Release);
-        let are_listed = own != theirs && own != NO_FINGERPRINT && theirs != NO_FINGERPRINT;
+    pub(crate) fn compare_fingerprints(&self, local: u64, remote: u64) -> bool {
+        self.has_same_registry.store(local == remote, Ordering::Release);
+        let needs_lists = local != remote && local != NO_FINGERPRINT && remote != NO_FINGERPRINT;
         // An incarnation's list never changes, so a known list is still valid.
-        self.is_settled.store(!are_listed || self.known.read().is_some(), Ordering::Release);
-        are_listed
+        self.is_current.store(!needs_lists || self.known.read().is_some(), Ordering::Release);
+        needs_lists
     }
 
     /// Records that the link has closed, so the next link may lead to a different build.
     ///
     /// A long list is discarded, because the peer may never return and the next link carries the
     /// list anyway.
-    pub(crate) fn part(&self) {
-        self.is_settled.store(false, Ordering::Release);
-        self.known.write().take_if(|known| known.accepted.bytes() > LONGEST_KEPT);
+    pub(crate) fn on_link_closed(&self) {
+        self.is_current.store(false, Ordering::Release);
+        self.known.write().take_if(|known| known.accepted.bytes() > MAX_RETAINED_LIST_BYTES);
     }
 
     /// Returns whether the current knowledge applies to the incarnation that will receive the next
     /// message.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.is_settled.load(Ordering::Acquire)
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Acquire)
     }
 
     /// Discards all knowledge about the peer's previous incarnation.
-    pub(crate) fn forget(&self) {
-        self.part();
-        self.is_same.store(false, Ordering::Release);
+    pub(crate) fn reset(&self) {
+        self.on_link_closed();
+        self.has_same_registry.store(false, Ordering::Release);
         self.has_mismatches.store(false, Ordering::Release);
         *self.known.write() = None;
     }
@@ -130,66 +130,70 @@ impl Negotiation {
     ///
     /// Returns `None` if the list was already known, or if the peer is an untyped caller that
     /// accepts any manifest.
-    pub(crate) fn learn(
+    pub(crate) fn set_list(
         &self,
         registry: &CodecRegistry,
         accepted: Accepted,
-        takes_unlisted: bool,
+        accepts_unlisted: bool,
     ) -> Option<RegistryDifference> {
         let mut known = self.known.write();
-        self.is_settled.store(true, Ordering::Release);
+        self.is_current.store(true, Ordering::Release);
         if known.as_ref().is_some_and(|known| known.accepted == accepted) {
             return None;
         }
         let mismatches: Vec<_> = registry.mismatches(&accepted).collect();
-        let difference = difference(registry, &accepted, takes_unlisted, &mismatches);
+        let difference = difference(registry, &accepted, accepts_unlisted, &mismatches);
         self.has_mismatches.store(!mismatches.is_empty(), Ordering::Release);
-        let (choices, asks_without_types) =
+        let (choices, is_untyped_caller) =
             (HashMap::new(), accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING));
-        let reply_formats = ReplyFormats::of(&accepted);
+        let reply_formats = ReplyFormats::from_accepted(&accepted);
         *known =
-            Some(KnownRegistry { accepted, takes_unlisted, reply_formats, mismatches, choices });
-        (!asks_without_types).then_some(difference)
+            Some(KnownRegistry { accepted, accepts_unlisted, reply_formats, mismatches, choices });
+        (!is_untyped_caller).then_some(difference)
     }
 
     /// Picks the encoding for a message type.
     #[inline]
-    pub(crate) fn choose<M: RemoteMessage>(&self) -> Result<Chosen<M>, Unsent> {
-        if self.is_same.load(Ordering::Acquire) {
+    pub(crate) fn choose<M: RemoteMessage>(&self) -> Result<ChosenEncoding<M>, SendFailure> {
+        if self.has_same_registry.load(Ordering::Acquire) {
             if let Some(encoding) = encodings::<M>().next() {
-                return Ok(Chosen { encoding, form: 0, is_guess: self.is_guess::<M>() });
+                return Ok(ChosenEncoding {
+                    encoding,
+                    form: 0,
+                    is_provisional: self.is_provisional::<M>(),
+                });
             }
         }
-        self.choose_among::<M>()
+        self.choose_from_list::<M>()
     }
 
     /// Picks the encoding for a peer whose registry is different or unknown.
     #[inline(never)]
-    fn choose_among<M: RemoteMessage>(&self) -> Result<Chosen<M>, Unsent> {
+    fn choose_from_list<M: RemoteMessage>(&self) -> Result<ChosenEncoding<M>, SendFailure> {
         // The peer may accept the type in other formats, in which case the error lists these
         // formats.
         let unknown = || match self.check(M::Codec::NAME, M::MANIFEST) {
-            Err(why) => Unsent::because(why),
-            Ok(()) => Unsent::because(TellError::UnknownToPeer { manifest: M::MANIFEST }),
+            Err(error) => SendFailure::other(error),
+            Ok(()) => SendFailure::other(TellError::UnknownToPeer { manifest: M::MANIFEST }),
         };
-        match self.choice::<M>().unwrap_or(Choice::Send(last_resort::<M>())) {
+        match self.choice::<M>().unwrap_or(Choice::Send(fallback_form::<M>())) {
             Choice::Send(form) => {
                 let encoding = encodings::<M>().nth(usize::from(form)).ok_or_else(unknown)?;
-                Ok(Chosen { encoding, form, is_guess: self.is_guess::<M>() })
+                Ok(ChosenEncoding { encoding, form, is_provisional: self.is_provisional::<M>() })
             }
-            Choice::InJson => Chosen::in_json().ok_or_else(unknown),
+            Choice::InJson => ChosenEncoding::in_json().ok_or_else(unknown),
             Choice::Unknown => Err(unknown()),
-            Choice::Differs { manifest, here, there } => {
-                Err(Unsent::because(TellError::SchemaMismatch { manifest, here, there }))
+            Choice::SchemaMismatch { manifest, here, there } => {
+                Err(SendFailure::other(TellError::SchemaMismatch { manifest, here, there }))
             }
         }
     }
 
     /// Picks the encoding for a reply. Falls back to a format in which the caller accepts replies
     /// of any type.
-    pub(crate) fn choose_reply<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
-        let readable = || Chosen::first_in(&|codec| self.takes_replies_in(codec));
-        self.choose::<R>().or_else(|why| readable().ok_or(why))
+    pub(crate) fn choose_reply<R: RemoteMessage>(&self) -> Result<ChosenEncoding<R>, SendFailure> {
+        let readable = || ChosenEncoding::first_in(&|codec| self.accepts_replies_in(codec));
+        self.choose::<R>().or_else(|error| readable().ok_or(error))
     }
 
     /// Returns the formats in which the peer accepts replies of any type, or `None` if there are no
@@ -199,21 +203,21 @@ impl Negotiation {
     }
 
     /// Returns whether the peer accepts replies of any type in the format `codec`.
-    pub(crate) fn takes_replies_in(&self, codec: &str) -> bool {
+    pub(crate) fn accepts_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
         known.as_ref().is_some_and(|known| known.accepted.find(codec, ANY_REPLY).is_some())
     }
 
     #[inline]
-    fn is_guess<M: RemoteMessage>(&self) -> bool {
-        Chosen::<M>::HAS_OTHERS && !self.is_settled()
+    fn is_provisional<M: RemoteMessage>(&self) -> bool {
+        ChosenEncoding::<M>::HAS_ALTERNATIVES && !self.is_current()
     }
 
     /// Returns whether the peer is known to accept a message in the given form.
-    pub(crate) fn takes(&self, Form { name, schema, are_taken, .. }: &Form) -> bool {
+    pub(crate) fn accepts(&self, Form { name, schema, parts_accepted, .. }: &Form) -> bool {
         let (known, name) = (self.known.read(), (name.codec, name.manifest));
-        let takes = |known: &KnownRegistry| known.takes(name, *schema, *are_taken).is_ok();
-        self.is_same.load(Ordering::Acquire) || known.as_ref().is_some_and(takes)
+        let accepts = |known: &KnownRegistry| known.accepts(name, *schema, *parts_accepted).is_ok();
+        self.has_same_registry.load(Ordering::Acquire) || known.as_ref().is_some_and(accepts)
     }
 
     /// Returns whether the peer lists the message type `M`, or `None` if the list is not known yet.
@@ -226,17 +230,19 @@ impl Negotiation {
         &self,
         mut encodings: impl Iterator<Item = &'a Encoding<M>>,
     ) -> Option<bool> {
-        if self.is_same.load(Ordering::Acquire) {
+        if self.has_same_registry.load(Ordering::Acquire) {
             return Some(true);
         }
         let known = self.known.read();
         let known = known.as_ref()?;
         let lists = |codec: &str, manifest: &str| known.accepted.find(codec, manifest).is_some();
-        let lists_all = |are_taken: AreTaken| {
-            known.knows_made() && are_taken(&|codec, manifest, _| lists(codec, manifest))
+        let lists_all = |parts_accepted: AreTaken| {
+            known.supports_composites()
+                && parts_accepted(&|codec, manifest, _| lists(codec, manifest))
         };
-        let is_listed = |it: &Encoding<M>| {
-            lists(it.codec(), it.manifest()) || it.are_taken().is_some_and(lists_all)
+        let is_listed = |encoding: &Encoding<M>| {
+            lists(encoding.codec(), encoding.manifest())
+                || encoding.are_taken().is_some_and(lists_all)
         };
         Some(encodings.any(is_listed))
     }
@@ -264,8 +270,9 @@ impl Negotiation {
     pub(crate) fn check(&self, codec: &str, manifest: &'static str) -> Result<(), TellError> {
         let known = self.known.read();
         let Some(known) = known.as_ref() else { return Ok(()) };
-        let is_made = manifest.starts_with(MADE) && known.knows_made();
-        if known.takes_unlisted || is_made || known.accepted.find(codec, manifest).is_some() {
+        let is_composite = manifest.starts_with(MADE) && known.supports_composites();
+        if known.accepts_unlisted || is_composite || known.accepted.find(codec, manifest).is_some()
+        {
             return Ok(());
         }
         let listed = known.accepted.iter().filter(|(_, listed, _)| *listed == manifest);
@@ -293,7 +300,7 @@ impl KnownRegistry {
     /// Returns the first encoding that the peer accepts, or the reason why no encoding is
     /// acceptable.
     fn choose<M: RemoteMessage>(&self) -> Choice {
-        let is_in_json = M::MADE.is_some_and(|made| made.in_json.is_some());
+        let is_in_json = M::MADE.is_some_and(|composite| composite.in_json.is_some());
         if is_in_json && self.accepted.find("json", MADE_IN_JSON).is_some() {
             return Choice::InJson;
         }
@@ -301,15 +308,19 @@ impl KnownRegistry {
         for (form, encoding) in (0..=u8::MAX).zip(encodings::<M>()) {
             let manifest = encoding.manifest();
             let name = (encoding.codec(), manifest);
-            match self.takes(name, encoding.schema(), encoding.are_taken()) {
+            match self.accepts(name, encoding.schema(), encoding.are_taken()) {
                 Ok(()) => return Choice::Send(form),
-                Err(Some((here, there))) => refusal = Choice::Differs { manifest, here, there },
+                Err(Some((here, there))) => {
+                    refusal = Choice::SchemaMismatch { manifest, here, there }
+                }
                 Err(None) => {}
             }
         }
         match refusal {
-            Choice::Unknown if self.takes_unlisted || (M::MADE.is_some() && self.knows_made()) => {
-                Choice::Send(last_resort::<M>())
+            Choice::Unknown
+                if self.accepts_unlisted || (M::MADE.is_some() && self.supports_composites()) =>
+            {
+                Choice::Send(fallback_form::<M>())
             }
             refusal => refusal,
         }
@@ -320,38 +331,41 @@ impl KnownRegistry {
     ///
     /// If the peer lists the name with a different schema, the error contains the local and the
     /// remote schema hash.
-    fn takes(
+    fn accepts(
         &self,
         (codec, manifest): (&str, &str),
         schema: Option<u64>,
-        are_taken: Option<AreTaken>,
+        parts_accepted: Option<AreTaken>,
     ) -> Result<(), Option<(u64, u64)>> {
-        let takes_all = |are_taken: AreTaken| {
-            self.knows_made()
-                && are_taken(&|codec, name, schema| self.lists(codec, name, schema).is_ok())
+        let accepts_all = |parts_accepted: AreTaken| {
+            self.supports_composites()
+                && parts_accepted(&|codec, name, schema| {
+                    self.check_listed(codec, name, schema).is_ok()
+                })
         };
-        match self.lists(codec, manifest, schema) {
-            Err(None) if are_taken.is_some_and(takes_all) => Ok(()),
+        match self.check_listed(codec, manifest, schema) {
+            Err(None) if parts_accepted.is_some_and(accepts_all) => Ok(()),
             listed => listed,
         }
     }
 
-    fn lists(
+    fn check_listed(
         &self,
         codec: &str,
         manifest: &str,
         schema: Option<u64>,
     ) -> Result<(), Option<(u64, u64)>> {
         let listed = self.accepted.find(codec, manifest);
-        let theirs = listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(None)?;
+        let remote_schema = listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(None)?;
         // Compare both the type's own schema hash and the hash that the registry has for the name.
-        let own = schema.zip(theirs).filter(|(here, there)| here != there);
-        let registered = || self.mismatch(codec, manifest).map(|m| (m.here, m.there));
-        own.or_else(registered).map_or(Ok(()), |schemas| Err(Some(schemas)))
+        let type_mismatch = schema.zip(remote_schema).filter(|(here, there)| here != there);
+        let registry_mismatch =
+            || self.mismatch(codec, manifest).map(|mismatch| (mismatch.here, mismatch.there));
+        type_mismatch.or_else(registry_mismatch).map_or(Ok(()), |schemas| Err(Some(schemas)))
     }
 
     /// Returns whether the peer runs a release that supports composite messages.
-    fn knows_made(&self) -> bool {
+    fn supports_composites(&self) -> bool {
         self.accepted.find(<Bincode as Codec<()>>::NAME, <()>::MANIFEST).is_some()
     }
 
@@ -360,7 +374,7 @@ impl KnownRegistry {
     }
 }
 
-impl Listing {
+impl ListAssembler {
     pub(crate) fn new() -> Self {
         Self(Some(Accepted::default()))
     }
@@ -387,25 +401,25 @@ impl Listing {
     }
 }
 
-impl<M: RemoteMessage> Chosen<M> {
+impl<M: RemoteMessage> ChosenEncoding<M> {
     /// Whether the type has more than one encoding. For a type with a single encoding, the code for
     /// alternatives is compiled out.
-    pub(crate) const HAS_OTHERS: bool = has_choice(M::ENCODINGS);
+    pub(crate) const HAS_ALTERNATIVES: bool = has_alternatives(M::ENCODINGS);
 
-    /// Picks the first encoding whose format satisfies `is_read`.
-    pub(crate) fn first_in(is_read: &dyn Fn(&str) -> bool) -> Option<Self> {
+    /// Picks the first encoding whose format satisfies `is_accepted`.
+    pub(crate) fn first_in(is_accepted: &dyn Fn(&str) -> bool) -> Option<Self> {
         let mut forms = (0..=u8::MAX).zip(encodings::<M>());
-        let (form, encoding) = forms.find(|(_, encoding)| is_read(encoding.codec()))?;
-        Some(Self { encoding, form, is_guess: false })
+        let (form, encoding) = forms.find(|(_, encoding)| is_accepted(encoding.codec()))?;
+        Some(Self { encoding, form, is_provisional: false })
     }
 
     /// Picks JSON if the message is a composite that can be encoded as JSON.
     pub(crate) fn in_json() -> Option<Self> {
-        Some(Self { encoding: M::MADE?.in_json?, form: u8::MAX, is_guess: false })
+        Some(Self { encoding: M::MADE?.in_json?, form: u8::MAX, is_provisional: false })
     }
 }
 
-impl<M: 'static> Chosen<M> {
+impl<M: 'static> ChosenEncoding<M> {
     /// Returns the name of the message type for the dictionary.
     pub(crate) fn wire_name(&self) -> WireName {
         WireName {
@@ -422,18 +436,18 @@ fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
 }
 
 /// Returns all forms of a message type, in order of preference.
-pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (Chosen<M>, Form)> {
+pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (ChosenEncoding<M>, Form)> {
     (0..=u8::MAX).zip(encodings::<M>()).map(|(form, encoding)| {
-        let (schema, are_taken) = (encoding.schema(), encoding.are_taken());
-        let is_last_resort = form == last_resort::<M>();
-        let chosen = Chosen { encoding, form, is_guess: true };
-        let form = Form { name: chosen.wire_name(), schema, are_taken, is_last_resort };
+        let (schema, parts_accepted) = (encoding.schema(), encoding.are_taken());
+        let is_fallback = form == fallback_form::<M>();
+        let chosen = ChosenEncoding { encoding, form, is_provisional: true };
+        let form = Form { name: chosen.wire_name(), schema, parts_accepted, is_fallback };
         (chosen, form)
     })
 }
 
 /// Returns whether a type has more than one encoding.
-const fn has_choice<M>(versions: &[&[Encoding<M>]]) -> bool {
+const fn has_alternatives<M>(versions: &[&[Encoding<M>]]) -> bool {
     let (mut forms, mut rest) = (0, versions);
     while let Some((version, older)) = rest.split_first() {
         forms += version.len();
@@ -444,7 +458,7 @@ const fn has_choice<M>(versions: &[&[Encoding<M>]]) -> bool {
 
 /// Returns the index of the fallback form, for a peer that is not known to accept any form. The
 /// fallback is the oldest version in its first format.
-fn last_resort<M: RemoteMessage>() -> u8 {
+fn fallback_form<M: RemoteMessage>() -> u8 {
     // A peer that lists none of a composite's parts uses its own types for the parts, and has
     // always been sent the newest version.
     if M::MADE.is_some() {
@@ -458,22 +472,22 @@ fn last_resort<M: RemoteMessage>() -> u8 {
 fn difference(
     registry: &CodecRegistry,
     accepted: &Accepted,
-    takes_unlisted: bool,
+    accepts_unlisted: bool,
     mismatches: &[Mismatch],
 ) -> RegistryDifference {
     let mut difference = RegistryDifference::default();
     let more = &mut difference.more;
     for (codec, manifest, _) in accepted.iter() {
-        if registry.find_parts(codec, manifest).is_none() && !is_own(manifest) {
+        if registry.find_parts(codec, manifest).is_none() && !is_internal(manifest) {
             list(&mut difference.unknown_here, more, || format!("{codec}:{manifest}"));
         }
     }
-    let is_lacking = |entry: &&CodecEntry| {
-        !takes_unlisted
+    let is_unknown_to_peer = |entry: &&CodecEntry| {
+        !accepts_unlisted
             && accepted.find(entry.codec(), entry.manifest()).is_none()
-            && !is_own(entry.manifest())
+            && !is_internal(entry.manifest())
     };
-    for entry in registry.iter().filter(is_lacking) {
+    for entry in registry.iter().filter(is_unknown_to_peer) {
         list(&mut difference.unknown_there, more, || entry.wire_name());
     }
     for Mismatch { codec, manifest, here, there } in mismatches {
@@ -484,7 +498,7 @@ fn difference(
 }
 
 /// Returns whether a manifest is internal to tellwire. Other releases may not know such a manifest.
-fn is_own(manifest: &str) -> bool {
+fn is_internal(manifest: &str) -> bool {
     manifest.starts_with("tellwire.v")
 }
 
@@ -499,7 +513,7 @@ fn list<T>(list: &mut Vec<T>, more: &mut usize, item: impl FnOnce() -> T) {
 /// The fingerprint of a peer that provides no registry information.
 const NO_FINGERPRINT: u64 = 0;
 /// The maximum size in bytes of a list that is retained without a link: about 1,000 names.
-const LONGEST_KEPT: usize = 32 * 1024;
+const MAX_RETAINED_LIST_BYTES: usize = 32 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -544,18 +558,18 @@ mod tests {
         ];
     }
 
-    fn known(lines: &str, takes_unlisted: bool) -> Negotiation {
+    fn known(lines: &str, accepts_unlisted: bool) -> Negotiation {
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         let (negotiation, mut accepted) = (Negotiation::default(), Accepted::default());
         accepted.add(lines).unwrap();
-        assert!(negotiation.learn(&registry, accepted.clone(), takes_unlisted).is_some());
-        assert_eq!(negotiation.learn(&registry, accepted, takes_unlisted), None);
+        assert!(negotiation.set_list(&registry, accepted.clone(), accepts_unlisted).is_some());
+        assert_eq!(negotiation.set_list(&registry, accepted, accepts_unlisted), None);
         negotiation
     }
 
     fn chosen(negotiation: &Negotiation) -> Result<String, TellError> {
         // Choose twice, because the second call uses the cache.
-        let name = |chosen: Chosen<Item>| {
+        let name = |chosen: ChosenEncoding<Item>| {
             let WireName { codec, manifest, .. } = chosen.wire_name();
             format!("{codec}:{manifest}")
         };
@@ -583,8 +597,8 @@ mod tests {
         let unknown = TellError::UnknownToPeer { manifest: "x.v2.Item" };
         assert_eq!(chosen(&known("other:x.v3.Item\n", false)), Err(unknown));
         let mismatch = TellError::SchemaMismatch { manifest: "x.v2.Item", here: 2, there: 3 };
-        for takes_unlisted in [false, true] {
-            let negotiation = known("bincode:x.v2.Item 0000000000000003\n", takes_unlisted);
+        for accepts_unlisted in [false, true] {
+            let negotiation = known("bincode:x.v2.Item 0000000000000003\n", accepts_unlisted);
             assert_eq!(chosen(&negotiation), Err(mismatch.clone()));
         }
     }
@@ -600,9 +614,10 @@ mod tests {
     #[test]
     fn a_long_list_goes_with_its_link() {
         for (names, is_kept) in [(100, true), (19_000, false)] {
-            let lines: Vec<_> = (0..names).map(|it| format!("json:x.v1.N{it:05}\n")).collect();
+            let lines: Vec<_> =
+                (0..names).map(|index| format!("json:x.v1.N{index:05}\n")).collect();
             let negotiation = known(&lines.concat(), false);
-            negotiation.part();
+            negotiation.on_link_closed();
             assert_eq!(negotiation.known.read().is_some(), is_kept);
         }
     }
@@ -610,7 +625,7 @@ mod tests {
     #[test]
     fn while_nothing_is_known_the_oldest_version_is_sent() {
         let negotiation = known("bincode:x.v2.Item\n", false);
-        negotiation.forget();
+        negotiation.reset();
         assert_eq!(chosen(&negotiation).as_deref(), Ok("bincode:x.v1.Item"));
         assert_eq!(chosen(&known("", true)).as_deref(), Ok("bincode:x.v1.Item"));
     }
@@ -618,29 +633,29 @@ mod tests {
     #[test]
     fn equal_fingerprints_need_no_list_and_silent_peers_have_none() {
         let negotiation = Negotiation::default();
-        assert!(!negotiation.meet(7, 7));
+        assert!(!negotiation.compare_fingerprints(7, 7));
         assert_eq!(chosen(&negotiation).as_deref(), Ok("bincode:x.v2.Item"));
-        assert!(negotiation.meet(7, 8));
+        assert!(negotiation.compare_fingerprints(7, 8));
         assert_eq!(chosen(&negotiation).as_deref(), Ok("bincode:x.v1.Item"));
-        assert!(!negotiation.meet(7, NO_FINGERPRINT));
+        assert!(!negotiation.compare_fingerprints(7, NO_FINGERPRINT));
     }
 
     #[test]
     fn a_choice_is_a_guess_until_a_link_has_shown_what_the_peer_accepts() {
-        fn is_guess<M: RemoteMessage>(negotiation: &Negotiation) -> Option<bool> {
-            negotiation.choose::<M>().ok().map(|chosen| chosen.is_guess)
+        fn is_provisional<M: RemoteMessage>(negotiation: &Negotiation) -> Option<bool> {
+            negotiation.choose::<M>().ok().map(|chosen| chosen.is_provisional)
         }
         let negotiation = known("bincode:x.v1.Item\n", false);
-        assert_eq!(is_guess::<Item>(&negotiation), Some(false));
-        negotiation.part();
-        assert_eq!(is_guess::<Item>(&negotiation), Some(true));
-        assert!(negotiation.meet(7, 8));
-        assert_eq!(is_guess::<Item>(&negotiation), Some(false), "it is the same incarnation");
-        negotiation.forget();
-        assert!(negotiation.meet(7, 8));
-        assert_eq!(is_guess::<Item>(&negotiation), Some(true), "its list is on the way");
-        assert_eq!(is_guess::<u8>(&negotiation), Some(false), "there is only one form");
-        assert!(!negotiation.meet(7, NO_FINGERPRINT));
-        assert_eq!(is_guess::<Item>(&negotiation), Some(false), "it never says more");
+        assert_eq!(is_provisional::<Item>(&negotiation), Some(false));
+        negotiation.on_link_closed();
+        assert_eq!(is_provisional::<Item>(&negotiation), Some(true));
+        assert!(negotiation.compare_fingerprints(7, 8));
+        assert_eq!(is_provisional::<Item>(&negotiation), Some(false), "it is the same incarnation");
+        negotiation.reset();
+        assert!(negotiation.compare_fingerprints(7, 8));
+        assert_eq!(is_provisional::<Item>(&negotiation), Some(true), "its list is on the way");
+        assert_eq!(is_provisional::<u8>(&negotiation), Some(false), "there is only one form");
+        assert!(!negotiation.compare_fingerprints(7, NO_FINGERPRINT));
+        assert_eq!(is_provisional::<Item>(&negotiation), Some(false), "it never says more");
     }
 }

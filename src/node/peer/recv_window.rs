@@ -12,7 +12,7 @@
 //!
 //! Grants are state rather than messages: the writer picks up the latest value for each write.
 //! Grants therefore need no queue, and can be lost only with their link, after which
-//! [`standing`](RecvWindow::standing) reports all totals again.
+//! [`account_totals`](RecvWindow::standing) reports all totals again.
 //!
 //! A window that suits a slow actor throttles the sender to a fast actor, because the sender uses
 //! up the rest of the window before the next grant arrives. The window's message count therefore
@@ -30,7 +30,7 @@
 use std::sync::Arc;
 
 use crate::association::control::{Amount, Grant, Standing};
-use crate::node::outbox::send_window::{AccountId, INITIAL};
+use crate::node::outbox::send_window::{AccountId, INITIAL_CREDIT};
 use crate::node::peer::window_share::{TargetWindow, WindowShare};
 use crate::settings::InboundSettings;
 
@@ -44,10 +44,10 @@ pub(crate) struct RecvWindow {
     /// not credited to the new incarnation.
     epoch: u64,
     /// The bytes waiting in backlogs or paused by actors, over all incarnations.
-    held: u64,
+    held_bytes: u64,
     /// The window of a target whose messages never wait.
     window: Amount,
-    max_held: u64,
+    max_held_bytes: u64,
     max_window: u64,
     /// The remaining pool of messages by which windows may exceed their shares.
     spare: u64,
@@ -83,7 +83,7 @@ pub(crate) struct Ticket {
 impl Ticket {
     /// Returns the number of bytes charged for the message, including overhead.
     pub(crate) fn cost(&self) -> u64 {
-        self.bytes + WAITING_COST
+        self.bytes + BACKLOG_OVERHEAD_BYTES
     }
 }
 
@@ -93,9 +93,9 @@ impl RecvWindow {
             accounts: Vec::new(),
             due: Vec::new(),
             epoch: 0,
-            held: 0,
+            held_bytes: 0,
             window: window(settings),
-            max_held: settings.max_held_bytes as u64,
+            max_held_bytes: settings.max_held_bytes as u64,
             max_window: settings.max_window as u64,
             spare: settings.max_window as u64,
             withheld: Vec::new(),
@@ -115,24 +115,25 @@ impl RecvWindow {
         let account = self.account(id);
         account.freed = account.freed.plus(amount);
         account.join(target_window);
-        self.grant_if_worth_it(id);
+        self.maybe_grant(id);
     }
 
     /// Admits a message to a backlog.
     ///
     /// Returns `None` if the peer has exceeded its credit, or if the message would exceed the limit
     /// on the peer's held bytes.
-    pub(crate) fn wait(&mut self, id: AccountId, bytes: u64) -> Option<Ticket> {
-        let (epoch, held) = (self.epoch, self.held.saturating_add(bytes + WAITING_COST));
-        let has_room = held <= self.max_held;
+    pub(crate) fn enter_backlog(&mut self, id: AccountId, bytes: u64) -> Option<Ticket> {
+        let (epoch, held_bytes) =
+            (self.epoch, self.held_bytes.saturating_add(bytes + BACKLOG_OVERHEAD_BYTES));
+        let has_capacity = held_bytes <= self.max_held_bytes;
         let account = self.account(id);
         let occupied = account.freed.plus(account.waiting);
-        if !has_room || !occupied.is_below(account.granted) {
+        if !has_capacity || !occupied.is_below(account.granted) {
             return None;
         }
         account.waiting = account.waiting.plus(Amount::one(bytes));
-        account.fall_back();
-        self.held = held;
+        account.reset_window();
+        self.held_bytes = held_bytes;
         Some(Ticket { id, epoch, bytes })
     }
 
@@ -141,27 +142,27 @@ impl RecvWindow {
     ///
     /// A quarter of the limit on held bytes is reserved for messages whose mailbox is full.
     pub(crate) fn may_defer(&mut self, id: AccountId, bytes: u64) -> bool {
-        let has_room = self.held.saturating_add(bytes) <= self.max_held / 4 * 3;
+        let has_capacity = self.held_bytes.saturating_add(bytes) <= self.max_held_bytes / 4 * 3;
         let account = self.account(id);
-        has_room && account.freed.plus(account.waiting).is_below(account.granted)
+        has_capacity && account.freed.plus(account.waiting).is_below(account.granted)
     }
 
     /// Records that a message has left the backlog, and frees the message's credit.
-    pub(crate) fn leave(&mut self, ticket: &Ticket) {
-        self.held = self.held.saturating_sub(ticket.cost());
+    pub(crate) fn leave_backlog(&mut self, ticket: &Ticket) {
+        self.held_bytes = self.held_bytes.saturating_sub(ticket.cost());
         if ticket.epoch != self.epoch {
             return;
         }
         let (account, amount) = (self.account(ticket.id), Amount::one(ticket.bytes));
         account.waiting = account.waiting.minus(amount);
         account.freed = account.freed.plus(amount);
-        self.grant_if_worth_it(ticket.id);
+        self.maybe_grant(ticket.id);
     }
 
-    /// Undoes `wait` for a message that the backlog rejected immediately. The caller counts the
+    /// Undoes `enter_backlog` for a message that the backlog rejected immediately. The caller counts the
     /// message as freed later.
-    pub(crate) fn forget(&mut self, ticket: &Ticket) {
-        self.held = self.held.saturating_sub(ticket.cost());
+    pub(crate) fn cancel_backlog(&mut self, ticket: &Ticket) {
+        self.held_bytes = self.held_bytes.saturating_sub(ticket.cost());
         let account = self.account(ticket.id);
         account.waiting = account.waiting.minus(Amount::one(ticket.bytes));
     }
@@ -169,15 +170,16 @@ impl RecvWindow {
     /// Accounts for a message that an actor has paused, and returns its cost in bytes.
     ///
     /// Returns `None` if the message would exceed the limit on the peer's held bytes.
-    pub(crate) fn set_aside(&mut self, bytes: u64) -> Option<u64> {
-        let cost = bytes + WAITING_COST;
-        self.held = Some(self.held.saturating_add(cost)).filter(|held| *held <= self.max_held)?;
+    pub(crate) fn charge_paused(&mut self, bytes: u64) -> Option<u64> {
+        let cost = bytes + BACKLOG_OVERHEAD_BYTES;
+        self.held_bytes = Some(self.held_bytes.saturating_add(cost))
+            .filter(|held| *held <= self.max_held_bytes)?;
         Some(cost)
     }
 
-    /// Undoes [`set_aside`](Self::set_aside).
-    pub(crate) fn take_back(&mut self, cost: u64) {
-        self.held = self.held.saturating_sub(cost);
+    /// Undoes [`charge_paused`](Self::charge_paused).
+    pub(crate) fn release_paused(&mut self, cost: u64) {
+        self.held_bytes = self.held_bytes.saturating_sub(cost);
     }
 
     /// Stops granting credit for a target until a matching call to [`resume`](Self::resume).
@@ -187,12 +189,12 @@ impl RecvWindow {
 
     /// Grants the credit that was withheld for a target.
     pub(crate) fn resume(&mut self, target: &Arc<TargetWindow>) {
-        if let Some(at) = self.withheld.iter().position(|other| Arc::ptr_eq(other, target)) {
-            self.withheld.swap_remove(at);
+        if let Some(index) = self.withheld.iter().position(|other| Arc::ptr_eq(other, target)) {
+            self.withheld.swap_remove(index);
         }
         let accounts = self.accounts.iter().zip(0..).filter(|(account, _)| account.is_for(target));
         let ids: Vec<_> = accounts.filter_map(|(_, number)| AccountId::new(number)).collect();
-        ids.into_iter().for_each(|id| self.grant_if_worth_it(id));
+        ids.into_iter().for_each(|id| self.maybe_grant(id));
     }
 
     /// Returns true if there are grants to send.
@@ -203,15 +205,17 @@ impl RecvWindow {
     /// Takes the grants that have not been sent to the peer yet.
     pub(crate) fn take_due(&mut self) -> Vec<Grant> {
         let due = std::mem::take(&mut self.due);
-        due.into_iter().filter_map(|id| Some(self.accounts.get_mut(id.index())?.tell(id))).collect()
+        due.into_iter()
+            .filter_map(|id| Some(self.accounts.get_mut(id.index())?.take_grant(id)))
+            .collect()
     }
 
     /// Returns the totals of every used account, to be reported at the start of a link.
-    pub(crate) fn standing(&mut self) -> Vec<Standing> {
+    pub(crate) fn account_totals(&mut self) -> Vec<Standing> {
         self.due.clear();
         let accounts = self.accounts.iter_mut().zip(0..).filter_map(|(account, number)| {
             let received = account.freed.plus(account.waiting);
-            let grant = account.tell(AccountId::new(number)?);
+            let grant = account.take_grant(AccountId::new(number)?);
             (received != Amount::default()).then_some(Standing { received, grant })
         });
         accounts.collect()
@@ -231,23 +235,23 @@ impl RecvWindow {
     }
 
     /// Schedules a grant if at least half of the window is free and credit is not withheld.
-    fn grant_if_worth_it(&mut self, id: AccountId) {
+    fn maybe_grant(&mut self, id: AccountId) {
         let is_withheld =
-            |target| self.accounts.get(id.index()).is_some_and(|it| it.is_for(target));
+            |target| self.accounts.get(id.index()).is_some_and(|account| account.is_for(target));
         if self.withheld.iter().any(is_withheld) {
             return;
         }
         let (full, spare, max_window) = (self.window, self.spare, self.max_window);
         let account = self.account(id);
-        if account.window.is_some_and(|window| !account.is_worth_a_grant(window)) {
+        if account.window.is_some_and(|window| !account.should_grant(window)) {
             return;
         }
         let share = account.window_share.as_ref().map_or(full, WindowShare::size);
         let available = account.reserved + spare;
         let extra = account.next_extra(share.messages, max_window).min(available);
-        let window = share.plus(INITIAL).plus(messages(extra));
+        let window = share.plus(INITIAL_CREDIT).plus(messages(extra));
         account.window = Some(window);
-        if !account.is_worth_a_grant(window) {
+        if !account.should_grant(window) {
             return;
         }
         account.granted = account.granted.max(account.freed.plus(window));
@@ -255,21 +259,21 @@ impl RecvWindow {
         let outstanding = account.outstanding();
         // A grant that was triggered by the byte count can leave message credit from earlier grants
         // unused.
-        let beyond = outstanding.messages.saturating_sub(share.messages);
-        account.reserved = beyond.min(account.reserved.max(extra));
-        let left = available - account.reserved;
+        let excess = outstanding.messages.saturating_sub(share.messages);
+        account.reserved = excess.min(account.reserved.max(extra));
+        let remaining = available - account.reserved;
         if let Some(window_share) = &mut account.window_share {
             window_share.set(outstanding.minus(messages(account.reserved)));
         }
         if !std::mem::replace(&mut account.is_due, true) {
             self.due.push(id);
         }
-        self.spare = left;
+        self.spare = remaining;
     }
 
     fn account(&mut self, id: AccountId) -> &mut RecvAccount {
         if self.accounts.len() <= id.index() {
-            let new = || RecvAccount { granted: INITIAL, ..RecvAccount::default() };
+            let new = || RecvAccount { granted: INITIAL_CREDIT, ..RecvAccount::default() };
             self.accounts.resize_with(id.index() + 1, new);
         }
         // The resize above guarantees that the index is in bounds.
@@ -279,16 +283,17 @@ impl RecvWindow {
 
 impl RecvAccount {
     fn is_for(&self, target: &Arc<TargetWindow>) -> bool {
-        self.window_share.as_ref().is_some_and(|share| share.is_of(target))
+        self.window_share.as_ref().is_some_and(|share| share.belongs_to(target))
     }
 
-    fn is_worth_a_grant(&self, window: Amount) -> bool {
-        let more = self.freed.plus(window).minus(self.granted);
-        more.messages >= (window.messages / 2).max(1) || more.bytes >= (window.bytes / 2).max(1)
+    fn should_grant(&self, window: Amount) -> bool {
+        let increase = self.freed.plus(window).minus(self.granted);
+        increase.messages >= (window.messages / 2).max(1)
+            || increase.bytes >= (window.bytes / 2).max(1)
     }
 
     /// Limits the next grant to the account's share.
-    fn fall_back(&mut self) {
+    fn reset_window(&mut self) {
         self.window = None;
         self.extra = None;
     }
@@ -297,30 +302,30 @@ impl RecvAccount {
     /// doubles with each grant as long as no message has to wait.
     fn next_extra(&self, share: u64, max_window: u64) -> u64 {
         let (Some(window_share), Some(extra)) = (&self.window_share, self.extra) else { return 0 };
-        let most = (max_window / window_share.senders()).saturating_sub(share);
-        extra.saturating_mul(2).saturating_add(share).min(most)
+        let max_extra = (max_window / window_share.senders()).saturating_sub(share);
+        extra.saturating_mul(2).saturating_add(share).min(max_extra)
     }
 
     /// Returns the amount that may be in flight beyond the initial window.
     fn outstanding(&self) -> Amount {
-        self.granted.minus(self.freed).minus(INITIAL)
+        self.granted.minus(self.freed).minus(INITIAL_CREDIT)
     }
 
     fn join(&mut self, target_window: Option<&Arc<TargetWindow>>) {
         let has_joined = match (&self.window_share, target_window) {
-            (Some(window_share), Some(target_window)) => window_share.is_of(target_window),
+            (Some(window_share), Some(target_window)) => window_share.belongs_to(target_window),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
         if !has_joined {
-            self.fall_back();
+            self.reset_window();
             let outstanding = self.outstanding().minus(messages(self.reserved));
             self.window_share =
                 target_window.map(|target_window| WindowShare::new(target_window, outstanding));
         }
     }
 
-    fn tell(&mut self, id: AccountId) -> Grant {
+    fn take_grant(&mut self, id: AccountId) -> Grant {
         self.is_due = false;
         Grant { account: id.get(), granted: self.granted }
     }
@@ -338,7 +343,7 @@ fn messages(messages: u64) -> Amount {
 }
 
 /// The assumed memory overhead of a message in a backlog, in bytes.
-const WAITING_COST: u64 = 128;
+const BACKLOG_OVERHEAD_BYTES: u64 = 128;
 
 #[cfg(test)]
 mod tests;

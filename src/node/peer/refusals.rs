@@ -16,8 +16,8 @@ use crate::event::Reason;
 /// The unreported refusals for a peer, aggregated by reason, target and message type.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    sums: Vec<Sum>,
-    told_at: Option<Instant>,
+    entries: Vec<Entry>,
+    reported_at: Option<Instant>,
 }
 
 /// The number of refusals with the same reason, target and manifest since the last report.
@@ -25,14 +25,14 @@ pub(crate) struct Refusals {
 /// If there are too many distinct entries, further refusals are combined into an entry per reason
 /// with empty names.
 #[derive(Debug)]
-struct Sum {
+struct Entry {
     reason: Reason,
     count: u64,
     target: String,
     manifest: String,
 }
 
-impl Sum {
+impl Entry {
     fn names(&self) -> (&str, &str) {
         (&self.target, &self.manifest)
     }
@@ -41,71 +41,72 @@ impl Sum {
 impl Refusals {
     /// Records a refused tell.
     pub(crate) fn add(&mut self, reason: Reason, target: &str, manifest: &str) {
-        self.add_all(1, reason, target, manifest);
+        self.add_count(1, reason, target, manifest);
     }
 
     /// Merges an unsent `Refused` PDU back into the pending report. Ignores other PDUs.
-    pub(crate) fn take_back(&mut self, pdu: ControlPdu) {
+    pub(crate) fn requeue(&mut self, pdu: ControlPdu) {
         if let ControlPdu::Refused { reason, count, target, manifest } = pdu {
-            self.add_all(count, reason, &target, &manifest);
+            self.add_count(count, reason, &target, &manifest);
         }
     }
 
-    fn add_all(&mut self, count: u64, reason: Reason, target: &str, manifest: &str) {
+    fn add_count(&mut self, count: u64, reason: Reason, target: &str, manifest: &str) {
         let (mut names, mut has_reason, mut is_known) = ((target, manifest), false, false);
-        for sum in self.sums.iter().filter(|sum| sum.reason == reason) {
-            (has_reason, is_known) = (true, is_known || sum.names() == names);
+        for entry in self.entries.iter().filter(|entry| entry.reason == reason) {
+            (has_reason, is_known) = (true, is_known || entry.names() == names);
         }
-        if self.sums.len() + 1 >= MOST_SUMS && has_reason && !is_known {
+        if self.entries.len() + 1 >= MAX_ENTRIES && has_reason && !is_known {
             names = ("", "");
         }
-        if let Some(sum) =
-            self.sums.iter_mut().find(|it| (it.reason, it.names()) == (reason, names))
+        if let Some(entry) =
+            self.entries.iter_mut().find(|entry| (entry.reason, entry.names()) == (reason, names))
         {
-            sum.count += count;
+            entry.count += count;
             return;
         }
         let (target, manifest) = (names.0.to_owned(), names.1.to_owned());
-        self.sums.push(Sum { reason, count, target, manifest });
+        self.entries.push(Entry { reason, count, target, manifest });
     }
 
     /// Lifts the rate limit for the next report.
-    pub(crate) fn hurry(&mut self) {
-        self.told_at = None;
+    pub(crate) fn reset_rate_limit(&mut self) {
+        self.reported_at = None;
     }
 
     /// Returns whether there are no refusals to report.
     pub(crate) fn is_empty(&self) -> bool {
-        self.sums.is_empty()
+        self.entries.is_empty()
     }
 
     /// Takes the PDUs to send now. Yields no PDUs if the previous report was less than 100 ms ago.
-    pub(crate) fn due(&mut self, now: Instant) -> impl Iterator<Item = ControlPdu> {
-        let is_due = self.told_at.is_none_or(|told| now >= told + TELL_EVERY);
-        let told = if is_due { self.take() } else { Vec::new() };
-        if !told.is_empty() {
-            self.told_at = Some(now);
+    pub(crate) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = ControlPdu> {
+        let is_due =
+            self.reported_at.is_none_or(|reported_at| now >= reported_at + REPORT_INTERVAL);
+        let pdus = if is_due { self.take() } else { Vec::new() };
+        if !pdus.is_empty() {
+            self.reported_at = Some(now);
         }
-        told.into_iter()
+        pdus.into_iter()
     }
 
     /// Takes all pending refusals, ignoring the rate limit.
     pub(crate) fn take(&mut self) -> Vec<ControlPdu> {
-        let refused = |Sum { reason, count, target, manifest }| ControlPdu::Refused {
+        let refused = |Entry { reason, count, target, manifest }| ControlPdu::Refused {
             reason,
             count,
             target,
             manifest,
         };
-        std::mem::take(&mut self.sums).into_iter().map(refused).collect()
+        std::mem::take(&mut self.entries).into_iter().map(refused).collect()
     }
 }
 
 /// The minimum interval between two reports to a peer.
-const TELL_EVERY: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The soft limit on entries in a report. Each reason may have two entries regardless of this
 /// limit.
-const MOST_SUMS: usize = 16;
+const MAX_ENTRIES: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -122,21 +123,21 @@ mod tests {
             refusals.add(Reason::UnknownPath, target, "bincode:x.v1.A");
         }
         refusals.add(Reason::MailboxFull, "/user/b", "bincode:x.v1.A");
-        let told: Vec<_> = refusals.due(now).collect();
-        let sum = |reason, count, target: &str| {
+        let pdus: Vec<_> = refusals.take_due(now).collect();
+        let entry = |reason, count, target: &str| {
             let (target, manifest) = (target.to_owned(), "bincode:x.v1.A".to_owned());
             ControlPdu::Refused { reason, count, target, manifest }
         };
         let expected = [
-            sum(Reason::UnknownPath, 2, "/user/a"),
-            sum(Reason::UnknownPath, 1, "/user/b"),
-            sum(Reason::MailboxFull, 1, "/user/b"),
+            entry(Reason::UnknownPath, 2, "/user/a"),
+            entry(Reason::UnknownPath, 1, "/user/b"),
+            entry(Reason::MailboxFull, 1, "/user/b"),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(pdus, expected);
 
         refusals.add(Reason::UnknownPath, "/user/a", "bincode:x.v1.A");
-        assert_eq!(refusals.due(now + TELL_EVERY / 2).count(), 0);
-        assert_eq!(refusals.due(now + TELL_EVERY).count(), 1);
+        assert_eq!(refusals.take_due(now + REPORT_INTERVAL / 2).count(), 0);
+        assert_eq!(refusals.take_due(now + REPORT_INTERVAL).count(), 1);
         assert!(refusals.is_empty());
     }
 
@@ -151,8 +152,8 @@ mod tests {
             ControlPdu::Refused { count, .. } => count,
             other => panic!("{other:?}"),
         };
-        let counts: Vec<u64> = refusals.due(Instant::now()).map(count).collect();
-        assert_eq!((counts.len(), counts.iter().sum()), (MOST_SUMS + 1, 1_001));
+        let counts: Vec<u64> = refusals.take_due(Instant::now()).map(count).collect();
+        assert_eq!((counts.len(), counts.iter().sum()), (MAX_ENTRIES + 1, 1_001));
     }
 
     #[tokio::test(start_paused = true)]
@@ -184,7 +185,7 @@ mod tests {
 
     /// Starts two nodes and sends five tells from the second node to a missing actor. Only the
     /// first refusal has been reported on return.
-    async fn refused(net: &InProcessNetwork) -> [Node; 2] {
+    async fn start_with_unreported_refusals(net: &InProcessNetwork) -> [Node; 2] {
         let [ada, bob] = ["ada", "bob"].map(|name| builder(net, name));
         let nodes = [ada.start().await.unwrap(), bob.start().await.unwrap()];
         tell(&nodes, 1).await;
@@ -196,11 +197,11 @@ mod tests {
     /// Sends `count` tells from the second node that the first node refuses, and waits for their
     /// acknowledgement.
     async fn tell([ada, bob]: &[Node; 2], count: u64) {
-        let known = ada.stats().dead_letters_total();
-        let nobody = bob.resolve(ada.path("/user/nobody").unwrap()).unwrap();
-        (0..count).for_each(|_| nobody.tell(&7_u32).unwrap());
-        until(|| ada.stats().dead_letters_total() == known + count).await;
-        bob.core().peers.remote().iter().for_each(|peer| peer.settle_soon());
+        let before = ada.stats().dead_letters_total();
+        let missing = bob.resolve(ada.path("/user/nobody").unwrap()).unwrap();
+        (0..count).for_each(|_| missing.tell(&7_u32).unwrap());
+        until(|| ada.stats().dead_letters_total() == before + count).await;
+        bob.core().peers.remote().iter().for_each(|peer| peer.request_ack_exchange());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 
@@ -208,9 +209,9 @@ mod tests {
         node.stats().refused_by_peers.iter().map(|(_, count)| count).sum()
     }
 
-    async fn until(is_so: impl Fn() -> bool) {
+    async fn until(condition: impl Fn() -> bool) {
         for _ in 0..60_000 {
-            if is_so() {
+            if condition() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -220,10 +221,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_was_refused_just_before_one_of_the_two_begins_anew_is_told_all_the_same() {
-        for anew in [0, 1] {
-            let nodes = refused(&InProcessNetwork::new()).await;
+        for rejoining in [0, 1] {
+            let nodes = start_with_unreported_refusals(&InProcessNetwork::new()).await;
             assert_eq!(refusals(&nodes[1]), 1, "it is told later");
-            nodes[anew].core().renew().await;
+            nodes[rejoining].core().new_incarnation().await;
             tell(&nodes, 1).await;
             until(|| refusals(&nodes[1]) == 6).await;
             assert_eq!(nodes[1].stats().possibly_lost, 0);
@@ -233,7 +234,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_process_that_is_started_again_does_not_hear_what_was_refused_to_the_former_one() {
         let net = InProcessNetwork::new();
-        let [ada, bob] = refused(&net).await;
+        let [ada, bob] = start_with_unreported_refusals(&net).await;
         // Cancel the node's tasks, so that the node sends no goodbye.
         bob.core().tasks.cancel.cancel();
         drop(bob);

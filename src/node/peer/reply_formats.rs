@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::codec::{ANY_REPLY, ANYTHING, Accepted, MADE_IN_JSON, RemoteMessage, is_wire_name};
 use crate::frame::LONGEST_REPLY_FORMATS;
-use crate::node::peer::negotiation::Chosen;
+use crate::node::peer::negotiation::ChosenEncoding;
 
 /// A space-separated list of format names. Includes [`MADE_IN_JSON`] if the caller lists that
 /// manifest.
@@ -17,7 +17,7 @@ pub(crate) struct ReplyFormats(Arc<str>);
 
 impl ReplyFormats {
     /// Extracts the reply formats from a peer's accepted list, keeping as many as fit in a header.
-    pub(crate) fn of(accepted: &Accepted) -> Option<Self> {
+    pub(crate) fn from_accepted(accepted: &Accepted) -> Option<Self> {
         let mut formats = String::new();
         for (codec, manifest, _) in accepted.iter() {
             let name = match manifest {
@@ -34,18 +34,18 @@ impl ReplyFormats {
 
     /// Picks an encoding of `R` in any of these formats.
     #[cold]
-    pub(crate) fn choose<R: RemoteMessage>(&self) -> Option<Chosen<R>> {
-        let made = Chosen::in_json().filter(|_| self.has(MADE_IN_JSON));
-        made.or_else(|| Chosen::first_in(&|codec| self.has(codec)))
+    pub(crate) fn choose<R: RemoteMessage>(&self) -> Option<ChosenEncoding<R>> {
+        let composite = ChosenEncoding::in_json().filter(|_| self.has(MADE_IN_JSON));
+        composite.or_else(|| ChosenEncoding::first_in(&|codec| self.has(codec)))
     }
 
     /// Returns whether `wire_name` is a valid wire name in any of these formats.
-    pub(crate) fn read(&self, wire_name: &str) -> bool {
-        is_wire_name(wire_name) && wire_name.split(':').next().is_some_and(|it| self.has(it))
+    pub(crate) fn accepts(&self, wire_name: &str) -> bool {
+        is_wire_name(wire_name) && wire_name.split(':').next().is_some_and(|codec| self.has(codec))
     }
 
     fn has(&self, name: &str) -> bool {
-        self.split(' ').any(|it| it == name)
+        self.split(' ').any(|format| format == name)
     }
 }
 

@@ -23,12 +23,12 @@ use crate::node::error::TellError;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{OfferError, WireName};
 use crate::node::peer::Peer;
-use crate::node::peer::encode::{Unsent, encode_reply};
-use crate::node::peer::negotiation::Chosen;
+use crate::node::peer::encode::{SendFailure, encode_reply};
+use crate::node::peer::negotiation::ChosenEncoding;
 use crate::node::peer::reply_formats::ReplyFormats;
 #[cfg(feature = "entities")]
 use crate::node::peer::turn::Turn;
-use crate::node::peer::wire_names::{name_for_reply, name_of};
+use crate::node::peer::wire_names::{intern_name, resolve_reply_name};
 use crate::wire::Failure;
 
 /// A single-use handle for replying to an ask.
@@ -55,7 +55,7 @@ struct PendingReply {
     formats: Option<ReplyFormats>,
     is_answered: bool,
     late_reason: Option<Arc<Mutex<LateReasonPhase>>>,
-    handling: Option<Arc<dyn Handling>>,
+    callback: Option<Arc<dyn CompletionCallback>>,
     /// The turn of a persistent entity whose commit the reply has to wait for.
     #[cfg(feature = "entities")]
     turn: Option<Arc<Turn>>,
@@ -64,7 +64,7 @@ struct PendingReply {
 /// The timeout of an ask, and the local time by which the timeout has certainly elapsed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
-    pub(crate) wait: Duration,
+    pub(crate) timeout: Duration,
     at: Instant,
 }
 
@@ -73,20 +73,20 @@ impl Deadline {
     ///
     /// The caller started its timer earlier, so the caller has already timed out when this deadline
     /// passes.
-    pub(crate) fn starting_now(wait: Duration) -> Self {
+    pub(crate) fn starting_now(timeout: Duration) -> Self {
         // The wire format rounds a timeout down to whole milliseconds, and saturates at `u32::MAX`
         // milliseconds.
-        let is_saturated = wait >= Duration::from_millis(u32::MAX.into());
-        let margin = if is_saturated { A_CENTURY } else { Duration::from_millis(1) };
-        Self { wait, at: now() + (wait + margin) }
+        let is_saturated = timeout >= Duration::from_millis(u32::MAX.into());
+        let margin = if is_saturated { FAR_FUTURE } else { Duration::from_millis(1) };
+        Self { timeout, at: now() + (timeout + margin) }
     }
 }
 
 /// A completion callback for a message that a local service delivered. The callback takes the place
 /// of a remote caller.
-pub(crate) trait Handling: Any + Send + Sync {
+pub(crate) trait CompletionCallback: Any + Send + Sync {
     /// Receives the outcome, which is `Ok` if the actor has handled the message.
-    fn ended(self: Arc<Self>, how: Result<(), Unhandled>);
+    fn complete(self: Arc<Self>, outcome: Result<(), Unhandled>);
     /// Converts to `Any`, so that the service can downcast to its own type.
     #[cfg(feature = "store")]
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
@@ -96,21 +96,21 @@ pub(crate) trait Handling: Any + Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Unhandled {
     pub(crate) reason: Reason,
-    pub(crate) why: Option<String>,
+    pub(crate) detail: Option<String>,
 }
 
 impl Unhandled {
     /// Returns the outcome of a journal record to which the actor responded with `reply`.
     fn outcome_of<R: RemoteMessage>(reply: &R) -> Result<(), Self> {
-        if R::IS_FAILURE(reply) { Err(Self::by_error(reply)) } else { Ok(()) }
+        if R::IS_FAILURE(reply) { Err(Self::from_error(reply)) } else { Ok(()) }
     }
 
     /// Creates a failure from the error's display text. Never uses `Debug`, which may reveal the
     /// contents of the message.
-    fn by_error<R: RemoteMessage>(error: &R) -> Self {
-        let why = R::WORDS(error).map(|words| OneLine(words).to_string());
-        let why = why.unwrap_or_else(|| "its actor has replied with an error".to_owned());
-        Self { reason: Reason::NoReply, why: Some(why) }
+    fn from_error<R: RemoteMessage>(error: &R) -> Self {
+        let detail = R::WORDS(error).map(|text| OneLine(text).to_string());
+        let detail = detail.unwrap_or_else(|| "its actor has replied with an error".to_owned());
+        Self { reason: Reason::NoReply, detail: Some(detail) }
     }
 }
 
@@ -145,23 +145,23 @@ impl ReplyTo {
             formats: None,
             is_answered: false,
             late_reason: None,
-            handling: None,
+            callback: None,
             #[cfg(feature = "entities")]
             turn: None,
         }))
     }
 
     /// Creates a handle for a message that a service received from `peer`. The outcome is reported
-    /// to `handling`.
+    /// to `callback`.
     #[cfg(feature = "store")]
-    pub(crate) fn of_service(peer: Arc<Peer>, handling: Arc<dyn Handling>) -> Self {
+    pub(crate) fn for_service(peer: Arc<Peer>, callback: Arc<dyn CompletionCallback>) -> Self {
         let mut reply = Self::new(peer, 0, None);
-        reply.0.handling = Some(handling);
+        reply.0.callback = Some(callback);
         reply
     }
 
     /// Records the reply formats that the original caller accepts, if the peer specified any.
-    pub(crate) fn want(&mut self, formats: Option<&str>) {
+    pub(crate) fn set_reply_formats(&mut self, formats: Option<&str>) {
         self.0.formats = formats.map(ReplyFormats::from);
     }
 
@@ -173,37 +173,37 @@ impl ReplyTo {
 
     /// Picks the encoding of a reply. The choice is never provisional, because the reply is for the
     /// known incarnation that sent the ask.
-    fn choose<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
-        let wanted = self.0.formats.as_ref().and_then(ReplyFormats::choose);
-        wanted.map_or_else(|| self.0.peer.negotiation.choose_reply(), Ok)
+    fn choose<R: RemoteMessage>(&self) -> Result<ChosenEncoding<R>, SendFailure> {
+        let preferred = self.0.formats.as_ref().and_then(ReplyFormats::choose);
+        preferred.map_or_else(|| self.0.peer.negotiation.choose_reply(), Ok)
     }
 
     /// Resolves the wire name of an already encoded reply. Fails if the caller does not accept the
     /// name.
-    fn name(&self, wire_name: &str) -> Result<WireName, TellError> {
+    fn resolve_name(&self, wire_name: &str) -> Result<WireName, TellError> {
         match &self.0.formats {
-            Some(formats) if formats.read(wire_name) => name_of(wire_name),
-            _ => name_for_reply(&self.0.peer, wire_name),
+            Some(formats) if formats.accepts(wire_name) => intern_name(wire_name),
+            _ => resolve_reply_name(&self.0.peer, wire_name),
         }
     }
 
     /// Returns the service's completion callback, or `None` for an ask.
-    pub(crate) fn handling(&self) -> Option<&Arc<dyn Handling>> {
-        self.0.handling.as_ref()
+    pub(crate) fn callback(&self) -> Option<&Arc<dyn CompletionCallback>> {
+        self.0.callback.as_ref()
     }
 
     /// Returns whether this handle belongs to a journal record instead of an ask, in which case no
     /// caller reads the reply.
     #[must_use]
     pub fn is_of_record(&self) -> bool {
-        self.handling().is_some()
+        self.callback().is_some()
     }
 
     /// Completes the message without a reply, as if the actor's handler had returned.
     ///
     /// An ask fails with `Reason::NoReply`, and a journal record is acknowledged as handled.
     pub fn confirm(self) {
-        self.after_commit(|mut asker| _ = asker.end(Ok(())));
+        self.after_commit(|mut handle| _ = handle.run_callback(Ok(())));
     }
 
     /// Calls `answer` immediately, because only entities have commits to wait for.
@@ -214,17 +214,17 @@ impl ReplyTo {
 
     /// Reports the outcome to the service's callback. Returns `false` for an ask, which has no
     /// callback.
-    fn end(&mut self, how: Result<(), Unhandled>) -> bool {
-        let Some(handling) = self.0.handling.take() else { return false };
+    fn run_callback(&mut self, outcome: Result<(), Unhandled>) -> bool {
+        let Some(callback) = self.0.callback.take() else { return false };
         self.0.is_answered = true;
-        handling.ended(how);
+        callback.complete(outcome);
         true
     }
 
     /// Returns the timeout with which the caller sent the ask, if the ask specifies a timeout.
     #[must_use]
     pub fn wait(&self) -> Option<Duration> {
-        self.0.deadline.map(|deadline| deadline.wait)
+        self.0.deadline.map(|deadline| deadline.timeout)
     }
 
     /// Returns whether the caller's timeout has elapsed, so that a reply would arrive too late.
@@ -258,10 +258,10 @@ impl ReplyTo {
     /// Describes the caller's node: its address, and either its certificate's owner or whether the
     /// node is on this machine.
     #[cfg(any(feature = "admin", feature = "store"))]
-    pub(crate) fn who(&self) -> String {
+    pub(crate) fn describe_caller(&self) -> String {
         let (peer, view) = (&self.0.peer, self.0.peer.view());
         match &view.peer_names {
-            Some(names) => format!("{} ({})", peer.address, OneLine(names.owner())),
+            Some(names) => format!("{} ({})", peer.address, OneLine(names.describe_owner())),
             None if view.is_local => format!("{} (on this machine)", peer.address),
             None => peer.address.to_string(),
         }
@@ -269,7 +269,7 @@ impl ReplyTo {
 
     /// Returns whether the caller is local or its link is up.
     #[cfg(feature = "admin")]
-    pub(crate) fn is_heard(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.0.peer.inputs.is_none() || self.0.peer.view().state == AssociationState::Up
     }
 
@@ -297,7 +297,7 @@ impl ReplyTo {
             return self.stage_reply(reply);
         }
         if self.is_of_record() {
-            self.end(Unhandled::outcome_of(reply));
+            self.run_callback(Unhandled::outcome_of(reply));
             return Ok(());
         }
         self.send(reply).map(drop)
@@ -306,24 +306,24 @@ impl ReplyTo {
     /// Sends the reply of a built-in service.
     ///
     /// The caller is notified if the link breaks, so a lost reply is not reported as a dead letter.
-    pub(crate) fn answer<R: RemoteMessage>(mut self, answer: &R) {
-        if let Ok(Some(position)) = self.send(answer) {
-            self.0.peer.outbox.note_of_service(position);
+    pub(crate) fn reply_from_service<R: RemoteMessage>(mut self, reply: &R) {
+        if let Ok(Some(position)) = self.send(reply) {
+            self.0.peer.outbox.mark_service_frame(position);
         }
     }
 
     fn send<R: RemoteMessage>(&mut self, reply: &R) -> Result<Option<Position>, TellError> {
         let chosen = self.choose::<R>().map_err(TellError::from);
-        let replied =
-            chosen.and_then(|it| encode_reply(&self.0.peer, self.0.correlation, reply, &it));
-        self.note_replied(replied.as_ref().map(|_| ()), formats_of::<R>);
+        let replied = chosen
+            .and_then(|chosen| encode_reply(&self.0.peer, self.0.correlation, reply, &chosen));
+        self.record_reply_result(replied.as_ref().map(|_| ()), formats_of::<R>);
         replied
     }
 
     /// Records the result of sending a reply, and reports a failure to the caller.
     ///
     /// `formats` returns the formats in which the reply is available, for the error message.
-    fn note_replied<'a>(
+    fn record_reply_result<'a>(
         &mut self,
         replied: Result<(), &TellError>,
         formats: impl FnOnce() -> BTreeSet<&'a str>,
@@ -338,7 +338,7 @@ impl ReplyTo {
                     "the asker does not accept the reply `{manifest}`, which travels as {formats} only"
                 ));
             }
-            Err(why) => self.send_failure(why.reason()),
+            Err(error) => self.send_failure(error.reason()),
         }
     }
 
@@ -347,7 +347,7 @@ impl ReplyTo {
     /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
     pub fn takes(&self, wire_name: &str) -> bool {
-        self.is_of_record() || self.name(wire_name).is_ok()
+        self.is_of_record() || self.resolve_name(wire_name).is_ok()
     }
 
     /// Sends an already encoded reply without waiting.
@@ -363,16 +363,16 @@ impl ReplyTo {
         if self.0.turn.is_some() {
             return self.stage_encoded(wire_name, payload);
         }
-        if self.end(Ok(())) {
+        if self.run_callback(Ok(())) {
             return Ok(());
         }
         let peer = &self.0.peer;
-        let replied = self.name(wire_name).and_then(|name| {
+        let replied = self.resolve_name(wire_name).and_then(|name| {
             let replied = peer.reply(self.0.correlation, name, payload);
-            Ok(replied.map_err(|why| Unsent::of(why, payload.len()))?)
+            Ok(replied.map_err(|error| SendFailure::from_offer(error, payload.len()))?)
         });
         let format = wire_name.split(':').next().unwrap_or_default();
-        self.note_replied(replied.as_ref().map(|_| ()), || BTreeSet::from([format]));
+        self.record_reply_result(replied.as_ref().map(|_| ()), || BTreeSet::from([format]));
         replied.map(drop)
     }
 
@@ -380,24 +380,24 @@ impl ReplyTo {
     /// error message for the caller.
     ///
     /// The message is truncated to 1 KiB.
-    pub fn fail_with(self, why: impl fmt::Display) {
-        let why = why.to_string();
-        self.after_commit(move |asker| asker.fail_now(&why));
+    pub fn fail_with(self, error: impl fmt::Display) {
+        let message = error.to_string();
+        self.after_commit(move |handle| handle.fail_now(&message));
     }
 
-    fn fail_now(mut self, why: &str) {
+    fn fail_now(mut self, message: &str) {
         if self.is_of_record() {
-            let why = Some(why.to_owned());
-            self.end(Err(Unhandled { reason: Reason::NoReply, why }));
+            let detail = Some(message.to_owned());
+            self.run_callback(Err(Unhandled { reason: Reason::NoReply, detail }));
             return;
         }
-        self.send_failure_text(&why);
+        self.send_failure_text(&message);
     }
 
-    fn send_failure_text(&mut self, why: &dyn fmt::Display) {
+    fn send_failure_text(&mut self, message: &dyn fmt::Display) {
         self.0.is_answered = true;
-        let (peer, correlation, text) = (&self.0.peer, self.0.correlation, why.to_string());
-        note_untold(peer, peer.outbox.offer_failure_text(Failure { correlation, text: &text }));
+        let (peer, correlation, text) = (&self.0.peer, self.0.correlation, message.to_string());
+        log_if_unsent(peer, peer.outbox.offer_failure_text(Failure { correlation, text: &text }));
     }
 
     /// Fails the ask with `reason`.
@@ -413,7 +413,10 @@ impl ReplyTo {
     pub(crate) fn refuse(mut self, reason: Reason, detail: Option<&str>) {
         match detail.filter(|_| reason == Reason::Undecodable && self.is_of_record()) {
             Some(detail) => {
-                self.end(Err(Unhandled { reason, why: Some(format!("{reason}: {detail}")) }));
+                self.run_callback(Err(Unhandled {
+                    reason,
+                    detail: Some(format!("{reason}: {detail}")),
+                }));
             }
             None => self.fail(reason),
         }
@@ -421,7 +424,7 @@ impl ReplyTo {
 
     /// Sends a reply that another node encoded.
     pub(crate) fn relay(mut self, wire_name: &str, payload: &[u8]) {
-        if self.end(Ok(())) {
+        if self.run_callback(Ok(())) {
             return;
         }
         match self.0.peer.relay_reply(self.0.correlation, wire_name, payload) {
@@ -437,29 +440,29 @@ impl ReplyTo {
     /// Converts the handle into the completion of a forwarded ask, so that the forwarded ask's
     /// outcome is relayed to the original caller.
     ///
-    /// `wait` is the timeout of the forwarded ask.
-    pub(crate) fn into_completion(self, wait: Duration) -> Arc<dyn Completion> {
-        let asker = Mutex::new(Some(self));
+    /// `timeout` is the timeout of the forwarded ask.
+    pub(crate) fn into_completion(self, timeout: Duration) -> Arc<dyn Completion> {
+        let handle = Mutex::new(Some(self));
         Arc::new(move |answer: Answer<'_>| {
-            let asker = asker.lock().take();
-            match (asker, answer) {
+            let handle = handle.lock().take();
+            match (handle, answer) {
                 (None, _) => {}
-                (Some(asker), Answer::Reply { wire_name, payload, .. }) => {
-                    asker.relay(wire_name, payload);
+                (Some(handle), Answer::Reply { wire_name, payload, .. }) => {
+                    handle.relay(wire_name, payload);
                 }
-                (Some(asker), Answer::Failed(reason)) => asker.fail(reason),
-                (Some(asker), Answer::ActorFailed(text)) => asker.fail_with(text),
+                (Some(handle), Answer::Failed(reason)) => handle.fail(reason),
+                (Some(handle), Answer::ActorFailed(text)) => handle.fail_with(text),
                 // The original caller has the same timeout, which elapses at about the same time.
-                (Some(mut asker), Answer::Late) if asker.wait() == Some(wait) => {
-                    asker.0.is_answered = true;
+                (Some(mut handle), Answer::TimedOut) if handle.wait() == Some(timeout) => {
+                    handle.0.is_answered = true;
                 }
-                (Some(asker), Answer::Late) => asker.fail(Reason::NoReply),
+                (Some(handle), Answer::TimedOut) => handle.fail(Reason::NoReply),
             }
         })
     }
 
     fn send_failure(&mut self, reason: Reason) {
-        if self.end(Err(Unhandled { reason: reason.for_peer(), why: None })) {
+        if self.run_callback(Err(Unhandled { reason: reason.for_peer(), detail: None })) {
             return;
         }
         self.0.is_answered = true;
@@ -471,7 +474,7 @@ impl ReplyTo {
 
     /// Delegates notifying the caller to a pending [`LateReason`]. Returns `false` if no late
     /// reason is pending.
-    fn leaves_it_to_the_late_reason(&self) -> bool {
+    fn defer_to_late_reason(&self) -> bool {
         let Some(phase) = &self.0.late_reason else { return false };
         let mut phase = phase.lock();
         let is_pending = *phase == LateReasonPhase::Pending;
@@ -493,7 +496,7 @@ impl LateReason {
     }
 }
 
-impl fmt::Debug for dyn Handling {
+impl fmt::Debug for dyn CompletionCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Handling")
     }
@@ -505,18 +508,18 @@ fn formats_of<R: RemoteMessage>() -> BTreeSet<&'static str> {
 }
 
 fn fail_ask(peer: &Peer, correlation: u64, reason: Reason) {
-    note_untold(peer, peer.outbox.offer_failure(correlation, reason.for_peer()));
+    log_if_unsent(peer, peer.outbox.offer_failure(correlation, reason.for_peer()));
 }
 
-fn note_untold(peer: &Peer, told: Result<(), OfferError>) {
-    if told.is_err() {
+fn log_if_unsent(peer: &Peer, result: Result<(), OfferError>) {
+    if result.is_err() {
         tracing::debug!(peer = %peer.address, "an asker could not be told; its deadline will");
     }
 }
 
 impl Drop for ReplyTo {
     fn drop(&mut self) {
-        if !self.0.is_answered && !self.leaves_it_to_the_late_reason() {
+        if !self.0.is_answered && !self.defer_to_late_reason() {
             let reason = if std::thread::panicking() { Reason::Panicked } else { Reason::NoReply };
             self.send_failure(reason);
         }
@@ -527,4 +530,4 @@ impl Drop for ReplyTo {
 }
 
 /// A practically infinite timeout that can be added to any instant without overflow.
-const A_CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const FAR_FUTURE: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -18,21 +18,21 @@ use crate::node::observers::Counters;
 /// A node's peers by address, including the node itself.
 pub(crate) struct PeerTable {
     /// The entry for this node itself, used for local delivery.
-    own: Arc<Peer>,
+    local: Arc<Peer>,
     by_address: DashMap<Address, Arc<Peer>>,
     /// The UID and address of each peer whose link is up.
     uids: DashMap<Uid, Address>,
     /// The addresses that are currently being dialed for an identity check.
-    call_backs: Mutex<BTreeSet<Address>>,
+    identity_checks: Mutex<BTreeSet<Address>>,
     /// The accumulated metrics of evicted peers.
-    pub(crate) departed: Departed,
+    pub(crate) evicted: EvictedMetrics,
     /// The reply overflow of all remote peers, in bytes.
     pub(crate) reply_overflow: Arc<AtomicUsize>,
 }
 
 /// The accumulated metrics of evicted peers, retained so that the node's counters never decrease.
 #[derive(Debug, Default)]
-pub(crate) struct Departed {
+pub(crate) struct EvictedMetrics {
     pub(crate) tells: AtomicU64,
     pub(crate) replies: AtomicU64,
     pub(crate) lost: AtomicU64,
@@ -42,33 +42,33 @@ pub(crate) struct Departed {
 }
 
 impl PeerTable {
-    /// Creates a table that contains only `own`, the entry for this node itself.
-    pub(crate) fn new(own: Peer) -> Self {
-        let own = Arc::new(own);
+    /// Creates a table that contains only `local`, the entry for this node itself.
+    pub(crate) fn new(local: Peer) -> Self {
+        let local = Arc::new(local);
         let by_address = DashMap::new();
-        by_address.insert(own.address.clone(), Arc::clone(&own));
+        by_address.insert(local.address.clone(), Arc::clone(&local));
         Self {
-            own,
+            local,
             by_address,
             uids: DashMap::new(),
-            call_backs: Mutex::default(),
-            departed: Departed::default(),
+            identity_checks: Mutex::default(),
+            evicted: EvictedMetrics::default(),
             reply_overflow: Arc::default(),
         }
     }
 
     /// Returns the entry for this node itself.
-    pub(crate) fn own(&self) -> &Arc<Peer> {
-        &self.own
+    pub(crate) fn local(&self) -> &Arc<Peer> {
+        &self.local
     }
 
-    pub(crate) fn get(&self, at: &Address) -> Option<Arc<Peer>> {
-        self.by_address.view(at, |_, peer| Arc::clone(peer))
+    pub(crate) fn get(&self, address: &Address) -> Option<Arc<Peer>> {
+        self.by_address.view(address, |_, peer| Arc::clone(peer))
     }
 
-    /// Calls `look` with the peer at an address. Returns `None` if there is no such peer.
-    pub(crate) fn view<R>(&self, at: &Address, look: impl FnOnce(&Peer) -> R) -> Option<R> {
-        self.by_address.view(at, |_, peer| look(peer))
+    /// Calls `inspect` with the peer at an address. Returns `None` if there is no such peer.
+    pub(crate) fn view<R>(&self, address: &Address, inspect: impl FnOnce(&Peer) -> R) -> Option<R> {
+        self.by_address.view(address, |_, peer| inspect(peer))
     }
 
     /// Returns the number of peers, including this node.
@@ -77,10 +77,10 @@ impl PeerTable {
     }
 
     /// Returns whether at least `count` remote peers are not clients.
-    pub(crate) fn has_nodes(&self, count: usize) -> bool {
+    pub(crate) fn has_at_least_nodes(&self, count: usize) -> bool {
         let mut nodes = 0;
         for peer in &self.by_address {
-            let is_client = peer.address.is_nowhere() || peer.view().is_outsider();
+            let is_client = peer.address.is_nowhere() || peer.view().is_client_only();
             nodes += usize::from(peer.inputs.is_some() && !is_client);
         }
         nodes >= count
@@ -97,10 +97,10 @@ impl PeerTable {
         self.sorted(|peer| peer.view().up_since.is_some())
     }
 
-    fn sorted(&self, counts: fn(&Peer) -> bool) -> Vec<Arc<Peer>> {
+    fn sorted(&self, filter: fn(&Peer) -> bool) -> Vec<Arc<Peer>> {
         let mut peers = Vec::new();
         for peer in &self.by_address {
-            if peer.inputs.is_some() && counts(&peer) {
+            if peer.inputs.is_some() && filter(&peer) {
                 peers.push(Arc::clone(&peer));
             }
         }
@@ -116,16 +116,16 @@ impl PeerTable {
 
     /// Returns the number of tells sent to all peers, including evicted peers.
     pub(crate) fn tells_sent(&self) -> u64 {
-        let to_present: u64 = self.by_address.iter().map(|peer| peer.outbox.counts().tells).sum();
-        to_present + self.departed.tells.load(Ordering::Relaxed)
+        let to_current: u64 = self.by_address.iter().map(|peer| peer.outbox.metrics().tells).sum();
+        to_current + self.evicted.tells.load(Ordering::Relaxed)
     }
 
     /// Inserts a peer unless the address already has an entry. Returns the entry for the address,
     /// and whether the entry is new.
-    pub(crate) fn add(&self, made: Arc<Peer>) -> (Arc<Peer>, bool) {
-        match self.by_address.entry(made.address.clone()) {
-            Entry::Occupied(present) => (Arc::clone(present.get()), false),
-            Entry::Vacant(slot) => (Arc::clone(&slot.insert(made)), true),
+    pub(crate) fn add(&self, peer: Arc<Peer>) -> (Arc<Peer>, bool) {
+        match self.by_address.entry(peer.address.clone()) {
+            Entry::Occupied(existing) => (Arc::clone(existing.get()), false),
+            Entry::Vacant(slot) => (Arc::clone(&slot.insert(peer)), true),
         }
     }
 
@@ -134,26 +134,26 @@ impl PeerTable {
     ///
     /// Without eviction, addresses that connected only once, or that a dialer made up, would block
     /// new peers permanently.
-    pub(crate) fn make_room(&self, limit: usize) -> bool {
+    pub(crate) fn evict_to_fit(&self, limit: usize) -> bool {
         let unused = |entry: &RefMulti<'_, Address, Arc<Peer>>| entry.value().is_unused();
         let is_quarantined = |peer: &Peer| peer.view().state == AssociationState::Quarantined;
         let peers = || self.by_address.iter();
         // Loop, because another thread may take the freed slot or start using the chosen peer.
         while self.len() > limit {
             // Evict quarantined peers last.
-            let first = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
-            let first = first.map(|entry| entry.key().clone());
-            let last = || peers().find(unused).map(|entry| entry.key().clone());
-            let Some(address) = first.or_else(last) else { return false };
-            self.forget(&address);
+            let preferred = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
+            let preferred = preferred.map(|entry| entry.key().clone());
+            let fallback = || peers().find(unused).map(|entry| entry.key().clone());
+            let Some(address) = preferred.or_else(fallback) else { return false };
+            self.evict(&address);
         }
         true
     }
 
     /// Evicts a peer if the peer is unused.
-    pub(crate) fn forget(&self, address: &Address) {
+    pub(crate) fn evict(&self, address: &Address) {
         if let Some((_, peer)) = self.by_address.remove_if(address, |_, peer| peer.is_unused()) {
-            self.departed.add(&peer);
+            self.evicted.add(&peer);
             peer.stop();
         }
     }
@@ -183,43 +183,46 @@ impl PeerTable {
     ///
     /// Returns `None` if the address is already being checked, or if too many checks are in
     /// progress.
-    pub(crate) fn call_back<'a>(&'a self, at: &'a Address) -> Option<CallBack<'a>> {
-        let mut call_backs = self.call_backs.lock();
-        let is_free = call_backs.len() < MOST_CALL_BACKS && call_backs.insert(at.clone());
-        // Create the guard only on success, because dropping a guard locks `call_backs`, which is
+    pub(crate) fn begin_identity_check<'a>(
+        &'a self,
+        address: &'a Address,
+    ) -> Option<IdentityCheckGuard<'a>> {
+        let mut checks = self.identity_checks.lock();
+        let is_free = checks.len() < MAX_IDENTITY_CHECKS && checks.insert(address.clone());
+        // Create the guard only on success, because dropping a guard locks `checks`, which is
         // still locked here.
-        is_free.then(|| CallBack { peers: self, at })
+        is_free.then(|| IdentityCheckGuard { peers: self, address })
     }
 
     /// Returns whether an identity check of the address is in progress.
-    pub(crate) fn is_called_back(&self, at: &Address) -> bool {
-        self.call_backs.lock().contains(at)
+    pub(crate) fn is_checking_identity(&self, address: &Address) -> bool {
+        self.identity_checks.lock().contains(address)
     }
 }
 
 /// A guard for an identity check in progress. Dropping the guard ends the check, so a check can be
 /// cancelled safely.
-pub(crate) struct CallBack<'a> {
+pub(crate) struct IdentityCheckGuard<'a> {
     peers: &'a PeerTable,
-    at: &'a Address,
+    address: &'a Address,
 }
 
-impl Drop for CallBack<'_> {
+impl Drop for IdentityCheckGuard<'_> {
     fn drop(&mut self) {
-        self.peers.call_backs.lock().remove(self.at);
+        self.peers.identity_checks.lock().remove(self.address);
     }
 }
 
-impl Departed {
+impl EvictedMetrics {
     pub(crate) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
         self.unanswered.lock()
     }
 
     fn add(&self, peer: &Peer) {
-        let counts = peer.outbox.counts();
-        Counters::add(&self.tells, counts.tells);
-        Counters::add(&self.replies, counts.replies);
-        Counters::add(&self.lost, counts.lost);
+        let metrics = peer.outbox.metrics();
+        Counters::add(&self.tells, metrics.tells);
+        Counters::add(&self.replies, metrics.replies);
+        Counters::add(&self.lost, metrics.lost);
         Counters::add(&self.bytes_in, peer.bytes_in.load(Ordering::Relaxed));
         Counters::add(&self.bytes_out, peer.bytes_out.load(Ordering::Relaxed));
         peer.asks.add_unanswered(&mut self.unanswered());
@@ -227,4 +230,4 @@ impl Departed {
 }
 
 /// The maximum number of concurrent identity checks.
-const MOST_CALL_BACKS: usize = 16;
+const MAX_IDENTITY_CHECKS: usize = 16;

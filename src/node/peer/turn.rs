@@ -65,7 +65,7 @@ impl Turn {
     }
 }
 
-debug_by!(Turn, |it| is_open: matches!(*it.0.lock(), TurnState::Open(_)));
+debug_by!(Turn, |turn| is_open: matches!(*turn.0.lock(), TurnState::Open(_)));
 
 tokio::task_local! {
     static CURRENT: Option<Arc<Turn>>;

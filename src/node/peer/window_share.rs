@@ -52,16 +52,16 @@ impl WindowShare {
     }
 
     /// Returns `true` if this share belongs to `window`.
-    pub(crate) fn is_of(&self, window: &Arc<TargetWindow>) -> bool {
+    pub(crate) fn belongs_to(&self, window: &Arc<TargetWindow>) -> bool {
         Arc::ptr_eq(&self.window, window)
     }
 
     /// Returns how much the sender may have in flight.
     pub(crate) fn size(&self) -> Amount {
         let shared = self.window.shared.lock();
-        let left = self.window.total.minus(shared.outstanding.minus(self.outstanding));
-        let parts = if shared.senders > 1 { 2 } else { 1 };
-        self.window.total.over(shared.senders).min(left.over(parts))
+        let remaining = self.window.total.minus(shared.outstanding.minus(self.outstanding));
+        let divisor = if shared.senders > 1 { 2 } else { 1 };
+        self.window.total.over(shared.senders).min(remaining.over(divisor))
     }
 
     /// Returns how many senders share the window, at least 1.

@@ -12,28 +12,28 @@ use crate::node::peer::Peer;
 
 /// Validates and interns the wire name of an untyped message. Fails if the peer is known not to
 /// accept the message.
-pub(crate) fn name_for(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
+pub(crate) fn resolve_name(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
     if !is_wire_name(wire_name) {
-        if let Some(made) = spelled(wire_name) {
-            return name_for(peer, &made);
+        if let Some(expanded) = spelled(wire_name) {
+            return resolve_name(peer, &expanded);
         }
-        let wire_name = wire_name.chars().take(LONGEST_SHOWN).collect();
+        let wire_name = wire_name.chars().take(MAX_ERROR_NAME_CHARS).collect();
         return Err(TellError::WireName { wire_name });
     }
-    let name = name_of(wire_name)?;
+    let name = intern_name(wire_name)?;
     peer.negotiation.check(name.codec, name.manifest)?;
     Ok(name)
 }
 
-/// Like `name_for`, but also allows any name in a format in which the peer accepts replies of all
+/// Like `resolve_name`, but also allows any name in a format in which the peer accepts replies of all
 /// types.
-pub(crate) fn name_for_reply(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
+pub(crate) fn resolve_reply_name(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
     let codec = wire_name.split(':').next().unwrap_or_default();
-    match name_for(peer, wire_name) {
+    match resolve_name(peer, wire_name) {
         Err(TellError::UnknownToPeer { .. } | TellError::OtherFormats { .. })
-            if peer.negotiation.takes_replies_in(codec) =>
+            if peer.negotiation.accepts_replies_in(codec) =>
         {
-            name_of(wire_name)
+            intern_name(wire_name)
         }
         name => name,
     }
@@ -41,15 +41,15 @@ pub(crate) fn name_for_reply(peer: &Peer, wire_name: &str) -> Result<WireName, T
 
 /// Interns a wire name. The names of typed messages are `'static`, so interned names are leaked,
 /// and their number is limited.
-pub(crate) fn name_of(wire_name: &str) -> Result<WireName, TellError> {
+pub(crate) fn intern_name(wire_name: &str) -> Result<WireName, TellError> {
     static NAMES: Mutex<Option<HashMap<&'static str, u16>>> = Mutex::new(None);
     let mut names = NAMES.lock();
     let names = names.get_or_insert_with(HashMap::new);
     let (text, form) = match names.get_key_value(wire_name) {
         Some((text, form)) => (*text, *form),
         None => {
-            let form = u16::try_from(names.len()).ok().filter(|form| *form < MOST_NAMES);
-            let form = form.ok_or(TellError::TooManyNames { limit: MOST_NAMES })?;
+            let form = u16::try_from(names.len()).ok().filter(|form| *form < MAX_NAMES);
+            let form = form.ok_or(TellError::TooManyNames { limit: MAX_NAMES })?;
             let text: &'static str = Box::leak(wire_name.into());
             names.insert(text, form);
             (text, form)
@@ -63,6 +63,6 @@ pub(crate) fn name_of(wire_name: &str) -> Result<WireName, TellError> {
 enum Untyped {}
 
 /// The maximum number of interned names, which take 1 MiB if all have the maximum length.
-const MOST_NAMES: u16 = 4_096;
+const MAX_NAMES: u16 = 4_096;
 /// The maximum number of characters of an invalid name that an error includes.
-const LONGEST_SHOWN: usize = 80;
+const MAX_ERROR_NAME_CHARS: usize = 80;

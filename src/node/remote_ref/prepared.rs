@@ -2,13 +2,13 @@
 
 use tracing::Span;
 
-use super::{EncodedMessage, RemoteRef, may_be_of_service};
+use super::{EncodedMessage, RemoteRef, may_be_service_manifest};
 use crate::codec::RemoteMessage;
 use crate::event::{DeadLetter, Reason};
 use crate::node::error::TellError;
 use crate::node::outbox::{AskHeader, Form};
-use crate::node::peer::encode::{Unsent, encode_forms, encode_within};
-use crate::node::peer::negotiation::Chosen;
+use crate::node::peer::encode::{SendFailure, encode_forms, encode_within};
+use crate::node::peer::negotiation::ChosenEncoding;
 use crate::node::peer::reply_to::ReplyTo;
 
 /// An encoded message with its target and its sender.
@@ -37,12 +37,12 @@ impl RemoteRef {
     ) -> Result<Prepared, TellError> {
         let chosen = self.peer.negotiation.choose::<M>()?;
         let limit = self.peer.max_message();
-        let body = if Chosen::<M>::HAS_OTHERS && chosen.is_guess {
+        let body = if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
             Body::Undecided(encode_forms(message, limit)?)
         } else {
             let mut bytes = Vec::new();
             encode_within(message, &chosen, limit, &mut bytes)?;
-            Body::Decided(EncodedMessage { by: chosen.wire_name(), bytes })
+            Body::Decided(EncodedMessage { wire_name: chosen.wire_name(), bytes })
         };
         let sender = sender.to_owned();
         Ok(Prepared {
@@ -75,17 +75,17 @@ impl Prepared {
 
     /// Sends the message as an ask. The reply or a refusal goes to `asker`.
     pub(crate) fn relay(self, asker: ReplyTo) {
-        if self.to.relay_by(asker, |ask| self.offer(Some(ask))).is_err() {
+        if self.to.relay_with(asker, |ask| self.offer(Some(ask))).is_err() {
             tracing::debug!(to = %self.to, manifest = self.manifest, "an ask was not forwarded");
         }
     }
 
-    fn offer(&self, ask: Option<AskHeader<'_>>) -> Result<(), Unsent> {
+    fn offer(&self, ask: Option<AskHeader<'_>>) -> Result<(), SendFailure> {
         let _entered = self.span.enter();
         let sender = Some(self.sender.as_str());
         match &self.body {
-            Body::Decided(EncodedMessage { by, bytes }) => {
-                let name = (*by, may_be_of_service(self.manifest));
+            Body::Decided(EncodedMessage { wire_name, bytes }) => {
+                let name = (*wire_name, may_be_service_manifest(self.manifest));
                 self.to.offer_encoded(sender, name, bytes, ask, false)
             }
             Body::Undecided(forms) => {

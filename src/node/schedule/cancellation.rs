@@ -35,8 +35,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cancellation_wakes_the_task_that_polled_last() {
         let token = CancellationToken::new();
-        let waited = token.clone();
-        let mut waiting = Box::pin(async move { cancelled(&waited).await });
+        let task_token = token.clone();
+        let mut waiting = Box::pin(async move { cancelled(&task_token).await });
         assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let task = tokio::spawn(waiting);
         tokio::task::yield_now().await;

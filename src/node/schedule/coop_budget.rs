@@ -21,39 +21,40 @@ use crate::node::clock::now;
 pub(crate) struct CoopBudget {
     /// The time at which the first message was finished. Using the end instead of the start means
     /// that a single message needs only one clock read.
-    begun: Option<Instant>,
+    started_at: Option<Instant>,
     handled: u32,
     /// The number of handled messages at which the clock is read next.
-    next_look: u32,
+    next_clock_read: u32,
 }
 
 impl CoopBudget {
     /// The maximum number of messages between two yields. With a budget of 1,024 messages the
     /// mailbox fills up, and each message that waits in front of a full mailbox costs 300 ns.
-    const MOST: u32 = 4096;
+    const MAX_MESSAGES: u32 = 4096;
     /// The time after which a task yields, regardless of the number of messages.
-    const LONGEST: Duration = Duration::from_micros(200);
+    const MAX_DURATION: Duration = Duration::from_micros(200);
     /// The maximum number of messages between two clock reads.
     ///
     /// The clock is read after 1, 2, 4 messages and so on. With slow messages, a task therefore
-    /// exceeds `LONGEST` by one message, or runs for about twice that time. If messages become slow
+    /// exceeds `MAX_DURATION` by one message, or runs for about twice that time. If messages become slow
     /// only later, the task may overrun by this many messages.
-    const MOST_BETWEEN_LOOKS: u32 = 128;
+    const MAX_MESSAGES_PER_CLOCK_READ: u32 = 128;
 
     /// Counts a handled message, and returns `true` if the task should yield.
-    pub(crate) fn is_over(&mut self) -> bool {
+    pub(crate) fn consume(&mut self) -> bool {
         self.handled += 1;
-        if self.handled < self.next_look {
+        if self.handled < self.next_clock_read {
             return false;
         }
-        self.next_look = self.handled + self.handled.min(Self::MOST_BETWEEN_LOOKS);
+        self.next_clock_read = self.handled + self.handled.min(Self::MAX_MESSAGES_PER_CLOCK_READ);
         let now = now();
-        self.handled >= Self::MOST || now - *self.begun.get_or_insert(now) > Self::LONGEST
+        self.handled >= Self::MAX_MESSAGES
+            || now - *self.started_at.get_or_insert(now) > Self::MAX_DURATION
     }
 }
 
 /// Awaits a future, and also returns whether the future was ever pending.
-pub(crate) async fn noting_wait<T>(future: impl Future<Output = T>) -> (bool, T) {
+pub(crate) async fn track_pending<T>(future: impl Future<Output = T>) -> (bool, T) {
     let (mut future, mut has_waited) = (pin!(future), false);
     let output = poll_fn(|cx| {
         let poll = future.as_mut().poll(cx);
@@ -68,7 +69,7 @@ pub(crate) async fn noting_wait<T>(future: impl Future<Output = T>) -> (bool, T)
 ///
 /// tokio's `yield_now` also polls for I/O, which costs as much as a hundred tells. The runtime
 /// polls for I/O often enough without that.
-pub(crate) async fn let_others_run() {
+pub(crate) async fn yield_to_ready_tasks() {
     let mut has_yielded = false;
     poll_fn(|cx| {
         if std::mem::replace(&mut has_yielded, true) {
@@ -85,26 +86,26 @@ mod tests {
     use super::*;
 
     /// Returns the number of messages left in a budget.
-    fn length(mut budget: CoopBudget) -> Option<u32> {
-        (1..=5000).find(|_| budget.is_over())
+    fn remaining(mut budget: CoopBudget) -> Option<u32> {
+        (1..=5000).find(|_| budget.consume())
     }
 
     #[tokio::test]
     async fn what_is_ready_is_not_waited_for() {
-        assert_eq!(noting_wait(async { 1 }).await, (false, 1));
-        assert_eq!(noting_wait(tokio::task::yield_now()).await, (true, ()));
+        assert_eq!(track_pending(async { 1 }).await, (false, 1));
+        assert_eq!(track_pending(tokio::task::yield_now()).await, (true, ()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_turn_ends_with_many_messages_or_after_a_while() {
-        assert_eq!(length(CoopBudget::default()), Some(4096));
+        assert_eq!(remaining(CoopBudget::default()), Some(4096));
         let mut budget = CoopBudget::default();
-        assert!(!budget.is_over());
+        assert!(!budget.consume());
         tokio::time::advance(Duration::from_micros(201)).await;
-        assert_eq!(length(budget), Some(1), "the first one took long");
+        assert_eq!(remaining(budget), Some(1), "the first one took long");
         let mut budget = CoopBudget::default();
-        assert!((0..300).all(|_| !budget.is_over()));
+        assert!((0..300).all(|_| !budget.consume()));
         tokio::time::advance(Duration::from_micros(201)).await;
-        assert_eq!(length(budget), Some(84), "the next look is after 384");
+        assert_eq!(remaining(budget), Some(84), "the next look is after 384");
     }
 }

@@ -28,9 +28,9 @@ use tokio::sync::Notify;
 pub(crate) struct Cork {
     notify: Notify,
     /// Several asks were answered, so more asks are likely to follow.
-    is_expecting: AtomicBool,
+    expects_asks: AtomicBool,
     /// The reader, which runs in the same task as the writer, has queued data to write.
-    is_to_follow: AtomicBool,
+    reader_queued_data: AtomicBool,
 }
 
 impl Cork {
@@ -41,7 +41,7 @@ impl Cork {
 
     /// Records that the callers of several asks are about to run.
     pub(crate) fn expect_asks(&self) {
-        self.is_expecting.store(true, Ordering::Relaxed);
+        self.expects_asks.store(true, Ordering::Relaxed);
     }
 
     /// Makes the writer run when the reader next pauses.
@@ -49,14 +49,14 @@ impl Cork {
     /// Only the reader may call this method. No waker is notified, which works only because the
     /// reader and the writer share a task.
     pub(crate) fn follow_reader(&self) {
-        self.is_to_follow.store(true, Ordering::Relaxed);
+        self.reader_queued_data.store(true, Ordering::Relaxed);
     }
 
     /// Waits for a call to `wake` or `follow_reader`.
     pub(crate) async fn woken(&self) {
         let mut notified = pin!(self.notify.notified());
         poll_fn(|cx| {
-            if self.is_to_follow.swap(false, Ordering::Relaxed) {
+            if self.reader_queued_data.swap(false, Ordering::Relaxed) {
                 return Poll::Ready(());
             }
             notified.as_mut().poll(cx)
@@ -67,46 +67,46 @@ impl Cork {
 
 /// The backoff that decides whether a woken writer yields before writing.
 #[derive(Debug, Default)]
-pub(crate) struct Courtesy {
+pub(crate) struct YieldBackoff {
     /// The number of wake-ups to skip before the next yield.
-    pause: u8,
+    skips: u8,
     /// The number of wake-ups to skip after the next unproductive yield. Doubles each time.
-    next_pause: u8,
+    next_skips: u8,
 }
 
-impl Courtesy {
-    /// Yields once, unless `enough` bytes are queued or a recent yield was unproductive. `queued`
+impl YieldBackoff {
+    /// Yields once, unless `batch_bytes` bytes are queued or a recent yield was unproductive. `queued`
     /// returns the number of queued bytes.
-    pub(crate) async fn let_others_send(
+    pub(crate) async fn maybe_yield(
         &mut self,
         cork: &Cork,
-        enough: usize,
+        batch_bytes: usize,
         queued: impl Fn() -> usize,
     ) {
-        if cork.is_expecting.swap(false, Ordering::Relaxed) {
-            self.pause = 0;
+        if cork.expects_asks.swap(false, Ordering::Relaxed) {
+            self.skips = 0;
         }
-        if self.pause > 0 {
-            self.pause -= 1;
+        if self.skips > 0 {
+            self.skips -= 1;
             return;
         }
         let before = queued();
-        if before >= enough {
+        if before >= batch_bytes {
             return;
         }
         tokio::task::yield_now().await;
         if queued() > before {
-            self.next_pause = 0;
+            self.next_skips = 0;
         } else {
-            self.pause = self.next_pause;
-            self.next_pause = (self.next_pause * 2 + 1).min(LONGEST_PAUSE);
+            self.skips = self.next_skips;
+            self.next_skips = (self.next_skips * 2 + 1).min(MAX_SKIPS);
         }
     }
 }
 
 /// The maximum number of wake-ups to skip. At this rate, unproductive yields cost a single sender a
 /// few percent.
-const LONGEST_PAUSE: u8 = 31;
+const MAX_SKIPS: u8 = 31;
 
 #[cfg(test)]
 mod tests {
@@ -115,9 +115,9 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use super::*;
-    use crate::node::schedule::coop_budget::noting_wait;
+    use crate::node::schedule::coop_budget::track_pending;
 
-    const ENOUGH: usize = 100;
+    const BATCH_BYTES: usize = 100;
 
     #[tokio::test]
     async fn a_writer_follows_its_reader_without_being_woken() {
@@ -139,29 +139,30 @@ mod tests {
 
     #[tokio::test]
     async fn a_woken_writer_lets_others_send_while_that_brings_something() {
-        let (cork, mut courtesy) = (Cork::default(), Courtesy::default());
+        let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
         let queued = Arc::<AtomicUsize>::default();
         for sent in 1..4 {
             let sender = Arc::clone(&queued);
             tokio::spawn(async move { sender.fetch_add(1, Ordering::Relaxed) });
             let count = || queued.load(Ordering::Relaxed);
-            courtesy.let_others_send(&cork, ENOUGH, count).await;
+            backoff.maybe_yield(&cork, BATCH_BYTES, count).await;
             assert_eq!(count(), sent);
         }
-        let enough = noting_wait(courtesy.let_others_send(&cork, ENOUGH, || ENOUGH));
-        assert!(!enough.await.0, "that is worth a write already");
+        let full_batch = track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || BATCH_BYTES));
+        assert!(!full_batch.await.0, "that is worth a write already");
     }
 
     #[tokio::test]
     async fn a_lonely_sender_is_rarely_kept_waiting_unless_asks_are_expected() {
-        let (cork, mut courtesy) = (Cork::default(), Courtesy::default());
-        let mut tries = 0;
+        let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
+        let mut yields = 0;
         for _ in 0..320 {
-            let (has_waited, ()) = noting_wait(courtesy.let_others_send(&cork, ENOUGH, || 0)).await;
-            tries += u32::from(has_waited);
+            let (has_waited, ()) =
+                track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || 0)).await;
+            yields += u32::from(has_waited);
         }
-        assert!((10..=15).contains(&tries), "{tries} tries");
+        assert!((10..=15).contains(&yields), "{yields} tries");
         cork.expect_asks();
-        assert!(noting_wait(courtesy.let_others_send(&cork, ENOUGH, || 0)).await.0);
+        assert!(track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || 0)).await.0);
     }
 }

@@ -12,32 +12,32 @@
 
 use std::time::{Duration, Instant};
 
-/// A rule that rounds timers up to the next multiple of `length` after `begin`.
+/// A rule that rounds timers up to the next multiple of `step` after `origin`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TimerSlack {
-    begin: Instant,
-    length: Duration,
+    origin: Instant,
+    step: Duration,
 }
 
 impl TimerSlack {
-    /// Creates a rule whose `length` is an eighth of the ping interval of an idle link.
-    pub(crate) fn new(begin: Instant, ping_interval: Duration) -> Self {
-        Self { begin, length: ping_interval / STEPS_IN_AN_INTERVAL }
+    /// Creates a rule whose `step` is an eighth of the ping interval of an idle link.
+    pub(crate) fn new(origin: Instant, ping_interval: Duration) -> Self {
+        Self { origin, step: ping_interval / STEPS_PER_INTERVAL }
     }
 
     /// Returns the first common instant at or after `due`.
     pub(crate) fn round_up(&self, due: Instant) -> Instant {
-        let length = self.length.as_nanos();
-        let since = due.saturating_duration_since(self.begin).as_nanos();
-        let beyond = since.checked_rem(length).unwrap_or(0);
-        let late = if beyond == 0 { 0 } else { length - beyond };
-        due.checked_add(Duration::from_nanos(u64::try_from(late).unwrap_or(0))).unwrap_or(due)
+        let step = self.step.as_nanos();
+        let elapsed = due.saturating_duration_since(self.origin).as_nanos();
+        let remainder = elapsed.checked_rem(step).unwrap_or(0);
+        let delay = if remainder == 0 { 0 } else { step - remainder };
+        due.checked_add(Duration::from_nanos(u64::try_from(delay).unwrap_or(0))).unwrap_or(due)
     }
 }
 
 /// The number of steps in a ping interval. The two sides of an idle link ping alternately, a
 /// quarter of an interval apart. A quarter is two steps, so rounding preserves the alternation.
-const STEPS_IN_AN_INTERVAL: u32 = 8;
+const STEPS_PER_INTERVAL: u32 = 8;
 
 #[cfg(test)]
 mod tests {
@@ -45,9 +45,9 @@ mod tests {
 
     #[test]
     fn what_is_due_between_two_steps_comes_with_the_later_one() {
-        let begin = Instant::now();
-        let at = |millis| begin + Duration::from_millis(millis);
-        let slack = TimerSlack::new(begin, Duration::from_millis(800));
+        let origin = Instant::now();
+        let at = |millis| origin + Duration::from_millis(millis);
+        let slack = TimerSlack::new(origin, Duration::from_millis(800));
         let due = [0, 1, 50, 100, 101, 199, 200, 123_401];
         let delayed = [0, 100, 100, 100, 200, 200, 200, 123_500];
         assert_eq!(due.map(|due| slack.round_up(at(due))), delayed.map(at));
@@ -55,17 +55,17 @@ mod tests {
 
     #[test]
     fn an_interval_too_short_to_part_delays_nothing() {
-        let begin = Instant::now();
-        let slack = TimerSlack::new(begin, Duration::from_nanos(7));
-        let due = begin + Duration::from_nanos(7);
+        let origin = Instant::now();
+        let slack = TimerSlack::new(origin, Duration::from_nanos(7));
+        let due = origin + Duration::from_nanos(7);
         assert_eq!(slack.round_up(due), due);
     }
 
     #[test]
     fn what_was_due_before_the_first_step_is_due() {
-        let begin = Instant::now() + Duration::from_secs(1);
-        let slack = TimerSlack::new(begin, Duration::from_secs(3));
-        let due = begin - Duration::from_millis(999);
+        let origin = Instant::now() + Duration::from_secs(1);
+        let slack = TimerSlack::new(origin, Duration::from_secs(3));
+        let due = origin - Duration::from_millis(999);
         assert_eq!(slack.round_up(due), due);
     }
 }

@@ -13,35 +13,40 @@ use crate::service::{group, singleton, state, watch};
 use crate::transport::InProcessNetwork;
 
 /// The services of a release without entities.
-const FORMER: &[ServicePlan] =
-    &[watch::SERVICE, watch::ENDS, state::SERVICE, group::SERVICE, singleton::SERVICE];
+const WITHOUT_ENTITIES: &[ServicePlan] = &[
+    watch::SERVICE,
+    watch::TERMINATED_SERVICE,
+    state::SERVICE,
+    group::SERVICE,
+    singleton::SERVICE,
+];
 /// The services of a release that has entities, but does not transfer queues.
 const WITHOUT_QUEUES: &[ServicePlan] = &[
     watch::SERVICE,
-    watch::ENDS,
+    watch::TERMINATED_SERVICE,
     state::SERVICE,
     group::SERVICE,
     singleton::SERVICE,
     super::SERVICE,
 ];
-const LONG: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start(network: &InProcessNetwork, number: u16) -> Node {
     let builder = Node::builder("Shop").transport(network.clone()).seeds(["mem://Shop@shop:1"]);
     let builder = builder.listen(format!("mem://shop:{number}"));
     match number {
-        1 => builder.start_with(FORMER).await.unwrap(),
+        1 => builder.start_with(WITHOUT_ENTITIES).await.unwrap(),
         _ => builder.start().await.unwrap(),
     }
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let waiting = async {
-        while !is_so() {
+        while !condition() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("too late: {what}"));
+    timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("too late: {description}"));
 }
 
 fn host(node: &Node) -> Entities {
@@ -55,39 +60,39 @@ fn host(node: &Node) -> Entities {
 #[tokio::test(start_paused = true)]
 async fn a_member_of_a_release_without_entities_has_none_and_holds_up_nobody() {
     let network = InProcessNetwork::new();
-    let former = start(&network, 1).await;
+    let old_node = start(&network, 1).await;
     let nodes = [start(&network, 2).await, start(&network, 3).await];
     let is_up = |node: &Node| {
         let members = node.cluster().members();
-        members.iter().filter(|it| it.status() == MemberStatus::Up).count() == 3
+        members.iter().filter(|member| member.status() == MemberStatus::Up).count() == 3
     };
-    until("all to be up", || nodes.iter().chain([&former]).all(is_up)).await;
+    wait_until("all to be up", || nodes.iter().chain([&old_node]).all(is_up)).await;
     let first = host(&nodes[0]);
-    let begun = Instant::now();
-    until("all shards", || first.shards().len() == 64).await;
-    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    let started_at = Instant::now();
+    wait_until("all shards", || first.shards().len() == 64).await;
+    assert!(started_at.elapsed() < Duration::from_secs(3), "{:?}", started_at.elapsed());
     let sum = async |node: &Node, key: u64, number: u64| {
-        node.entity("k", &key.to_string()).ask::<u64, u64>(&number, LONG).await.unwrap()
+        node.entity("k", &key.to_string()).ask::<u64, u64>(&number, TIMEOUT).await.unwrap()
     };
     for key in 0..200 {
         assert_eq!(sum(&nodes[1], key, 1).await, 1);
     }
     let second = host(&nodes[1]);
-    let begun = Instant::now();
-    first.stop(LONG).await;
-    until("all to have moved", || second.shards().len() == 64).await;
-    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    let started_at = Instant::now();
+    first.stop(TIMEOUT).await;
+    wait_until("all to have moved", || second.shards().len() == 64).await;
+    assert!(started_at.elapsed() < Duration::from_secs(3), "{:?}", started_at.elapsed());
     for key in 0..200 {
         assert_eq!(sum(&nodes[0], key, 1).await, 2);
     }
-    former.shutdown(Duration::from_secs(10)).await;
+    old_node.shutdown(Duration::from_secs(10)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn queue_is_drained_for_a_next_owner_that_does_not_accept_queues() {
     let network = InProcessNetwork::new();
     let builder = Node::builder("Shop").transport(network.clone()).seeds(["mem://Shop@shop:1"]);
-    let former = builder.listen("mem://shop:1").start_with(WITHOUT_QUEUES).await.unwrap();
+    let old_node = builder.listen("mem://shop:1").start_with(WITHOUT_QUEUES).await.unwrap();
     let current = start(&network, 2).await;
     let host = |node: &Node| {
         let add = async |total: &mut u64, number: u64, cx: &mut Context| {
@@ -98,16 +103,16 @@ async fn queue_is_drained_for_a_next_owner_that_does_not_accept_queues() {
         node.entities_with("k", 0_u64, add).shards(16).start().unwrap()
     };
     let leaving = host(&current);
-    until("all shards", || leaving.shards().len() == 16).await;
+    wait_until("all shards", || leaving.shards().len() == 16).await;
     let entity = current.entity("k", "hot");
     for _ in 0..500 {
         entity.send(&1_u64).await.unwrap();
     }
-    until("the entity to begin", || leaving.here() == 1).await;
-    let _staying = host(&former);
-    let begun = Instant::now();
-    leaving.stop(LONG).await;
-    assert!(begun.elapsed() >= Duration::from_secs(4), "{:?}", begun.elapsed());
-    assert_eq!(entity.ask::<u64, u64>(&0, LONG).await, Ok(500));
-    assert_eq!(current.stats().dead_letters_total() + former.stats().dead_letters_total(), 0);
+    wait_until("the entity to begin", || leaving.here() == 1).await;
+    let _staying = host(&old_node);
+    let started_at = Instant::now();
+    leaving.stop(TIMEOUT).await;
+    assert!(started_at.elapsed() >= Duration::from_secs(4), "{:?}", started_at.elapsed());
+    assert_eq!(entity.ask::<u64, u64>(&0, TIMEOUT).await, Ok(500));
+    assert_eq!(current.stats().dead_letters_total() + old_node.stats().dead_letters_total(), 0);
 }

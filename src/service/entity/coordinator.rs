@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::kind::{Kind, Stray};
-use super::service::{Kinds, SERVICE_PATH};
+use super::kind::{Kind, OrphanEntries};
+use super::service::{KindRegistry, SERVICE_PATH};
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
 use crate::entity::{Ask, Coordinator, Duty, View};
@@ -18,31 +18,33 @@ use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{Actor, AskError, Context, Node, RemoteRef, TellError};
-use crate::service::group::service::OF_SERVICES;
+use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::group::topic::Selector;
 use crate::service::singleton::{Run, Singleton, SingletonError};
 
 /// The actor of the coordinator singleton. The actor receives no messages, and the coordinator runs
 /// for as long as the actor exists.
-struct Presence(#[expect(dead_code, reason = "it ends the run when it is dropped")] DropGuard);
+struct CoordinatorActor(
+    #[expect(dead_code, reason = "it ends the run when it is dropped")] DropGuard,
+);
 
-impl Actor<()> for Presence {
+impl Actor<()> for CoordinatorActor {
     async fn receive(&mut self, (): (), _: &mut Context) {}
 }
 
 /// Registers this node as a candidate for the coordinator singleton of a kind.
-pub(super) fn stand_by(
+pub(super) fn register_singleton(
     node: &Node,
-    kinds: &Arc<Kinds>,
+    kinds: &Arc<KindRegistry>,
     kind: &Arc<Kind>,
     (selector, takes_over_after): (Selector, Option<Duration>),
 ) -> Result<Singleton, SingletonError> {
     let (kinds, kind, name) =
-        (Arc::clone(kinds), Arc::clone(kind), format!("{OF_SERVICES}{}", kind.name));
+        (Arc::clone(kinds), Arc::clone(kind), format!("{INTERNAL_SINGLETON_PREFIX}{}", kind.name));
     let centre = selector.data_centre.clone();
     let start = move |node: &Node, run: Run| {
-        let ended = CancellationToken::new();
-        let actor = node.spawn(run.path, Presence(ended.clone().drop_guard()))?;
+        let stopped = CancellationToken::new();
+        let actor = node.spawn(run.path, CoordinatorActor(stopped.clone().drop_guard()))?;
         let (core, kinds, kind) = (Arc::clone(node.core()), Arc::clone(&kinds), Arc::clone(&kind));
         let centre = centre.clone();
         node.core().tasks.spawn(async move {
@@ -53,36 +55,36 @@ pub(super) fn stand_by(
             };
             let coordinating =
                 coordinate(core, (kinds, Arc::clone(&kind)), (run.number, centre), coordinator);
-            ended.run_until_cancelled(coordinating).await;
+            stopped.run_until_cancelled(coordinating).await;
             kind.missing.lock().clear();
         });
         Ok(actor)
     };
-    node.singleton_with(&name, start).among(selector).start()
+    node.singleton_with(&name, start).restrict_to(selector).start()
 }
 
 async fn coordinate(
     core: Arc<Core>,
-    (kinds, kind): (Arc<Kinds>, Arc<Kind>),
+    (kinds, kind): (Arc<KindRegistry>, Arc<Kind>),
     (run, centre): (u64, Option<String>),
     mut coordinator: Coordinator,
 ) {
     let mut answers = JoinSet::new();
     let (mut changes, mut tick) = (kind.changes.subscribe(), interval(TICK_INTERVAL));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut stray = Stray::default();
+    let mut orphans = OrphanEntries::default();
     loop {
         let mut asks = Vec::new();
         let mut view = kinds.view(&kind);
         if let Some(centre) = &centre {
-            leave_out_far(&mut view, &kinds.cluster.state(), centre);
+            exclude_remote_unreachable(&mut view, &kinds.cluster.state(), centre);
         }
-        coordinator.note_homeless(now(), kind.homes.read().has_homeless());
-        coordinator.look(now(), first_number(&core), view, &mut asks);
+        coordinator.note_homeless(now(), kind.routes.read().has_unassigned());
+        coordinator.look(now(), initial_epoch(&core), view, &mut asks);
         for ask in asks {
             tracing::trace!(kind = %kind.name, ?ask, "entities are placed");
-            let asking = send(Arc::clone(&core), kind.name.to_string(), run, ask);
-            answers.spawn_on(asking, &core.tasks.runtime);
+            let request = send(Arc::clone(&core), kind.name.to_string(), run, ask);
+            answers.spawn_on(request, &core.tasks.runtime);
         }
         *kind.missing.lock() = coordinator.waits_for().cloned().collect();
         tokio::select! {
@@ -93,20 +95,22 @@ async fn coordinate(
                 }
             }
             _ = changes.changed() => {}
-            _ = tick.tick() => kind.sweep(&core, &kinds.view(&kind), &mut stray),
+            _ = tick.tick() => kind.remove_orphans(&core, &kinds.view(&kind), &mut orphans),
         }
     }
 }
 
 /// Removes the unreachable members of other data centres from the view, unless they are hosts. Such
 /// members might never be downed, so the coordinator must not wait for them.
-fn leave_out_far(view: &mut View, state: &ClusterState, centre: &str) {
+fn exclude_remote_unreachable(view: &mut View, state: &ClusterState, centre: &str) {
     view.members.retain(|node, standing| {
-        let Some(place) = state.member(node).map(|it| it.profile().data_centre()) else {
+        let Some(member_centre) = state.member(node).map(|member| member.profile().data_centre())
+        else {
             return true;
         };
-        let is_there = standing.is_reachable && !state.unreachable_data_centres().contains(place);
-        is_there || place.as_str() == centre || standing.duty != Duty::None
+        let is_reachable =
+            standing.is_reachable && !state.unreachable_data_centres().contains(member_centre);
+        is_reachable || member_centre.as_str() == centre || standing.duty != Duty::None
     });
 }
 
@@ -114,9 +118,9 @@ fn leave_out_far(view: &mut View, state: &ClusterState, centre: &str) {
 ///
 /// The time in the upper bits makes later epochs higher. The UID in the lower bits distinguishes
 /// the epochs from those of another cluster that uses the same store by mistake.
-fn first_number(core: &Core) -> u64 {
-    const BITS: u32 = 16;
-    core.clock.ms() << BITS | core.local().uid().get() & ((1 << BITS) - 1)
+fn initial_epoch(core: &Core) -> u64 {
+    const UID_BITS: u32 = 16;
+    core.clock.ms() << UID_BITS | core.local().uid().get() & ((1 << UID_BITS) - 1)
 }
 
 async fn send(
@@ -129,7 +133,7 @@ async fn send(
         return (to, order, None);
     };
     let pdu = EntityPdu { kind, body: Body::Order { run, order: order.clone() } };
-    let answer = match service.ask(&pdu, ANSWER_WITHIN).await {
+    let answer = match service.ask(&pdu, COMMAND_TIMEOUT).await {
         Ok(answer) => Some(answer),
         // A node of an earlier release does not support entities, and therefore has no shards.
         Err(
@@ -145,4 +149,4 @@ async fn send(
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for a member's answer. A handoff command is answered only when the handoff has
 /// finished.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

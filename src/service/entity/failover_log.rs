@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::routing_table::Homes;
+use super::routing_table::RoutingTable;
 use crate::address::UniqueAddress;
 use crate::diagnostic::Code;
 use crate::membership::explain::list;
@@ -28,17 +28,17 @@ struct Outage {
 
 impl FailoverLog {
     /// Compares the current shard owners with the earlier owners, and logs the changes.
-    pub(super) fn update(&mut self, kind: &str, homes: &Homes) {
-        self.add_lost_shards(kind, homes);
-        if self.outage.as_mut().is_some_and(|outage| outage.is_resolved(kind, homes)) {
+    pub(super) fn update(&mut self, kind: &str, routes: &RoutingTable) {
+        self.add_lost_shards(kind, routes);
+        if self.outage.as_mut().is_some_and(|outage| outage.is_resolved(kind, routes)) {
             self.outage = None;
         }
     }
 
-    fn add_lost_shards(&mut self, kind: &str, homes: &Homes) {
+    fn add_lost_shards(&mut self, kind: &str, routes: &RoutingTable) {
         let mut shards = 0;
         let mut hosts = BTreeSet::new();
-        for (shard, owner) in homes.lost_shards() {
+        for (shard, owner) in routes.lost_shards() {
             let outage = self.outage.get_or_insert_with(Outage::new);
             outage.lost_owners.entry(shard).or_insert_with(|| {
                 shards += 1;
@@ -65,11 +65,11 @@ impl Outage {
     }
 
     /// Logs the progress of the failover, and returns whether all shards are served again.
-    fn is_resolved(&mut self, kind: &str, homes: &Homes) -> bool {
+    fn is_resolved(&mut self, kind: &str, routes: &RoutingTable) -> bool {
         let mut served = 0;
         let mut moved = 0;
         for (shard, lost_owner) in &self.lost_owners {
-            if let Some(owner) = homes.reachable_owner(*shard) {
+            if let Some(owner) = routes.reachable_owner(*shard) {
                 served += 1;
                 moved += usize::from(owner != lost_owner);
             }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::diagnostics::report;
 use super::kind::{Hosting, Kind};
-use super::runtime::{Queues, Runs, Stage};
+use super::runtime::{Queues, RuntimeControl, Stage};
 use super::service::SERVICE_PATH;
 use super::watch_list;
 use crate::address::UniqueAddress;
@@ -20,13 +20,13 @@ use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
-use crate::service::watch::Rest;
+use crate::service::watch::FlushBarrier;
 
 /// The key, wire name and encoded state of an entity.
-type State = (String, String, Bytes);
+type StateEntry = (String, String, Bytes);
 
 /// The reason why a shard transfer got no answer.
-enum Unanswered {
+enum TransferError {
     /// The last part was not accepted, so the next owner has not opened the shards.
     Incomplete,
     InDoubt,
@@ -37,26 +37,29 @@ enum Unanswered {
 ///
 /// Shortly before the limit, running turns are cancelled, so that the other entities of their
 /// shards can still move.
-pub(super) async fn give_away(
+pub(super) async fn wait_for_handoffs(
     core: &Core,
     kinds: &[Arc<Kind>],
-    heard_by: Instant,
+    discovery_deadline: Instant,
     limit: Duration,
 ) -> bool {
-    let begun = now();
-    let patient_for = limit - (limit / 4).min(URGENT_FOR);
+    let started_at = now();
+    let urgent_after = limit - (limit / 4).min(URGENT_PERIOD);
     let set_urgent = |is_urgent| {
-        kinds.iter().filter_map(|kind| kind.running()).for_each(|runs| runs.set_urgent(is_urgent));
+        kinds
+            .iter()
+            .filter_map(|kind| kind.runtime())
+            .for_each(|runtime| runtime.set_urgent(is_urgent));
     };
-    let giving = async {
-        while kinds.iter().any(|kind| kind.has_to_give(core, heard_by)) {
-            if now() - begun >= patient_for {
+    let handoffs = async {
+        while kinds.iter().any(|kind| kind.has_shards_to_hand_off(core, discovery_deadline)) {
+            if now() - started_at >= urgent_after {
                 set_urgent(true);
             }
             sleep(POLL_INTERVAL).await;
         }
     };
-    let is_in_time = timeout(limit, giving).await.is_ok();
+    let is_in_time = timeout(limit, handoffs).await.is_ok();
     set_urgent(false);
     is_in_time
 }
@@ -66,11 +69,11 @@ impl Kind {
     pub(super) fn pause_requested(self: &Arc<Self>, core: &Arc<Core>, hosting: &mut Hosting) {
         let shards = hosting.machine.take_pause_requests();
         if let Some(hosted) = hosting.hosted.as_ref().filter(|_| !shards.is_empty()) {
-            hosted.running.pause(&shards);
-            let running = Arc::clone(&hosted.running);
+            hosted.runtime.pause(&shards);
+            let runtime = Arc::clone(&hosted.runtime);
             core.tasks.spawn(Arc::clone(self).advance(
                 Arc::clone(core),
-                running,
+                runtime,
                 Stage::Paused,
                 shards,
             ));
@@ -78,19 +81,20 @@ impl Kind {
     }
 
     /// Executes one step of the state machine. Slow work runs on a separate task.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         self: &Arc<Self>,
         core: &Arc<Core>,
         hosting: &mut Hosting,
         step: HostStep,
     ) {
-        let Some(running) = hosting.hosted.as_ref().map(|it| Arc::clone(&it.running)) else {
+        let Some(runtime) = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime))
+        else {
             return;
         };
         match step {
             HostStep::Open(shards) => {
-                let watches = running.open(&shards);
-                watch_list::go_on(core, &self.path, &running, watches);
+                let watches = runtime.open(&shards);
+                watch_list::resume(core, &self.path, &runtime, watches);
             }
             HostStep::End(shards) => hosting.end(shards),
             HostStep::Hold { to, shards } => {
@@ -99,15 +103,17 @@ impl Kind {
                 };
                 // A member whose release does not support entities cannot have sent messages to
                 // these shards.
-                let is_without = |member: &UniqueAddress| {
+                let lacks_entities = |member: &UniqueAddress| {
                     matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
                 };
-                let without: Vec<_> = to.into_iter().filter(is_without).collect();
-                if !without.is_empty() {
-                    let (kind, core_of_task) = (Arc::clone(self), Arc::clone(core));
+                let unsupported: Vec<_> = to.into_iter().filter(lacks_entities).collect();
+                if !unsupported.is_empty() {
+                    let (kind, task_core) = (Arc::clone(self), Arc::clone(core));
                     core.tasks.spawn(async move {
-                        kind.act(&core_of_task, |host, now, steps| {
-                            without.iter().for_each(|it| host.last(now, it, &shards, steps));
+                        kind.act(&task_core, |host, now, steps| {
+                            unsupported
+                                .iter()
+                                .for_each(|member| host.last(now, member, &shards, steps));
                         });
                     });
                 }
@@ -116,12 +122,12 @@ impl Kind {
                 for shard in &shards {
                     // A later step of the same batch may have reopened the shard.
                     if let Some(next_owner) = hosting.machine.next_owner(*shard) {
-                        running.close(*shard, running.queues_for(next_owner.address()));
+                        runtime.close(*shard, runtime.queues_for(next_owner.address()));
                     }
                 }
                 core.tasks.spawn(Arc::clone(self).advance(
                     Arc::clone(core),
-                    running,
+                    runtime,
                     Stage::Closed,
                     shards,
                 ));
@@ -129,10 +135,10 @@ impl Kind {
             HostStep::Carry { to, mut shards } => {
                 // A large transfer may outlast the state machine's retry interval, so skip the
                 // shards that are already being sent.
-                shards.retain(|stay| hosting.carried.insert(*stay));
+                shards.retain(|shard| hosting.outgoing.insert(*shard));
                 if !shards.is_empty() {
-                    let carry = Arc::clone(self).carry(Arc::clone(core), running, to, shards);
-                    core.tasks.spawn(carry);
+                    let transfer = Arc::clone(self).transfer(Arc::clone(core), runtime, to, shards);
+                    core.tasks.spawn(transfer);
                 }
             }
         }
@@ -140,14 +146,14 @@ impl Kind {
 
     /// Waits until all messages that peers sent to this node's former shards have arrived. A
     /// leaving host waits only briefly for senders during a handoff, and forwards late messages.
-    pub(super) async fn hear_out(&self, core: &Arc<Core>) {
+    pub(super) async fn wait_for_late_messages(&self, core: &Arc<Core>) {
         if !self.shards().is_empty() {
             return;
         }
         let mut senders = core.peers.remote();
         senders.retain(|peer| !peer.address.is_nowhere());
-        let mut rest = Rest::of(core, senders, &self.path);
-        while !rest.has_come() {
+        let mut in_flight = FlushBarrier::start(core, senders, &self.path);
+        while !in_flight.is_complete() {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -170,16 +176,16 @@ impl Kind {
     async fn advance(
         self: Arc<Self>,
         core: Arc<Core>,
-        running: Arc<dyn Runs>,
+        runtime: Arc<dyn RuntimeControl>,
         stage: Stage,
         mut shards: Vec<u16>,
     ) {
         loop {
-            let changed = running.progress();
+            let changed = runtime.progress();
             // Poll under the state machine's lock, because the state machine may reopen the shards
             // at any time.
             let deadline = self.act(&core, |host, now, steps| {
-                let progress = running.poll(stage, &mut shards);
+                let progress = runtime.poll(stage, &mut shards);
                 match stage {
                     _ if progress.reached.is_empty() => {}
                     Stage::Paused => host.paused(now, &progress.reached, steps),
@@ -199,12 +205,12 @@ impl Kind {
 
     /// Lets the remaining local entities drain their queues, and stops their actors.
     pub(super) async fn drain(&self) {
-        let Some(running) = self.running() else { return };
+        let Some(runtime) = self.runtime() else { return };
         let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
-        shards.iter().for_each(|shard| running.close(*shard, Queues::Drain));
+        shards.iter().for_each(|shard| runtime.close(*shard, Queues::Drain));
         loop {
-            let changed = running.progress();
-            running.poll(Stage::Closed, &mut shards);
+            let changed = runtime.progress();
+            runtime.poll(Stage::Closed, &mut shards);
             if shards.is_empty() {
                 return;
             }
@@ -213,28 +219,34 @@ impl Kind {
     }
 
     /// Transfers the states of shards to their new owner.
-    async fn carry(
+    async fn transfer(
         self: Arc<Self>,
         core: Arc<Core>,
-        running: Arc<dyn Runs>,
+        runtime: Arc<dyn RuntimeControl>,
         to: UniqueAddress,
         mut shards: Shards,
     ) {
-        let all = shards.clone();
+        let all_shards = shards.clone();
         if let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) {
             let mut states = Vec::new();
-            shards.retain(|(shard, epoch)| match running.pack(*shard, *epoch, &service) {
+            shards.retain(|(shard, epoch)| match runtime.pack(*shard, *epoch, &service) {
                 None => false,
                 Some(Ok(packed)) => {
-                    let state = |(key, it): (_, crate::node::Encoded)| {
-                        (key, it.wire_name, Bytes(it.payload))
+                    let state = |(key, encoded): (_, crate::node::Encoded)| {
+                        (key, encoded.wire_name, Bytes(encoded.payload))
                     };
                     states.extend(packed.into_iter().map(state));
                     true
                 }
                 Some(Err(error)) => {
-                    let why = format!("a state cannot go to {to}: {error}");
-                    report(&core, &self.name, Code::EntityStateFailed, "a shard stays here", why);
+                    let detail = format!("a state cannot go to {to}: {error}");
+                    report(
+                        &core,
+                        &self.name,
+                        Code::EntityStateFailed,
+                        "a shard stays here",
+                        detail,
+                    );
                     self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
                     false
                 }
@@ -242,17 +254,17 @@ impl Kind {
             let answer = self.send(&service, &shards, states).await;
             let has_failed = |shard: &u16| match &answer {
                 Ok(EntityAnswer::Refused { shards: refused, .. }) => refused.contains(shard),
-                Err(Unanswered::Incomplete) => true,
-                Ok(_) | Err(Unanswered::InDoubt) => false,
+                Err(TransferError::Incomplete) => true,
+                Ok(_) | Err(TransferError::InDoubt) => false,
             };
             for (shard, epoch) in shards.iter().filter(|(shard, _)| has_failed(shard)) {
-                running.transfer_failed(*shard, *epoch);
+                runtime.transfer_failed(*shard, *epoch);
             }
             if let Ok(answer) = answer {
                 self.act(&core, |host, _, steps| host.carried(&to, &shards, &answer, steps));
             }
         }
-        self.carried(&all);
+        self.transfer_ended(&all_shards);
     }
 
     /// Sends the states in parts. Returns the answer to the last part if all parts have arrived.
@@ -260,19 +272,19 @@ impl Kind {
         &self,
         to: &RemoteRef,
         shards: &Shards,
-        states: Vec<State>,
-    ) -> Result<EntityAnswer, Unanswered> {
-        let parts = if shards.is_empty() { Vec::new() } else { parts(states) };
-        let count = u32::try_from(parts.len()).map_err(|_| Unanswered::Incomplete)?;
-        let mut answer = Err(Unanswered::Incomplete);
+        states: Vec<StateEntry>,
+    ) -> Result<EntityAnswer, TransferError> {
+        let parts = if shards.is_empty() { Vec::new() } else { split_into_parts(states) };
+        let count = u32::try_from(parts.len()).map_err(|_| TransferError::Incomplete)?;
+        let mut answer = Err(TransferError::Incomplete);
         for (part, states) in (0..).zip(parts) {
             let cargo = Cargo { shards: shards.clone(), part, parts: count, states };
             let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Cargo(cargo) };
-            answer = Ok(to.ask(&pdu, ANSWER_WITHIN).await.map_err(|error| {
+            answer = Ok(to.ask(&pdu, PART_TIMEOUT).await.map_err(|error| {
                 // A host always answers a transfer whose shards it opens.
                 let is_ignored = error == AskError::Failed(Reason::NoReply);
                 let may_have_opened = part + 1 == count && error.may_have_run() && !is_ignored;
-                if may_have_opened { Unanswered::InDoubt } else { Unanswered::Incomplete }
+                if may_have_opened { TransferError::InDoubt } else { TransferError::Incomplete }
             })?);
         }
         answer
@@ -280,10 +292,10 @@ impl Kind {
 }
 
 /// Splits states into parts that each fit into a message. Always returns at least one part.
-fn parts(states: Vec<State>) -> Vec<Vec<State>> {
+fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for state in states {
-        if bytes > PART {
+        if bytes > PART_BYTES {
             parts.push(Vec::new());
             bytes = 0;
         }
@@ -296,10 +308,10 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
 }
 
 /// The size in bytes above which no further state is added to a part.
-const PART: usize = 1024 * 1024;
+const PART_BYTES: usize = 1024 * 1024;
 /// The final portion of a leaving host's time limit, during which running turns are cancelled.
-const URGENT_FOR: Duration = Duration::from_secs(2);
+const URGENT_PERIOD: Duration = Duration::from_secs(2);
 /// How often a leaving host checks whether its shards have moved and all senders have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout for the new owner's answer to one part.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const PART_TIMEOUT: Duration = Duration::from_secs(10);

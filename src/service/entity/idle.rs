@@ -8,32 +8,32 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// An idle entity: its shard, its key, and the time at which the entity became idle.
-pub(super) type Rest = (u16, Arc<str>, Instant);
+pub(super) type IdleEntry = (u16, Arc<str>, Instant);
 
 /// The passivation limits, and the list of idle entities.
 ///
 /// Each entity is listed once, with the time at which the entity first became idle. The code that
 /// removes an entry must check whether the entity has been active since.
 #[derive(Debug, Default)]
-pub(super) struct Idle {
+pub(super) struct IdleTracker {
     /// The idle timeout, or `None` for no timeout.
-    pub(super) after: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     /// The maximum number of entities in memory, or `None` for no limit.
-    pub(super) at_most: Option<usize>,
+    pub(super) max_entities: Option<usize>,
     count: AtomicUsize,
-    resting: Mutex<VecDeque<Rest>>,
+    entries: Mutex<VecDeque<IdleEntry>>,
 }
 
-impl Idle {
+impl IdleTracker {
     /// Sets the idle timeout, unless a timeout is already set.
     #[cfg(feature = "store")]
-    pub(super) fn or_after(self, time: Duration) -> Self {
-        Self { after: self.after.or(Some(time)), ..self }
+    pub(super) fn or_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: self.timeout.or(Some(timeout)), ..self }
     }
 
     /// Returns whether idle entities are ever passivated.
     pub(super) fn is_bounded(&self) -> bool {
-        self.after.is_some() || self.at_most.is_some()
+        self.timeout.is_some() || self.max_entities.is_some()
     }
 
     pub(super) fn count(&self) -> usize {
@@ -44,32 +44,32 @@ impl Idle {
     /// activated.
     #[cfg(feature = "store")]
     pub(super) fn is_full(&self) -> bool {
-        self.at_most.is_some_and(|most| self.count() >= most)
+        self.max_entities.is_some_and(|limit| self.count() >= limit)
     }
 
-    pub(super) fn began(&self) {
+    pub(super) fn increment(&self) {
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn ended(&self, count: usize) {
+    pub(super) fn decrement(&self, count: usize) {
         self.count.fetch_sub(count, Ordering::Relaxed);
     }
 
-    pub(super) fn rests(&self, shard: u16, key: &Arc<str>, since: Instant) {
+    pub(super) fn push_idle(&self, shard: u16, key: &Arc<str>, since: Instant) {
         if self.is_bounded() {
-            self.resting.lock().push_back((shard, Arc::clone(key), since));
+            self.entries.lock().push_back((shard, Arc::clone(key), since));
         }
     }
 
     /// Removes and returns the oldest entry if its idle timeout has expired.
-    pub(super) fn first_due(&self, now: Instant) -> Option<Rest> {
-        let (after, mut resting) = (self.after?, self.resting.lock());
-        let (.., since) = resting.front()?;
-        (now.saturating_duration_since(*since) >= after).then(|| resting.pop_front())?
+    pub(super) fn pop_expired(&self, now: Instant) -> Option<IdleEntry> {
+        let (timeout, mut entries) = (self.timeout?, self.entries.lock());
+        let (.., since) = entries.front()?;
+        (now.saturating_duration_since(*since) >= timeout).then(|| entries.pop_front())?
     }
 
     /// Removes and returns the oldest entry if the entity limit is exceeded.
-    pub(super) fn first_of_surplus(&self) -> Option<Rest> {
-        (self.count() > self.at_most?).then(|| self.resting.lock().pop_front())?
+    pub(super) fn pop_surplus(&self) -> Option<IdleEntry> {
+        (self.count() > self.max_entities?).then(|| self.entries.lock().pop_front())?
     }
 }

@@ -14,12 +14,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 
-use self::readiness::Readiness;
 #[cfg(feature = "store")]
-pub(super) use self::readiness::Tenure;
+pub(super) use self::readiness::LeaseStatus;
+use self::readiness::Readiness;
 use super::diagnostics::report;
-use super::routing_table::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
-use super::runtime::Runs;
+use super::routing_table::{
+    Database, FileStore, FormerHighestEpoch, HostRoute, HostStatus, KindProperty, RoutingTable,
+};
+use super::runtime::RuntimeControl;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;
@@ -32,7 +34,7 @@ use crate::node::core::Core;
 use crate::node::{Encoded, ReplyTo};
 use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::Content;
-use crate::service::state::service::States;
+use crate::service::state::service::StateService;
 
 /// The state of one entity kind on this node.
 pub(super) struct Kind {
@@ -41,20 +43,20 @@ pub(super) struct Kind {
     pub(super) path: String,
     /// The name of the shared state in which hosts publish their shards.
     pub(super) state: String,
-    states: Arc<States>,
-    pub(super) homes: RwLock<Homes>,
+    states: Arc<StateService>,
+    pub(super) routes: RwLock<RoutingTable>,
     pub(super) pending: PendingQueue<Arc<str>>,
     /// The byte budget for messages from other nodes that are waiting to be forwarded.
-    pub(super) passing: Arc<Semaphore>,
+    pub(super) forward_budget: Arc<Semaphore>,
     /// The shards for which this host has forwarded tells from clients.
-    pub(super) passed_for_clients: Mutex<HashSet<u16>>,
+    pub(super) forwarded_for_clients: Mutex<HashSet<u16>>,
     /// Wakes the tasks that are waiting for a shard owner.
     pub(super) changes: watch::Sender<()>,
     /// Whether a local sender has addressed an entity while the kind had no host.
     pub(super) is_wanted: AtomicBool,
     /// A description of the placement restriction configured on this node. Empty if there is no
     /// restriction.
-    pub(super) among: Mutex<String>,
+    pub(super) placement: Mutex<String>,
     /// Whether entities have run with this node's file store, in this process or an earlier
     /// process.
     pub(super) has_used_file: AtomicBool,
@@ -70,31 +72,31 @@ pub(super) struct Kind {
 /// The state of this node as a host of a kind.
 pub(super) struct Hosting {
     pub(super) machine: Host,
-    own: UniqueAddress,
+    local: UniqueAddress,
     pub(super) hosted: Option<Hosted>,
     /// The coordinator commands that will be answered when their shards have moved.
-    orders: Vec<OpenOrder>,
+    commands: Vec<PendingCommand>,
     /// The partially received transfers. A member runs several transfers concurrently, so the key
     /// is the sender plus the first shard and its epoch.
-    arriving: HashMap<(Address, Option<(u16, u64)>), Arriving>,
+    incoming: HashMap<(Address, Option<(u16, u64)>), IncomingTransfer>,
     /// The shards that are being transferred, with their next epochs. A shard that was taken back
     /// may be handed off again before its first transfer has ended.
-    pub(super) carried: HashSet<(u16, u64)>,
+    pub(super) outgoing: HashSet<(u16, u64)>,
     /// The status that this node last published.
-    said: Option<Said>,
+    published: Option<HostStatus>,
     /// Whether this node has stopped publishing its shards, so that other nodes buffer the messages
     /// for them.
     is_closed: bool,
     /// The UID of the incarnation that has synchronized the shared state, and thus knows whether a
     /// file store is in use and on which node.
-    informed: Arc<AtomicU64>,
+    synchronized_uid: Arc<AtomicU64>,
     /// Whether a task is waiting for that synchronization.
-    is_asking: Arc<AtomicBool>,
+    is_synchronizing: Arc<AtomicBool>,
 }
 
 /// The entries published by non-members, keyed by address and entry version, each with the time at
 /// which the entry was first seen.
-pub(super) type Stray = HashMap<(String, u64), Instant>;
+pub(super) type OrphanEntries = HashMap<(String, u64), Instant>;
 
 /// The configuration and runtime of a kind that this node hosts.
 pub(super) struct Hosted {
@@ -102,55 +104,55 @@ pub(super) struct Hosted {
     /// Whether the states are in a file store that only this node has.
     pub(super) has_file: bool,
     /// Whether the local file has held states, but the cluster uses a different store.
-    is_passed_over: bool,
+    is_file_unused: bool,
     pub(super) is_leaving: bool,
     readiness: Readiness,
-    pub(super) running: Arc<dyn Runs>,
+    pub(super) runtime: Arc<dyn RuntimeControl>,
     /// Ends the background tasks of the host.
     _tasks: DropGuard,
 }
 
-struct OpenOrder {
+struct PendingCommand {
     from: (UniqueAddress, u64),
-    order: Order,
+    command: Order,
     asker: ReplyTo,
 }
 
 #[derive(Default)]
-struct Arriving {
-    next: u32,
+struct IncomingTransfer {
+    next_part: u32,
     states: Vec<(String, Encoded)>,
     /// The arrival time of the latest part.
-    heard: Option<Instant>,
+    last_part_at: Option<Instant>,
 }
 
 impl Kind {
-    pub(super) fn new(core: &Core, name: &str, states: Arc<States>) -> Self {
-        let own = core.local();
+    pub(super) fn new(core: &Core, name: &str, states: Arc<StateService>) -> Self {
+        let local = core.local();
         let hosting = Hosting {
-            machine: Host::new(own.clone()).pausing_first(),
-            own,
+            machine: Host::new(local.clone()).pausing_first(),
+            local,
             hosted: None,
-            orders: Vec::new(),
-            arriving: HashMap::new(),
-            carried: HashSet::new(),
-            said: None,
+            commands: Vec::new(),
+            incoming: HashMap::new(),
+            outgoing: HashSet::new(),
+            published: None,
             is_closed: false,
-            informed: Arc::default(),
-            is_asking: Arc::default(),
+            synchronized_uid: Arc::default(),
+            is_synchronizing: Arc::default(),
         };
         Self {
             name: name.into(),
             path: format!("/entity/{name}"),
             state: format!("{PREFIX}{name}"),
             states,
-            homes: RwLock::default(),
+            routes: RwLock::default(),
             pending: PendingQueue::default(),
-            passing: Arc::new(Semaphore::new(PASSING)),
-            passed_for_clients: Mutex::default(),
+            forward_budget: Arc::new(Semaphore::new(FORWARD_BUDGET_BYTES)),
+            forwarded_for_clients: Mutex::default(),
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
-            among: Mutex::default(),
+            placement: Mutex::default(),
             has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
@@ -163,7 +165,7 @@ impl Kind {
         self: &Arc<Self>,
         core: &Arc<Core>,
         (offer, has_file): (Offer, bool),
-        running: Arc<dyn Runs>,
+        runtime: Arc<dyn RuntimeControl>,
         tasks: DropGuard,
     ) -> bool {
         let mut hosting = self.hosting.lock();
@@ -173,40 +175,40 @@ impl Kind {
         let hosted = Hosted {
             offer,
             has_file,
-            is_passed_over: false,
+            is_file_unused: false,
             is_leaving: false,
             readiness: Readiness::new(offer.store != 0 && !has_file),
-            running,
+            runtime,
             _tasks: tasks,
         };
         if !has_file {
             hosted.offer_to(&mut hosting.machine);
         }
         hosting.hosted = Some(hosted);
-        self.say(core, &mut hosting);
+        self.publish(core, &mut hosting);
         true
     }
 
     /// Stops hosting the kind, and ends any shards that have not been handed off.
-    pub(super) fn host_no_more(self: &Arc<Self>, core: &Arc<Core>) {
-        let own = core.local();
+    pub(super) fn stop_hosting(self: &Arc<Self>, core: &Arc<Core>) {
+        let local = core.local();
         let mut hosting = self.hosting.lock();
-        hosting.reset(own);
+        hosting.reset(local);
         hosting.hosted = None;
-        self.say(core, &mut hosting);
+        self.publish(core, &mut hosting);
     }
 
     /// Starts handing off all local shards.
     pub(super) fn leave(self: &Arc<Self>, core: &Arc<Core>) {
         let mut hosting = self.hosting.lock();
         hosting.machine.leave();
-        hosting.hosted.iter_mut().for_each(|it| it.is_leaving = true);
-        self.say(core, &mut hosting);
+        hosting.hosted.iter_mut().for_each(|hosted| hosted.is_leaving = true);
+        self.publish(core, &mut hosting);
     }
 
     /// Returns the entity runtime, if this node is a host.
-    pub(super) fn running(&self) -> Option<Arc<dyn Runs>> {
-        self.hosting.lock().hosted.as_ref().map(|it| Arc::clone(&it.running))
+    pub(super) fn runtime(&self) -> Option<Arc<dyn RuntimeControl>> {
+        self.hosting.lock().hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime))
     }
 
     /// Returns whether this node has started the kind, but cannot host shards because the node
@@ -218,7 +220,7 @@ impl Kind {
 
     /// Returns the local shards with their epochs.
     pub(super) fn shards(&self) -> Vec<(u16, u64)> {
-        self.hosting.lock().machine.stays().iter().map(|(shard, it)| (*shard, *it)).collect()
+        self.hosting.lock().machine.stays().iter().map(|(shard, epoch)| (*shard, *epoch)).collect()
     }
 
     /// Stops publishing the remaining local shards, so that senders buffer their messages. Returns
@@ -226,117 +228,120 @@ impl Kind {
     pub(super) fn close(self: &Arc<Self>, core: &Arc<Core>) -> bool {
         let mut hosting = self.hosting.lock();
         hosting.is_closed = true;
-        self.say(core, &mut hosting);
+        self.publish(core, &mut hosting);
         !hosting.machine.stays().is_empty()
     }
 
-    /// Returns whether local shards remain that another host can take over. Until `heard_by`, also
+    /// Returns whether local shards remain that another host can take over. Until `discovery_deadline`, also
     /// returns `true` if local entities remain, because a new host may still become known.
-    pub(super) fn has_to_give(&self, core: &Core, heard_by: Instant) -> bool {
-        let has_entities = || self.running().is_some_and(|running| running.here() > 0);
-        let has_heirs = || self.homes.read().heirs(core.address()).next().is_some();
-        !self.shards().is_empty() && (has_heirs() || now() < heard_by && has_entities())
+    pub(super) fn has_shards_to_hand_off(&self, core: &Core, discovery_deadline: Instant) -> bool {
+        let has_entities = || self.runtime().is_some_and(|runtime| runtime.entity_count() > 0);
+        let has_successors = || self.routes.read().successors(core.address()).next().is_some();
+        !self.shards().is_empty()
+            && (has_successors() || now() < discovery_deadline && has_entities())
     }
 
     /// Returns the route to this node if a key's shard still accepts messages here, as a shard does
     /// early in its handoff.
-    pub(super) fn stays_here(&self, core: &Core, key: &str) -> Option<Arc<Home>> {
+    pub(super) fn local_route(&self, core: &Core, key: &str) -> Option<Arc<HostRoute>> {
         let hosting = self.hosting.lock();
         let hosted = hosting.hosted.as_ref()?;
-        hosted.running.has(shard_of(key, hosted.offer.of)).then_some(())?;
+        hosted.runtime.accepts_shard(shard_of(key, hosted.offer.of)).then_some(())?;
         drop(hosting);
-        self.homes.read().host(core.address()).cloned()
+        self.routes.read().host(core.address()).cloned()
     }
 
     /// Updates the routing table and the state machine from the membership and the statuses that
     /// hosts have published.
-    pub(super) fn look(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
-        let (own, mut heard, mut there) = (core.local(), Vec::new(), None);
-        let is_other = {
-            let (mut homes, hosting) = (self.homes.write(), self.hosting.lock());
-            if hosting.own != own {
-                homes.clear();
+    pub(super) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
+        let (local, mut updates, mut published) = (core.local(), Vec::new(), None);
+        let has_changed = {
+            let (mut routes, hosting) = (self.routes.write(), self.hosting.lock());
+            if hosting.local != local {
+                routes.clear();
             }
-            let mut is_other = homes.retain(|node| members.members.contains_key(node));
-            for entry in self.states.of_state(&self.state) {
-                if entry.key == OwnFile::KEY {
-                    homes.file = OwnFile::read(&entry);
+            let mut has_changed = routes.retain(|node| members.members.contains_key(node));
+            for entry in self.states.entries(&self.state) {
+                if entry.key == FileStore::KEY {
+                    routes.file = FileStore::read(&entry);
                 } else if entry.key == Database::KEY {
-                    homes.database = Database::read(&entry);
+                    routes.database = Database::read(&entry);
                 }
                 let Ok(address) = entry.key.parse::<Address>() else { continue };
-                if address == *own.address() {
+                if address == *local.address() {
                     // Other members may have changed this node's entry, or may have lacked the
                     // entry when they joined.
-                    there = Said::read(&entry);
+                    published = HostStatus::read(&entry);
                 }
                 let node = members.members.keys().find(|node| *node.address() == address);
                 let Some(node) = node else { continue };
-                if let Some(shards) = homes.learn(core, &self.path, node, &entry) {
-                    is_other = true;
-                    heard.push((node.clone(), shards));
+                if let Some(shards) = routes.apply_status(core, &self.path, node, &entry) {
+                    has_changed = true;
+                    updates.push((node.clone(), shards));
                 }
             }
-            is_other
+            has_changed
         };
-        if is_other {
+        if has_changed {
             self.changes.send_replace(());
         }
-        let former = self.homes.read().former_highest();
-        if let Some(former) = former.filter(|it| Some(*it) > self.fact()) {
+        let former = self.routes.read().former_highest();
+        if let Some(former) = former.filter(|epoch| Some(*epoch) > self.property()) {
             self.announce(core, &former);
         }
         let view = self.view(members);
-        let heirs: Vec<_> = self.homes.read().heirs(own.address()).cloned().collect();
+        let successors: Vec<_> = self.routes.read().successors(local.address()).cloned().collect();
         let mut hosting = self.hosting.lock();
-        if hosting.own != own {
-            hosting.begin_anew(own.clone());
+        if hosting.local != local {
+            hosting.rejoin(local.clone());
         }
-        hosting.said = there;
-        if view.members.contains_key(&own) {
-            self.look_at_store(core, &mut hosting);
+        hosting.published = published;
+        if view.members.contains_key(&local) {
+            self.select_store(core, &mut hosting);
         } else if let Some(hosted) = &hosting.hosted {
-            let has_some = !hosting.machine.stays().is_empty() && !hosting.is_closed;
-            let states = if has_some { hosted.running.states() } else { 0 };
-            let why = "it is no member any more, or others may have declared it dead";
-            self.note_lost(core, (states, why), hosted.is_leaving);
+            let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
+            let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
+            let reason = "it is no member any more, or others may have declared it dead";
+            self.report_lost_states(core, (states, reason), hosted.is_leaving);
         }
-        let overtaken = hosting.hosted.as_ref().map(|it| it.running.take_overtaken());
+        let overtaken = hosting.hosted.as_ref().map(|hosted| hosted.runtime.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
-        hosting.arriving.retain(|_, it| it.heard.is_some_and(|heard| now() < heard + ABANDONED));
+        hosting.incoming.retain(|_, transfer| {
+            transfer.last_part_at.is_some_and(|last_part_at| now() < last_part_at + TRANSFER_EXPIRY)
+        });
         self.act_on(core, &mut hosting, |host, now, steps| {
             host.look(now, view, steps);
-            host.give_unasked(now, &heirs, steps);
+            host.give_unasked(now, &successors, steps);
             if !overtaken.is_empty() {
                 host.refused(&overtaken, steps);
             }
-            for (node, shards) in heard.iter().filter(|(node, _)| *node != own) {
+            for (node, shards) in updates.iter().filter(|(node, _)| *node != local) {
                 host.heard_from(node, shards, steps);
             }
         });
-        self.say(core, &mut hosting);
-        let running = hosting.hosted.as_ref().map(|it| Arc::clone(&it.running));
+        self.publish(core, &mut hosting);
+        let runtime = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime));
         drop(hosting);
-        running.into_iter().for_each(|running| running.maintain());
+        runtime.into_iter().for_each(|runtime| runtime.maintain());
     }
 
     /// Returns the membership view, extended with each member's duty and the epoch information of
     /// this kind.
     pub(super) fn view(&self, members: &View) -> View {
-        let former_highest = self.fact().map_or(0, |FormerHighest(number)| number);
-        let (mut view, homes) = (View { former_highest, ..members.clone() }, self.homes.read());
-        view.members.iter_mut().for_each(|(node, standing)| standing.duty = homes.duty(node));
-        view.overtaken = homes.overtaken();
+        let former_highest = self.property().map_or(0, |FormerHighestEpoch(epoch)| epoch);
+        let (mut view, routes) = (View { former_highest, ..members.clone() }, self.routes.read());
+        view.members.iter_mut().for_each(|(node, standing)| standing.duty = routes.duty(node));
+        view.overtaken = routes.overtaken();
         view
     }
 
-    fn fact<F: Fact>(&self) -> Option<F> {
+    fn property<F: KindProperty>(&self) -> Option<F> {
         self.states.get(&self.state, F::KEY).and_then(|entry| F::read(&entry))
     }
 
-    fn announce<F: Fact>(&self, core: &Arc<Core>, fact: &F) {
+    fn announce<F: KindProperty>(&self, core: &Arc<Core>, property: &F) {
         // A failed write is retried at the next poll.
-        drop(self.states.write(core, (&self.state, F::KEY), fact.content(), None));
+        drop(self.states.write(core, (&self.state, F::KEY), property.content(), None));
     }
 
     /// Calls `act` on the state machine, and executes the resulting steps.
@@ -357,31 +362,31 @@ impl Kind {
         let mut steps = Vec::new();
         let result = act(&mut hosting.machine, now(), &mut steps);
         loop {
-            hosting.answer_orders(&mut steps);
+            hosting.answer_commands(&mut steps);
             if steps.is_empty() {
                 self.pause_requested(core, hosting);
                 return result;
             }
             for step in std::mem::take(&mut steps) {
                 tracing::trace!(kind = %self.name, ?step, "a host of entities");
-                self.carry_out(core, hosting, step);
+                self.execute(core, hosting, step);
             }
-            self.say(core, hosting);
+            self.publish(core, hosting);
         }
     }
 
     /// Handles a command from a coordinator.
-    pub(super) fn order(
+    pub(super) fn handle_command(
         self: &Arc<Self>,
         core: &Arc<Core>,
         from: (UniqueAddress, u64),
-        order: Order,
+        command: Order,
         asker: ReplyTo,
     ) {
         let hosting = &mut *self.hosting.lock();
         // The coordinator repeats a slow command. The repetition replaces the pending command.
-        hosting.orders.retain(|it| it.from != from || it.order != order);
-        hosting.orders.push(OpenOrder { from, order, asker });
+        hosting.commands.retain(|pending| pending.from != from || pending.command != command);
+        hosting.commands.push(PendingCommand { from, command, asker });
         self.act_on(core, hosting, |_, _, _| {});
     }
 
@@ -393,28 +398,28 @@ impl Kind {
         cargo: Cargo,
     ) -> Option<EntityAnswer> {
         let mut hosting = self.hosting.lock();
-        let running = Arc::clone(&hosting.hosted.as_ref()?.running);
-        let which = (from.address().clone(), cargo.shards.first().copied());
-        let arriving = hosting.arriving.entry(which.clone()).or_default();
+        let runtime = Arc::clone(&hosting.hosted.as_ref()?.runtime);
+        let transfer_id = (from.address().clone(), cargo.shards.first().copied());
+        let incoming = hosting.incoming.entry(transfer_id.clone()).or_default();
         if cargo.part == 0 {
-            *arriving = Arriving::default();
+            *incoming = IncomingTransfer::default();
         }
-        if cargo.part != arriving.next {
+        if cargo.part != incoming.next_part {
             // Without an answer, the sender repeats the whole transfer.
             return None;
         }
-        (arriving.next, arriving.heard) = (arriving.next + 1, Some(now()));
+        (incoming.next_part, incoming.last_part_at) = (incoming.next_part + 1, Some(now()));
         let state = |(key, wire_name, Bytes(payload))| (key, Encoded { wire_name, payload });
-        arriving.states.extend(cargo.states.into_iter().map(state));
-        if arriving.next < cargo.parts {
+        incoming.states.extend(cargo.states.into_iter().map(state));
+        if incoming.next_part < cargo.parts {
             return Some(EntityAnswer::Done);
         }
-        let states = hosting.arriving.remove(&which)?.states;
-        let read = running.unpack(from.address(), states);
-        if let Err(error) = &read {
+        let states = hosting.incoming.remove(&transfer_id)?.states;
+        let unpacked = runtime.unpack(from.address(), states);
+        if let Err(error) = &unpacked {
             report(core, &self.name, Code::EntityStateFailed, "states cannot move here", error);
         }
-        let sender = read.is_ok().then_some(from);
+        let sender = unpacked.is_ok().then_some(from);
         let shards = &cargo.shards;
         let answer =
             self.act_on(core, &mut hosting, |host, _, steps| host.receive(sender, shards, steps));
@@ -424,81 +429,88 @@ impl Kind {
             |(shard, epoch): &&(u16, u64)| hosting.machine.last_epoch(*shard) > *epoch;
         let superseded: Vec<_> =
             shards.iter().filter(is_superseded).map(|(shard, _)| *shard).collect();
-        running.discard_arrivals(&superseded);
+        runtime.discard_arrivals(&superseded);
         Some(answer)
     }
 
     /// Records that the transfer of these shards has ended.
-    pub(super) fn carried(&self, shards: &[(u16, u64)]) {
-        self.hosting.lock().carried.retain(|shard| !shards.contains(shard));
+    pub(super) fn transfer_ended(&self, shards: &[(u16, u64)]) {
+        self.hosting.lock().outgoing.retain(|shard| !shards.contains(shard));
     }
 
     /// Removes the shared state entries of nodes that are no longer members.
-    pub(super) fn sweep(&self, core: &Arc<Core>, view: &View, stray: &mut Stray) {
-        let (now, known) = (now(), std::mem::take(stray));
-        for entry in self.states.of_state(&self.state) {
-            let is_there = |node: &UniqueAddress| {
-                let said = Said::read(&entry).is_some_and(|said| said.uid == node.uid().get());
-                said && entry.key == node.address().as_str()
+    pub(super) fn remove_orphans(
+        &self,
+        core: &Arc<Core>,
+        view: &View,
+        orphans: &mut OrphanEntries,
+    ) {
+        let (now, known) = (now(), std::mem::take(orphans));
+        for entry in self.states.entries(&self.state) {
+            let owns_entry = |node: &UniqueAddress| {
+                let is_current =
+                    HostStatus::read(&entry).is_some_and(|status| status.uid == node.uid().get());
+                is_current && entry.key == node.address().as_str()
             };
-            if [OwnFile::KEY, Database::KEY, FormerHighest::KEY].contains(&&*entry.key)
+            if [FileStore::KEY, Database::KEY, FormerHighestEpoch::KEY].contains(&&*entry.key)
                 || matches!(entry.content, Content::Removed { .. })
-                || view.members.keys().any(is_there)
+                || view.members.keys().any(owns_entry)
             {
                 continue;
             }
             // The entry of a joining node may arrive before this node sees the new member.
-            let place = (entry.key.clone(), entry.version);
-            let since = known.get(&place).copied().unwrap_or(now);
-            if now.saturating_duration_since(since) < GRACE {
-                stray.insert(place, since);
+            let entry_id = (entry.key.clone(), entry.version);
+            let since = known.get(&entry_id).copied().unwrap_or(now);
+            if now.saturating_duration_since(since) < ORPHAN_RETENTION {
+                orphans.insert(entry_id, since);
             } else {
-                drop(self.states.write(core, (&self.state, &place.0), Content::NOTHING, None));
+                drop(self.states.write(core, (&self.state, &entry_id.0), Content::TOMBSTONE, None));
             }
         }
     }
 
     /// Publishes this host's status and shards in the shared state table, if they have changed.
-    fn say(&self, core: &Arc<Core>, hosting: &mut Hosting) {
+    fn publish(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let hosted = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host());
-        let said = hosted.map(|it| {
-            let is_leaving = !it.takes_shards() || hosting.machine.gives_way();
-            let said = Said::new(hosting.own.uid().get(), it.offer, is_leaving);
-            let said = said.with_overtaken(hosting.machine.overtaken());
-            said.with_shards(hosting.machine.served_shards().filter(|_| !hosting.is_closed))
+        let status = hosted.map(|hosted| {
+            let is_leaving = !hosted.accepts_shards() || hosting.machine.gives_way();
+            let status = HostStatus::new(hosting.local.uid().get(), hosted.offer, is_leaving);
+            let status = status.with_overtaken(hosting.machine.overtaken());
+            status.with_shards(hosting.machine.served_shards().filter(|_| !hosting.is_closed))
         });
-        if said == hosting.said {
+        if status == hosting.published {
             return;
         }
-        let content = said.as_ref().map_or(Content::NOTHING, Said::content);
-        let place = (&*self.state, core.address().as_str());
-        match self.states.write(core, place, content, None) {
-            Ok(_) => hosting.said = said,
+        let content = status.as_ref().map_or(Content::TOMBSTONE, HostStatus::content);
+        let entry_id = (&*self.state, core.address().as_str());
+        match self.states.write(core, entry_id, content, None) {
+            Ok(_) => hosting.published = status,
             Err(error) => tracing::debug!(kind = %self.name, %error, "not said what is here"),
         }
     }
 
     /// Spawns a task that sends the buffered tells as soon as their shards have reachable owners.
-    pub(super) fn serve_waiting(self: &Arc<Self>, core: &Arc<Core>) {
-        let serving = Serving { core: Arc::clone(core), kind: Arc::clone(self) };
+    pub(super) fn flush_buffered(self: &Arc<Self>, core: &Arc<Core>) {
+        let guard = FlushGuard { core: Arc::clone(core), kind: Arc::clone(self) };
         core.tasks.spawn(async move {
-            let Serving { core, kind } = &serving;
-            let patience = core.settings.association.give_up_after;
+            let FlushGuard { core, kind } = &guard;
+            let give_up_after = core.settings.association.give_up_after;
             loop {
                 let has_hosts = {
-                    let homes = kind.homes.read();
+                    let routes = kind.routes.read();
                     let route = |key: &Arc<str>| {
-                        let home = homes.home(key).filter(|home| !home.is_away())?;
-                        Some(home.way.clone().with_key(Arc::clone(key)))
+                        let owner = routes.owner(key).filter(|owner| !owner.is_unreachable())?;
+                        Some(owner.remote.clone().with_key(Arc::clone(key)))
                     };
                     if kind.pending.flush(route) {
                         return;
                     }
-                    homes.has_hosts()
+                    routes.has_hosts()
                 };
-                let until = now().checked_sub(patience).filter(|_| !has_hosts);
+                let cutoff = now().checked_sub(give_up_after).filter(|_| !has_hosts);
                 let detail = "no node runs entities of this kind any more";
-                if until.is_some() && kind.pending.expire(core, until, Reason::Unreachable, detail)
+                if cutoff.is_some()
+                    && kind.pending.expire(core, cutoff, Reason::Unreachable, detail)
                 {
                     return;
                 }
@@ -506,7 +518,7 @@ impl Kind {
                 tokio::select! {
                     _ = changes.changed() => {}
                     // The outbox may have capacity again, or the link may have recovered.
-                    () = sleep(AGAIN_AFTER) => {}
+                    () = sleep(FLUSH_RETRY_INTERVAL) => {}
                 }
             }
         });
@@ -518,23 +530,23 @@ impl Hosting {
     pub(super) fn end(&self, shards: impl IntoIterator<Item = u16>) {
         let with_last_epoch = |shard| (shard, self.machine.last_epoch(shard));
         if let Some(hosted) = &self.hosted {
-            hosted.running.end(&shards.into_iter().map(with_last_epoch).collect::<Vec<_>>());
+            hosted.runtime.end(&shards.into_iter().map(with_last_epoch).collect::<Vec<_>>());
         }
     }
 
     /// Ends all shards, and replaces the state machine.
-    fn reset(&mut self, own: UniqueAddress) {
+    fn reset(&mut self, local: UniqueAddress) {
         self.end(self.machine.stays().keys().copied());
-        self.machine = Host::new(own).pausing_first();
+        self.machine = Host::new(local).pausing_first();
         self.is_closed = false;
     }
 
     /// Resets the hosting state for a new incarnation, which has no shards yet.
-    fn begin_anew(&mut self, own: UniqueAddress) {
-        self.reset(own.clone());
-        self.own = own;
-        self.said = None;
-        self.orders.clear();
+    fn rejoin(&mut self, local: UniqueAddress) {
+        self.reset(local.clone());
+        self.local = local;
+        self.published = None;
+        self.commands.clear();
         if let Some(hosted) = &mut self.hosted {
             hosted.is_leaving = false;
             hosted.readiness.rejoin();
@@ -545,28 +557,29 @@ impl Hosting {
     }
 
     /// Answers the coordinator commands that have completed.
-    fn answer_orders(&mut self, steps: &mut Vec<HostStep>) {
-        for OpenOrder { from, order, asker } in std::mem::take(&mut self.orders) {
-            match self.machine.ordered(now(), (&from.0, from.1), &order, steps) {
+    fn answer_commands(&mut self, steps: &mut Vec<HostStep>) {
+        for PendingCommand { from, command, asker } in std::mem::take(&mut self.commands) {
+            match self.machine.ordered(now(), (&from.0, from.1), &command, steps) {
                 Some(mut answer) => {
-                    if let (EntityAnswer::Has(has), Some(hosted)) = (&mut answer, &self.hosted) {
-                        has.active = hosted.running.active();
+                    if let (EntityAnswer::Has(holdings), Some(hosted)) = (&mut answer, &self.hosted)
+                    {
+                        holdings.active = hosted.runtime.entities_per_shard();
                     }
-                    asker.answer(&answer);
+                    asker.reply_from_service(&answer);
                 }
-                None => self.orders.push(OpenOrder { from, order, asker }),
+                None => self.commands.push(PendingCommand { from, command, asker }),
             }
         }
     }
 }
 
 /// A guard that turns the buffered tells into dead letters if the node stops first.
-struct Serving {
+struct FlushGuard {
     core: Arc<Core>,
     kind: Arc<Kind>,
 }
 
-impl Drop for Serving {
+impl Drop for FlushGuard {
     fn drop(&mut self) {
         if self.core.tasks.cancel.is_cancelled() {
             let detail = "this node has stopped";
@@ -578,13 +591,13 @@ impl Drop for Serving {
 /// The name prefix of the shared states in which hosts publish their shards.
 pub(super) const PREFIX: &str = "\0entity/";
 /// How long the entry of a non-member is retained.
-const GRACE: Duration = Duration::from_secs(30);
+const ORPHAN_RETENTION: Duration = Duration::from_secs(30);
 /// The retry interval for sending buffered tells.
-const AGAIN_AFTER: Duration = Duration::from_millis(10);
+const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The byte budget for forwarded messages: about 60,000 small asks, or four asks of the maximum
 /// size.
-const PASSING: usize = 65 << 20;
+const FORWARD_BUDGET_BYTES: usize = 65 << 20;
 const MAX_STORE_CHECKS: usize = 64;
 /// The time after its latest part at which an incomplete transfer is discarded. By then, the sender
 /// has long timed out and starts over.
-const ABANDONED: Duration = Duration::from_secs(30);
+const TRANSFER_EXPIRY: Duration = Duration::from_secs(30);

@@ -43,15 +43,15 @@ mod watchers;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::factory::Recipe;
-use self::idle::Idle;
+use self::factory::EntityFactory;
+use self::idle::IdleTracker;
 use self::inbox::Inbox;
 use self::kind::Kind;
 #[cfg(feature = "store")]
-use self::persistence::Keep;
+use self::persistence::EntityStore;
 pub use self::reference::EntityRef;
-use self::runtime::{Bounds, Message, QueuedTell, Running, Runs, Wrap};
-use self::service::{Kinds, StoreCheck};
+use self::runtime::{EntityRuntime, Message, QueueLimits, QueuedTell, RuntimeControl, Wrap};
+use self::service::{KindRegistry, StoreCheck};
 use crate::codec::RemoteMessage;
 use crate::entity::Offer;
 use crate::entity::pdu::{EntityAnswer, EntityPdu};
@@ -68,7 +68,7 @@ use crate::path::{ActorPath, PathError};
 use crate::service::group::rendezvous::spread;
 use crate::service::group::topic::Selector;
 #[cfg(feature = "store")]
-use crate::service::journal::{Outflows, Store};
+use crate::service::journal::{DeliveryRegistry, Store};
 use crate::service::singleton::{Singleton, SingletonError};
 
 tokio::task_local! {
@@ -82,7 +82,7 @@ pub struct Entities {
     node: crate::node::WeakNode,
     kind: Arc<Kind>,
     /// `None` if the placement restrictions exclude this node.
-    running: Option<Arc<dyn Runs>>,
+    runtime: Option<Arc<dyn RuntimeControl>>,
     coordinator: Singleton,
 }
 
@@ -98,27 +98,27 @@ pub struct Entities {
 pub struct EntitiesBuilder<T, A> {
     node: Node,
     kind: String,
-    recipe: Recipe<A>,
+    factory: EntityFactory<A>,
     selector: Selector,
     shards: u16,
-    idle: Idle,
-    queue: usize,
+    idle: IdleTracker,
+    max_queued: usize,
     from: Option<Peers>,
     #[cfg(feature = "store")]
     store: Option<Store>,
     takes_over_after: Option<Duration>,
     #[cfg(feature = "store")]
     is_remembered: bool,
-    accepted: Vec<Accept<T, A>>,
+    accepted: Vec<AcceptorFactory<T, A>>,
 }
 
-type Accept<T, A> = Box<dyn FnOnce(&Place<T, A>) -> Box<dyn Acceptor> + Send>;
+type AcceptorFactory<T, A> = Box<dyn FnOnce(&InboxTarget<T, A>) -> Box<dyn Acceptor> + Send>;
 
 /// The shared targets of all mailboxes of a kind.
-struct Place<T, A> {
+struct InboxTarget<T, A> {
     core: Arc<Core>,
     kind: Arc<Kind>,
-    running: Arc<Running<T, A>>,
+    runtime: Arc<EntityRuntime<T, A>>,
 }
 
 /// The error returned when an entity kind cannot be started on this node. Nothing was started.
@@ -186,15 +186,15 @@ impl Node {
         &self,
         kind: &str,
         state: S,
-        handle: F,
+        handler: F,
     ) -> EntitiesBuilder<M, impl Actor<M> + use<S, M, F>>
     where
         S: RemoteMessage + Clone,
         M: RemoteMessage + Sync,
         F: for<'a> StatefulFn<'a, S, M> + Clone + Send + 'static,
     {
-        let recipe = Recipe::<Stateful<S, F>>::stateful(state, handle);
-        EntitiesBuilder::new(self, kind, recipe)
+        let factory = EntityFactory::<Stateful<S, F>>::stateful(state, handler);
+        EntitiesBuilder::new(self, kind, factory)
     }
 
     /// Returns a builder for a kind of entities (sharded actors) with a custom actor type.
@@ -213,7 +213,7 @@ impl Node {
         EntitiesBuilder::new(
             self,
             kind,
-            Recipe { begin: Box::new(factory), travel: None, end: None, has_ended: None },
+            EntityFactory { create: Box::new(factory), codec: None, stop: None, has_stopped: None },
         )
     }
 
@@ -222,7 +222,7 @@ impl Node {
     /// A key must be 1 to 512 bytes long.
     #[must_use]
     pub fn entity(&self, kind: &str, key: &str) -> EntityRef {
-        find(self.core(), kind, key)
+        entity_ref(self.core(), kind, key)
     }
 }
 
@@ -230,61 +230,61 @@ impl Context {
     /// Returns a reference to an entity, like [`Node::entity`].
     #[must_use]
     pub fn resolve_entity(&self, kind: &str, key: &str) -> EntityRef {
-        find(self.core(), kind, key)
+        entity_ref(self.core(), kind, key)
     }
 
     /// Cancels a [watch](Self::watch) on an entity, as [`unwatch`](Self::unwatch) does for an
     /// actor.
     pub fn unwatch_entity(&self, entity: &EntityRef) {
-        watch_list::end(self, entity);
+        watch_list::unwatch(self, entity);
     }
 }
 
-fn find(core: &Arc<Core>, kind: &str, key: &str) -> EntityRef {
-    let kinds: Option<Arc<Kinds>> = core.slots.get();
+fn entity_ref(core: &Arc<Core>, kind: &str, key: &str) -> EntityRef {
+    let kinds: Option<Arc<KindRegistry>> = core.slots.get();
     EntityRef::new(core, kinds.and_then(|kinds| kinds.kind(core, kind)), kind, key)
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
-    fn new(node: &Node, kind: &str, recipe: Recipe<A>) -> Self
+    fn new(node: &Node, kind: &str, factory: EntityFactory<A>) -> Self
     where
         T: RemoteMessage + Sync,
     {
-        Self::of(node, kind, recipe).accept_wrapped(Message::own())
+        Self::with_defaults(node, kind, factory).accept_wrapped(Message::native())
     }
 
     /// Creates a builder for actors of other frameworks, which must finish stopping before the next
     /// actor for the same key starts. The builder accepts no message types yet.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) fn of_residents<F>(
+    pub(crate) fn for_adapter<F>(
         node: &Node,
         kind: &str,
-        begin: impl Fn(Entity) -> A + Send + Sync + 'static,
-        end: fn(A) -> F,
-        has_ended: fn(&A) -> bool,
+        create: impl Fn(Entity) -> A + Send + Sync + 'static,
+        stop: fn(A) -> F,
+        has_stopped: fn(&A) -> bool,
     ) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let end = move |actor: A| -> self::factory::Ending { Box::pin(end(actor)) };
-        let recipe = Recipe {
-            begin: Box::new(begin),
-            travel: None,
-            end: Some(Box::new(end)),
-            has_ended: Some(has_ended),
+        let stop = move |actor: A| -> self::factory::StopFuture { Box::pin(stop(actor)) };
+        let factory = EntityFactory {
+            create: Box::new(create),
+            codec: None,
+            stop: Some(Box::new(stop)),
+            has_stopped: Some(has_stopped),
         };
-        Self::of(node, kind, recipe)
+        Self::with_defaults(node, kind, factory)
     }
 
-    fn of(node: &Node, kind: &str, recipe: Recipe<A>) -> Self {
+    fn with_defaults(node: &Node, kind: &str, factory: EntityFactory<A>) -> Self {
         Self {
             node: node.clone(),
             kind: kind.to_owned(),
-            recipe,
+            factory,
             selector: Selector::default(),
             shards: 1_024,
-            idle: Idle::default(),
-            queue: 65_536,
+            idle: IdleTracker::default(),
+            max_queued: 65_536,
             from: None,
             #[cfg(feature = "store")]
             store: None,
@@ -325,10 +325,10 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     }
 
     fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
-        self.accepted.push(Box::new(move |place: &Place<T, A>| {
-            place.running.accept(&wrap);
-            let (core, kind) = (Arc::downgrade(&place.core), Arc::clone(&place.kind));
-            let inbox = Inbox { core, kind, running: Arc::clone(&place.running), wrap };
+        self.accepted.push(Box::new(move |target: &InboxTarget<T, A>| {
+            target.runtime.accept(&wrap);
+            let (core, kind) = (Arc::downgrade(&target.core), Arc::clone(&target.kind));
+            let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
             rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
         }));
         self
@@ -348,7 +348,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Passivation discards a state that is not persistent, so such entities have no idle timeout
     /// by default.
     pub fn idle_after(mut self, time: Duration) -> Self {
-        self.idle.after = Some(time);
+        self.idle.timeout = Some(time);
         self
     }
 
@@ -357,7 +357,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Above the limit, the entities that have been idle longest are passivated, which discards
     /// states that are not persistent. An entity that has messages to handle is never passivated.
     pub fn at_most(mut self, count: usize) -> Self {
-        self.idle.at_most = Some(count);
+        self.idle.max_entities = Some(count);
         self
     }
 
@@ -417,7 +417,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
     /// not delay other entities.
     pub fn queue(self, messages: usize) -> Self {
-        Self { queue: messages, ..self }
+        Self { max_queued: messages, ..self }
     }
 
     /// Accepts messages only from `peers`. By default, every admitted node may send to the
@@ -437,7 +437,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// started, or the node has stopped. Nothing was started.
     pub fn start(self) -> Result<Entities, EntitiesError> {
         let path = "/entity".parse::<ActorPath>()?.child(&self.kind)?;
-        if !self.shards.is_power_of_two() || !(16..=MOST_SHARDS).contains(&self.shards) {
+        if !self.shards.is_power_of_two() || !(16..=MAX_SHARDS).contains(&self.shards) {
             return Err(EntitiesError::Shards { shards: self.shards });
         }
         #[cfg(feature = "store")]
@@ -445,92 +445,97 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             return Err(EntitiesError::NotKept { kind: self.kind });
         }
         let core = Arc::clone(self.node.core());
-        let kinds: Arc<Kinds> = core.slots.get().ok_or(EntitiesError::Stopped)?;
+        let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
         let (node, selector) = (self.node.clone(), self.selector.clone());
-        *kind.among.lock() = selector.to_string();
+        *kind.placement.lock() = selector.to_string();
         let takes_over_after = self.takes_over_after;
-        let running = match selector.includes(kinds.cluster.profile()) {
+        let runtime = match selector.includes(kinds.cluster.profile()) {
             true => Some(self.host(&kind, &kinds, path)?),
             false => None,
         };
-        let coordinator = coordinator::stand_by(&node, &kinds, &kind, (selector, takes_over_after));
+        let coordinator =
+            coordinator::register_singleton(&node, &kinds, &kind, (selector, takes_over_after));
         let coordinator = coordinator.map_err(|error| match error {
             SingletonError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
             _ => EntitiesError::Stopped,
         })?;
         // Update the routing table now, so that this node immediately knows that the kind has a
         // host.
-        kinds.look_at(&core, &kind);
-        Ok(Entities { node: node.downgrade(), kind, running, coordinator })
+        kinds.poll_kind(&core, &kind);
+        Ok(Entities { node: node.downgrade(), kind, runtime, coordinator })
     }
 
     /// Makes this node a host of the kind.
     fn host(
         self,
         kind: &Arc<Kind>,
-        kinds: &Kinds,
+        kinds: &KindRegistry,
         path: ActorPath,
-    ) -> Result<Arc<dyn Runs>, EntitiesError> {
+    ) -> Result<Arc<dyn RuntimeControl>, EntitiesError> {
         let core = Arc::clone(self.node.core());
-        let (whole, name) = (path.at(core.address())?, Arc::clone(&kind.name));
-        let all_bytes = core.settings.entity.max_waiting;
-        let bounds = Bounds { messages: self.queue, bytes: QUEUE_BYTES, all_bytes };
+        let (full_path, name) = (path.at(core.address())?, Arc::clone(&kind.name));
+        let total_bytes = core.settings.entity.max_waiting;
+        let limits = QueueLimits { messages: self.max_queued, bytes: MAX_QUEUE_BYTES, total_bytes };
         #[cfg(feature = "store")]
         let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
         #[cfg(feature = "store")]
-        let (keep, store, idle) = match self.store {
+        let (entity_store, store_info, idle) = match self.store {
             Some(store) => {
                 // Register the store, so that its errors are reported as problems of this node.
-                Outflows::of(&core).add_store(&store);
-                let is_state_kept = self.recipe.travel.is_some();
-                let rests = is_state_kept && !self.is_remembered;
-                let idle = if rests { self.idle.or_after(REST) } else { self.idle };
+                DeliveryRegistry::of(&core).add_store(&store);
+                let persists_state = self.factory.codec.is_some();
+                let has_default_timeout = persists_state && !self.is_remembered;
+                let idle = if has_default_timeout {
+                    self.idle.or_timeout(DEFAULT_IDLE_TIMEOUT)
+                } else {
+                    self.idle
+                };
                 let id = (store.id(), !store.is_shared());
                 let has_states = !store.is_shared() && store.has_local_states(&name);
                 kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
-                (Some(Keep::new(Arc::clone(&kind.name), store)), id, idle)
+                (Some(EntityStore::new(Arc::clone(&kind.name), store)), id, idle)
             }
             None => (None, (0, false), self.idle),
         };
         #[cfg(not(feature = "store"))]
-        let (keep, store, idle) = (None, (0, false), self.idle);
-        let recipe = (self.recipe, keep, self.shards);
-        let shared = (&core, Arc::clone(&kinds.pulse), Arc::clone(&kinds.waiting));
-        let running = Running::new(shared, (name, whole), recipe, (bounds, idle));
+        let (entity_store, store_info, idle) = (None, (0, false), self.idle);
+        let definition = (self.factory, entity_store, self.shards);
+        let shared = (&core, Arc::clone(&kinds.membership), Arc::clone(&kinds.queued_bytes));
+        let runtime = EntityRuntime::new(shared, (name, full_path), definition, (limits, idle));
         #[cfg(feature = "store")]
         if self.is_remembered {
-            running.remember();
+            runtime.remember();
         }
-        let place = Place {
+        let target = InboxTarget {
             core: Arc::clone(&core),
             kind: Arc::clone(kind),
-            running: Arc::clone(&running),
+            runtime: Arc::clone(&runtime),
         };
-        let acceptors = self.accepted.into_iter().map(|accept| accept(&place)).collect();
+        let acceptors = self.accepted.into_iter().map(|accept| accept(&target)).collect();
         let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
-        let (place, _) = registered.map_err(|error| match error {
+        let (registration, _) = registered.map_err(|error| match error {
             RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
             RegisterError::Stopped => EntitiesError::Stopped,
             other => EntitiesError::Register(other),
         })?;
-        running.registered.get_or_init(|| place);
-        let running: Arc<dyn Runs> = running;
+        runtime.registered.get_or_init(|| registration);
+        let runtime: Arc<dyn RuntimeControl> = runtime;
         let stopped = core.tasks.interrupted.child_token();
-        let offer = Offer { of: self.shards, store: store.0 };
-        kind.host(&core, (offer, store.1), Arc::clone(&running), stopped.clone().drop_guard());
+        let offer = Offer { of: self.shards, store: store_info.0 };
+        kind.host(&core, (offer, store_info.1), Arc::clone(&runtime), stopped.clone().drop_guard());
         #[cfg(feature = "store")]
         if let Some(lease) = lease {
             let monitor = standby::Monitor {
                 core,
                 cluster: kinds.cluster.clone(),
                 kind: Arc::clone(kind),
-                running: Arc::clone(&running),
+                runtime: Arc::clone(&runtime),
                 lease: Box::new(lease),
             };
             monitor.spawn(stopped);
         }
-        Ok(running)
+        Ok(runtime)
     }
 }
 
@@ -538,7 +543,7 @@ impl Entities {
     /// Returns the number of entities currently in memory on this node.
     #[must_use]
     pub fn here(&self) -> usize {
-        self.running.as_ref().map_or(0, |running| running.here())
+        self.runtime.as_ref().map_or(0, |runtime| runtime.entity_count())
     }
 
     /// Returns the shards that this node owns, each with its epoch.
@@ -555,37 +560,38 @@ impl Entities {
     pub async fn stop(self, wait: Duration) {
         let Some(node) = self.node.upgrade() else { return };
         let core = node.core();
-        if self.running.is_some() {
+        if self.runtime.is_some() {
             self.kind.leave(core);
-            let kinds: Option<Arc<Kinds>> = core.slots.get();
-            let heard_by = kinds.map_or_else(now, |kinds| kinds.heard_by(core));
-            let begun = now();
-            let left = || wait.saturating_sub(now() - begun);
+            let kinds: Option<Arc<KindRegistry>> = core.slots.get();
+            let discovery_deadline = kinds.map_or_else(now, |kinds| kinds.discovery_deadline(core));
+            let started_at = now();
+            let remaining = || wait.saturating_sub(now() - started_at);
             let kinds = std::slice::from_ref(&self.kind);
-            let is_in_time = handoff::give_away(core, kinds, heard_by, wait).await;
+            let is_in_time =
+                handoff::wait_for_handoffs(core, kinds, discovery_deadline, wait).await;
             // Without another host, the entities drain their queues on this node.
             if self.kind.close(core) {
-                drop(tokio::time::timeout(left(), self.kind.drain()).await);
+                drop(tokio::time::timeout(remaining(), self.kind.drain()).await);
             }
-            drop(tokio::time::timeout(left(), self.kind.hear_out(core)).await);
-            self.kind.note_left(core, is_in_time);
+            drop(tokio::time::timeout(remaining(), self.kind.wait_for_late_messages(core)).await);
+            self.kind.report_remaining_states(core, is_in_time);
             core.unregister(&self.kind.path);
-            self.kind.host_no_more(core);
+            self.kind.stop_hosting(core);
         }
         self.coordinator.stop();
-        self.coordinator.ended().await;
+        self.coordinator.wait_until_stopped().await;
     }
 }
 
-debug_by!(Entities, |it| it.kind.name);
-debug_by!(EntitiesBuilder<T, A>, |it| it.kind);
+debug_by!(Entities, |entities| entities.kind.name);
+debug_by!(EntitiesBuilder<T, A>, |builder| builder.kind);
 
-/// Returns the shard of a key, given the shard count `of`, which must be a power of two.
+/// Returns the shard of a key, given the shard count `shard_count`, which must be a power of two.
 ///
 /// The shard consists of the leading bits of the key's hash, so doubling the count splits each
 /// shard in two.
-fn shard_of(key: &str, of: u16) -> u16 {
-    let bits = of.trailing_zeros();
+fn shard_of(key: &str, shard_count: u16) -> u16 {
+    let bits = shard_count.trailing_zeros();
     let hash = spread(fnv1a(key.bytes()));
     u16::try_from(hash.checked_shr(u64::BITS - bits).unwrap_or(0)).unwrap_or(0)
 }
@@ -594,7 +600,7 @@ fn shard_of(key: &str, of: u16) -> u16 {
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
     codecs: codecs![EntityPdu, EntityAnswer],
-    from: Peers::Members,
+    allowed_senders: Peers::Members,
     start: service::start,
 };
 
@@ -603,17 +609,17 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
 pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     path: Some(service::STORE_CHECK_PATH),
     codecs: codecs![StoreCheck, QueuedTell],
-    from: Peers::Members,
+    allowed_senders: Peers::Members,
     start: service::start_store_checks,
 };
 
 /// The default idle timeout of a persistent entity.
 #[cfg(feature = "store")]
-const REST: Duration = Duration::from_secs(120);
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of shards of a kind.
-const MOST_SHARDS: u16 = 16_384;
+const MAX_SHARDS: u16 = 16_384;
 /// The maximum number of queued bytes per entity.
-const QUEUE_BYTES: usize = 16 * 1024 * 1024;
+const MAX_QUEUE_BYTES: usize = 16 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -623,11 +629,11 @@ mod tests {
     #[test]
     fn the_shard_of_a_key_stays_the_same_and_halves() {
         let keys = ["ada", "bob", "cart 7", "ключ", ""];
-        let of = |shards| keys.map(|key| shard_of(key, shards));
-        for (half, whole) in of(64).into_iter().zip(of(128)) {
-            assert_eq!(whole / 2, half);
+        let shards_for = |shards| keys.map(|key| shard_of(key, shards));
+        for (coarse, fine) in shards_for(64).into_iter().zip(shards_for(128)) {
+            assert_eq!(fine / 2, coarse);
         }
-        assert_eq!(of(64), [55, 21, 62, 35, 35]);
+        assert_eq!(shards_for(64), [55, 21, 62, 35, 35]);
         let mut counts = [0_u32; 64];
         (0..64_000).for_each(|n| counts[usize::from(shard_of(&format!("key-{n}"), 64))] += 1);
         assert!(counts.iter().all(|count| (800..1_200).contains(count)), "{counts:?}");

@@ -5,7 +5,7 @@ use crate::node::Encoded;
 use crate::node::core::Core;
 
 /// An uninhabited stand-in for the store of a kind.
-pub(super) enum Keep {}
+pub(super) enum EntityStore {}
 
 /// A stand-in for the version of a stored state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,15 +23,15 @@ pub(super) struct Stored {
 
 /// The reason why a state could not be read or written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NotKept {
+pub(super) enum PersistError {
     Failed(String),
-    Overtaken(u64),
-    #[expect(dead_code, reason = "as with the feature")]
+    Fenced(u64),
+    #[expect(dead_code, reason = "only constructed with the `store` feature")]
     Stale,
 }
 
-impl Keep {
-    pub(super) async fn read(&self, _: &Core, _: (u16, &Entity)) -> Result<Stored, NotKept> {
+impl EntityStore {
+    pub(super) async fn read(&self, _: &Core, _: (u16, &Entity)) -> Result<Stored, PersistError> {
         match *self {}
     }
 
@@ -40,7 +40,7 @@ impl Keep {
         _: (u16, &Entity),
         _: Version,
         _: Option<&Encoded>,
-    ) -> Result<Version, NotKept> {
+    ) -> Result<Version, PersistError> {
         match *self {}
     }
 }

@@ -14,7 +14,7 @@ pub(super) use crate::service::journal::Version;
 use crate::service::journal::{Store, StoreError};
 
 /// The store of a kind on this node.
-pub(super) struct Keep {
+pub(super) struct EntityStore {
     kind: Arc<str>,
     store: Store,
     /// The epoch that this node has claimed in the store, by shard.
@@ -31,17 +31,17 @@ pub(super) struct Stored {
 
 /// The reason why a state could not be read or written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NotKept {
+pub(super) enum PersistError {
     /// The store failed, with a message for the caller of the ask. A write may have been committed
     /// anyway.
     Failed(String),
     /// The shard has been claimed with this later epoch.
-    Overtaken(u64),
+    Fenced(u64),
     /// The stored state has changed since the last read. Nothing was written.
     Stale,
 }
 
-impl Keep {
+impl EntityStore {
     pub(super) fn new(kind: Arc<str>, store: Store) -> Self {
         Self { kind, store, claims: Mutex::default() }
     }
@@ -52,9 +52,13 @@ impl Keep {
         &self,
         core: &Core,
         (shard, entity): (u16, &Entity),
-    ) -> Result<Stored, NotKept> {
+    ) -> Result<Stored, PersistError> {
         self.claim(shard, entity.number).await?;
-        let state = self.store.entity(core, &self.kind, &entity.key).await.map_err(NotKept::of)?;
+        let state = self
+            .store
+            .entity(core, &self.kind, &entity.key)
+            .await
+            .map_err(PersistError::from_store)?;
         let version =
             state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
         let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
@@ -68,8 +72,11 @@ impl Keep {
         core: &Core,
         slots: RangeInclusive<u16>,
         after: Arc<str>,
-    ) -> Result<Vec<Arc<str>>, NotKept> {
-        self.store.keys(core, &self.kind, slots, after, AT_A_TIME).await.map_err(NotKept::of)
+    ) -> Result<Vec<Arc<str>>, PersistError> {
+        self.store
+            .keys(core, &self.kind, slots, after, KEYS_PER_PAGE)
+            .await
+            .map_err(PersistError::from_store)
     }
 
     /// Writes or removes the state of an entity if the stored state is still at the version `base`.
@@ -79,13 +86,14 @@ impl Keep {
         (shard, entity): (u16, &Entity),
         base: Version,
         state: Option<&Encoded>,
-    ) -> Result<Version, NotKept> {
+    ) -> Result<Version, PersistError> {
         let epoch = (shard, entity.number);
         for _ in 0..2 {
             let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
-            let written = self.store.keep_entity(&self.kind, epoch, &entity.key, base, state).await;
+            let written =
+                self.store.write_entity(&self.kind, epoch, &entity.key, base, state).await;
             let error = match written {
-                Ok(version) => return version.ok_or(NotKept::Stale),
+                Ok(version) => return version.ok_or(PersistError::Stale),
                 Err(error) => error,
             };
             // The write may still be in transit to the database. The next read has to claim the
@@ -98,37 +106,42 @@ impl Keep {
                 StoreError::Refused { highest } if highest < entity.number => {
                     self.claim(shard, entity.number).await?;
                 }
-                error => return Err(NotKept::of(error)),
+                error => return Err(PersistError::from_store(error)),
             }
         }
-        Err(NotKept::Failed("the store keeps losing the epoch of the entity's shard".to_owned()))
+        Err(PersistError::Failed(
+            "the store keeps losing the epoch of the entity's shard".to_owned(),
+        ))
     }
 
     /// Checks whether this node can currently read and write entity states. Times out after 3 s.
-    pub(super) async fn probe(&self) -> Result<(), NotKept> {
-        self.store.probe_entities().await.map_err(NotKept::of)
+    pub(super) async fn probe(&self) -> Result<(), PersistError> {
+        self.store.probe_entities().await.map_err(PersistError::from_store)
     }
 
-    async fn claim(&self, shard: u16, epoch: u64) -> Result<(), NotKept> {
+    async fn claim(&self, shard: u16, epoch: u64) -> Result<(), PersistError> {
         if self.claims.lock().get(&shard) != Some(&epoch) {
-            self.store.begin_stay(&self.kind, (shard, epoch)).await.map_err(NotKept::of)?;
+            self.store
+                .begin_epoch(&self.kind, (shard, epoch))
+                .await
+                .map_err(PersistError::from_store)?;
             self.claims.lock().insert(shard, epoch);
         }
         Ok(())
     }
 }
 
-impl NotKept {
-    fn of(error: StoreError) -> Self {
+impl PersistError {
+    fn from_store(error: StoreError) -> Self {
         match error {
-            StoreError::Refused { highest } => Self::Overtaken(highest),
+            StoreError::Refused { highest } => Self::Fenced(highest),
             error => Self::Failed(error.to_string()),
         }
     }
 }
 
 /// The number of keys per page of a listing.
-const AT_A_TIME: usize = 1_000;
+const KEYS_PER_PAGE: usize = 1_000;
 
 #[cfg(all(test, feature = "testkit", feature = "tcp"))]
 mod tests;

@@ -9,7 +9,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::HANDLING;
 use super::kind::Kind;
-use super::routing_table::Home;
+use super::routing_table::HostRoute;
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
@@ -18,9 +18,9 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::routing::message::{Message, Question};
+use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
-use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
+use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
 use crate::service::routing::{AnyError, AskAnyError};
 use crate::wire::TEXT_LIMIT;
 
@@ -35,18 +35,27 @@ pub struct EntityRef {
     name: Arc<str>,
     key: Arc<str>,
     sender: Option<Arc<str>>,
-    repeats: bool,
+    repeats_lost_asks: bool,
     /// The host that forwards all messages, if the reference is used by a client.
     via: Option<Arc<RemoteRef>>,
     /// The cached route to the most recently used owner.
-    way: Mutex<Option<(Arc<Home>, Arc<RemoteRef>)>>,
+    cached_route: Mutex<Option<(Arc<HostRoute>, Arc<RemoteRef>)>>,
 }
 
 impl EntityRef {
     pub(super) fn new(core: &Arc<Core>, kind: Option<Arc<Kind>>, name: &str, key: &str) -> Self {
-        let (core, way) = (Arc::clone(core), Mutex::default());
+        let (core, cached_route) = (Arc::clone(core), Mutex::default());
         let (name, key) = (name.into(), key.into());
-        Self { core, kind, name, key, sender: None, repeats: false, via: None, way }
+        Self {
+            core,
+            kind,
+            name,
+            key,
+            sender: None,
+            repeats_lost_asks: false,
+            via: None,
+            cached_route,
+        }
     }
 
     pub(super) fn core(&self) -> &Arc<Core> {
@@ -74,8 +83,8 @@ impl EntityRef {
     /// Returns `None` while the entity's shard has no owner, for example during a handoff.
     #[must_use]
     pub fn home(&self) -> Option<Address> {
-        let homes = self.kind.as_ref()?.homes.read();
-        Some(homes.home(&self.key)?.node.address().clone())
+        let routes = self.kind.as_ref()?.routes.read();
+        Some(routes.owner(&self.key)?.node.address().clone())
     }
 
     /// Waits until the entity has an owner, and returns the owner's address. Returns `None` if this
@@ -88,8 +97,8 @@ impl EntityRef {
         let kind = self.kind.as_ref()?;
         let mut changes = kind.changes.subscribe();
         while !self.core.tasks.closing.is_cancelled() {
-            if let Some(home) = self.home() {
-                return Some(home);
+            if let Some(owner) = self.home() {
+                return Some(owner);
             }
             // `Kind::look` signals a change whenever a shard gets an owner.
             self.core.tasks.closing.run_until_cancelled(changes.changed()).await?.ok()?;
@@ -104,7 +113,7 @@ impl EntityRef {
     }
 
     pub(super) fn sent_by_local(self, sender: Arc<str>) -> Self {
-        Self { sender: Some(sender), way: Mutex::default(), ..self }
+        Self { sender: Some(sender), cached_route: Mutex::default(), ..self }
     }
 
     /// Makes [`ask`](Self::ask) retry if the entity goes away before replying.
@@ -113,7 +122,7 @@ impl EntityRef {
     /// the first attempt.
     #[must_use]
     pub fn repeat_lost_asks(self) -> Self {
-        Self { repeats: true, ..self }
+        Self { repeats_lost_asks: true, ..self }
     }
 
     /// Routes all messages through `host`, which forwards them to the entity.
@@ -131,8 +140,8 @@ impl EntityRef {
             None
         });
         let via = located.map(|(path, peer)| {
-            let way = RemoteRef::new(Arc::clone(&self.core), peer, path);
-            Arc::new(self.name_sender(way.with_key(Arc::clone(&self.key))))
+            let route = RemoteRef::new(Arc::clone(&self.core), peer, path);
+            Arc::new(self.with_sender(route.with_key(Arc::clone(&self.key))))
         });
         Self { via, ..self }
     }
@@ -147,11 +156,11 @@ impl EntityRef {
     /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
     /// queued. Nothing was sent.
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError> {
-        self.tell_it(message)
+        self.tell_message(message)
     }
 
-    pub(super) fn tell_it<M: Message>(&self, message: &M) -> Result<(), AnyError> {
-        let tell = |way: &RemoteRef| message.tell(way, self.sender.as_deref(), false);
+    pub(super) fn tell_message<M: Message>(&self, message: &M) -> Result<(), AnyError> {
+        let tell = |route: &RemoteRef| message.tell(route, self.sender.as_deref(), false);
         if let Some(via) = &self.via {
             check_key(&self.key)?;
             return Ok(tell(via)?);
@@ -159,12 +168,12 @@ impl EntityRef {
         let kind = self.known_kind()?;
         // Hold the lock until the message is in the outbox, so that no message is queued behind the
         // `Last` marker that this node sends for a moving shard.
-        let homes = kind.homes.read();
-        let home = homes.home(&self.key).filter(|home| !home.is_away());
-        match home.filter(|_| !kind.pending.contains(&self.key)) {
-            Some(home) => Ok(tell(&self.way(home))?),
-            None if !homes.has_hosts() => Err(self.no_host()),
-            None => self.keep(kind, message),
+        let routes = kind.routes.read();
+        let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable());
+        match owner.filter(|_| !kind.pending.contains(&self.key)) {
+            Some(owner) => Ok(tell(&self.route_to(owner))?),
+            None if !routes.has_hosts() => Err(self.no_host()),
+            None => self.buffer(kind, message),
         }
     }
 
@@ -178,25 +187,28 @@ impl EntityRef {
     ///
     /// Returns [`AnyError`] as `tell` does, but never [`TellError::Full`] or `NoHost`.
     pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError> {
-        self.send_it(message).await
+        self.send_message(message).await
     }
 
-    pub(super) async fn send_it<M: Message + Sync>(&self, message: &M) -> Result<(), AnyError> {
+    pub(super) async fn send_message<M: Message + Sync>(
+        &self,
+        message: &M,
+    ) -> Result<(), AnyError> {
         loop {
-            let way = self.via.clone().or_else(|| self.present_way());
-            let room = way.as_ref().map(|way| way.room());
-            match self.tell_it(message) {
+            let route = self.via.clone().or_else(|| self.current_route());
+            let capacity = route.as_ref().map(|route| route.capacity_available());
+            match self.tell_message(message) {
                 Err(AnyError::Tell(TellError::Full)) => {}
                 Err(AnyError::NoHost { .. }) if !self.core.tasks.closing.is_cancelled() => {}
-                told => return told,
+                result => return result,
             }
-            let waited = async {
-                match room {
-                    Some(room) => room.await,
+            let has_capacity = async {
+                match capacity {
+                    Some(capacity) => capacity.await,
                     None => std::future::pending().await,
                 }
             };
-            drop(timeout(POLL_INTERVAL, waited).await);
+            drop(timeout(POLL_INTERVAL, has_capacity).await);
         }
     }
 
@@ -219,32 +231,36 @@ impl EntityRef {
         M: RemoteMessage,
         R: RemoteMessage,
     {
-        self.ask_it(message, wait).await
+        self.ask_message(message, wait).await
     }
 
-    pub(super) async fn ask_it<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskAnyError>
+    pub(super) async fn ask_message<M, R>(
+        &self,
+        message: &M,
+        wait: Duration,
+    ) -> Result<R, AskAnyError>
     where
-        M: Question<R>,
+        M: Askable<R>,
     {
-        if self.is_own_handler() {
+        if self.is_calling_entity() {
             return Err(AskError::SelfAsk.into());
         }
-        let until = now() + wait;
+        let deadline = now() + wait;
         // A client is not notified of changes, and each failed attempt is a dead letter at its
         // host, so only a client backs off.
         let max_delay = if self.via.is_some() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
-        let mut refused = None;
-        let mut lost = LostAsk::default();
+        let mut last_error = None;
+        let mut lost = IndeterminateAsk::default();
         loop {
-            let Some(way) = self.way_to_ask(until).await? else {
-                return Err(lost.or(refused.map_or_else(|| self.no_home(), AskAnyError::Ask)));
+            let Some(route) = self.wait_for_route(deadline).await? else {
+                return Err(lost.or(last_error.map_or_else(|| self.no_owner(), AskAnyError::Ask)));
             };
-            let (begun, left) = (now(), until.saturating_duration_since(now()));
+            let (started_at, remaining) = (now(), deadline.saturating_duration_since(now()));
             let answer = tokio::select! { biased;
-                answer = message.ask(&way, left) => answer,
+                answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
-                () = self.moved_from(&way) => Err(match way.was_away_for(begun.elapsed()) {
+                () = self.moved_from(&route) => Err(match route.was_unreachable_for(started_at.elapsed()) {
                     true => AskError::Failed(Reason::Unreachable),
                     false => AskError::Failed(Reason::LinkLost),
                 }),
@@ -255,42 +271,45 @@ impl EntityRef {
                 Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
                     return Err(lost.or(AskAnyError::NoHost { kind: self.name.to_string() }));
                 }
-                Err(why) if is_of_the_gone(&why) && (self.repeats || !may_have_begun(&why)) => {
-                    lost.note(&why);
-                    refused = Some(why);
-                    drop(timeout(backoff.next_delay().min(left), self.changed()).await);
+                Err(error)
+                    if is_receiver_gone(&error)
+                        && (self.repeats_lost_asks || !may_have_started(&error)) =>
+                {
+                    lost.record(&error);
+                    last_error = Some(error);
+                    drop(timeout(backoff.next_delay().min(remaining), self.changed()).await);
                 }
                 Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
-                Err(why) => return Err(lost.or(why.into())),
+                Err(error) => return Err(lost.or(error.into())),
             }
         }
     }
 
     /// Returns whether the caller is a handler of the target entity.
-    fn is_own_handler(&self) -> bool {
+    fn is_calling_entity(&self) -> bool {
         // Compare pointers, because two nodes in one process may have kinds with the same name.
-        let is_own = |caller: &Entity| {
+        let is_target = |caller: &Entity| {
             caller.key == self.key
                 && self.kind.as_ref().is_some_and(|kind| Arc::ptr_eq(&kind.name, &caller.kind))
         };
-        HANDLING.try_with(is_own).unwrap_or(false)
+        HANDLING.try_with(is_target).unwrap_or(false)
     }
 
     /// Forwards an incoming tell.
     ///
     /// Backpressure on the tell's sender would also stall all other senders to local entities. If
     /// the outbox is full, the tell is therefore buffered, and later tells queue behind it.
-    pub(super) fn pass<M: Message>(&self, message: &M) -> Result<(), AnyError> {
-        match self.tell_it(message) {
+    pub(super) fn forward_tell<M: Message>(&self, message: &M) -> Result<(), AnyError> {
+        match self.tell_message(message) {
             Err(AnyError::Tell(TellError::Full) | AnyError::NoHost { .. }) => {
-                self.keep(self.known_kind()?, message)
+                self.buffer(self.known_kind()?, message)
             }
-            told => told,
+            result => result,
         }
     }
 
     /// Forwards an incoming message as soon as the entity has an owner.
-    pub(super) async fn hand_on<M: RemoteMessage + Sync>(
+    pub(super) async fn forward<M: RemoteMessage + Sync>(
         &self,
         sender: &str,
         message: &M,
@@ -303,51 +322,56 @@ impl EntityRef {
             }
             return;
         };
-        let until = now() + asker.wait().unwrap_or(LONGEST);
-        match self.way_to_ask(until).await {
-            Ok(Some(way)) => drop(way.relay(sender, message, asker)),
+        let deadline = now() + asker.wait().unwrap_or(DEFAULT_FORWARD_TIMEOUT);
+        match self.wait_for_route(deadline).await {
+            Ok(Some(route)) => drop(route.relay(sender, message, asker)),
             Ok(None) | Err(_) => asker.fail(Reason::MailboxGone),
         }
     }
 
     /// Waits for a route to the entity. Returns `None` if the deadline passes or the node stops
     /// first.
-    pub(super) async fn way_to_ask(
+    pub(super) async fn wait_for_route(
         &self,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Option<Arc<RemoteRef>>, AskAnyError> {
         if let Some(via) = &self.via {
             check_key(&self.key)?;
-            return Ok(Some(Arc::clone(via)).filter(|_| now() < until));
+            return Ok(Some(Arc::clone(via)).filter(|_| now() < deadline));
         }
         let kind = self.known_kind()?;
         let mut changes = kind.changes.subscribe();
-        while now() < until && !self.core.tasks.closing.is_cancelled() {
+        while now() < deadline && !self.core.tasks.closing.is_cancelled() {
             changes.borrow_and_update();
             // Earlier buffered tells must be sent first.
             if !kind.pending.contains(&self.key) {
-                let is_asked_inside = HANDLING.try_with(|_| ()).is_ok();
-                let stays = || kind.stays_here(&self.core, &self.key).filter(|_| is_asked_inside);
-                if let Some(way) = self.present_way().or_else(|| Some(self.way(&stays()?))) {
-                    return Ok(Some(way));
+                let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
+                let local_route =
+                    || kind.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
+                if let Some(route) =
+                    self.current_route().or_else(|| Some(self.route_to(&local_route()?)))
+                {
+                    return Ok(Some(route));
                 }
             }
-            let look = now() + POLL_INTERVAL;
-            drop(timeout_at(until.min(look).into(), changes.changed()).await);
+            let next_poll = now() + POLL_INTERVAL;
+            drop(timeout_at(deadline.min(next_poll).into(), changes.changed()).await);
         }
         Ok(None)
     }
 
-    /// Waits until the entity is owned by a node other than the target of `way`.
-    async fn moved_from(&self, way: &RemoteRef) {
+    /// Waits until the entity is owned by a node other than the target of `route`.
+    async fn moved_from(&self, route: &RemoteRef) {
         let Some(kind) = self.kind.as_ref().filter(|_| self.via.is_none()) else {
             return std::future::pending().await;
         };
         let mut changes = kind.changes.subscribe();
         // A reachable host that is still in the table will either reply or fail the ask.
-        let is_there = |at: &Address| !way.is_away() && kind.homes.read().host(at).is_some();
-        while way.path().address().is_none_or(is_there)
-            || self.home().is_none_or(|it| Some(&it) == way.path().address())
+        let is_live_host = |address: &Address| {
+            !route.is_unreachable() && kind.routes.read().host(address).is_some()
+        };
+        while route.path().address().is_none_or(is_live_host)
+            || self.home().is_none_or(|owner| Some(&owner) == route.path().address())
         {
             drop(timeout(Duration::from_secs(1), changes.changed()).await);
         }
@@ -359,32 +383,34 @@ impl EntityRef {
         }
     }
 
-    fn present_way(&self) -> Option<Arc<RemoteRef>> {
-        let homes = self.kind.as_ref()?.homes.read();
-        let home = homes.home(&self.key).filter(|home| !home.is_away())?;
-        Some(self.way(home))
+    fn current_route(&self) -> Option<Arc<RemoteRef>> {
+        let routes = self.kind.as_ref()?.routes.read();
+        let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable())?;
+        Some(self.route_to(owner))
     }
 
-    fn way(&self, home: &Arc<Home>) -> Arc<RemoteRef> {
-        let mut known = self.way.lock();
-        if let Some((_, way)) = known.as_ref().filter(|(known, _)| Arc::ptr_eq(known, home)) {
-            return Arc::clone(way);
+    fn route_to(&self, owner: &Arc<HostRoute>) -> Arc<RemoteRef> {
+        let mut cached = self.cached_route.lock();
+        if let Some((_, route)) =
+            cached.as_ref().filter(|(cached_owner, _)| Arc::ptr_eq(cached_owner, owner))
+        {
+            return Arc::clone(route);
         }
-        let way = home.way.clone().with_key(Arc::clone(&self.key));
-        let way = Arc::new(self.name_sender(way));
-        *known = Some((Arc::clone(home), Arc::clone(&way)));
-        way
+        let route = owner.remote.clone().with_key(Arc::clone(&self.key));
+        let route = Arc::new(self.with_sender(route));
+        *cached = Some((Arc::clone(owner), Arc::clone(&route)));
+        route
     }
 
-    fn name_sender(&self, way: RemoteRef) -> RemoteRef {
+    fn with_sender(&self, route: RemoteRef) -> RemoteRef {
         match &self.sender {
-            Some(sender) => way.sent_by_local(Arc::clone(sender)),
-            None => way.sent_by_nobody(),
+            Some(sender) => route.sent_by_local(Arc::clone(sender)),
+            None => route.without_sender(),
         }
     }
 
     #[cold]
-    fn keep<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), AnyError> {
+    fn buffer<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), AnyError> {
         if self.core.tasks.closing.is_cancelled() {
             return Err(TellError::Stopped.into());
         }
@@ -392,7 +418,7 @@ impl EntityRef {
         let outbox = &self.core.settings.outbox;
         let limits = Limits { messages: outbox.max_held_frames, bytes: outbox.max_held_bytes };
         if kind.pending.push(Arc::clone(&self.key), tell, limits)? {
-            kind.serve_waiting(&self.core);
+            kind.flush_buffered(&self.core);
         }
         Ok(())
     }
@@ -403,8 +429,8 @@ impl EntityRef {
     }
 
     #[cold]
-    fn no_home(&self) -> AskAnyError {
-        let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.homes.read().has_hosts());
+    fn no_owner(&self) -> AskAnyError {
+        let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.routes.read().has_hosts());
         match has_hosts && !self.core.tasks.closing.is_cancelled() {
             true => AskAnyError::NoHome { kind: self.name.to_string() },
             false => self.no_host().into(),
@@ -440,14 +466,14 @@ impl Clone for EntityRef {
             name: Arc::clone(&self.name),
             key: Arc::clone(&self.key),
             sender: self.sender.clone(),
-            repeats: self.repeats,
+            repeats_lost_asks: self.repeats_lost_asks,
             via: self.via.clone(),
-            way: Mutex::new(self.way.lock().clone()),
+            cached_route: Mutex::new(self.cached_route.lock().clone()),
         }
     }
 }
 
-debug_by!(EntityRef, |it| kind: it.name, key: it.key);
+debug_by!(EntityRef, |entity| kind: entity.name, key: entity.key);
 
 /// How often a waiting sender checks the link to the owner and the pending queue. Neither of the
 /// two signals that the entity is reachable again.
@@ -457,4 +483,4 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The maximum delay between two attempts of a client's ask.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a forwarded ask waits for an owner if the caller did not specify a timeout.
-const LONGEST: Duration = Duration::from_secs(60);
+const DEFAULT_FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

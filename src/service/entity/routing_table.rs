@@ -19,23 +19,23 @@ use crate::service::state::pdu::{Content, Entry};
 
 /// The shard owners of one kind.
 #[derive(Debug, Default)]
-pub(super) struct Homes {
+pub(super) struct RoutingTable {
     /// One row per shard. Empty until some host owns a shard.
     rows: Vec<Row>,
     hosts: HashMap<Address, Host>,
     /// The file store that holds the kind's states, if any. Only the node with the file can run
     /// entities, even while that node is down.
-    pub(super) file: Option<OwnFile>,
+    pub(super) file: Option<FileStore>,
     /// The database that holds the kind's states, if any. A node without this database runs no
     /// entities.
     pub(super) database: Option<Database>,
     /// The last epoch of each shard in the clusters that this node belonged to earlier.
-    former: Vec<u64>,
+    former_epochs: Vec<u64>,
 }
 
 /// The highest epoch of a cluster that merged into this cluster and had later epochs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct FormerHighest(pub(super) u64);
+pub(super) struct FormerHighestEpoch(pub(super) u64);
 
 /// The id of the database that holds the states of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub(super) struct Database(pub(super) u128);
 
 /// The file store that holds the states of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct OwnFile {
+pub(super) struct FileStore {
     pub(super) store: u128,
     /// The node that has the file.
     pub(super) node: Address,
@@ -52,26 +52,26 @@ pub(super) struct OwnFile {
 #[derive(Debug, Clone, Default)]
 struct Row {
     /// The latest known epoch of the shard.
-    number: u64,
+    epoch: u64,
     /// The owner, or `None` while the shard is moving.
-    home: Option<Arc<Home>>,
+    owner: Option<Arc<HostRoute>>,
 }
 
 /// The route from this node to a host.
 #[derive(Debug)]
-pub(super) struct Home {
+pub(super) struct HostRoute {
     pub(super) node: UniqueAddress,
     /// The reference to the kind's path on the host, which serves all entities there.
-    pub(super) way: RemoteRef,
+    pub(super) remote: RemoteRef,
     /// Whether the host is considered unreachable, even if a link still exists.
     is_lost: AtomicBool,
 }
 
-impl Home {
+impl HostRoute {
     /// Returns whether messages should be buffered until the host is reachable or its shards have a
     /// new owner.
-    pub(super) fn is_away(&self) -> bool {
-        self.way.is_away() || self.is_lost()
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.remote.is_unreachable() || self.is_lost()
     }
 
     fn is_lost(&self) -> bool {
@@ -81,15 +81,15 @@ impl Home {
 
 #[derive(Debug)]
 struct Host {
-    home: Arc<Home>,
-    said: Said,
-    /// The version of the shared state entry that `said` was read from.
+    route: Arc<HostRoute>,
+    status: HostStatus,
+    /// The version of the shared state entry that `status` was read from.
     version: u64,
 }
 
 /// The status that a host publishes in the shared state table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Said {
+pub(super) struct HostStatus {
     /// The incarnation of the host's node.
     pub(super) uid: u64,
     /// The kind's total number of shards, as configured on the host.
@@ -108,16 +108,17 @@ pub(super) struct Said {
     overtaken: Vec<(u16, u64)>,
 }
 
-impl Homes {
+impl RoutingTable {
     /// Returns the current owner of a key's shard, if any.
-    pub(super) fn home(&self, key: &str) -> Option<&Arc<Home>> {
-        let of = u16::try_from(self.rows.len()).ok().filter(|of| *of > 0)?;
-        self.rows.get(usize::from(shard_of(key, of)))?.home.as_ref()
+    pub(super) fn owner(&self, key: &str) -> Option<&Arc<HostRoute>> {
+        let shard_count =
+            u16::try_from(self.rows.len()).ok().filter(|shard_count| *shard_count > 0)?;
+        self.rows.get(usize::from(shard_of(key, shard_count)))?.owner.as_ref()
     }
 
     /// Returns the host at an address.
-    pub(super) fn host(&self, node: &Address) -> Option<&Arc<Home>> {
-        self.hosts.get(node).map(|host| &host.home)
+    pub(super) fn host(&self, node: &Address) -> Option<&Arc<HostRoute>> {
+        self.hosts.get(node).map(|host| &host.route)
     }
 
     /// Returns whether any host can own shards, now or soon.
@@ -126,94 +127,99 @@ impl Homes {
     }
 
     /// Records which hosts are unreachable from this node.
-    pub(super) fn note_lost(&self, is_lost: impl Fn(&UniqueAddress) -> bool) {
-        let homes = self.hosts.values().map(|host| &host.home);
-        homes.for_each(|home| home.is_lost.store(is_lost(&home.node), Ordering::Relaxed));
+    pub(super) fn mark_lost_hosts(&self, is_lost: impl Fn(&UniqueAddress) -> bool) {
+        let routes = self.hosts.values().map(|host| &host.route);
+        routes.for_each(|route| route.is_lost.store(is_lost(&route.node), Ordering::Relaxed));
     }
 
     /// Returns the shards whose owner is unreachable, each with its owner.
     pub(super) fn lost_shards(&self) -> impl Iterator<Item = (usize, &UniqueAddress)> {
-        let has_lost_host = self.hosts.values().any(|host| host.home.is_lost());
+        let has_lost_host = self.hosts.values().any(|host| host.route.is_lost());
         let rows = if has_lost_host { &self.rows[..] } else { &[] };
         rows.iter().enumerate().filter_map(|(shard, row)| {
-            row.home.as_ref().filter(|home| home.is_lost()).map(|home| (shard, &home.node))
+            row.owner.as_ref().filter(|owner| owner.is_lost()).map(|owner| (shard, &owner.node))
         })
     }
 
     /// Returns the owner of a shard, if the shard has a reachable owner.
     pub(super) fn reachable_owner(&self, shard: usize) -> Option<&UniqueAddress> {
-        let home = self.rows.get(shard)?.home.as_ref()?;
-        (!home.is_lost()).then_some(&home.node)
+        let owner = self.rows.get(shard)?.owner.as_ref()?;
+        (!owner.is_lost()).then_some(&owner.node)
     }
 
     /// Returns the hosts that can take over this node's shards: hosts that are not leaving and have
     /// the same shard count and store.
-    pub(super) fn heirs(&self, own: &Address) -> impl Iterator<Item = &UniqueAddress> {
-        let own_offer = self.hosts.get(own).map(|it| it.said.offer());
-        self.others(own)
-            .filter(move |it| Some(it.said.offer()) == own_offer)
-            .map(|it| &it.home.node)
+    pub(super) fn successors(&self, local: &Address) -> impl Iterator<Item = &UniqueAddress> {
+        let local_offer = self.hosts.get(local).map(|host| host.status.offer());
+        self.other_hosts(local)
+            .filter(move |host| Some(host.status.offer()) == local_offer)
+            .map(|host| &host.route.node)
     }
 
     /// Returns whether another host continues to run the kind, even if that host cannot take over
     /// this node's shards.
-    pub(super) fn goes_on_without(&self, own: &Address) -> bool {
-        self.others(own).next().is_some()
+    pub(super) fn has_other_hosts(&self, local: &Address) -> bool {
+        self.other_hosts(local).next().is_some()
     }
 
-    fn others(&self, own: &Address) -> impl Iterator<Item = &Host> {
-        self.hosts.values().filter(move |it| it.home.node.address() != own && !it.said.is_leaving)
+    fn other_hosts(&self, local: &Address) -> impl Iterator<Item = &Host> {
+        self.hosts
+            .values()
+            .filter(move |host| host.route.node.address() != local && !host.status.is_leaving)
     }
 
     /// Returns the number of unassigned shards and the total number of shards.
-    pub(super) fn homeless(&self) -> (usize, usize) {
-        (self.rows.iter().filter(|row| row.home.is_none()).count(), self.rows.len())
+    pub(super) fn unassigned(&self) -> (usize, usize) {
+        (self.rows.iter().filter(|row| row.owner.is_none()).count(), self.rows.len())
     }
 
     /// Returns whether any shards are unassigned, not counting the shards that another cluster
     /// owns.
-    pub(super) fn has_homeless(&self) -> bool {
-        self.rows.is_empty() || self.homeless().0 > self.overtaken().len()
+    pub(super) fn has_unassigned(&self) -> bool {
+        self.rows.is_empty() || self.unassigned().0 > self.overtaken().len()
     }
 
     /// Returns the shards that another cluster has claimed in this cluster's store, with the other
     /// cluster's epochs.
     pub(super) fn overtaken(&self) -> BTreeMap<u16, u64> {
-        let last = |shard: u16| self.rows.get(usize::from(shard)).map_or(0, |row| row.number);
-        let lost = self.hosts.values().flat_map(|it| &it.said.overtaken).copied();
-        lost.filter(|(shard, number)| last(*shard) < *number).collect()
+        let last_epoch = |shard: u16| self.rows.get(usize::from(shard)).map_or(0, |row| row.epoch);
+        let lost = self.hosts.values().flat_map(|host| &host.status.overtaken).copied();
+        lost.filter(|(shard, epoch)| last_epoch(*shard) < *epoch).collect()
     }
 
     /// Returns the number of shards on unreachable hosts, and the addresses of those hosts.
-    pub(super) fn out_of_reach(&self) -> (usize, BTreeSet<&Address>) {
-        let homes = self.rows.iter().filter_map(|row| row.home.as_ref());
-        let away: Vec<_> = homes.filter(|home| home.is_away()).collect();
-        (away.len(), away.iter().map(|home| home.node.address()).collect())
+    pub(super) fn unreachable_shards(&self) -> (usize, BTreeSet<&Address>) {
+        let owners = self.rows.iter().filter_map(|row| row.owner.as_ref());
+        let unreachable: Vec<_> = owners.filter(|owner| owner.is_unreachable()).collect();
+        (unreachable.len(), unreachable.iter().map(|owner| owner.node.address()).collect())
     }
 
     pub(super) fn duty(&self, node: &UniqueAddress) -> Duty {
-        match self.hosts.get(node.address()).filter(|it| it.home.node == *node) {
+        match self.hosts.get(node.address()).filter(|host| host.route.node == *node) {
             None => Duty::None,
-            Some(host) if host.said.is_leaving => Duty::Leaving,
+            Some(host) if host.status.is_leaving => Duty::Leaving,
             Some(_) => Duty::Host,
         }
     }
 
     /// Returns the configuration (shard count and store) that all hosts with shards have in common.
     pub(super) fn offer(&self) -> Option<Offer> {
-        let mut hosts = self.hosts.values().filter(|it| !it.said.shards.is_empty());
-        hosts.next().map(|it| it.said.offer())
+        let mut hosts = self.hosts.values().filter(|host| !host.status.shards.is_empty());
+        hosts.next().map(|host| host.status.offer())
     }
 
     /// Returns the hosts whose configuration differs from `offer`.
-    pub(super) fn misfits(&self, offer: Offer) -> impl Iterator<Item = (&Address, Offer)> {
-        let offers = self.hosts.iter().map(|(node, it)| (node, it.said.offer()));
+    pub(super) fn incompatible_hosts(
+        &self,
+        offer: Offer,
+    ) -> impl Iterator<Item = (&Address, Offer)> {
+        let offers = self.hosts.iter().map(|(node, host)| (node, host.status.offer()));
         offers.filter(move |(_, other)| *other != offer)
     }
 
     /// Applies the status that a member has published. Returns the member's shards if the status is
     /// new.
-    pub(super) fn learn(
+    pub(super) fn apply_status(
         &mut self,
         core: &Arc<Core>,
         path: &str,
@@ -221,46 +227,47 @@ impl Homes {
         entry: &Entry,
     ) -> Option<Vec<(u16, u64)>> {
         let known = self.hosts.get(node.address());
-        if known.is_some_and(|it| it.home.node == *node && it.version >= entry.version) {
+        if known.is_some_and(|host| host.route.node == *node && host.version >= entry.version) {
             return None;
         }
-        let Some(said) = Said::read(entry).filter(|said| said.uid == node.uid().get()) else {
+        let Some(status) = HostStatus::read(entry).filter(|status| status.uid == node.uid().get())
+        else {
             self.forget(node.address());
             return None;
         };
-        let home = match known.filter(|it| it.home.node == *node) {
-            Some(known) => Arc::clone(&known.home),
+        let route = match known.filter(|host| host.route.node == *node) {
+            Some(known) => Arc::clone(&known.route),
             None => {
-                let way = RemoteRef::to_service(core, path, node.address())?;
-                Arc::new(Home { node: node.clone(), way, is_lost: AtomicBool::new(false) })
+                let remote = RemoteRef::to_service(core, path, node.address())?;
+                Arc::new(HostRoute { node: node.clone(), remote, is_lost: AtomicBool::new(false) })
             }
         };
-        let shards = said.shards();
-        self.note(&home, said.of, &shards);
-        let host = Host { home, said, version: entry.version };
+        let shards = status.shards();
+        self.update_rows(&route, status.of, &shards);
+        let host = Host { route, status, version: entry.version };
         self.hosts.insert(node.address().clone(), host);
         Some(shards)
     }
 
-    fn note(&mut self, home: &Arc<Home>, of: u16, shards: &[(u16, u64)]) {
+    fn update_rows(&mut self, route: &Arc<HostRoute>, shard_count: u16, shards: &[(u16, u64)]) {
         // A host with a different shard count gets shards only if no other host has any.
-        if !shards.is_empty() && self.rows.len() != usize::from(of) {
-            self.rows = vec![Row::default(); of.into()];
+        if !shards.is_empty() && self.rows.len() != usize::from(shard_count) {
+            self.rows = vec![Row::default(); shard_count.into()];
         }
         // A host that was removed from the table may return with the same epochs as before.
-        let is_new = !self.hosts.contains_key(home.node.address());
+        let is_new = !self.hosts.contains_key(route.node.address());
         let mut listed = vec![false; self.rows.len()];
-        for (shard, number) in shards {
-            let place = usize::from(*shard);
-            if let Some((row, listed)) = self.rows.get_mut(place).zip(listed.get_mut(place)) {
+        for (shard, epoch) in shards {
+            let index = usize::from(*shard);
+            if let Some((row, listed)) = self.rows.get_mut(index).zip(listed.get_mut(index)) {
                 *listed = true;
-                if *number > row.number || is_new && *number == row.number {
-                    *row = Row { number: *number, home: Some(Arc::clone(home)) };
+                if *epoch > row.epoch || is_new && *epoch == row.epoch {
+                    *row = Row { epoch: *epoch, owner: Some(Arc::clone(route)) };
                 }
             }
         }
         let gone = self.rows.iter_mut().zip(listed).filter(|(_, listed)| !listed);
-        gone.for_each(|(row, _)| row.leave(home.node.address()));
+        gone.for_each(|(row, _)| row.clear_owner(route.node.address()));
     }
 
     /// Clears the owner of shards that are about to leave a host, so that their messages are
@@ -268,8 +275,8 @@ impl Homes {
     pub(super) fn hold(&mut self, from: &Address, shards: &[(u16, u64)]) {
         for (shard, next) in shards {
             if let Some(row) = self.rows.get_mut(usize::from(*shard)) {
-                if row.number < *next {
-                    row.leave(from);
+                if row.epoch < *next {
+                    row.clear_owner(from);
                 }
             }
         }
@@ -277,58 +284,61 @@ impl Homes {
 
     /// Removes the hosts that are no longer members. Returns whether any host was removed.
     pub(super) fn retain(&mut self, is_member: impl Fn(&UniqueAddress) -> bool) -> bool {
-        let gone: Vec<_> = self.hosts.values().filter(|it| !is_member(&it.home.node)).collect();
-        let gone: Vec<_> = gone.iter().map(|it| it.home.node.address().clone()).collect();
+        let gone: Vec<_> =
+            self.hosts.values().filter(|host| !is_member(&host.route.node)).collect();
+        let gone: Vec<_> = gone.iter().map(|host| host.route.node.address().clone()).collect();
         gone.iter().for_each(|node| self.forget(node));
         !gone.is_empty()
     }
 
     /// Resets the table after a rejoin, because the epochs of the former cluster do not determine
-    /// ownership in another cluster. The last epochs are saved in `former`.
+    /// ownership in another cluster. The last epochs are saved in `former_epochs`.
     pub(super) fn clear(&mut self) {
-        let last = |(shard, row): (usize, &Row)| {
-            row.number.max(self.former.get(shard).copied().unwrap_or_default())
+        let last_epoch = |(shard, row): (usize, &Row)| {
+            row.epoch.max(self.former_epochs.get(shard).copied().unwrap_or_default())
         };
-        let former = match self.rows.is_empty() {
-            true => std::mem::take(&mut self.former),
-            false => self.rows.iter().enumerate().map(last).collect(),
+        let former_epochs = match self.rows.is_empty() {
+            true => std::mem::take(&mut self.former_epochs),
+            false => self.rows.iter().enumerate().map(last_epoch).collect(),
         };
-        *self = Self { former, ..Self::default() };
+        *self = Self { former_epochs, ..Self::default() };
     }
 
     /// Returns the highest former epoch among the shards that are now open with a lower epoch.
-    pub(super) fn former_highest(&self) -> Option<FormerHighest> {
-        let open = self.rows.iter().zip(&self.former).filter(|(row, _)| row.home.is_some());
-        open.filter(|(row, former)| row.number < **former).map(|(_, it)| FormerHighest(*it)).max()
+    pub(super) fn former_highest(&self) -> Option<FormerHighestEpoch> {
+        let open = self.rows.iter().zip(&self.former_epochs).filter(|(row, _)| row.owner.is_some());
+        open.filter(|(row, former)| row.epoch < **former)
+            .map(|(_, epoch)| FormerHighestEpoch(*epoch))
+            .max()
     }
 
     fn forget(&mut self, host: &Address) {
         self.hosts.remove(host);
-        self.rows.iter_mut().for_each(|row| row.leave(host));
+        self.rows.iter_mut().for_each(|row| row.clear_owner(host));
     }
 }
 
 impl Row {
-    fn leave(&mut self, host: &Address) {
-        self.home.take_if(|home| home.node.address() == host);
+    fn clear_owner(&mut self, host: &Address) {
+        self.owner.take_if(|owner| owner.node.address() == host);
     }
 }
 
-impl Said {
+impl HostStatus {
     pub(super) fn new(uid: u64, offer: Offer, is_leaving: bool) -> Self {
-        let (Offer { of, store }, shards, overtaken) = (offer, Vec::new(), Vec::new());
-        Self { uid, of, store, is_leaving, shards, overtaken }
+        let (Offer { of: shard_count, store }, shards, overtaken) = (offer, Vec::new(), Vec::new());
+        Self { uid, of: shard_count, store, is_leaving, shards, overtaken }
     }
 
     pub(super) fn with_overtaken(mut self, shards: &BTreeMap<u16, u64>) -> Self {
-        self.overtaken = shards.iter().map(|(shard, number)| (*shard, *number)).collect();
+        self.overtaken = shards.iter().map(|(shard, epoch)| (*shard, *epoch)).collect();
         self
     }
 
     pub(super) fn with_shards(mut self, shards: impl Iterator<Item = (u16, u64)>) -> Self {
-        let mut by_number = HashMap::<u64, Vec<u16>>::new();
-        shards.for_each(|(shard, number)| by_number.entry(number).or_default().push(shard));
-        self.shards = by_number.into_iter().collect();
+        let mut by_epoch = HashMap::<u64, Vec<u16>>::new();
+        shards.for_each(|(shard, epoch)| by_epoch.entry(epoch).or_default().push(shard));
+        self.shards = by_epoch.into_iter().collect();
         self.shards.sort_unstable();
         self
     }
@@ -338,33 +348,34 @@ impl Said {
     }
 
     fn shards(&self) -> Vec<(u16, u64)> {
-        let of = |(number, shards): &(u64, Vec<u16>)| {
-            let number = *number;
-            shards.iter().map(move |shard| (*shard, number)).collect::<Vec<_>>()
+        let with_epoch = |(epoch, shards): &(u64, Vec<u16>)| {
+            let epoch = *epoch;
+            shards.iter().map(move |shard| (*shard, epoch)).collect::<Vec<_>>()
         };
-        self.shards.iter().flat_map(of).collect()
+        self.shards.iter().flat_map(with_epoch).collect()
     }
 
     pub(super) fn read(entry: &Entry) -> Option<Self> {
-        let said: Self = entry.content.decode(SAID).or_else(|| {
-            let (said, overtaken): (Self, _) = entry.content.decode(SAID_OF_LOST)?;
-            Some(Self { overtaken, ..said })
+        let status: Self = entry.content.decode(HOST_STATUS).or_else(|| {
+            let (status, overtaken): (Self, _) =
+                entry.content.decode(HOST_STATUS_WITH_OVERTAKEN)?;
+            Some(Self { overtaken, ..status })
         })?;
-        let is_sound = said.of.is_power_of_two() && said.of <= super::MOST_SHARDS;
-        is_sound.then_some(said)
+        let is_valid = status.of.is_power_of_two() && status.of <= super::MAX_SHARDS;
+        is_valid.then_some(status)
     }
 
     pub(super) fn content(&self) -> Content {
         if self.overtaken.is_empty() {
-            Content::encode(SAID, self)
+            Content::encode(HOST_STATUS, self)
         } else {
-            Content::encode(SAID_OF_LOST, &(self.clone(), self.overtaken.clone()))
+            Content::encode(HOST_STATUS_WITH_OVERTAKEN, &(self.clone(), self.overtaken.clone()))
         }
     }
 }
 
 /// A property of a whole kind, stored in the shared state table for the lifetime of the cluster.
-pub(super) trait Fact: Serialize + DeserializeOwned + 'static {
+pub(super) trait KindProperty: Serialize + DeserializeOwned + 'static {
     /// The key of the property's entry. All other entries of the kind are keyed by host address.
     const KEY: &'static str;
     const NAME: &'static str;
@@ -378,25 +389,25 @@ pub(super) trait Fact: Serialize + DeserializeOwned + 'static {
     }
 }
 
-impl Fact for OwnFile {
+impl KindProperty for FileStore {
     const KEY: &'static str = "file";
     const NAME: &'static str = "bincode:tellwire.v1.HostFile";
 }
 
-impl Fact for Database {
+impl KindProperty for Database {
     const KEY: &'static str = "database";
     const NAME: &'static str = "bincode:tellwire.v1.HostDatabase";
 }
 
-impl Fact for FormerHighest {
+impl KindProperty for FormerHighestEpoch {
     const KEY: &'static str = "former";
     const NAME: &'static str = "bincode:tellwire.v1.FormerHighest";
 }
 
-/// The wire name of [`Said`].
-const SAID: &str = "bincode:tellwire.v1.Host";
+/// The wire name of [`HostStatus`].
+const HOST_STATUS: &str = "bincode:tellwire.v1.Host";
 /// The wire name of a host status that includes the list of overtaken shards.
-const SAID_OF_LOST: &str = "bincode:tellwire.v1.LosingHost";
+const HOST_STATUS_WITH_OVERTAKEN: &str = "bincode:tellwire.v1.LosingHost";
 
 #[cfg(test)]
 mod tests {
@@ -407,16 +418,18 @@ mod tests {
 
     #[test]
     fn what_hosts_say_is_known_to_earlier_versions_unless_another_cluster_has_their_store() {
-        let said =
-            Said::new(7, Offer { of: 16, store: 3 }, false).with_shards([(2, 9)].into_iter());
-        let Content::Value { by, bytes } = said.content() else { panic!("nothing is said") };
-        let former: (u64, u16, u128, bool, Shards) = Bincode::decode(&bytes).unwrap();
-        assert_eq!((&*by, former), (SAID, (7, 16, 3, false, vec![(9, vec![2])])));
-        let said = said.with_overtaken(&BTreeMap::from([(1, 5)]));
-        for said in [said, Said::new(7, Offer { of: 16, store: 3 }, true)] {
+        let status =
+            HostStatus::new(7, Offer { of: 16, store: 3 }, false).with_shards([(2, 9)].into_iter());
+        let Content::Value { by: wire_name, bytes } = status.content() else {
+            panic!("nothing is said")
+        };
+        let released: (u64, u16, u128, bool, Shards) = Bincode::decode(&bytes).unwrap();
+        assert_eq!((&*wire_name, released), (HOST_STATUS, (7, 16, 3, false, vec![(9, vec![2])])));
+        let status = status.with_overtaken(&BTreeMap::from([(1, 5)]));
+        for status in [status, HostStatus::new(7, Offer { of: 16, store: 3 }, true)] {
             let (state, key, version) = ("s".into(), "k".into(), Default::default());
-            let entry = Entry { state, key, version, content: said.content() };
-            assert_eq!(Said::read(&entry), Some(said));
+            let entry = Entry { state, key, version, content: status.content() };
+            assert_eq!(HostStatus::read(&entry), Some(status));
         }
     }
 }

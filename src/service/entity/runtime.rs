@@ -30,41 +30,41 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(super) use self::control::Runs;
+pub(super) use self::control::RuntimeControl;
 pub(super) use self::gate::{Queues, Stage};
 pub(super) use self::queue::{Message, Wrap};
 use self::queue::{Queued, reject};
 #[cfg(feature = "store")]
 use self::remember::Remembered;
-use self::shard::{Life, Shard, Step};
+use self::shard::{EntityState, Shard, Step};
 use self::task::Task;
 pub(super) use self::transfer::QueuedTell;
 use self::transfer::{Arrivals, Decoder};
-use super::factory::Recipe;
-use super::idle::Idle;
-use super::persistence::Keep;
-use super::suspension::Pulse;
+use super::factory::EntityFactory;
+use super::idle::IdleTracker;
+use super::persistence::EntityStore;
+use super::suspension::MembershipGuard;
 use super::watchers::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::Actor;
 use crate::node::core::Core;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::path::ActorPath;
 use crate::service::watch::Terminated;
 
 /// The entities of one kind on this node.
-pub(super) struct Running<T, A> {
-    own: Weak<Self>,
+pub(super) struct EntityRuntime<T, A> {
+    this: Weak<Self>,
     core: Weak<Core>,
     kind: Arc<str>,
     /// The path of the kind on this node.
     path: ActorPath,
     /// The registration at `path`.
-    pub(super) registered: OnceLock<Arc<Registered>>,
-    recipe: Recipe<A>,
+    pub(super) registered: OnceLock<Arc<RegistrationState>>,
+    factory: EntityFactory<A>,
     /// The store of a persistent kind.
-    keep: Option<Keep>,
+    store: Option<EntityStore>,
     /// Whether a commit has succeeded since the last check of the store.
     has_committed: AtomicBool,
     /// Present if the entities are remembered, and thus start without a message.
@@ -72,18 +72,18 @@ pub(super) struct Running<T, A> {
     remembered: OnceLock<Remembered>,
     /// The shards for which the store knows a later epoch, each with that epoch.
     overtaken: Mutex<Vec<(u16, u64)>>,
-    pulse: Arc<Pulse>,
-    bounds: Bounds,
+    membership: Arc<MembershipGuard>,
+    limits: QueueLimits,
     /// One slot for each shard of the kind, empty unless this node owns the shard.
-    shards: Box<[Place<T, A>]>,
+    shards: Box<[ShardSlot<T, A>]>,
     /// The counter that assigns [`Shard::instance`].
     instances: AtomicU64,
-    idle: Idle,
+    idle: IdleTracker,
     watchers: Watchers,
     /// The number of entity tasks.
     tasks: AtomicUsize,
     /// The number of bytes queued for all entities of this node, across all kinds.
-    waiting: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     /// Wakes the handoffs that wait for shards to pause or close.
     progress: Notify,
     /// Whether handoffs cancel running turns instead of waiting for them.
@@ -95,58 +95,58 @@ pub(super) struct Running<T, A> {
     wrap_terminated: OnceLock<Wrap<Terminated, T>>,
 }
 
-type Place<T, A> = Mutex<Option<Shard<T, A>>>;
+type ShardSlot<T, A> = Mutex<Option<Shard<T, A>>>;
 
 /// The limits on queued messages.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
+pub(super) struct QueueLimits {
     /// The maximum number of messages per entity.
     pub(super) messages: usize,
     /// The maximum number of bytes per entity.
     pub(super) bytes: usize,
     /// The maximum number of bytes for all entities of the node.
-    pub(super) all_bytes: usize,
+    pub(super) total_bytes: usize,
 }
 
 /// Whether a message can be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
-    Some,
+pub(super) enum Admission {
+    Accepted,
     /// The node-wide limit is reached.
-    Full,
+    NodeFull,
     /// The entity's queue is full.
-    Overflow,
+    QueueFull,
     /// The shard is not open on this node.
-    Elsewhere,
+    NotOwner,
 }
 
-impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     pub(super) fn new(
-        (core, pulse, waiting): (&Arc<Core>, Arc<Pulse>, Arc<AtomicUsize>),
+        (core, membership, queued_bytes): (&Arc<Core>, Arc<MembershipGuard>, Arc<AtomicUsize>),
         (kind, path): (Arc<str>, ActorPath),
-        (recipe, keep, of): (Recipe<A>, Option<Keep>, u16),
-        (bounds, idle): (Bounds, Idle),
+        (factory, store, shard_count): (EntityFactory<A>, Option<EntityStore>, u16),
+        (limits, idle): (QueueLimits, IdleTracker),
     ) -> Arc<Self> {
-        Arc::new_cyclic(|own| Self {
-            own: Weak::clone(own),
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             core: Arc::downgrade(core),
             kind,
             path,
             registered: OnceLock::new(),
-            recipe,
-            keep,
+            factory,
+            store,
             has_committed: AtomicBool::new(false),
             #[cfg(feature = "store")]
             remembered: OnceLock::new(),
             overtaken: Mutex::default(),
-            pulse,
-            bounds,
-            shards: (0..of).map(|_| Mutex::new(None)).collect(),
+            membership,
+            limits,
+            shards: (0..shard_count).map(|_| Mutex::new(None)).collect(),
             instances: AtomicU64::new(0),
             idle,
             watchers: Watchers::default(),
             tasks: AtomicUsize::new(0),
-            waiting,
+            queued_bytes,
             progress: Notify::new(),
             is_urgent: AtomicBool::new(false),
             arrivals: Mutex::default(),
@@ -164,7 +164,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     }
 
     /// Returns how many shards the kind has.
-    pub(super) fn of(&self) -> u16 {
+    pub(super) fn shard_count(&self) -> u16 {
         u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
     }
 
@@ -174,44 +174,44 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     }
 
     /// Returns whether a message of this size can be queued.
-    pub(super) fn room(&self, shard: u16, key: &str, size: usize) -> Room {
-        if self.waiting.load(Ordering::Relaxed) >= self.bounds.all_bytes {
-            return Room::Full;
+    pub(super) fn admission(&self, shard: u16, key: &str, size: usize) -> Admission {
+        if self.queued_bytes.load(Ordering::Relaxed) >= self.limits.total_bytes {
+            return Admission::NodeFull;
         }
-        let place = self.place(shard);
-        let Some(here) = place.as_ref().filter(|here| !here.gate.is_closed()) else {
-            return Room::Elsewhere;
+        let guard = self.lock_shard(shard);
+        let Some(local) = guard.as_ref().filter(|local| !local.gate.is_closed()) else {
+            return Admission::NotOwner;
         };
-        match here.rows.get(key).map(|row| &row.life) {
-            Some(Life::Active(active))
-                if active.queue.len() >= self.bounds.messages
-                    || active.queue.bytes() + size > self.bounds.bytes =>
+        match local.rows.get(key).map(|row| &row.state) {
+            Some(EntityState::Active(active))
+                if active.queue.len() >= self.limits.messages
+                    || active.queue.bytes() + size > self.limits.bytes =>
             {
-                Room::Overflow
+                Admission::QueueFull
             }
-            _ => Room::Some,
+            _ => Admission::Accepted,
         }
     }
 
     /// Queues a message that has passed the [capacity check](Self::room), and starts the entity's
     /// task if necessary.
     pub(super) fn push(&self, shard: u16, key: &Arc<str>, queued: Queued<T>) {
-        self.push_to(self.place(shard), shard, key, queued);
+        self.push_to(self.lock_shard(shard), shard, key, queued);
     }
 
     fn push_to(
         &self,
-        mut place: MutexGuard<'_, Option<Shard<T, A>>>,
+        mut guard: MutexGuard<'_, Option<Shard<T, A>>>,
         shard: u16,
         key: &Arc<str>,
         queued: Queued<T>,
     ) {
-        let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else {
-            drop(place);
+        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
+            drop(guard);
             return reject(queued.envelope, Reason::MailboxGone);
         };
-        let task = self.enqueue(here, shard, key, queued);
-        drop(place);
+        let task = self.enqueue(local, shard, key, queued);
+        drop(guard);
         if let Some(task) = task {
             task.spawn();
             self.passivate_surplus();
@@ -221,31 +221,31 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     /// Queues a message. Returns a new task to spawn if the entity had no task.
     fn enqueue(
         &self,
-        here: &mut Shard<T, A>,
+        local: &mut Shard<T, A>,
         shard: u16,
         key: &Arc<str>,
         queued: Queued<T>,
     ) -> Option<Task<T, A>> {
-        if let Some((queue, total)) = here.queue(key) {
+        if let Some((queue, total)) = local.queue(key) {
             queue.push_back(queued, total);
             return None;
         }
-        if here.gate.admits_turns() {
-            return Task::new(self, here, shard, key, Some(Step::Handle(queued)));
+        if local.gate.admits_turns() {
+            return Task::new(self, local, shard, key, Some(Step::Handle(queued)));
         }
-        let task = Task::new(self, here, shard, key, None)?;
-        let (queue, total) = here.queue(key)?;
+        let task = Task::new(self, local, shard, key, None)?;
+        let (queue, total) = local.queue(key)?;
         queue.push_back(queued, total);
         Some(task)
     }
 
     /// Returns whether actors are copies of a stored state, which another owner may change.
     fn caches_stored_state(&self) -> bool {
-        self.keep.is_some() && self.recipe.travel.is_some()
+        self.store.is_some() && self.factory.codec.is_some()
     }
 
-    fn place(&self, shard: u16) -> MutexGuard<'_, Option<Shard<T, A>>> {
-        let place = self.shards.get(usize::from(shard));
-        place.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
+    fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard<T, A>>> {
+        let slot = self.shards.get(usize::from(shard));
+        slot.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
     }
 }

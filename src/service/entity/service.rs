@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::failover_log::FailoverLog;
-use super::handoff::give_away;
+use super::handoff::wait_for_handoffs;
 use super::kind::{Kind, PREFIX};
-use super::suspension::{Pulse, UNSURE, is_member};
+use super::suspension::{MembershipGuard, UNCONFIRMED, is_member};
 use super::watch_list;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
@@ -25,32 +25,32 @@ use crate::membership::{Member, MemberStatus, Phase};
 use crate::node::ReplyTo;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
-use crate::node::cluster::recently_removed::Lost;
+use crate::node::cluster::recently_removed::RecentlyRemoved;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
-use crate::service::state::service::States;
-use crate::service::watch::entity::Keyed;
+use crate::service::state::service::StateService;
+use crate::service::watch::entity::EntityWatchesSlot;
 
 /// The entity kinds that this node knows, as a host or as a sender.
-pub(super) struct Kinds {
+pub(super) struct KindRegistry {
     core: Weak<Core>,
     pub(super) cluster: Cluster,
-    states: Arc<States>,
+    states: Arc<StateService>,
     by_name: RwLock<HashMap<Box<str>, Arc<Kind>>>,
     /// The membership view from the latest poll.
     members: RwLock<Arc<View>>,
-    lost: Mutex<Lost>,
+    lost: Mutex<RecentlyRemoved>,
     /// Wakes the polling task when a host publishes a change.
-    said: Notify,
-    is_awake: AtomicBool,
-    pub(super) pulse: Arc<Pulse>,
+    host_changed: Notify,
+    is_polling: AtomicBool,
+    pub(super) membership: Arc<MembershipGuard>,
     /// The number of bytes queued for the entities of this node.
-    pub(super) waiting: Arc<AtomicUsize>,
+    pub(super) queued_bytes: Arc<AtomicUsize>,
     /// Whether a request to confirm this node's membership is in progress.
-    is_asking: AtomicBool,
+    is_confirming: AtomicBool,
     /// The watches that ordinary actors of this node hold on entities.
-    pub(super) watched_by: watch_list::OfActors,
+    pub(super) actor_watches: watch_list::ActorWatchlists,
 }
 
 /// Asks a host whether the store of a kind is reachable from that host. If so, the answer is
@@ -67,8 +67,8 @@ impl RemoteMessage for StoreCheck {
 
 /// Starts the service that answers [`StoreCheck`]s.
 pub(super) fn start_store_checks(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
-    let kinds: Arc<Kinds> = core.slots.get()?;
-    hooks::takes(&kinds, |kinds, check: StoreCheck, _, asker| {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, check: StoreCheck, _, asker| {
         let kind = kinds.by_name.read().get(&*check.kind).cloned();
         if let Some(((core, kind), asker)) = kinds.core.upgrade().zip(kind).zip(asker) {
             kind.answer_store_check(&core, asker);
@@ -78,67 +78,67 @@ pub(super) fn start_store_checks(core: &Arc<Core>, _: &Cluster) -> Option<Box<dy
 
 /// Starts the service during node startup.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
-    let states: Arc<States> = core.slots.get()?;
-    let kinds = Arc::new(Kinds {
+    let states: Arc<StateService> = core.slots.get()?;
+    let kinds = Arc::new(KindRegistry {
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         states: Arc::clone(&states),
         by_name: RwLock::default(),
         members: RwLock::default(),
         lost: Mutex::default(),
-        said: Notify::new(),
-        is_awake: AtomicBool::new(false),
-        pulse: Arc::new(Pulse::new(cluster.detection_time())),
-        waiting: Arc::default(),
-        is_asking: AtomicBool::new(false),
-        watched_by: watch_list::OfActors::default(),
+        host_changed: Notify::new(),
+        is_polling: AtomicBool::new(false),
+        membership: Arc::new(MembershipGuard::new(cluster.detection_time())),
+        queued_bytes: Arc::default(),
+        is_confirming: AtomicBool::new(false),
+        actor_watches: watch_list::ActorWatchlists::default(),
     });
-    core.slots.put(Arc::clone(&kinds));
-    core.slots.put(Arc::new(Keyed(Arc::new(Arc::clone(&kinds)))));
-    hooks::on_end(core, &kinds, Kinds::actor_ended);
+    core.slots.insert(Arc::clone(&kinds));
+    core.slots.insert(Arc::new(EntityWatchesSlot(Arc::new(Arc::clone(&kinds)))));
+    hooks::on_end(core, &kinds, KindRegistry::actor_ended);
     let listener = Arc::downgrade(&kinds);
     states.listen(move |entry| {
         if entry.state.starts_with(PREFIX) {
-            listener.upgrade().into_iter().for_each(|kinds| kinds.said.notify_one());
+            listener.upgrade().into_iter().for_each(|kinds| kinds.host_changed.notify_one());
         }
     });
     let weak = Arc::downgrade(&kinds);
     cluster.add_diagnostics(move || {
         weak.upgrade().map(|kinds| kinds.diagnostics()).unwrap_or_default()
     });
-    hooks::handing_over(core, &kinds, |kinds: Arc<Kinds>, time| async move {
-        kinds.leave(time).await;
+    hooks::on_handover(core, &kinds, |kinds: Arc<KindRegistry>, limit| async move {
+        kinds.leave(limit).await;
     });
-    hooks::takes(&kinds, |kinds, pdu: EntityPdu, from, asker| {
+    hooks::service_acceptor(&kinds, |kinds, pdu: EntityPdu, from, asker| {
         if let Some((core, from)) = kinds.core.upgrade().zip(from.address()) {
-            kinds.take(&core, pdu, from, asker);
+            kinds.handle_pdu(&core, pdu, from, asker);
         }
     })
 }
 
-impl Kinds {
+impl KindRegistry {
     /// Returns the kind with this name, and creates the kind if necessary. Returns `None` if the
     /// limit on kinds is reached.
     pub(super) fn kind(self: &Arc<Self>, core: &Arc<Core>, name: &str) -> Option<Arc<Kind>> {
-        self.wake(core);
+        self.start_polling(core);
         if let Some(kind) = self.by_name.read().get(name) {
             return Some(Arc::clone(kind));
         }
         let mut by_name = self.by_name.write();
-        if by_name.len() >= MOST_KINDS && !by_name.contains_key(name) {
+        if by_name.len() >= MAX_KINDS && !by_name.contains_key(name) {
             return None;
         }
         let new = || Arc::new(Kind::new(core, name, Arc::clone(&self.states)));
         let kind = Arc::clone(by_name.entry(name.into()).or_insert_with(new));
         drop(by_name);
         // The kind may already have hosts.
-        self.look_at(core, &kind);
+        self.poll_kind(core, &kind);
         Some(kind)
     }
 
     /// Updates a kind immediately, without waiting for the next poll.
-    pub(super) fn look_at(&self, core: &Arc<Core>, kind: &Arc<Kind>) {
-        kind.look(core, &self.look(core));
+    pub(super) fn poll_kind(&self, core: &Arc<Core>, kind: &Arc<Kind>) {
+        kind.poll(core, &self.refresh_view(core));
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Kind>> {
@@ -155,17 +155,17 @@ impl Kinds {
     fn diagnostics(&self) -> Vec<Diagnostic> {
         let Some(core) = self.core.upgrade() else { return Vec::new() };
         let members = Arc::clone(&self.members.read());
-        let mut all = Vec::new();
+        let mut problems = Vec::new();
         for kind in self.all() {
-            let obstacle = kind.assignment_obstacle(&core, &self.cluster, &members);
-            all.extend(kind.host_problems(&core));
-            all.extend(kind.shard_problems(obstacle));
+            let blocker = kind.assignment_blocker(&core, &self.cluster, &members);
+            problems.extend(kind.host_problems(&core));
+            problems.extend(kind.shard_problems(blocker));
         }
-        all
+        problems
     }
 
     /// Handles a protocol message from another node or from this node.
-    fn take(
+    fn handle_pdu(
         self: &Arc<Self>,
         core: &Arc<Core>,
         pdu: EntityPdu,
@@ -176,9 +176,10 @@ impl Kinds {
         if body == Body::Member {
             // The service admits only members, so the sender is a member in this node's view. If
             // this node has been paused too, that view may be outdated.
-            let is_sure = !self.is_awake.load(Ordering::Acquire) || self.pulse.is_sure();
-            let answer = if is_sure { EntityAnswer::Done } else { UNSURE };
-            return asker.into_iter().for_each(|asker| asker.answer(&answer));
+            let is_confirmed =
+                !self.is_polling.load(Ordering::Acquire) || self.membership.is_confirmed();
+            let answer = if is_confirmed { EntityAnswer::Done } else { UNCONFIRMED };
+            return asker.into_iter().for_each(|asker| asker.reply_from_service(&answer));
         }
         let node = if from == core.address() {
             Some(core.local())
@@ -187,16 +188,16 @@ impl Kinds {
         };
         let Some((from, kind)) = node.zip(self.kind(core, &kind)) else { return };
         match (body, asker) {
-            (Body::Order { run, order }, Some(asker)) => {
-                kind.order(core, (from, run), order, asker);
+            (Body::Order { run, order: command }, Some(asker)) => {
+                kind.handle_command(core, (from, run), command, asker);
             }
             (Body::Cargo(cargo), Some(asker)) => {
                 if let Some(answer) = kind.receive(core, &from, cargo) {
-                    asker.answer(&answer);
+                    asker.reply_from_service(&answer);
                 }
             }
             (Body::Hold(shards), _) => {
-                kind.homes.write().hold(from.address(), &shards);
+                kind.routes.write().hold(from.address(), &shards);
                 // Send the marker to the kind's path, so that the marker is ordered behind all
                 // earlier messages to the entities.
                 drop(kind.tell(core, (&kind.path, &from), Body::Last(shards)));
@@ -204,21 +205,21 @@ impl Kinds {
             (Body::Last(shards), _) => {
                 kind.act(core, |host, now, steps| host.last(now, &from, &shards, steps));
             }
-            (Body::Watch(key), Some(asker)) => match kind.running() {
-                Some(running) => running.watch(key.into(), asker),
-                None => asker.answer(&NOT_HERE),
+            (Body::Watch(key), Some(asker)) => match kind.runtime() {
+                Some(runtime) => runtime.watch(key.into(), asker),
+                None => asker.reply_from_service(&NOT_HERE),
             },
             (Body::Order { .. } | Body::Cargo(_) | Body::Watch(_) | Body::Member, _) => {}
         }
     }
 
     /// Starts the task that polls the cluster, unless the task is already running.
-    fn wake(self: &Arc<Self>, core: &Arc<Core>) {
-        if !self.is_awake.swap(true, Ordering::AcqRel) {
+    fn start_polling(self: &Arc<Self>, core: &Arc<Core>) {
+        if !self.is_polling.swap(true, Ordering::AcqRel) {
             // The gap since the last beat is not a pause: no task was beating, and this node had no
             // shards that other members could have taken over.
-            self.pulse.beat();
-            self.states.wake(core);
+            self.membership.confirm();
+            self.states.ensure_started(core);
             core.tasks.spawn(Arc::clone(self).run());
         }
     }
@@ -231,17 +232,17 @@ impl Kinds {
         loop {
             tokio::select! {
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
-                () = self.said.notified() => {}
+                () = self.host_changed.notified() => {}
                 _ = tick.tick() => {}
             }
             let Some(core) = self.core.upgrade() else { return };
-            let members = self.look(&core);
-            self.feel_pulse(&core, &members);
+            let members = self.refresh_view(&core);
+            self.check_pause(&core, &members);
             for kind in self.all() {
-                kind.look(&core, &members);
-                let homes = kind.homes.read();
-                homes.note_lost(|node| self.has_lost(&core, node));
-                failovers.entry(Arc::clone(&kind.name)).or_default().update(&kind.name, &homes);
+                kind.poll(&core, &members);
+                let routes = kind.routes.read();
+                routes.mark_lost_hosts(|node| self.has_lost(&core, node));
+                failovers.entry(Arc::clone(&kind.name)).or_default().update(&kind.name, &routes);
             }
         }
     }
@@ -249,64 +250,69 @@ impl Kinds {
     /// Returns whether a member is unreachable from this node, or another incarnation is running at
     /// its address.
     fn has_lost(&self, core: &Core, node: &UniqueAddress) -> bool {
-        let other = core.live_incarnation(node.address()).is_some_and(|live| live != *node);
-        *node != core.local() && (other || self.cluster.state().has_lost(node))
+        let is_replaced = core.live_incarnation(node.address()).is_some_and(|live| live != *node);
+        *node != core.local() && (is_replaced || self.cluster.state().has_lost(node))
     }
 
     /// Checks for a process pause. After a pause, entities stay suspended until other members
     /// confirm this node's membership.
-    fn feel_pulse(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
-        let is_missed = self.cluster.missed_too_long().is_some();
-        if is_missed {
-            self.pulse.stop();
-        } else if self.pulse.is_sure() {
-            return self.pulse.beat();
+    fn check_pause(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
+        let has_lost_contact = self.cluster.silence_across_pause().is_some();
+        if has_lost_contact {
+            self.membership.suspend();
+        } else if self.membership.is_confirmed() {
+            return self.membership.confirm();
         }
-        if self.pulse.doubts_anew() {
+        if self.membership.should_log_pause() {
             tracing::warn!(code = %Code::NodePaused, "this node has stood still: its entities wait until it is known again");
         }
         // Do not ask after a long loss of contact, because members on the same side of a partition
         // would confirm the membership.
-        if is_missed || self.is_asking.swap(true, Ordering::AcqRel) {
+        if has_lost_contact || self.is_confirming.swap(true, Ordering::AcqRel) {
             return;
         }
-        let own = core.local();
-        let others = members.members.keys().filter(|it| **it != own).cloned().collect();
-        let (kinds, core_of_task) = (Arc::clone(self), Arc::clone(core));
+        let local = core.local();
+        let others = members.members.keys().filter(|node| **node != local).cloned().collect();
+        let (kinds, task_core) = (Arc::clone(self), Arc::clone(core));
         core.tasks.spawn(async move {
-            if is_member(&core_of_task, others).await {
-                kinds.pulse.beat();
+            if is_member(&task_core, others).await {
+                kinds.membership.confirm();
             }
-            kinds.is_asking.store(false, Ordering::Release);
+            kinds.is_confirming.store(false, Ordering::Release);
         });
     }
 
     /// Rebuilds the membership view from the cluster state.
-    fn look(&self, core: &Core) -> Arc<View> {
-        let (state, takes_part) = (self.cluster.state(), self.cluster.view().borrow().takes_part());
-        let own = core.local();
-        let is_inside = matches!(self.cluster.phase(), Phase::Member | Phase::Exiting);
+    fn refresh_view(&self, core: &Core) -> Arc<View> {
+        let (state, takes_part) =
+            (self.cluster.state(), self.cluster.view().borrow().may_run_exclusive_work());
+        let local = core.local();
+        let is_in_cluster = matches!(self.cluster.phase(), Phase::Member | Phase::Exiting);
         let standing = |member: &Member| {
             let node = member.node().clone();
-            let is_reachable = node == own || !state.unreachable().contains(&node);
+            let is_reachable = node == local || !state.unreachable().contains(&node);
             let age = member.up_number().map_or(u32::MAX, |number| number.get());
             let version = member.profile().app_version().as_str().into();
             (node, Standing { age, is_reachable, duty: Duty::None, version })
         };
         // A node that may have been downed runs no entities, but can still send to the entities of
         // other members.
-        let is_there =
-            |it: &&Member| it.status() != MemberStatus::Down && (takes_part || *it.node() != own);
-        let members: BTreeMap<UniqueAddress, Standing> = match is_inside {
-            true => state.members().iter().filter(is_there).map(standing).collect(),
+        let is_active = |member: &&Member| {
+            member.status() != MemberStatus::Down && (takes_part || *member.node() != local)
+        };
+        let members: BTreeMap<UniqueAddress, Standing> = match is_in_cluster {
+            true => state.members().iter().filter(is_active).map(standing).collect(),
             false => BTreeMap::new(),
         };
         let (mut known, mut lost) = (self.members.write(), self.lost.lock());
         let gone = known.members.keys().filter(|node| !members.contains_key(node));
-        gone.for_each(|node| lost.note(node));
-        let removed_at = lost.last(core, &state, self.cluster.detection_time()).map(|(at, _)| *at);
-        let newcomers = state.members().iter().filter(|it| it.status() == MemberStatus::Joining);
-        let newcomers = newcomers.map(|it| it.node().clone()).collect();
+        gone.for_each(|node| lost.record(node));
+        let removed_at = lost
+            .latest_within(core, &state, self.cluster.detection_time())
+            .map(|(removed_at, _)| *removed_at);
+        let newcomers =
+            state.members().iter().filter(|member| member.status() == MemberStatus::Joining);
+        let newcomers = newcomers.map(|member| member.node().clone()).collect();
         let view = Arc::new(View { members, newcomers, removed_at, ..View::default() });
         *known = Arc::clone(&view);
         view
@@ -314,41 +320,44 @@ impl Kinds {
 
     /// Returns the time by which this node will know about any host that has already started
     /// elsewhere.
-    pub(super) fn heard_by(&self, core: &Core) -> Instant {
+    pub(super) fn discovery_deadline(&self, core: &Core) -> Instant {
         let members = Arc::clone(&self.members.read());
-        let has_others = members.members.keys().any(|it| it.address() != core.address());
-        now() + if has_others { NEWS } else { Duration::ZERO }
+        let has_others = members.members.keys().any(|node| node.address() != core.address());
+        now() + if has_others { HOST_PROPAGATION_TIME } else { Duration::ZERO }
     }
 
     /// Hands off all local shards that other hosts can take over.
-    async fn leave(self: Arc<Self>, time: Duration) {
+    async fn leave(self: Arc<Self>, limit: Duration) {
         let Some(core) = self.core.upgrade() else { return };
-        let (begun, mut hosted) = (now(), self.all());
-        hosted.retain(|kind| kind.running().is_some());
+        let (started_at, mut hosted) = (now(), self.all());
+        hosted.retain(|kind| kind.runtime().is_some());
         let had_shards: Vec<_> =
-            hosted.iter().filter(|it| !it.shards().is_empty()).cloned().collect();
+            hosted.iter().filter(|kind| !kind.shards().is_empty()).cloned().collect();
         hosted.iter().for_each(|kind| kind.leave(&core));
-        let is_in_time = give_away(&core, &hosted, self.heard_by(&core), time * 4 / 5).await;
-        let until = (begun + time * 4 / 5).into();
+        let is_in_time =
+            wait_for_handoffs(&core, &hosted, self.discovery_deadline(&core), limit * 4 / 5).await;
+        let deadline = (started_at + limit * 4 / 5).into();
         for kind in had_shards {
-            drop(timeout_at(until, kind.hear_out(&core)).await);
+            drop(timeout_at(deadline, kind.wait_for_late_messages(&core)).await);
         }
         // The remaining shards reopen elsewhere later, and messages that have not been sent yet go
         // there too.
         hosted.retain(|kind| kind.close(&core));
         if !hosted.is_empty() {
-            sleep(NOTICE).await;
+            sleep(CLOSE_GRACE).await;
         }
-        let ending = async {
+        let draining = async {
             // Only actors of other frameworks are drained here. Other entities drain their queues
             // while the node waits for all of its actors.
-            let has_end = |kind: &&Arc<Kind>| kind.running().is_some_and(|runs| runs.has_end());
-            for kind in hosted.iter().filter(has_end) {
+            let needs_graceful_stop = |kind: &&Arc<Kind>| {
+                kind.runtime().is_some_and(|runtime| runtime.needs_graceful_stop())
+            };
+            for kind in hosted.iter().filter(needs_graceful_stop) {
                 kind.drain().await;
             }
         };
-        drop(timeout_at((begun + time * 9 / 10).into(), ending).await);
-        hosted.iter().for_each(|kind| kind.note_left(&core, is_in_time));
+        drop(timeout_at((started_at + limit * 9 / 10).into(), draining).await);
+        hosted.iter().for_each(|kind| kind.report_remaining_states(&core, is_in_time));
     }
 }
 
@@ -359,12 +368,12 @@ pub(super) const SERVICE_PATH: &str = "/system/entity";
 /// The path of the service that answers [`StoreCheck`]s.
 pub(super) const STORE_CHECK_PATH: &str = "/system/entity-store";
 /// The maximum number of kinds per node.
-const MOST_KINDS: usize = 1_024;
+const MAX_KINDS: usize = 1_024;
 /// The period of the tick that drives timeouts, maintenance and pause detection. Changes of the
 /// membership or of the hosts wake the task immediately.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The grace period for messages that peers sent before learning that this node has closed its
 /// shards.
-const NOTICE: Duration = Duration::from_millis(100);
+const CLOSE_GRACE: Duration = Duration::from_millis(100);
 /// The time within which members learn of a newly started host.
-const NEWS: Duration = Duration::from_secs(1);
+const HOST_PROPAGATION_TIME: Duration = Duration::from_secs(1);

@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::kind::{Kind, Tenure};
-use super::runtime::Runs;
+use super::kind::{Kind, LeaseStatus};
+use super::runtime::RuntimeControl;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
 use crate::entity::pdu::EntityAnswer;
 use crate::lease::{Lease, Taken};
@@ -32,12 +32,12 @@ pub(super) struct Monitor {
     pub(super) core: Arc<Core>,
     pub(super) cluster: Cluster,
     pub(super) kind: Arc<Kind>,
-    pub(super) running: Arc<dyn Runs>,
+    pub(super) runtime: Arc<dyn RuntimeControl>,
     pub(super) lease: Box<dyn Lease>,
 }
 
 /// The details of the lease at this host's last successful renewal.
-struct Holding {
+struct HeldLease {
     holder: String,
     is_last_host: bool,
 }
@@ -46,23 +46,23 @@ impl Monitor {
     /// Runs the checks until `stopped` is cancelled.
     pub(super) fn spawn(self, stopped: CancellationToken) {
         let core = Arc::clone(&self.core);
-        let last_write = core.tasks.last_writes.token();
+        let final_write = core.tasks.final_writes.token();
         core.tasks.spawn(async move {
-            let mut holding = None;
-            let checks = async { tokio::join!(self.renew_lease(&mut holding), self.check_store()) };
+            let mut held = None;
+            let checks = async { tokio::join!(self.renew_lease(&mut held), self.check_store()) };
             stopped.run_until_cancelled(checks).await;
             // Releasing the lease lets the next cluster start immediately. If the release fails,
             // the lease expires.
-            if let Some(Holding { holder, is_last_host: true }) = holding {
+            if let Some(HeldLease { holder, is_last_host: true }) = held {
                 drop(self.lease.give_back(&self.lease_name(), &holder).await);
             }
-            drop(last_write);
+            drop(final_write);
         });
     }
 
     /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
     /// survives the loss of any one host.
-    async fn renew_lease(&self, holding: &mut Option<Holding>) {
+    async fn renew_lease(&self, held: &mut Option<HeldLease>) {
         let name = self.lease_name();
         let mut changes = self.kind.changes.subscribe();
         let mut renew_at = Instant::now();
@@ -71,40 +71,41 @@ impl Monitor {
                 _ = changes.changed() => {}
                 () = sleep_until(renew_at) => {}
             }
-            let own = self.core.local();
+            let local = self.core.local();
             let (is_member, is_last_host) = {
-                let homes = self.kind.homes.read();
-                (homes.host(own.address()).is_some(), !homes.goes_on_without(own.address()))
+                let routes = self.kind.routes.read();
+                (routes.host(local.address()).is_some(), !routes.has_other_hosts(local.address()))
             };
             let Some(cluster) = self.cluster.state().cluster().filter(|_| is_member) else {
-                renew_at = Instant::now() + INTERVAL;
+                renew_at = Instant::now() + CHECK_INTERVAL;
                 continue;
             };
-            if let Some(holding) = holding {
-                holding.is_last_host = is_last_host;
+            if let Some(held) = held {
+                held.is_last_host = is_last_host;
             }
-            if Instant::now() < renew_at && self.kind.tenure() != Tenure::Unknown {
+            if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
                 continue;
             }
-            renew_at = Instant::now() + INTERVAL;
+            renew_at = Instant::now() + CHECK_INTERVAL;
             let holder = format!("cluster {cluster}");
             // Without an answer, keep the current tenure. The data stays safe even if the lease
             // expires.
-            let Ok(Ok(taken)) = timeout(TIMEOUT, self.lease.take(&name, &holder, LEASE_TIME)).await
+            let Ok(Ok(outcome)) =
+                timeout(CHECK_TIMEOUT, self.lease.take(&name, &holder, LEASE_DURATION)).await
             else {
                 continue;
             };
-            let is_held = matches!(taken, Taken::Yours { .. });
-            *holding = is_held.then_some(Holding { holder, is_last_host });
-            let tenure = if is_held { Tenure::Held } else { Tenure::HeldByOther };
-            self.kind.set_tenure(&self.core, &own, tenure);
+            let is_held = matches!(outcome, Taken::Yours { .. });
+            *held = is_held.then_some(HeldLease { holder, is_last_host });
+            let status = if is_held { LeaseStatus::Held } else { LeaseStatus::HeldByOther };
+            self.kind.set_lease_status(&self.core, &local, status);
         }
     }
 
     async fn check_store(&self) {
         let mut is_cut_off = false;
         loop {
-            sleep(INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
             let was_cut_off = is_cut_off;
             is_cut_off = !self.is_connected().await && (was_cut_off || self.fails_alone().await);
             if is_cut_off != was_cut_off {
@@ -114,9 +115,9 @@ impl Monitor {
     }
 
     async fn is_connected(&self) -> bool {
-        self.running.take_has_committed()
-            || reaches_store(&*self.running).await
-            || self.running.take_has_committed()
+        self.runtime.take_has_committed()
+            || reaches_store(&*self.runtime).await
+            || self.runtime.take_has_committed()
     }
 
     /// Returns whether this host keeps failing right after another host has succeeded.
@@ -135,13 +136,14 @@ impl Monitor {
 
     async fn another_host_reaches_store(&self) -> bool {
         let mut hosts: Vec<_> =
-            self.kind.homes.read().heirs(self.core.address()).cloned().collect();
-        hosts.sort_by_cached_key(|_| self.core.entropy.draw());
+            self.kind.routes.read().successors(self.core.address()).cloned().collect();
+        hosts.sort_by_cached_key(|_| self.core.entropy.next_u64());
         let mut answers = JoinSet::new();
         for host in hosts.iter().take(MAX_HOSTS_ASKED) {
             let service = RemoteRef::to_service(&self.core, STORE_CHECK_PATH, host.address());
             let check = StoreCheck { kind: self.kind.name.to_string() };
-            let ask = async move { service?.ask::<_, EntityAnswer>(&check, TIMEOUT).await.ok() };
+            let ask =
+                async move { service?.ask::<_, EntityAnswer>(&check, CHECK_TIMEOUT).await.ok() };
             answers.spawn_on(ask, &self.core.tasks.runtime);
         }
         while let Some(answer) = answers.join_next().await {
@@ -158,18 +160,18 @@ impl Monitor {
 }
 
 /// Returns whether this node can currently read and write the states of a kind.
-pub(super) async fn reaches_store(running: &dyn Runs) -> bool {
-    let Some(keep) = running.keep() else { return false };
-    keep.probe().await.is_ok()
+pub(super) async fn reaches_store(runtime: &dyn RuntimeControl) -> bool {
+    let Some(store) = runtime.store() else { return false };
+    store.probe().await.is_ok()
 }
 
 /// The time between two renewals of the lease, and between two checks of the store.
-const INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The lease duration. The duration is short, because a cluster that restarts after a crash of all
 /// its hosts waits this long.
-const LEASE_TIME: Duration = Duration::from_secs(6);
+const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// The timeout for a renewal or for another host's check.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_HOSTS_ASKED: usize = 5;
 /// The number of failed checks before a host counts as cut off. Each failed check takes 3 s, so
 /// hosts may reconnect up to 6 s apart after a general outage.

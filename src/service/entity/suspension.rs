@@ -22,54 +22,54 @@ use crate::service::pause::PauseDetector;
 
 /// Tracks whether the membership of this node is confirmed, so that its entities may run.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(super) struct MembershipGuard {
     /// The longest gap between two beats during which this node cannot have been downed.
     tolerance: Duration,
-    /// Measures the time since the last beat. `None` after [`stop`](Self::stop).
+    /// Measures the time since the last beat. `None` after [`suspend`](Self::stop).
     detector: Mutex<Option<PauseDetector>>,
-    beats: Notify,
-    is_doubted: AtomicBool,
+    confirmed: Notify,
+    is_pause_logged: AtomicBool,
 }
 
-impl Pulse {
+impl MembershipGuard {
     /// Creates a pulse for which a gap of `margin` or more is a pause.
     pub(super) fn new(margin: Duration) -> Self {
         let tolerance = margin.saturating_sub(Duration::from_nanos(1));
         let detector = Mutex::new(Some(PauseDetector::start()));
-        Self { tolerance, detector, beats: Notify::new(), is_doubted: false.into() }
+        Self { tolerance, detector, confirmed: Notify::new(), is_pause_logged: false.into() }
     }
 
     /// Returns whether the last beat is recent enough for entities to run.
-    pub(super) fn is_sure(&self) -> bool {
+    pub(super) fn is_confirmed(&self) -> bool {
         let detector = *self.detector.lock();
         detector.is_some_and(|detector| detector.peek(self.tolerance).is_none())
     }
 
     /// Confirms the membership, and resumes suspended entities.
-    pub(super) fn beat(&self) {
+    pub(super) fn confirm(&self) {
         *self.detector.lock() = Some(PauseDetector::start());
-        self.is_doubted.store(false, Ordering::Relaxed);
-        self.beats.notify_waiters();
+        self.is_pause_logged.store(false, Ordering::Relaxed);
+        self.confirmed.notify_waiters();
     }
 
     /// Suspends the entities until the next beat.
-    pub(super) fn stop(&self) {
+    pub(super) fn suspend(&self) {
         *self.detector.lock() = None;
     }
 
     /// Returns `true` on the first call after a beat, so that each pause is logged once.
-    pub(super) fn doubts_anew(&self) -> bool {
-        !self.is_doubted.swap(true, Ordering::Relaxed)
+    pub(super) fn should_log_pause(&self) -> bool {
+        !self.is_pause_logged.swap(true, Ordering::Relaxed)
     }
 
     /// Waits until entities may run.
-    pub(super) async fn sure(&self) {
+    pub(super) async fn wait_until_confirmed(&self) {
         loop {
-            let beat = self.beats.notified();
-            if self.is_sure() {
+            let confirmed = self.confirmed.notified();
+            if self.is_confirmed() {
                 return;
             }
-            beat.await;
+            confirmed.await;
         }
     }
 }
@@ -86,10 +86,10 @@ pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> b
         let ask = async move {
             // The service answers only members, so any answer implies membership.
             let pdu = EntityPdu { kind: String::new(), body: Body::Member };
-            match service?.ask::<_, EntityAnswer>(&pdu, ANSWER_WITHIN).await {
+            match service?.ask::<_, EntityAnswer>(&pdu, CONFIRM_TIMEOUT).await {
                 // A member without entity support cannot confirm, but has not taken over any shards
                 // either.
-                Err(AskError::Tell(TellError::UnknownToPeer { .. })) => Some(UNSURE),
+                Err(AskError::Tell(TellError::UnknownToPeer { .. })) => Some(UNCONFIRMED),
                 answer => answer.ok(),
             }
         };
@@ -106,9 +106,10 @@ pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> b
 }
 
 /// The answer of a member that has been paused itself.
-pub(super) const UNSURE: EntityAnswer = EntityAnswer::Refused { highest: 0, shards: Vec::new() };
+pub(super) const UNCONFIRMED: EntityAnswer =
+    EntityAnswer::Refused { highest: 0, shards: Vec::new() };
 /// The timeout for the answers of the other members.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -118,22 +119,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_has_stood_still_waits_until_it_is_known_again() {
-        let pulse = Pulse::new(Duration::from_secs(5));
-        pulse.sure().await;
+        let guard = MembershipGuard::new(Duration::from_secs(5));
+        guard.wait_until_confirmed().await;
         advance(Duration::from_secs(5)).await;
-        assert!(timeout(Duration::from_secs(60), pulse.sure()).await.is_err());
-        let (waiting, ()) = tokio::join!(timeout(Duration::from_secs(1), pulse.sure()), async {
-            pulse.beat();
-        });
-        assert!(waiting.is_ok() && pulse.is_sure());
+        assert!(timeout(Duration::from_secs(60), guard.wait_until_confirmed()).await.is_err());
+        let (waiting, ()) =
+            tokio::join!(timeout(Duration::from_secs(1), guard.wait_until_confirmed()), async {
+                guard.confirm();
+            });
+        assert!(waiting.is_ok() && guard.is_confirmed());
     }
 
     #[test]
     fn stop_suspends_entities_until_the_next_beat() {
-        let pulse = Pulse::new(Duration::from_secs(600));
-        pulse.stop();
-        assert!(!pulse.is_sure());
-        pulse.beat();
-        assert!(pulse.is_sure());
+        let guard = MembershipGuard::new(Duration::from_secs(600));
+        guard.suspend();
+        assert!(!guard.is_confirmed());
+        guard.confirm();
+        assert!(guard.is_confirmed());
     }
 }

@@ -16,7 +16,7 @@ impl EntityRef {
     /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
     /// queued. Nothing was sent.
     pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
-        self.tell_it(&Untyped { wire_name, payload })
+        self.tell_message(&Untyped { wire_name, payload })
     }
 
     /// Like [`send`](Self::send), but sends an already encoded message.
@@ -30,7 +30,7 @@ impl EntityRef {
     /// Returns [`AnyError`] as `tell_encoded` does, but never
     /// [`TellError::Full`](crate::node::TellError::Full) or `NoHost`.
     pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
-        self.send_it(&Untyped { wire_name, payload }).await
+        self.send_message(&Untyped { wire_name, payload }).await
     }
 
     /// Like [`ask`](Self::ask), but sends an already encoded message. The reply is returned
@@ -46,6 +46,6 @@ impl EntityRef {
         payload: &[u8],
         wait: Duration,
     ) -> Result<Encoded, AskAnyError> {
-        self.ask_it(&Untyped { wire_name, payload }, wait).await
+        self.ask_message(&Untyped { wire_name, payload }, wait).await
     }
 }

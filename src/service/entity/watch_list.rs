@@ -14,38 +14,38 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::find;
+use super::entity_ref;
 use super::reference::EntityRef;
-use super::runtime::Runs;
-use super::service::Kinds;
+use super::runtime::RuntimeControl;
+use super::service::KindRegistry;
 use crate::codec::{Bincode, Codec};
 use crate::node::core::Core;
 use crate::node::{Context, Encoded, RemoteRef};
-use crate::service::watch::entity::{Watched, Watchers, tell_end};
+use crate::service::watch::entity::{EntityWatches, TargetName, deliver_terminated};
 use crate::service::watch::{Watch, WatchError};
 
 /// The watches of one entity or actor, each with a guard that cancels the watch when dropped.
 #[derive(Debug, Default)]
-pub(super) struct Watchlist(HashMap<Watched, (Option<Duration>, DropGuard)>);
+pub(super) struct Watchlist(HashMap<TargetName, (Option<Duration>, DropGuard)>);
 
 /// The targets that an entity watches, each with the time for which the target's node may be
 /// unreachable.
-pub(super) type Targets = Vec<(Watched, Option<Duration>)>;
+pub(super) type Targets = Vec<(TargetName, Option<Duration>)>;
 
 /// The watch lists of the actors that watch entities, by registration number.
-pub(super) type OfActors = Mutex<HashMap<u64, Watchlist>>;
+pub(super) type ActorWatchlists = Mutex<HashMap<u64, Watchlist>>;
 
 impl Watchlist {
-    /// Adds a watch that lasts until `open` is cancelled. Returns `false` if the target is already
+    /// Adds a watch that lasts until `cancel` is cancelled. Returns `false` if the target is already
     /// watched.
     fn add(
         &mut self,
-        (watched, patience): (&Watched, Option<Duration>),
-        open: &CancellationToken,
+        (watched, unreachable_after): (&TargetName, Option<Duration>),
+        cancel: &CancellationToken,
     ) -> bool {
         let is_new = !self.0.contains_key(watched);
         if is_new {
-            self.0.insert(watched.clone(), (patience, open.clone().drop_guard()));
+            self.0.insert(watched.clone(), (unreachable_after, cancel.clone().drop_guard()));
         }
         is_new
     }
@@ -54,13 +54,16 @@ impl Watchlist {
         self.0.is_empty()
     }
 
-    pub(super) fn remove(&mut self, watched: &Watched) {
+    pub(super) fn remove(&mut self, watched: &TargetName) {
         self.0.remove(watched);
     }
 
     /// Encodes the list for the entity's next owner.
     pub(super) fn pack(&self) -> Encoded {
-        let targets = self.0.iter().map(|(watched, (patience, _))| (watched.clone(), *patience));
+        let targets = self
+            .0
+            .iter()
+            .map(|(watched, (unreachable_after, _))| (watched.clone(), *unreachable_after));
         let mut payload = Vec::new();
         // Encoding strings and durations cannot fail.
         drop(Bincode::encode(&targets.collect::<Targets>(), &mut payload));
@@ -68,116 +71,125 @@ impl Watchlist {
     }
 }
 
-impl Watchers for Arc<Kinds> {
+impl EntityWatches for Arc<KindRegistry> {
     fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError> {
         let core = watcher.core();
         let Some(entity) = watcher.entity() else {
             self.watch_for_actor(watcher, watch);
             return Ok(());
         };
-        let running = self.kind(core, &entity.kind).and_then(|kind| kind.running());
-        let running = running.ok_or(WatchError::Stopped)?;
-        begin(core, &running, (&entity.key, watcher.path().local()), watch)
+        let runtime = self.kind(core, &entity.kind).and_then(|kind| kind.runtime());
+        let runtime = runtime.ok_or(WatchError::Stopped)?;
+        start_watch(core, &runtime, (&entity.key, watcher.path().local()), watch)
     }
 
     fn unwatch_for(&self, watcher: &Context, watch: Watch) {
-        let (watched, _) = watch.watched();
+        let (watched, _) = watch.target_name();
         let Some(entity) = watcher.entity() else {
-            if let Some(list) = self.watched_by.lock().get_mut(&watcher.number()) {
+            if let Some(list) = self.actor_watches.lock().get_mut(&watcher.registration()) {
                 list.remove(&watched);
             }
             return;
         };
-        let running = self.kind(watcher.core(), &entity.kind).and_then(|kind| kind.running());
-        if let Some(running) = running {
-            running.with_watchlist(&entity.key, &mut |list| list.remove(&watched));
+        let runtime = self.kind(watcher.core(), &entity.kind).and_then(|kind| kind.runtime());
+        if let Some(runtime) = runtime {
+            runtime.with_watchlist(&entity.key, &mut |list| list.remove(&watched));
         }
     }
 }
 
 /// Cancels the watch that an actor or entity holds on an entity.
-pub(super) fn end(watcher: &Context, entity: &EntityRef) {
-    let kinds: Option<Arc<Kinds>> = watcher.core().slots.get();
+pub(super) fn unwatch(watcher: &Context, entity: &EntityRef) {
+    let kinds: Option<Arc<KindRegistry>> = watcher.core().slots.get();
     kinds.into_iter().for_each(|kinds| kinds.unwatch_for(watcher, entity.into()));
 }
 
-impl Kinds {
+impl KindRegistry {
     /// Starts a watch by an ordinary actor on an entity.
     fn watch_for_actor(self: &Arc<Self>, watcher: &Context, watch: Watch) {
-        let (watched, patience) = watch.watched();
-        let (open, actor) = (CancellationToken::new(), watcher.number());
-        if !self.watched_by.lock().entry(actor).or_default().add((&watched, patience), &open) {
+        let (watched, unreachable_after) = watch.target_name();
+        let (cancel, actor) = (CancellationToken::new(), watcher.registration());
+        if !self
+            .actor_watches
+            .lock()
+            .entry(actor)
+            .or_default()
+            .add((&watched, unreachable_after), &cancel)
+        {
             return;
         }
         let (kinds, path) = (Arc::downgrade(self), watcher.path().clone());
         let core = Arc::clone(watcher.core());
         watcher.core().tasks.spawn(async move {
-            let Some(Ok(end)) = open.run_until_cancelled(watch.into_future()).await else { return };
+            let Some(Ok(terminated)) = cancel.run_until_cancelled(watch.into_future()).await else {
+                return;
+            };
             if let Some(kinds) = kinds.upgrade() {
-                let mut lists = kinds.watched_by.lock();
-                lists.get_mut(&actor).into_iter().for_each(|it| it.remove(&watched));
+                let mut lists = kinds.actor_watches.lock();
+                lists.get_mut(&actor).into_iter().for_each(|list| list.remove(&watched));
             }
-            tell_end(&core, (path.local(), actor), &end);
+            deliver_terminated(&core, (path.local(), actor), &terminated);
         });
     }
 
     /// Cancels the watches of an actor that has terminated.
     pub(super) fn actor_ended(self: &Arc<Self>, actor: u64, _: bool) {
         // Drop the list outside the lock, because dropping the list wakes tasks.
-        let list = self.watched_by.lock().remove(&actor);
+        let list = self.actor_watches.lock().remove(&actor);
         drop(list);
     }
 }
 
 /// Starts a watch by an entity, unless the entity already watches the target.
-fn begin(
+fn start_watch(
     core: &Arc<Core>,
-    running: &Arc<dyn Runs>,
+    runtime: &Arc<dyn RuntimeControl>,
     (key, path): (&Arc<str>, &str),
     watch: Watch,
 ) -> Result<(), WatchError> {
-    let ((watched, patience), open, mut is_new) =
-        (watch.watched(), CancellationToken::new(), false);
-    running.with_watchlist(key, &mut |list| is_new = list.add((&watched, patience), &open));
+    let ((watched, unreachable_after), cancel, mut is_new) =
+        (watch.target_name(), CancellationToken::new(), false);
+    runtime
+        .with_watchlist(key, &mut |list| is_new = list.add((&watched, unreachable_after), &cancel));
     if !is_new {
         return Ok(());
     }
-    let ending = watch.begin_at(path).inspect_err(|_| {
-        running.with_watchlist(key, &mut |list| list.remove(&watched));
+    let termination = watch.start_at_path(path).inspect_err(|_| {
+        runtime.with_watchlist(key, &mut |list| list.remove(&watched));
     })?;
-    let (running, key) = (Arc::clone(running), Arc::clone(key));
+    let (runtime, key) = (Arc::clone(runtime), Arc::clone(key));
     core.tasks.spawn(async move {
-        let telling = async {
-            let Ok(end) = ending.await else { return };
+        let notification = async {
+            let Ok(terminated) = termination.await else { return };
             // The entity cannot be notified while its shard is in transit. If the handoff succeeds,
             // the next owner takes over the watch.
-            while !running.tell_end(&key, &watched, &end) {
-                sleep(AGAIN_AFTER).await;
+            while !runtime.notify_terminated(&key, &watched, &terminated) {
+                sleep(NOTIFY_RETRY_INTERVAL).await;
             }
         };
-        open.run_until_cancelled(telling).await;
+        cancel.run_until_cancelled(notification).await;
     });
     Ok(())
 }
 
 /// Resumes the watches that have arrived in a shard transfer.
-pub(super) fn go_on(
+pub(super) fn resume(
     core: &Arc<Core>,
     path: &str,
-    running: &Arc<dyn Runs>,
+    runtime: &Arc<dyn RuntimeControl>,
     arrived: Vec<(Arc<str>, Targets)>,
 ) {
     if arrived.is_empty() {
         return;
     }
-    let (core_of_task, running, path) = (Arc::clone(core), Arc::clone(running), path.to_owned());
+    let (task_core, runtime, path) = (Arc::clone(core), Arc::clone(runtime), path.to_owned());
     core.tasks.spawn(async move {
-        let core = &core_of_task;
+        let core = &task_core;
         for (key, targets) in arrived {
-            for (watched, patience) in targets {
-                let begun = watch(core, &watched, patience)
-                    .map(|watch| begin(core, &running, (&key, &path), watch));
-                if let Some(Err(error)) = begun {
+            for (watched, unreachable_after) in targets {
+                let started = restore_watch(core, &watched, unreachable_after)
+                    .map(|watch| start_watch(core, &runtime, (&key, &path), watch));
+                if let Some(Err(error)) = started {
                     tracing::warn!(path, ?watched, %error, "an entity that has moved watches it no more");
                 }
             }
@@ -185,16 +197,20 @@ pub(super) fn go_on(
     });
 }
 
-fn watch(core: &Arc<Core>, watched: &Watched, patience: Option<Duration>) -> Option<Watch> {
+fn restore_watch(
+    core: &Arc<Core>,
+    watched: &TargetName,
+    unreachable_after: Option<Duration>,
+) -> Option<Watch> {
     let watch = match watched {
-        Watched::Actor(path) => {
+        TargetName::Actor(path) => {
             let (path, peer) = core.locate(path.clone()).ok()?;
             Watch::from(&RemoteRef::new(Arc::clone(core), peer, path))
         }
-        Watched::Entity { kind, key } => Watch::from(&find(core, kind, key)),
+        TargetName::Entity { kind, key } => Watch::from(&entity_ref(core, kind, key)),
     };
-    Some(match patience {
-        Some(patience) => watch.unreachable_after(patience),
+    Some(match unreachable_after {
+        Some(unreachable_after) => watch.unreachable_after(unreachable_after),
         None => watch,
     })
 }
@@ -207,4 +223,4 @@ pub(super) fn unpack(state: &Encoded) -> Option<Targets> {
 /// The wire name of an entity's watch list, which is transferred alongside the entity's state.
 const WATCHES: &str = "bincode:tellwire.v1.Watches";
 /// The retry interval for notifying an entity whose shard is in transit.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+const NOTIFY_RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -12,14 +12,14 @@ use super::service::SERVICE_PATH;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::node::clock::now;
 use crate::node::{AskError, RemoteRef, ReplyTo};
-use crate::service::watch::entity::{Ending, Lasts};
+use crate::service::watch::entity::{TerminationFuture, WatchableEntity};
 use crate::service::watch::{Cause, Terminated, Watch, WatchError};
 
 /// The watchers of the local entities of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     /// Whether any watchers exist. The flag avoids the lock, because few entities are ever watched.
-    has_some: AtomicBool,
+    has_watchers: AtomicBool,
     /// The watchers of each key, each with the time at which its request expires. A watcher renews
     /// its request at that time.
     by_key: Mutex<ByKey>,
@@ -30,34 +30,37 @@ type Watcher = (Instant, ReplyTo);
 
 impl Watchers {
     pub(super) fn add(&self, key: Arc<str>, watcher: ReplyTo) {
-        self.has_some.store(true, Ordering::Release);
-        let (now, wait) = (now(), watcher.wait().unwrap_or(ASK_AGAIN));
+        self.has_watchers.store(true, Ordering::Release);
+        let (now, wait) = (now(), watcher.wait().unwrap_or(RENEW_INTERVAL));
         let mut by_key = self.by_key.lock();
         let watchers = by_key.entry(key).or_default();
-        watchers.retain(|(until, _)| *until > now);
+        watchers.retain(|(expires_at, _)| *expires_at > now);
         watchers.push((now + wait, watcher));
     }
 
     /// Notifies the watchers of an entity that the entity has terminated.
-    pub(super) fn ended(&self, key: &str) {
-        self.take(|by_key| by_key.remove(key).into_iter().collect());
+    pub(super) fn notify_terminated(&self, key: &str) {
+        self.notify(|by_key| by_key.remove(key).into_iter().collect());
     }
 
-    /// Notifies the watchers of all entities whose key matches `is_one`.
-    pub(super) fn all_ended(&self, is_one: impl Fn(&str) -> bool) {
-        self.take(|by_key| {
-            let ended: Vec<_> = by_key.keys().filter(|key| is_one(key)).cloned().collect();
+    /// Notifies the watchers of all entities whose key matches `is_match`.
+    pub(super) fn notify_matching(&self, is_match: impl Fn(&str) -> bool) {
+        self.notify(|by_key| {
+            let ended: Vec<_> = by_key.keys().filter(|key| is_match(key)).cloned().collect();
             ended.iter().filter_map(|key| by_key.remove(key)).collect()
         });
     }
 
-    fn take(&self, take: impl FnOnce(&mut ByKey) -> Vec<Vec<Watcher>>) {
-        if self.has_some.load(Ordering::Acquire) {
+    fn notify(&self, select: impl FnOnce(&mut ByKey) -> Vec<Vec<Watcher>>) {
+        if self.has_watchers.load(Ordering::Acquire) {
             let mut by_key = self.by_key.lock();
-            let told = take(&mut by_key);
-            self.has_some.store(!by_key.is_empty(), Ordering::Release);
+            let selected = select(&mut by_key);
+            self.has_watchers.store(!by_key.is_empty(), Ordering::Release);
             drop(by_key);
-            told.into_iter().flatten().for_each(|(_, it)| it.answer(&EntityAnswer::Done));
+            selected
+                .into_iter()
+                .flatten()
+                .for_each(|(_, watcher)| watcher.reply_from_service(&EntityAnswer::Done));
         }
     }
 }
@@ -75,33 +78,33 @@ impl EntityRef {
         Watch::from(self)
     }
 
-    async fn ended(self) -> Result<Terminated, WatchError> {
-        let end = self.ended_at_home().await?;
-        if end.cause != Cause::Unknown {
-            return Ok(end);
+    async fn terminated(self) -> Result<Terminated, WatchError> {
+        let terminated = self.watch_on_owner().await?;
+        if terminated.cause != Cause::Unknown {
+            return Ok(terminated);
         }
         // The entity may be about to start. The delay also keeps callers that immediately watch
         // again from overloading the owner.
         tokio::time::sleep(RETRY_DELAY).await;
-        self.ended_at_home().await
+        self.watch_on_owner().await
     }
 
-    async fn ended_at_home(&self) -> Result<Terminated, WatchError> {
+    async fn watch_on_owner(&self) -> Result<Terminated, WatchError> {
         let core = self.core();
         if self.is_via() {
             return Err(WatchError::Via);
         }
         let stopped = || WatchError::Stopped;
-        let of_this = |end| Terminated { key: Some(self.key().into()), ..end };
-        let home = self.way_to_ask(now() + ASK_AGAIN).await.ok().flatten();
-        let Some(home) = home else {
+        let with_key = |terminated| Terminated { key: Some(self.key().into()), ..terminated };
+        let owner = self.wait_for_route(now() + RENEW_INTERVAL).await.ok().flatten();
+        let Some(owner) = owner else {
             if core.tasks.closing.is_cancelled() {
                 return Err(stopped());
             }
             let path = format!("/entity/{}", self.kind()).parse().map_err(|_| stopped())?;
-            return Ok(of_this(Terminated { path, key: None, cause: Cause::Unknown }));
+            return Ok(with_key(Terminated { path, key: None, cause: Cause::Unknown }));
         };
-        let path = home.path().clone();
+        let path = owner.path().clone();
         let node = path.address().unwrap_or(core.address());
         let service = RemoteRef::to_service(core, SERVICE_PATH, node).ok_or_else(stopped)?;
         let body = Body::Watch(self.key().to_owned());
@@ -109,7 +112,7 @@ impl EntityRef {
         let ended = async {
             let mut is_known = false;
             loop {
-                match service.ask(&pdu, ASK_AGAIN).await {
+                match service.ask(&pdu, RENEW_INTERVAL).await {
                     Ok(EntityAnswer::Refused { .. }) if !is_known => return Cause::Unknown,
                     Ok(_) => return Cause::Stopped,
                     Err(AskError::Timeout(_)) => is_known = true,
@@ -120,13 +123,13 @@ impl EntityRef {
             }
         };
         tokio::select! {
-            cause = ended => Ok(of_this(Terminated { path, key: None, cause })),
-            end = home.watch() => end.map(of_this),
+            cause = ended => Ok(with_key(Terminated { path, key: None, cause })),
+            terminated = owner.watch() => terminated.map(with_key),
         }
     }
 }
 
-impl Lasts for EntityRef {
+impl WatchableEntity for EntityRef {
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     fn node(&self) -> &Arc<crate::node::core::Core> {
         self.core()
@@ -136,18 +139,18 @@ impl Lasts for EntityRef {
         (self.kind(), self.key())
     }
 
-    fn end(&self) -> Ending {
-        Box::pin(self.clone().ended())
+    fn terminated(&self) -> TerminationFuture {
+        Box::pin(self.clone().terminated())
     }
 }
 
 impl From<&EntityRef> for Watch {
     fn from(entity: &EntityRef) -> Self {
-        Self::of_entity(entity.clone())
+        Self::for_entity(entity.clone())
     }
 }
 
 /// The delay before a watch request is repeated after a failure or for an unknown entity.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which a watcher renews its request.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);

@@ -27,7 +27,7 @@ pub enum GroupChange {
 pub struct GroupChanges {
     group: Group,
     known: BTreeSet<(ActorPath, u64, u64)>,
-    next: VecDeque<GroupChange>,
+    pending: VecDeque<GroupChange>,
     changed: ReusableBoxFuture<'static, watch::Receiver<()>>,
     stopped: ReusableBoxFuture<'static, ()>,
 }
@@ -38,7 +38,7 @@ impl GroupChanges {
         changes.mark_changed();
         Self {
             known: BTreeSet::new(),
-            next: VecDeque::new(),
+            pending: VecDeque::new(),
             changed: ReusableBoxFuture::new(changed(changes)),
             stopped: ReusableBoxFuture::new(group.core.tasks.closing.clone().cancelled_owned()),
             group,
@@ -56,7 +56,7 @@ impl GroupChanges {
 
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<GroupChange>> {
         loop {
-            if let Some(change) = self.next.pop_front() {
+            if let Some(change) = self.pending.pop_front() {
                 return Poll::Ready(Some(change));
             }
             if self.stopped.poll(cx).is_ready() {
@@ -67,12 +67,12 @@ impl GroupChanges {
             let changes = ready!(self.changed.poll(cx));
             self.changed.set(changed(changes));
             let members = &self.group.view().members;
-            let present: BTreeSet<_> = members.iter().map(|member| member.incarnation()).collect();
-            let left = self.known.difference(&present).map(|(path, ..)| path.clone());
-            self.next.extend(left.map(GroupChange::Left));
-            let joined = present.difference(&self.known).map(|(path, ..)| path.clone());
-            self.next.extend(joined.map(GroupChange::Joined));
-            self.known = present;
+            let current: BTreeSet<_> = members.iter().map(|member| member.incarnation()).collect();
+            let left = self.known.difference(&current).map(|(path, ..)| path.clone());
+            self.pending.extend(left.map(GroupChange::Left));
+            let joined = current.difference(&self.known).map(|(path, ..)| path.clone());
+            self.pending.extend(joined.map(GroupChange::Joined));
+            self.known = current;
         }
     }
 }
@@ -91,4 +91,4 @@ impl Stream for GroupChanges {
     }
 }
 
-debug_by!(GroupChanges, |it| it.group.topic.name);
+debug_by!(GroupChanges, |changes| changes.group.topic.name);

@@ -58,10 +58,10 @@ pub struct Group {
     topic: Arc<Topic>,
     selector: Selector,
     sender: Option<Arc<str>>,
-    repeats: bool,
+    repeats_lost_asks: bool,
     view: RwLock<Arc<View>>,
     /// The round-robin counter, shared by all handles with the same name and selector.
-    turn: Arc<AtomicUsize>,
+    round_robin: Arc<AtomicUsize>,
 }
 
 /// The error returned when an actor cannot join a group. Nothing was changed.
@@ -106,7 +106,7 @@ pub enum GroupError {
 /// The error returned when a broadcast could not be queued for some members. The message was queued
 /// for all other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_of(refused))]
+#[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_failure(refused))]
 #[non_exhaustive]
 pub struct NotAllTold {
     /// The number of members for which the message was queued.
@@ -143,8 +143,18 @@ impl Node {
 
 impl Group {
     fn new(core: Arc<Core>, groups: Option<Arc<Groups>>, topic: Arc<Topic>) -> Self {
-        let (selector, view, turn) = Default::default();
-        Self { core, groups, topic, selector, sender: None, repeats: false, view, turn }.seen_anew()
+        let (selector, view, round_robin) = Default::default();
+        Self {
+            core,
+            groups,
+            topic,
+            selector,
+            sender: None,
+            repeats_lost_asks: false,
+            view,
+            round_robin,
+        }
+        .reset_view()
     }
 
     /// Restricts this handle to members on nodes with this role. After several calls, a node needs
@@ -152,14 +162,14 @@ impl Group {
     #[must_use]
     pub fn role(mut self, role: impl Into<String>) -> Self {
         self.selector.roles.push(role.into());
-        self.seen_anew()
+        self.reset_view()
     }
 
     /// Restricts this handle to members in this data centre.
     #[must_use]
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.selector.data_centre = Some(name.into());
-        self.seen_anew()
+        self.reset_view()
     }
 
     /// Names the local actor `sender` as the sender of all messages sent through this handle.
@@ -178,7 +188,7 @@ impl Group {
     /// because the next member would fail in the same way.
     #[must_use]
     pub fn repeat_lost_asks(self) -> Self {
-        Self { repeats: true, ..self }
+        Self { repeats_lost_asks: true, ..self }
     }
 
     /// Adds a local actor to the group.
@@ -351,7 +361,7 @@ impl Group {
     /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
     /// those members.
     pub fn tell_all_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<usize, NotAllTold> {
-        self.tell_each(&Untyped { wire_name, payload })
+        self.broadcast(&Untyped { wire_name, payload })
     }
 
     /// Sends a message to the member that owns `key`, without waiting.
@@ -367,7 +377,7 @@ impl Group {
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError> {
         let view = self.view();
         let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
-            return balance::wait(self, &view, message);
+            return balance::buffer(self, &view, message);
         };
         Ok(self.actor(member)?.tell_as(self.sender.as_deref(), message)?)
     }
@@ -393,14 +403,14 @@ impl Group {
     /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
     /// those members.
     pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, NotAllTold> {
-        self.tell_each(message)
+        self.broadcast(message)
     }
 
-    fn tell_each(&self, message: &impl Message) -> Result<usize, NotAllTold> {
+    fn broadcast(&self, message: &impl Message) -> Result<usize, NotAllTold> {
         let (view, sender) = (self.view(), self.sender.as_deref());
         let tell = |member: &Arc<GroupMember>| {
-            let told = self.actor(member).and_then(|actor| message.tell(actor, sender, false));
-            told.err().map(|why| (member.path.clone(), why))
+            let result = self.actor(member).and_then(|actor| message.tell(actor, sender, false));
+            result.err().map(|error| (member.path.clone(), error))
         };
         let refused: Vec<_> = view.members.iter().filter_map(tell).collect();
         let told = view.members.len() - refused.len();
@@ -413,10 +423,10 @@ impl Group {
 
     /// Returns the cached member list, and refreshes the list after a change.
     fn view(&self) -> Arc<View> {
-        let number = self.topic.number();
+        let number = self.topic.version();
         {
             let view = self.view.read();
-            if view.number == number {
+            if view.version == number {
                 return Arc::clone(&view);
             }
         }
@@ -426,9 +436,10 @@ impl Group {
         view
     }
 
-    fn seen_anew(self) -> Self {
-        let turn = self.groups.as_ref().map(|it| it.turn(&self.topic.name, &self.selector));
-        Self { view: RwLock::default(), turn: turn.unwrap_or_default(), ..self }
+    fn reset_view(self) -> Self {
+        let round_robin =
+            self.groups.as_ref().map(|groups| groups.round_robin(&self.topic.name, &self.selector));
+        Self { view: RwLock::default(), round_robin: round_robin.unwrap_or_default(), ..self }
     }
 }
 
@@ -440,19 +451,19 @@ impl Clone for Group {
             topic: Arc::clone(&self.topic),
             selector: self.selector.clone(),
             sender: self.sender.clone(),
-            repeats: self.repeats,
+            repeats_lost_asks: self.repeats_lost_asks,
             view: RwLock::new(Arc::clone(&self.view.read())),
-            turn: Arc::clone(&self.turn),
+            round_robin: Arc::clone(&self.round_robin),
         }
     }
 }
 
-debug_by!(Group, |it| it.topic.name);
+debug_by!(Group, |group| group.topic.name);
 
-fn first_of(refused: &[(ActorPath, TellError)]) -> String {
-    refused.first().map(|(path, why)| format!("{path}: {why}")).unwrap_or_default()
+fn first_failure(refused: &[(ActorPath, TellError)]) -> String {
+    refused.first().map(|(path, error)| format!("{path}: {error}")).unwrap_or_default()
 }
 
 /// The startup definition of the group service.
 pub(super) const SERVICE: ServicePlan =
-    ServicePlan { path: None, codecs: &[], from: Peers::Members, start: service::start };
+    ServicePlan { path: None, codecs: &[], allowed_senders: Peers::Members, start: service::start };

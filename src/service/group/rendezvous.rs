@@ -14,7 +14,7 @@ pub(in crate::service) use crate::hash::spread;
 
 /// The mapping from keys to a fixed set of members.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct KeyMap {
     /// The hashes of the members, stored contiguously, because weighing reads nothing else.
     members: Box<[u64]>,
     /// A set-associative cache of recent lookups, with the newest entry first in each bucket.
@@ -23,49 +23,49 @@ pub(super) struct Keys {
     /// its lower bits the member's index plus one, which fits because there are more buckets than
     /// members. An entry is therefore read and written atomically, and never matches a different
     /// key.
-    remembered: Box<[[AtomicU64; AT_A_PLACE]]>,
+    cache: Box<[[AtomicU64; BUCKET_SIZE]]>,
 }
 
-impl Keys {
+impl KeyMap {
     /// Creates the mapping from the hashes of the members, in member order.
     pub(super) fn new(members: impl Iterator<Item = u64>) -> Self {
         let members: Box<[u64]> = members.collect();
-        let places = (2 * members.len() + 1).next_power_of_two();
-        Self { members, remembered: (0..places).map(|_| Default::default()).collect() }
+        let buckets = (2 * members.len() + 1).next_power_of_two();
+        Self { members, cache: (0..buckets).map(|_| Default::default()).collect() }
     }
 
     /// Returns the index of the member that owns the key with this hash, or `None` if there are no
     /// members.
     pub(super) fn owner(&self, key: u64) -> Option<usize> {
-        self.recall(key).or_else(|| {
-            let owner = self.weigh(key)?;
-            let (place, upper, _) = self.parts(key);
+        self.cached_owner(key).or_else(|| {
+            let owner = self.compute_owner(key)?;
+            let (bucket, upper, _) = self.split_key(key);
             let mut word = upper | (owner as u64 + 1);
-            for known in self.remembered.get(place)? {
-                word = known.swap(word, Ordering::Relaxed);
+            for entry in self.cache.get(bucket)? {
+                word = entry.swap(word, Ordering::Relaxed);
             }
             Some(owner)
         })
     }
 
     /// Returns the owner of a key if the key is cached.
-    fn recall(&self, key: u64) -> Option<usize> {
-        let (place, upper, lower) = self.parts(key);
-        let mut words = self.remembered.get(place)?.iter().map(|it| it.load(Ordering::Relaxed));
+    fn cached_owner(&self, key: u64) -> Option<usize> {
+        let (bucket, upper, lower) = self.split_key(key);
+        let mut words = self.cache.get(bucket)?.iter().map(|entry| entry.load(Ordering::Relaxed));
         let word = words.find(|word| word & !lower == upper && word & lower != 0)?;
         usize::try_from((word & lower) - 1).ok()
     }
 
     /// Scans all members for the highest weight.
-    fn weigh(&self, key: u64) -> Option<usize> {
+    fn compute_owner(&self, key: u64) -> Option<usize> {
         let members = self.members.iter().enumerate();
         Some(members.max_by_key(|(_, member)| spread(**member ^ key))?.0)
     }
 
     /// Returns the key's bucket index, the key's upper bits, and the mask of the lower bits.
-    fn parts(&self, key: u64) -> (usize, u64, u64) {
+    fn split_key(&self, key: u64) -> (usize, u64, u64) {
         // `spread` is a bijection, so distinct keys stay distinct.
-        let (key, lower) = (spread(key), self.remembered.len() as u64 - 1);
+        let (key, lower) = (spread(key), self.cache.len() as u64 - 1);
         (usize::try_from(key & lower).unwrap_or_default(), key & !lower, lower)
     }
 }
@@ -74,7 +74,7 @@ impl Keys {
 ///
 /// There are two to four buckets per member, which gives 8 to 16 keys of 8 bytes each per member. A
 /// cached key is resolved in constant time. An uncached key costs about 2 to 4 ns per member.
-const AT_A_PLACE: usize = 4;
+const BUCKET_SIZE: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -83,18 +83,18 @@ mod tests {
     #[test]
     fn a_key_that_was_used_is_found_again_without_a_look_at_the_members() {
         for count in [1, 2, 100, 1_000_u64] {
-            let keys = Keys::new((0..count).map(spread));
+            let keys = KeyMap::new((0..count).map(spread));
             let used = || (0..count).map(|key| spread(key ^ 0xabcd));
-            assert!(used().all(|key| keys.recall(key).is_none()));
+            assert!(used().all(|key| keys.cached_owner(key).is_none()));
             let owners: Vec<_> = used().map(|key| keys.owner(key)).collect();
-            assert!(used().map(|key| keys.weigh(key)).eq(owners));
-            let known = used().filter(|key| keys.recall(*key).is_some()).count() as u64;
-            assert!(known * 100 >= count * 99, "{known} of {count}");
+            assert!(used().map(|key| keys.compute_owner(key)).eq(owners));
+            let cached = used().filter(|key| keys.cached_owner(*key).is_some()).count() as u64;
+            assert!(cached * 100 >= count * 99, "{cached} of {count}");
             // Lookups stay correct after other keys have evicted the cached entries.
             assert!((0..20 * count).all(|key| keys.owner(spread(key)).is_some()));
-            assert!(used().all(|key| keys.owner(key) == keys.weigh(key)));
-            assert!(keys.remembered.len() as u64 <= 4 * count);
+            assert!(used().all(|key| keys.owner(key) == keys.compute_owner(key)));
+            assert!(keys.cache.len() as u64 <= 4 * count);
         }
-        assert_eq!(Keys::new([].into_iter()).owner(7), None);
+        assert_eq!(KeyMap::new([].into_iter()).owner(7), None);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::rendezvous::{Keys, spread};
+use super::rendezvous::{KeyMap, spread};
 use crate::address::Uid;
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;
@@ -23,7 +23,7 @@ use crate::service::routing::pending::PendingQueue;
 pub(super) struct Topic {
     pub(super) name: Box<str>,
     /// The change counter, incremented whenever the group or the cluster changes.
-    number: AtomicU64,
+    version: AtomicU64,
     /// Notifies the tasks that wait for the next change.
     pub(super) changes: watch::Sender<()>,
     /// The members seen by any handle. The members are shared so that all handles count the same
@@ -42,7 +42,7 @@ pub(super) struct Topic {
 pub(super) struct GroupMember {
     pub(super) path: ActorPath,
     /// The UID of the member's node, and the actor's registration number on that node.
-    life: (Uid, u64),
+    incarnation: (Uid, u64),
     /// The member's input to rendezvous hashing.
     hash: u64,
     actor: OnceLock<RemoteRef>,
@@ -53,13 +53,13 @@ pub(super) struct GroupMember {
 /// A snapshot of the members that a handle sees, valid for one value of the change counter.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    pub(super) number: u64,
+    pub(super) version: u64,
     /// The members, sorted by path.
     pub(super) members: Vec<Arc<GroupMember>>,
     /// Whether any node is on standby for a singleton with the group's name.
-    pub(super) has_stand_ins: bool,
+    pub(super) has_standby_nodes: bool,
     /// The mapping from keys to members, built at the first lookup by key.
-    keys: OnceLock<Keys>,
+    keys: OnceLock<KeyMap>,
 }
 
 /// A filter that selects group members by the roles and the data centre of their nodes.
@@ -70,13 +70,13 @@ pub(crate) struct Selector {
 }
 
 /// A guard that counts as a pending ask until it is dropped.
-pub(super) struct Asking<'a>(&'a GroupMember);
+pub(super) struct PendingAskGuard<'a>(&'a GroupMember);
 
 impl Topic {
     pub(super) fn new(name: &str) -> Self {
         Self {
             name: name.into(),
-            number: AtomicU64::new(1),
+            version: AtomicU64::new(1),
             changes: watch::Sender::default(),
             members: Mutex::default(),
             views: Mutex::default(),
@@ -87,27 +87,27 @@ impl Topic {
 
     /// Invalidates the cached views and notifies waiting tasks, because the members may have
     /// changed.
-    pub(super) fn change(&self) {
-        self.number.fetch_add(1, Ordering::Release);
+    pub(super) fn invalidate(&self) {
+        self.version.fetch_add(1, Ordering::Release);
         self.changes.send_replace(());
     }
 
     /// Returns the current value of the change counter.
-    pub(super) fn number(&self) -> u64 {
-        self.number.load(Ordering::Acquire)
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
     }
 
-    /// Returns the view for `selector`, which all handles share. Calls `look` to build the view if
+    /// Returns the view for `selector`, which all handles share. Calls `build` to build the view if
     /// no current view is cached.
-    pub(super) fn view(&self, selector: &Selector, look: impl FnOnce() -> View) -> Arc<View> {
-        let (number, views) = (self.number(), || self.views.lock());
-        if let Some(view) = views().get(selector).filter(|view| view.number == number) {
+    pub(super) fn view(&self, selector: &Selector, build: impl FnOnce() -> View) -> Arc<View> {
+        let (version, views) = (self.version(), || self.views.lock());
+        if let Some(view) = views().get(selector).filter(|view| view.version == version) {
             return Arc::clone(view);
         }
-        let view = Arc::new(look());
+        let view = Arc::new(build());
         let mut views = views();
-        views.retain(|_, known| known.number == view.number);
-        if views.len() < MOST_VIEWS {
+        views.retain(|_, cached| cached.version == view.version);
+        if views.len() < MAX_VIEWS {
             views.insert(selector.clone(), Arc::clone(&view));
         }
         view
@@ -117,10 +117,10 @@ impl Topic {
     /// reused, so they keep their state.
     pub(super) fn members(&self, present: Vec<(ActorPath, (Uid, u64))>) -> Vec<Arc<GroupMember>> {
         let known = &mut *self.members.lock();
-        let mut member = |(path, life): (ActorPath, (Uid, u64))| {
-            let same = known.get(&path).filter(|member| member.life == life);
+        let mut member = |(path, incarnation): (ActorPath, (Uid, u64))| {
+            let same = known.get(&path).filter(|member| member.incarnation == incarnation);
             same.cloned().unwrap_or_else(|| {
-                let member = Arc::new(GroupMember::new(path.clone(), life));
+                let member = Arc::new(GroupMember::new(path.clone(), incarnation));
                 known.insert(path, Arc::clone(&member));
                 member
             })
@@ -137,12 +137,12 @@ impl GroupMember {
     /// Returns the path, the node's UID and the registration number, which together distinguish a
     /// restarted actor from its predecessor.
     pub(super) fn incarnation(&self) -> (ActorPath, u64, u64) {
-        (self.path.clone(), self.life.0.get(), self.life.1)
+        (self.path.clone(), self.incarnation.0.get(), self.incarnation.1)
     }
 
-    fn new(path: ActorPath, life: (Uid, u64)) -> Self {
+    fn new(path: ActorPath, incarnation: (Uid, u64)) -> Self {
         let hash = spread(fnv1a(path.to_string().bytes()));
-        Self { path, life, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
+        Self { path, incarnation, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
     }
 
     /// Returns a reference to the actor. The path is resolved at the first call and then cached.
@@ -162,36 +162,40 @@ impl GroupMember {
 
     /// Returns whether the link to the member's node is broken.
     pub(super) fn is_away(&self) -> bool {
-        self.actor.get().is_some_and(RemoteRef::is_away)
+        self.actor.get().is_some_and(RemoteRef::is_unreachable)
     }
 
     /// Counts a pending ask until the returned guard is dropped.
-    pub(super) fn asking(&self) -> Asking<'_> {
+    pub(super) fn track_ask(&self) -> PendingAskGuard<'_> {
         self.asks.fetch_add(1, Ordering::Relaxed);
-        Asking(self)
+        PendingAskGuard(self)
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for PendingAskGuard<'_> {
     fn drop(&mut self) {
         self.0.asks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl View {
-    pub(super) fn new(number: u64, members: Vec<Arc<GroupMember>>, has_stand_ins: bool) -> Self {
-        Self { number, members, has_stand_ins, keys: OnceLock::new() }
+    pub(super) fn new(
+        version: u64,
+        members: Vec<Arc<GroupMember>>,
+        has_standby_nodes: bool,
+    ) -> Self {
+        Self { version, members, has_standby_nodes, keys: OnceLock::new() }
     }
 
     /// Returns the index of the least loaded member among the few that start at the round-robin
-    /// position `turn`. The earliest member wins a tie.
-    pub(super) fn next(&self, turn: usize) -> Option<usize> {
-        let first = turn.checked_rem(self.members.len())?;
+    /// position `cursor`. The earliest member wins a tie.
+    pub(super) fn next(&self, cursor: usize) -> Option<usize> {
+        let first = cursor.checked_rem(self.members.len())?;
         let mut best = (usize::MAX, first);
-        for place in self.following(first) {
-            let load = self.members.get(place)?.load();
+        for index in self.candidates(first) {
+            let load = self.members.get(index)?.load();
             if load < best.0 {
-                best = (load, place);
+                best = (load, index);
             }
             if load == 0 {
                 break;
@@ -200,17 +204,17 @@ impl View {
         Some(best.1)
     }
 
-    /// Returns the indices of up to `COMPARED` members, starting at `first` and wrapping around.
-    pub(super) fn following(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
+    /// Returns the indices of up to `MAX_CANDIDATES` members, starting at `first` and wrapping around.
+    pub(super) fn candidates(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
         let count = self.members.len();
-        (first..first + count.min(COMPARED)).map(move |place| place % count.max(1))
+        (first..first + count.min(MAX_CANDIDATES)).map(move |index| index % count.max(1))
     }
 
     /// Returns the member that owns `key`, by rendezvous hashing. The key keeps its owner when any
     /// other member leaves.
     pub(super) fn by_key(&self, key: &str) -> Option<&Arc<GroupMember>> {
         let keys =
-            self.keys.get_or_init(|| Keys::new(self.members.iter().map(|member| member.hash)));
+            self.keys.get_or_init(|| KeyMap::new(self.members.iter().map(|member| member.hash)));
         self.members.get(keys.owner(fnv1a(key.bytes()))?)
     }
 }
@@ -218,9 +222,9 @@ impl View {
 impl Selector {
     /// Returns whether the selector includes the members on a node with this profile.
     pub(crate) fn includes(&self, profile: &Profile) -> bool {
-        let is_there =
-            self.data_centre.as_ref().is_none_or(|it| profile.data_centre().as_str() == it);
-        is_there && self.roles.iter().all(|role| profile.has_role(role))
+        let centre_matches =
+            self.data_centre.as_ref().is_none_or(|centre| profile.data_centre().as_str() == centre);
+        centre_matches && self.roles.iter().all(|role| profile.has_role(role))
     }
 }
 
@@ -234,10 +238,10 @@ impl fmt::Display for Selector {
 }
 
 /// The maximum number of cached views per group. Each selector has its own view.
-const MOST_VIEWS: usize = 64;
+const MAX_VIEWS: usize = 64;
 /// The maximum number of members that are compared to find the least loaded member. Most groups
 /// have no more members than this.
-const COMPARED: usize = 8;
+const MAX_CANDIDATES: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -253,11 +257,11 @@ mod tests {
     #[test]
     fn idle_members_are_asked_in_turn_and_busy_ones_are_passed_over() {
         let view = view(3);
-        let next = |turn| view.next(turn).unwrap();
+        let next = |cursor| view.next(cursor).unwrap();
         assert_eq!([next(0), next(1), next(2), next(3)], [0, 1, 2, 0]);
-        let (first, second) = (view.members[0].asking(), view.members[1].asking());
+        let (first, second) = (view.members[0].track_ask(), view.members[1].track_ask());
         assert_eq!([next(0), next(1), next(2), next(3)], [2, 2, 2, 2]);
-        let third = [view.members[2].asking(), view.members[2].asking()];
+        let third = [view.members[2].track_ask(), view.members[2].track_ask()];
         assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least busy one");
         drop((first, second, third));
         assert_eq!(next(1), 1);
@@ -276,10 +280,10 @@ mod tests {
             let count = before.iter().filter(|owner| **owner == member.path).count();
             assert!((850..1_150).contains(&count), "{count} of 10 000 keys for one of 10");
         }
-        let mut left = view.members.clone();
-        let gone = left.remove(4);
-        for (before, after) in before.iter().zip(owners(&View::new(2, left, false))) {
-            assert!(*before == after || *before == gone.path);
+        let mut remaining = view.members.clone();
+        let removed = remaining.remove(4);
+        for (before, after) in before.iter().zip(owners(&View::new(2, remaining, false))) {
+            assert!(*before == after || *before == removed.path);
         }
     }
 
@@ -305,7 +309,7 @@ mod tests {
         let topic = Topic::new("t");
         let path: ActorPath = "tcp://Test@127.0.0.1:1/user/a".parse().unwrap();
         let first = topic.members(vec![(path.clone(), (Uid::new(1), 1))]);
-        let _asking = first[0].asking();
+        let _guard = first[0].track_ask();
         let again = topic.members(vec![(path.clone(), (Uid::new(1), 1))]);
         assert!(Arc::ptr_eq(&first[0], &again[0]));
         assert_eq!(topic.members(vec![(path, (Uid::new(1), 2))])[0].load(), 0);

@@ -128,4 +128,4 @@ impl<A> Clone for TypedGroup<A> {
     }
 }
 
-debug_by!(TypedGroup<A>, |it| it.untyped.name());
+debug_by!(TypedGroup<A>, |group| group.untyped.name());

@@ -8,7 +8,7 @@ use super::records::{Record, Records};
 use super::{Journal, JournalError};
 use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
 use crate::format;
-use crate::store::{Hold, Snapshot, Step, StoreError, snapshot_follower};
+use crate::store::{RetentionHold, Snapshot, StoreError, WriteOp, snapshot_follower};
 
 /// A state that is built from the records of a journal. The store keeps a snapshot of the state, so
 /// a restart replays only the most recent records.
@@ -25,13 +25,13 @@ pub struct Fold<M, S, F> {
     /// The record reader, or `None` until the snapshot has been loaded.
     records: Option<Records<M>>,
     /// The number of the last record that was applied to the state.
-    through: u64,
+    last_applied: u64,
     /// The number of record bytes that had been read when the last snapshot was written, and the
     /// size of that snapshot. `None` if there is no snapshot.
-    kept: Option<(u64, u64)>,
+    last_snapshot: Option<(u64, u64)>,
     /// Protects the records from retention until the first snapshot registers the fold in the
     /// store. `None` afterwards.
-    hold: Option<Hold>,
+    hold: Option<RetentionHold>,
 }
 
 impl<M: RemoteMessage> Journal<M> {
@@ -56,8 +56,8 @@ impl<M: RemoteMessage> Journal<M> {
     {
         let name: Arc<str> = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
         let hold = Some(self.store.journals().hold(&self.name, &snapshot_follower(&name)));
-        let (journal, records, kept) = (self.clone(), None, None);
-        Fold { journal, name, state, step, records, through: 0, kept, hold }
+        let (journal, records, last_snapshot) = (self.clone(), None, None);
+        Fold { journal, name, state, step, records, last_applied: 0, last_snapshot, hold }
     }
 }
 
@@ -89,47 +89,47 @@ where
     /// the next call continues with the following record.
     pub async fn state(&mut self) -> Result<&S, JournalError> {
         if self.records.is_none() {
-            self.begin().await?;
+            self.load_snapshot().await?;
         }
         while let Some(records) = &mut self.records {
             let Some(record) = records.next().await? else { break };
-            let (before, number) = (self.through, record.number);
-            self.through = number;
+            let (before, number) = (self.last_applied, record.number);
+            self.last_applied = number;
             (self.step)(&mut self.state, record);
             if before > 0 && number > before + 1 {
                 return Err(JournalError::Gone { first: before + 1, last: number - 1 });
             }
-            if self.is_due(MOST_BETWEEN) {
-                self.keep().await?;
+            if self.is_snapshot_due(CATCH_UP_SNAPSHOT_INTERVAL_BYTES) {
+                self.save_snapshot().await?;
             }
         }
-        if self.is_due(LEAST_BETWEEN) {
-            self.keep().await?;
+        if self.is_snapshot_due(SNAPSHOT_INTERVAL_BYTES) {
+            self.save_snapshot().await?;
         }
         Ok(&self.state)
     }
 
     /// Loads the snapshot, if there is one, and opens the reader at the next record.
-    async fn begin(&mut self) -> Result<(), JournalError> {
+    async fn load_snapshot(&mut self) -> Result<(), JournalError> {
         let (snapshot, first) = self.find_snapshot().await?;
-        if let Some(Snapshot { number: through, format, state }) = snapshot {
+        if let Some(Snapshot { number: last_applied, format, state }) = snapshot {
             let decoded = match self.converter(&format) {
                 Some(entry) => entry.decode(&state).map_err(|error| error.fault().clone()),
                 None => S::Codec::decode(&state),
             };
             match decoded {
-                Ok(state) => (self.state, self.through) = (state, through),
+                Ok(state) => (self.state, self.last_applied) = (state, last_applied),
                 // The journal still has its first record, so the state can be rebuilt.
-                Err(why) if first == 1 => {
-                    tracing::warn!(name = &*self.name, %why, "a state is folded anew");
+                Err(error) if first == 1 => {
+                    tracing::warn!(name = &*self.name, %error, "a state is folded anew");
                 }
-                Err(why) => {
-                    return Err(JournalError::Snapshot { name: self.name.to_string(), why });
+                Err(error) => {
+                    return Err(JournalError::Snapshot { name: self.name.to_string(), why: error });
                 }
             }
-            (self.kept, self.hold) = (Some((0, state.len() as u64)), None);
+            (self.last_snapshot, self.hold) = (Some((0, state.len() as u64)), None);
         }
-        self.records = Some(self.journal.records(self.through + 1));
+        self.records = Some(self.journal.records(self.last_applied + 1));
         Ok(())
     }
 
@@ -143,21 +143,24 @@ where
         let mut mismatch = None;
         let (snapshot, first) = loop {
             let (snapshot, first) = self.read_snapshot(&name).await?;
-            match snapshot.as_ref().map(|snapshot| self.check(&snapshot.format)) {
-                Some(Err(why @ DecodeError::SchemaMismatch { here, .. })) => {
+            match snapshot.as_ref().map(|snapshot| self.check_schema(&snapshot.format)) {
+                Some(Err(error @ DecodeError::SchemaMismatch { here, .. })) => {
                     name = format!("{name} {here:016x}").into();
-                    mismatch = Some(why);
+                    mismatch = Some(error);
                 }
                 _ => break (snapshot, first),
             }
         };
-        let Some(why) = mismatch else { return Ok((snapshot, first)) };
+        let Some(error) = mismatch else { return Ok((snapshot, first)) };
         if snapshot.is_none() {
             if first > 1 {
-                return Err(JournalError::SnapshotSchema { name: self.name.to_string(), why });
+                return Err(JournalError::SnapshotSchema {
+                    name: self.name.to_string(),
+                    why: error,
+                });
             }
             let (journal, unused) = (&*self.journal.name, self.follower());
-            tracing::warn!(journal, unused, %why, "snapshot has another schema; rebuilding the state");
+            tracing::warn!(journal, unused, %error, "snapshot has another schema; rebuilding the state");
         }
         self.rename(name);
         Ok((snapshot, first))
@@ -165,12 +168,12 @@ where
 
     /// Fails if a snapshot with the format `stored` would be decoded with a different schema than
     /// it was written with.
-    fn check(&self, stored: &str) -> Result<(), DecodeError> {
-        let own = Self::format();
+    fn check_schema(&self, stored: &str) -> Result<(), DecodeError> {
+        let current = Self::format();
         // Without a converter, the state is decoded as an `S` whatever its wire name is.
-        let decoded_as = if self.converter(stored).is_some() { stored } else { &own };
+        let decoded_as = if self.converter(stored).is_some() { stored } else { &current };
         let stored = format::join(format::wire_name(decoded_as), format::split(stored).1);
-        format::check(&self.journal.core.registry, &own, &stored)
+        format::check(&self.journal.core.registry, &current, &stored)
     }
 
     /// Returns the registered decoder from a snapshot's format to `S`. A named fold may find an
@@ -188,12 +191,12 @@ where
     {
         let Journal { core, store, name: journal, .. } = self.journal.clone();
         let name = Arc::clone(name);
-        let of_thread = store.clone();
+        let task_store = store.clone();
         let read = move || {
-            let tables = of_thread.tables();
+            let tables = task_store.backend();
             Ok((tables.snapshot(&journal, &name)?, tables.first(&journal)?))
         };
-        async move { store.block(&core, read).await.unwrap_or(Ok((None, 1))) }
+        async move { store.run_blocking(&core, read).await.unwrap_or(Ok((None, 1))) }
     }
 
     /// Returns the format of a snapshot. The format of the records is included, because a program
@@ -209,28 +212,30 @@ where
 
     /// Returns whether a snapshot is due.
     ///
-    /// A snapshot is due once `least` bytes of records, and at least twice the size of the previous
+    /// A snapshot is due once `min_bytes` bytes of records, and at least twice the size of the previous
     /// snapshot, have been read since that snapshot. The first snapshot is also due as soon as the
     /// fold has caught up.
-    fn is_due(&self, least: u64) -> bool {
+    fn is_snapshot_due(&self, min_bytes: u64) -> bool {
         let read = self.records.as_ref().map_or(0, Records::bytes);
-        match self.kept {
-            Some((before, size)) => read - before >= least.max(2 * size),
-            None => self.through > 0 && (least == LEAST_BETWEEN || read >= least),
+        match self.last_snapshot {
+            Some((before, size)) => read - before >= min_bytes.max(2 * size),
+            None => {
+                self.last_applied > 0 && (min_bytes == SNAPSHOT_INTERVAL_BYTES || read >= min_bytes)
+            }
         }
     }
 
-    async fn keep(&mut self) -> Result<(), JournalError> {
+    async fn save_snapshot(&mut self) -> Result<(), JournalError> {
         let mut state = Vec::new();
         encode(&self.state, &mut state)?;
         let (journal, name) = (Arc::clone(&self.journal.name), Arc::clone(&self.name));
         let size = state.len() as u64;
-        let (number, format) = (self.through, Self::format());
+        let (number, format) = (self.last_applied, Self::format());
         self.journal
             .store
-            .write(vec![Step::Snapshot { journal, name, number, format, state }])
+            .write(vec![WriteOp::Snapshot { journal, name, number, format, state }])
             .await?;
-        self.kept = Some((self.records.as_ref().map_or(0, Records::bytes), size));
+        self.last_snapshot = Some((self.records.as_ref().map_or(0, Records::bytes), size));
         self.hold = None;
         Ok(())
     }
@@ -254,7 +259,7 @@ impl<M, S: fmt::Debug, F> fmt::Debug for Fold<M, S, F> {
     }
 }
 
-/// The record bytes between two snapshots: `LEAST_BETWEEN` applies once the fold has caught up, and
-/// `MOST_BETWEEN` while the fold is catching up. Both intervals grow if the state is large.
-const LEAST_BETWEEN: u64 = 64 << 10;
-const MOST_BETWEEN: u64 = 64 << 20;
+/// The record bytes between two snapshots: `SNAPSHOT_INTERVAL_BYTES` applies once the fold has caught up, and
+/// `CATCH_UP_SNAPSHOT_INTERVAL_BYTES` while the fold is catching up. Both intervals grow if the state is large.
+const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 10;
+const CATCH_UP_SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;

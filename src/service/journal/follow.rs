@@ -24,12 +24,12 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::link::{is_up, reach, unreached};
-use super::pdu::{Batch, Handled, Trouble};
+use super::link::{is_up, unreached_error, wait_for_link};
+use super::pdu::{Batch, BatchResult, Failure};
 use super::retry::{Crashes, Verdict};
-use super::source::{Feed, Source};
-use super::status::{Outflow, Passing};
-use super::worker_group::Shared;
+use super::source::{Scheduler, Source};
+use super::status::{DeliveryMode, DeliveryStatus};
+use super::worker_group::GroupScheduler;
 use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
 use crate::event::Reason;
@@ -45,12 +45,12 @@ pub struct Follow {
     pub(super) core: Arc<Core>,
     pub(super) store: Store,
     pub(super) journal: Arc<OpenJournal>,
-    pub(super) who: Who,
-    pub(super) tries: u32,
+    pub(super) target: Target,
+    pub(super) max_attempts: u32,
 }
 
 /// The receiver of a follower's records.
-pub(super) enum Who {
+pub(super) enum Target {
     /// A single actor, which receives every record.
     Actor(RemoteRef),
     /// A group, in which each record goes to one member.
@@ -62,7 +62,7 @@ pub(super) enum Who {
 #[derive(Clone)]
 pub struct Follower {
     confirmed: watch::Receiver<u64>,
-    outflow: Arc<Outflow>,
+    status: Arc<DeliveryStatus>,
     stop: CancellationToken,
 }
 
@@ -87,25 +87,25 @@ pub enum FollowError {
 debug_in_words!(FollowError);
 
 /// Delivers every record to a single actor.
-struct Single {
+struct SingleFollower {
     actor: RemoteRef,
     service: RemoteRef,
     /// The maximum number of records in the next batch.
-    size: usize,
+    batch_size: usize,
     /// The number of the last record that was sent to the actor. Reset to 0 after a failure.
-    given: u64,
+    last_sent: u64,
     /// The number of the failing record, and the count of its failed attempts.
     failed: (u64, u32),
     /// The number of consecutive answers which reported that the actor lacks records before the
     /// batch.
-    doubts: u32,
+    gap_reports: u32,
     /// An answer that reported missing records, kept until the missing range is known. The actor's
     /// node repeats such a report only a few times.
-    lack: Option<Handled>,
+    pending_gap: Option<BatchResult>,
     /// The last record of the batch that the actor's process has crashed with, and the crash count.
     crashes: (u64, Crashes),
-    /// The value of `Source::begun` for which `begin` last completed.
-    begun: Option<u64>,
+    /// The value of `Source::begun` for which `reset_if_new` last completed.
+    initialized_generation: Option<u64>,
     backoff: Backoff,
 }
 
@@ -115,8 +115,8 @@ impl Follow {
     ///
     /// The default is 370 attempts, which take about an hour, so that a database outage is noticed
     /// before records are parked. Ten attempts take about half a minute. The minimum is 1.
-    pub fn tries(mut self, tries: u32) -> Self {
-        self.tries = tries.max(1);
+    pub fn tries(mut self, max_attempts: u32) -> Self {
+        self.max_attempts = max_attempts.max(1);
         self
     }
 
@@ -127,48 +127,48 @@ impl Follow {
     /// Returns `FollowError` if the follower is already running or this node has stopped. Nothing
     /// was started.
     pub fn start(self) -> Result<Follower, FollowError> {
-        let Self { core, store, journal, who, tries } = self;
-        let actor = match who {
-            Who::Actor(actor) => actor,
-            Who::Group(group) => {
-                let follower = (format!("group {}", group.name()).into(), tries);
-                return Source::feed(core, (store, journal), follower, Shared::new(group));
+        let Self { core, store, journal, target, max_attempts } = self;
+        let actor = match target {
+            Target::Actor(actor) => actor,
+            Target::Group(group) => {
+                let follower = (format!("group {}", group.name()).into(), max_attempts);
+                return Source::spawn(core, (store, journal), follower, GroupScheduler::new(group));
             }
         };
         let node = actor.path().address().unwrap_or(core.address());
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;
-        let follower = (actor.path().to_string().into(), tries);
-        let single = Single {
+        let follower = (actor.path().to_string().into(), max_attempts);
+        let single = SingleFollower {
             actor,
             service,
-            size: FIRST,
-            given: 0,
+            batch_size: INITIAL_BATCH_RECORDS,
+            last_sent: 0,
             failed: (0, 0),
             crashes: (0, Crashes::default()),
-            doubts: 0,
-            lack: None,
-            begun: None,
+            gap_reports: 0,
+            pending_gap: None,
+            initialized_generation: None,
             backoff: BACKOFF,
         };
-        Source::feed(core, (store, journal), follower, single)
+        Source::spawn(core, (store, journal), follower, single)
     }
 }
 
 impl Follower {
     pub(super) fn new(
         confirmed: watch::Receiver<u64>,
-        outflow: Arc<Outflow>,
+        status: Arc<DeliveryStatus>,
         stop: CancellationToken,
     ) -> Self {
-        Self { confirmed, outflow, stop }
+        Self { confirmed, status, stop }
     }
 
     /// Returns the follower's name: the full path of the actor, or the word `group` followed by the
     /// name of the group.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.outflow.to
+        &self.status.receiver
     }
 
     /// Returns the follower's offset: the highest record number up to which all records are
@@ -191,7 +191,7 @@ impl Follower {
     /// Returns the reason why the follower is stalled, or `None` if the follower is not stalled.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        self.outflow.trouble()
+        self.status.last_error()
     }
 
     /// Stops delivering records. If the follower is started again, delivery resumes from its
@@ -201,64 +201,64 @@ impl Follower {
     }
 }
 
-impl Feed for Single {
-    fn by(&self) -> Passing {
-        Passing::Follow
+impl Scheduler for SingleFollower {
+    fn mode(&self) -> DeliveryMode {
+        DeliveryMode::Follow
     }
 
     async fn run(&mut self, source: &mut Source) {
         let mut commits = source.store.committed();
         loop {
             commits.mark_unchanged();
-            if !source.may_give() {
+            if !source.may_deliver() {
                 return self.finish(source).await;
             }
-            if let Some(record) = source.asked().await {
-                if !self.reaches(source, record.number).await {
+            if let Some(record) = source.next_retry().await {
+                if !self.ensure_link(source, record.number).await {
                     source.put_back(record.number);
                     continue;
                 }
-                self.give_again(source, record).await;
+                self.retry_parked(source, record).await;
             }
             let is_suspect = source.confirmed() < self.crashes.0 && self.crashes.1.is_suspect();
             let read =
-                source.read(source.confirmed(), if is_suspect { 1 } else { self.size }).await;
-            match read.map(|records| source.of_one_term(records)) {
+                source.read(source.confirmed(), if is_suspect { 1 } else { self.batch_size }).await;
+            match read.map(|records| source.truncate_to_term(records)) {
                 Ok(records) if records.is_empty() => {
                     source.save();
-                    source.nobody_has();
+                    source.mark_idle();
                     tokio::select! {
                         changed = commits.changed() => if changed.is_err() { return },
-                        () = sleep_until(source.again.rests) => {}
+                        () = sleep_until(source.parked_retries.backoff_until) => {}
                     }
                 }
                 Ok(records) => {
-                    // If `reaches` had to wait, these records may be stale, so the loop reads
+                    // If `ensure_link` had to wait, these records may be stale, so the loop reads
                     // again.
-                    if self.reaches(source, source.confirmed() + 1).await {
-                        self.give(source, &records).await;
+                    if self.ensure_link(source, source.confirmed() + 1).await {
+                        self.deliver(source, &records).await;
                     }
                 }
                 Err(error) => {
-                    self.rest(source, source.confirmed() + 1, error.to_string()).await;
+                    self.back_off(source, source.confirmed() + 1, error.to_string()).await;
                 }
             }
         }
     }
 }
 
-impl Single {
+impl SingleFollower {
     /// Waits until a slow actor has finished its current record. Sends a batch of a single record,
     /// which cancels the rest of the previous batch.
     async fn finish(&mut self, source: &mut Source) {
         let next = source.read(source.confirmed(), 1).await.unwrap_or_default();
-        if next.first().is_none_or(|record| record.number > self.given) {
+        if next.first().is_none_or(|record| record.number > self.last_sent) {
             return;
         }
-        let Ok(batch) = source.pack(self.actor.path(), next.iter(), false) else { return };
-        let Handled { through, .. } = outcome(self.ask(source, &batch).await);
+        let Ok(batch) = source.build_batch(self.actor.path(), next.iter(), false) else { return };
+        let BatchResult { through, .. } = batch_result(self.ask(source, &batch).await);
         // The actor may have handled further records in the meantime.
-        if (source.confirmed()..=self.given).contains(&through) {
+        if (source.confirmed()..=self.last_sent).contains(&through) {
             source.confirm(through);
         }
     }
@@ -267,15 +267,15 @@ impl Single {
     ///
     /// Otherwise, waits until the link is up or this node begins to stop, and returns `false`.
     /// During the wait, the follower is reported as stalled at the record `number`.
-    async fn reaches(&self, source: &mut Source, number: u64) -> bool {
+    async fn ensure_link(&self, source: &mut Source, number: u64) -> bool {
         let is_up = is_up(&self.service);
-        source.outflow.reaches_nobody.store(!is_up, Ordering::Relaxed);
+        source.status.is_unreachable.store(!is_up, Ordering::Relaxed);
         if is_up {
             return true;
         }
-        source.nobody_has();
-        while let Err(error) = reach(&self.service).await {
-            source.note(number, Trouble::unanswered(&error).to_string());
+        source.mark_idle();
+        while let Err(error) = wait_for_link(&self.service).await {
+            source.record_stall(number, Failure::from_ask_error(&error).to_string());
             if source.core.directory.is_closing() {
                 break;
             }
@@ -284,27 +284,30 @@ impl Single {
     }
 
     /// Sends a batch and waits for the result. Fails if the link to the actor's node goes down.
-    async fn ask(&self, source: &Source, batch: &Batch) -> Result<Handled, AskError> {
+    async fn ask(&self, source: &Source, batch: &Batch) -> Result<BatchResult, AskError> {
         let first = batch.records.first().map_or(source.confirmed() + 1, |record| record.number);
         // A retried parked record is sent alone, so no query is needed to identify the slow record.
-        let (began, mut has_asked_again) = (now(), batch.is_shared);
-        let mut answer = pin!(self.service.ask(batch, PATIENCE));
+        let (started, mut has_queried_progress) = (now(), batch.is_shared);
+        let mut answer = pin!(self.service.ask(batch, BATCH_TIMEOUT));
         loop {
             tokio::select! { biased;
                 answer = &mut answer => return answer,
-                () = sleep(LOOK_EVERY) => if !is_up(&self.service) {
-                    return Err(unreached(self.service.peer()));
+                () = sleep(LINK_POLL_INTERVAL) => if !is_up(&self.service) {
+                    return Err(unreached_error(self.service.peer()));
                 }
             }
-            let wait = now().saturating_duration_since(began);
-            if wait >= ASK_AGAIN && source.has_others_waiting() && !has_asked_again {
-                has_asked_again = true;
-                answer.set(self.service.ask(batch, PATIENCE));
+            let elapsed = now().saturating_duration_since(started);
+            if elapsed >= PROGRESS_QUERY_DELAY
+                && source.has_others_waiting()
+                && !has_queried_progress
+            {
+                has_queried_progress = true;
+                answer.set(self.service.ask(batch, BATCH_TIMEOUT));
             }
-            source.note_wait(
+            source.check_stall(
                 (first, String::new),
                 ("its actor", self.service.peer()),
-                (wait, SLOW),
+                (elapsed, STALL_THRESHOLD),
             );
         }
     }
@@ -314,111 +317,113 @@ impl Single {
     ///
     /// Without the reset, the node of a follower that the journal has forgotten would treat the
     /// records as already handled.
-    async fn begin(&mut self, source: &mut Source) -> bool {
-        if self.begun != Some(source.begun) && source.is_new().await {
-            let answer = match source.pack(self.actor.path(), iter::empty(), false) {
-                Ok(none) => outcome(self.ask(source, &none).await),
-                Err(error) => Trouble::in_words(error.to_string()).into(),
+    async fn reset_if_new(&mut self, source: &mut Source) -> bool {
+        if self.initialized_generation != Some(source.generation) && source.is_new().await {
+            let answer = match source.build_batch(self.actor.path(), iter::empty(), false) {
+                Ok(empty_batch) => batch_result(self.ask(source, &empty_batch).await),
+                Err(error) => Failure::undelivered(error.to_string()).into(),
             };
             // Any other failure means that the node has no such actor or runs an older version.
-            let why = match answer.trouble.filter(|it| it.is_busy() || it.is_unreached()) {
-                Some(trouble) => Some(trouble.to_string()),
-                None => source.note_begun().await.err().map(|error| error.to_string()),
-            };
-            if let Some(why) = why {
-                self.rest(source, source.confirmed() + 1, why).await;
+            let reason =
+                match answer.trouble.filter(|failure| failure.is_busy() || failure.is_unanswered())
+                {
+                    Some(failure) => Some(failure.to_string()),
+                    None => source.mark_position_reset().await.err().map(|error| error.to_string()),
+                };
+            if let Some(reason) = reason {
+                self.back_off(source, source.confirmed() + 1, reason).await;
                 return false;
             }
         }
-        self.begun = Some(source.begun);
+        self.initialized_generation = Some(source.generation);
         true
     }
 
     /// Retries a parked record. The record is sent as a shared batch, because the actor's position
     /// is already past the record.
-    async fn give_again(&mut self, source: &mut Source, record: Record) {
-        let handled = loop {
-            let batch = match source.pack(self.actor.path(), iter::once(&record), true) {
+    async fn retry_parked(&mut self, source: &mut Source, record: Record) {
+        let result = loop {
+            let batch = match source.build_batch(self.actor.path(), iter::once(&record), true) {
                 Ok(batch) => batch,
-                Err(error) => break Trouble::in_words(error.to_string()).into(),
+                Err(error) => break Failure::undelivered(error.to_string()).into(),
             };
             let answer = self.ask(source, &batch).await;
-            let is_late = matches!(answer, Err(AskError::Timeout(_)));
-            let handled = outcome(answer);
+            let timed_out = matches!(answer, Err(AskError::Timeout(_)));
+            let result = batch_result(answer);
             // Keep retrying while the actor is busy. Otherwise, the next record would wait behind
             // this record and be reported as the cause of the stall.
-            match handled.trouble.as_ref().filter(|it| is_late || it.is_busy()) {
-                Some(trouble) if !source.core.directory.is_closing() => {
-                    self.rest(source, record.number, trouble.to_string()).await;
+            match result.trouble.as_ref().filter(|failure| timed_out || failure.is_busy()) {
+                Some(failure) if !source.core.directory.is_closing() => {
+                    self.back_off(source, record.number, failure.to_string()).await;
                 }
-                _ => break handled,
+                _ => break result,
             }
         };
-        source.tried_again(Some(record), handled).await;
+        source.finish_retry(Some(record), result).await;
     }
 
-    async fn give(&mut self, source: &mut Source, records: &[Record]) {
-        if !self.begin(source).await {
+    async fn deliver(&mut self, source: &mut Source, records: &[Record]) {
+        if !self.reset_if_new(source).await {
             return;
         }
-        if let Some(answer) = self.lack.take() {
-            self.go_back(source, &answer).await;
+        if let Some(answer) = self.pending_gap.take() {
+            self.rewind(source, &answer).await;
             return;
         }
         let first = records.first().map_or(0, |record| record.number);
-        let batch = match source.pack(self.actor.path(), records.iter(), false) {
+        let batch = match source.build_batch(self.actor.path(), records.iter(), false) {
             Ok(batch) => batch,
-            Err(error) => return self.rest(source, first, error.to_string()).await,
+            Err(error) => return self.back_off(source, first, error.to_string()).await,
         };
-        self.given = records.last().map_or(0, |record| record.number);
+        self.last_sent = records.last().map_or(0, |record| record.number);
         let node = self.service.peer().view().peer.clone();
         let answer = self.ask(source, &batch).await;
         if records.len() > 1 && answer.as_ref().is_err_and(is_too_large) {
             // The batch is too large, but the peer may accept the records in smaller batches.
-            self.size = records.len() / 2;
+            self.batch_size = records.len() / 2;
             return;
         }
-        let answer = outcome(answer);
-        if !answer.lacks_before(first) {
-            self.doubts = 0;
-        } else if self.go_back(source, &answer).await || self.doubts < MOST_DOUBTS {
+        let answer = batch_result(answer);
+        if !answer.reports_gap_before(first) {
+            self.gap_reports = 0;
+        } else if self.rewind(source, &answer).await || self.gap_reports < MAX_GAP_REPORTS {
             // After a few such reports, the actor's node accepts the same records.
-            self.doubts += 1;
+            self.gap_reports += 1;
             return;
         }
-        let Handled { through, trouble, took } = answer;
+        let BatchResult { through, trouble: failure, took: elapsed_ms } = answer;
         if records.iter().any(|record| record.number == through) {
             source.confirm(through);
             self.backoff.reset();
         }
-        match (trouble, records.iter().find(|record| record.number > through)) {
+        match (failure, records.iter().find(|record| record.number > through)) {
             (None, None) => {
                 self.failed = (0, 0);
-                self.size = paced(self.size, took);
+                self.batch_size = next_batch_size(self.batch_size, elapsed_ms);
             }
-            (Some(trouble), Some(next)) if trouble.is_link_lost() => {
-                self.link_lost(source, next, node).await;
+            (Some(failure), Some(next)) if failure.is_link_lost() => {
+                self.on_link_lost(source, next, node).await;
             }
-            (Some(trouble), Some(next)) => self.failed(source, next, &trouble).await,
+            (Some(failure), Some(next)) => self.on_failure(source, next, &failure).await,
             // The actor is still processing the rest of the batch.
             (None, Some(_)) if through > 0 => {
                 self.failed = (0, 0);
-                self.size = paced(self.size, took);
+                self.batch_size = next_batch_size(self.batch_size, elapsed_ms);
             }
-            _ => self.rest(source, first, "the node there has not taken it".to_owned()).await,
+            _ => self.back_off(source, first, "the node there has not taken it".to_owned()).await,
         }
     }
 
     /// Rewinds the offset to redeliver the records that `answer` reports as missing. Returns
     /// `false` if no records are missing.
-    async fn go_back(&mut self, source: &mut Source, answer: &Handled) -> bool {
-        let (single, asking) = (&*self, &*source);
-        let ask = |batch| async move { outcome(single.ask(asking, &batch).await) };
-        match source.last_known((self.actor.path(), answer), ask).await {
-            Ok(number) => source.go_back(answer, number).await,
-            Err(why) => {
-                self.lack = Some(answer.clone());
-                self.rest(source, source.confirmed() + 1, why).await;
+    async fn rewind(&mut self, source: &mut Source, answer: &BatchResult) -> bool {
+        let (single, shared_source) = (&*self, &*source);
+        let ask = |batch| async move { batch_result(single.ask(shared_source, &batch).await) };
+        match source.find_last_handled((self.actor.path(), answer), ask).await {
+            Ok(number) => source.rewind(answer, number).await,
+            Err(reason) => {
+                self.pending_gap = Some(answer.clone());
+                self.back_off(source, source.confirmed() + 1, reason).await;
                 true
             }
         }
@@ -429,49 +434,49 @@ impl Single {
     ///
     /// If the node repeatedly returns as a new incarnation, a record of the batch may be crashing
     /// the process.
-    async fn link_lost(
+    async fn on_link_lost(
         &mut self,
         source: &mut Source,
         first: &Record,
         node: Option<UniqueAddress>,
     ) {
-        let last = std::mem::take(&mut self.given);
-        self.rest(source, first.number, LINK_LOST.to_owned()).await;
-        self.reaches(source, first.number).await;
+        let last = std::mem::take(&mut self.last_sent);
+        self.back_off(source, first.number, LINK_LOST.to_owned()).await;
+        self.ensure_link(source, first.number).await;
         if self.service.peer().view().peer == node {
             return;
         }
         if first.number > self.crashes.0 {
             self.crashes = (last, Crashes::default());
         }
-        self.crashes.1.count_one();
-        if self.crashes.1.is_to_blame() {
-            self.failed(source, first, &Trouble::fatal()).await;
+        self.crashes.1.increment();
+        if self.crashes.1.is_culprit() {
+            self.on_failure(source, first, &Failure::suspected_crash()).await;
         }
     }
 
     /// Backs off before the next attempt of a record, or moves past the record if it was parked.
-    async fn failed(&mut self, source: &mut Source, record: &Record, trouble: &Trouble) {
-        self.given = 0;
-        if trouble.is_its_fault() && self.failed.0 != record.number {
+    async fn on_failure(&mut self, source: &mut Source, record: &Record, failure: &Failure) {
+        self.last_sent = 0;
+        if failure.counts_as_attempt() && self.failed.0 != record.number {
             self.failed = (record.number, 0);
         }
-        match source.on_failure(self.actor.path(), record, trouble, &mut self.failed.1).await {
+        match source.on_failure(self.actor.path(), record, failure, &mut self.failed.1).await {
             Verdict::Parked => {
                 self.backoff.reset();
                 source.confirm(record.number);
                 // Otherwise the parked record would be delivered again after a crash.
                 source.save();
             }
-            Verdict::Retry(why) => self.rest(source, record.number, why).await,
+            Verdict::Retry(reason) => self.back_off(source, record.number, reason).await,
         }
     }
 
     /// Reports why the record `number` was not handled, and sleeps with exponential backoff.
-    async fn rest(&mut self, source: &mut Source, number: u64, why: String) {
-        source.note(number, why);
-        self.given = 0;
-        source.nobody_has();
+    async fn back_off(&mut self, source: &mut Source, number: u64, reason: String) {
+        source.record_stall(number, reason);
+        self.last_sent = 0;
+        source.mark_idle();
         if source.core.directory.is_closing() {
             return;
         }
@@ -479,12 +484,12 @@ impl Single {
     }
 }
 
-impl Trouble {
+impl Failure {
     /// Converts the error of an unanswered batch into a failure reason.
-    pub(super) fn unanswered(error: &AskError) -> Self {
-        let why = match (error, why_unanswered(error)) {
-            (_, Some(why)) => why.to_owned(),
-            (AskError::Unreached { why }, _) => why.clone(),
+    pub(super) fn from_ask_error(error: &AskError) -> Self {
+        let detail = match (error, missing_service_reason(error)) {
+            (_, Some(detail)) => detail.to_owned(),
+            (AskError::Unreached { why: detail }, _) => detail.clone(),
             (AskError::Failed(Reason::LinkLost | Reason::NewIncarnation), _) => {
                 LINK_LOST.to_owned()
             }
@@ -497,21 +502,21 @@ impl Trouble {
             _ if is_too_large(error) => Reason::TooLarge,
             _ => Reason::Unreachable,
         };
-        Self { reason, why: Some(why) }
+        Self { reason, why: Some(detail) }
     }
 }
 
 /// Returns the result of a batch. A failed ask becomes a result in which no record is handled.
-pub(super) fn outcome(answer: Result<Handled, AskError>) -> Handled {
-    answer.unwrap_or_else(|error| Handled {
+pub(super) fn batch_result(answer: Result<BatchResult, AskError>) -> BatchResult {
+    answer.unwrap_or_else(|error| BatchResult {
         through: 0,
-        trouble: Some(Trouble::unanswered(&error)),
+        trouble: Some(Failure::from_ask_error(&error)),
         took: 0,
     })
 }
 
 /// Returns an explanation if `error` means that the peer does not have the journal service.
-pub(super) fn why_unanswered(error: &AskError) -> Option<&'static str> {
+pub(super) fn missing_service_reason(error: &AskError) -> Option<&'static str> {
     let is_unknown = matches!(
         error,
         AskError::Tell(TellError::UnknownToPeer { .. })
@@ -520,11 +525,11 @@ pub(super) fn why_unanswered(error: &AskError) -> Option<&'static str> {
     is_unknown.then_some("it is of an older version, or lacks the feature `store`")
 }
 
-/// Returns the size of the next batch, given that a batch of `size` records took `took`
+/// Returns the size of the next batch, given that a batch of `size` records took `elapsed_ms`
 /// milliseconds.
-pub(super) fn paced(size: usize, took: u32) -> usize {
-    match took {
-        0..50 => (2 * size).min(MOST),
+pub(super) fn next_batch_size(size: usize, elapsed_ms: u32) -> usize {
+    match elapsed_ms {
+        0..50 => (2 * size).min(MAX_BATCH_RECORDS),
         50..200 => size,
         200.. => (size / 2).max(1),
     }
@@ -539,34 +544,34 @@ impl fmt::Debug for Follower {
         f.debug_struct("Follower")
             .field("name", &self.name())
             .field("confirmed", &self.confirmed())
-            .field("waiting", &self.outflow.waiting())
+            .field("waiting", &self.status.waiting())
             .finish()
     }
 }
 
-debug_by!(Follow, |it| journal: it.journal.name);
+debug_by!(Follow, |follow| journal: follow.journal.name);
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";
 const LINK_LOST: &str = "the link to its node has ended";
 /// The number of consecutive reports of missing records after which a report counts as a failure
 /// and causes a backoff.
-const MOST_DOUBTS: u32 = 8;
-/// The number of records in the first batch (`FIRST`) and in the largest batch (`MOST`).
-const FIRST: usize = 16;
-const MOST: usize = 16_384;
+const MAX_GAP_REPORTS: u32 = 8;
+/// The number of records in the first batch (`INITIAL_BATCH_RECORDS`) and in the largest batch (`MAX_BATCH_RECORDS`).
+const INITIAL_BATCH_RECORDS: usize = 16;
+const MAX_BATCH_RECORDS: usize = 16_384;
 /// The timeout for a batch, after which the batch is sent again.
-pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const BATCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time after which an unanswered batch is sent again to query the actor's progress, if other
 /// records are waiting.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const PROGRESS_QUERY_DELAY: Duration = Duration::from_secs(5);
 /// The time that an actor may spend on one record before a stall is reported, if other records are
 /// waiting.
-pub(super) const SLOW: Duration = Duration::from_secs(10);
+pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval at which the link is checked while a batch is in flight.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delays between the attempts to deliver a record.
-pub(super) const BACKOFF: Backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
+pub(super) const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
 /// The initial backoff delay, which doubles after each further failure.
-pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(100);
+pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::receive::Followed;
-use super::records::lost;
-use super::source::{Feed, Source};
-use super::status::Outflow;
+use super::receive::JournalReceiver;
+use super::records::lost_record_message;
+use super::source::{Scheduler, Source};
+use super::status::DeliveryStatus;
 use crate::lease::Holder;
 use crate::membership::Phase;
 use crate::node::core::Core;
-use crate::store::{SharedBackend, Step, Store, StoreError};
+use crate::store::{SharedBackend, Store, StoreError, WriteOp};
 
 /// This node's candidacy for the lease of one follower.
-pub(super) struct Turn {
+pub(super) struct FollowerLease {
     core: Arc<Core>,
     store: Store,
     journal: Arc<str>,
@@ -32,10 +32,10 @@ pub(super) struct Turn {
     holder: Holder,
 }
 
-impl Turn {
+impl FollowerLease {
     /// Creates the candidacy, or returns `None` if the store is not shared and no lease is needed.
-    pub(super) fn of(source: &Source) -> Option<Self> {
-        let lease = source.store.tables().shared()?.leases();
+    pub(super) fn new(source: &Source) -> Option<Self> {
+        let lease = source.store.backend().shared()?.leases();
         let Source { core, store, journal, follower, .. } = source;
         let name = format!("follow/{journal}/{follower}");
         let holder = Holder::new(lease, name, &core.address().to_string());
@@ -44,31 +44,37 @@ impl Turn {
         Some(Self { core, store, journal, follower, holder })
     }
 
-    /// Runs `feed` whenever this node holds the lease, until the feed ends or the follower is
+    /// Runs `scheduler` whenever this node holds the lease, until the feed ends or the follower is
     /// forgotten.
-    pub(super) async fn feed(&self, source: &mut Source, feed: &mut impl Feed) {
+    pub(super) async fn run(&self, source: &mut Source, scheduler: &mut impl Scheduler) {
         loop {
-            source.stand_by(None);
-            let words = |why: &dyn Display| format!("its lease cannot be asked for: {why}");
-            let held = self.holder.wait(|why| source.stand_by(why.map(|it| words(&it)))).await;
-            match self.ask(|shared, journal, follower| shared.begin(journal, follower)).await {
-                Ok(number) => source.begin_behind(number),
+            source.enter_standby(None);
+            let describe = |error: &dyn Display| format!("its lease cannot be asked for: {error}");
+            let held = self
+                .holder
+                .acquire(|error| source.enter_standby(error.map(|error| describe(&error))))
+                .await;
+            match self
+                .query(|shared, journal, follower| shared.register_follower(journal, follower))
+                .await
+            {
+                Ok(number) => source.restart_after(number),
                 Err(error) => {
-                    source.stand_by(Some(error.to_string()));
-                    sleep(LOOK_EVERY).await;
+                    source.enter_standby(Some(error.to_string()));
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
             }
-            let outflow = Arc::clone(&source.outflow);
+            let status = Arc::clone(&source.status);
             tokio::select! {
-                () = feed.run(source) => return,
-                () = self.holder.lost(held) => continue,
-                () = self.forgotten() => return,
-                () = self.stranded(&outflow) => {}
+                () = scheduler.run(source) => return,
+                () = self.holder.renew_until_lost(held) => continue,
+                () = self.wait_until_forgotten() => return,
+                () = self.wait_until_stranded(&status) => {}
             }
             source.save_all().await;
-            self.give_back().await;
-            sleep(OTHERS_FIRST).await;
+            self.release().await;
+            sleep(YIELD_DELAY).await;
         }
     }
 
@@ -77,90 +83,97 @@ impl Turn {
     ///
     /// Such a node has left, or is partitioned from everything except the store. The remaining
     /// members may still be able to reach the follower.
-    async fn stranded(&self, outflow: &Outflow) {
-        let followed: Option<Arc<Followed>> = self.core.slots.get();
-        let is_out =
-            |it: &Arc<Followed>| matches!(it.cluster.phase(), Phase::Stopped(_) | Phase::Joining);
-        let mut looks = 0;
-        while looks < 2 {
-            sleep(LOOK_EVERY).await;
-            let is_stranded = outflow.reaches_nobody.load(Ordering::Relaxed)
-                && followed.as_ref().is_some_and(is_out);
-            looks = if is_stranded { looks + 1 } else { 0 };
+    async fn wait_until_stranded(&self, status: &DeliveryStatus) {
+        let receiver: Option<Arc<JournalReceiver>> = self.core.slots.get();
+        let is_outside_cluster = |receiver: &Arc<JournalReceiver>| {
+            matches!(receiver.cluster.phase(), Phase::Stopped(_) | Phase::Joining)
+        };
+        let mut stranded_polls = 0;
+        while stranded_polls < 2 {
+            sleep(POLL_INTERVAL).await;
+            let is_stranded = status.is_unreachable.load(Ordering::Relaxed)
+                && receiver.as_ref().is_some_and(is_outside_cluster);
+            stranded_polls = if is_stranded { stranded_polls + 1 } else { 0 };
         }
     }
 
-    pub(super) async fn give_back(&self) {
-        drop(self.holder.give_back().await);
+    pub(super) async fn release(&self) {
+        drop(self.holder.release().await);
     }
 
     /// Waits until the follower's offset is deleted from the store, which happens if any node calls
     /// `forget`.
-    async fn forgotten(&self) {
+    async fn wait_until_forgotten(&self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let confirmed =
-                self.ask(|shared, journal, follower| shared.read_confirmed(journal, follower));
+                self.query(|shared, journal, follower| shared.read_confirmed(journal, follower));
             if confirmed.await == Ok(None) {
                 return;
             }
         }
     }
 
-    async fn ask<T: Default + Send + 'static>(
+    async fn query<T: Default + Send + 'static>(
         &self,
-        ask: impl FnOnce(&dyn SharedBackend, &str, &str) -> Result<T, StoreError> + Send + 'static,
+        read: impl FnOnce(&dyn SharedBackend, &str, &str) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
         let follower = Arc::clone(&self.follower);
-        let ask = move || store.tables().shared().map(|shared| ask(shared, &journal, &follower));
+        let read = move || store.backend().shared().map(|shared| read(shared, &journal, &follower));
         // A turn exists only in a shared store, so `None` means that the node is stopping.
-        self.store.block(&self.core, ask).await.flatten().unwrap_or_else(|| Ok(T::default()))
+        self.store
+            .run_blocking(&self.core, read)
+            .await
+            .flatten()
+            .unwrap_or_else(|| Ok(T::default()))
     }
 }
 
 impl Source {
     /// Rewinds the follower to the last record that survived a failover, and returns the error to
-    /// report. `at` is the number and the time of the lost record after which the read started.
-    pub(super) async fn lost_some(&mut self, at: (u64, u64)) -> StoreError {
+    /// report. `lost_record` is the number and the time of the lost record after which the read started.
+    pub(super) async fn rewind_after_failover(&mut self, lost_record: (u64, u64)) -> StoreError {
         let read = self.query(move |tables, journal, follower| {
             let shared = tables.shared()?;
-            let left = shared.read_left(journal, at);
-            Some(left.and_then(|left| Ok((left, shared.read_confirmed(journal, follower)?))))
+            let last_surviving = shared.last_surviving(journal, lost_record);
+            Some(last_surviving.and_then(|last_surviving| {
+                Ok((last_surviving, shared.read_confirmed(journal, follower)?))
+            }))
         });
-        let (left, confirmed) = match read.await.flatten() {
-            Some(Ok((left, confirmed))) => (left, confirmed.unwrap_or(0)),
+        let (last_surviving, confirmed) = match read.await.flatten() {
+            Some(Ok((last_surviving, confirmed))) => (last_surviving, confirmed.unwrap_or(0)),
             Some(Err(error)) => return error,
-            None => return self.store.tables().error_of("it is closed"),
+            None => return self.store.backend().store_error("it is closed"),
         };
-        // Any stored progress beyond `left` refers to lost records, whose numbers may have been
+        // Any stored progress beyond `last_surviving` refers to lost records, whose numbers may have been
         // reused.
-        let whose = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let (journal, receiver) = whose();
-        let mut steps = vec![Step::Done { journal, receiver, done: None, time: 0 }];
-        if confirmed > left {
-            let (journal, follower) = whose();
-            steps.push(Step::GoBack { journal, follower, number: left });
+        let names = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        let (journal, receiver) = names();
+        let mut ops = vec![WriteOp::SaveProgress { journal, receiver, progress: None, time: 0 }];
+        if confirmed > last_surviving {
+            let (journal, follower) = names();
+            ops.push(WriteOp::Rewind { journal, follower, number: last_surviving });
         }
-        if let Err(error) = self.store.write(steps).await {
+        if let Err(error) = self.store.write(ops).await {
             return error;
         }
-        self.begin_behind(left.min(confirmed));
-        let (number, left) = (at.0, left.min(confirmed));
+        self.restart_after(last_surviving.min(confirmed));
+        let (number, last_surviving) = (lost_record.0, last_surviving.min(confirmed));
         tracing::warn!(
             journal = &*self.journal,
             follower = &*self.follower,
             number,
-            left,
+            last_surviving,
             "a failover has lost this record, so the follower gets what is behind the last that is left"
         );
-        self.store.tables().error_of(&lost(number))
+        self.store.backend().store_error(&lost_record_message(number))
     }
 }
 
 /// How long a stranded node waits after releasing the lease, so that another node can acquire it.
 /// Other nodes try once per second.
-const OTHERS_FIRST: Duration = Duration::from_secs(3);
+const YIELD_DELAY: Duration = Duration::from_secs(3);
 /// The interval between checks that the follower still exists and is reachable. Also the retry
 /// delay after a store error.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -28,18 +28,18 @@ pub(super) fn is_up(service: &RemoteRef) -> bool {
 /// Returns whether the link to `peer` is up, but the peer has been silent for `SILENT_PINGS` ping
 /// intervals.
 pub(super) fn is_silent(core: &Core, peer: &Peer) -> bool {
-    let longest = SILENT_PINGS * core.settings.association.ping_interval;
+    let max_silence = SILENT_PINGS * core.settings.association.ping_interval;
     let is_linked = peer.inputs.is_some() && peer.view().up_since.is_some();
-    is_linked && now() >= peer.heard_at() + longest
+    is_linked && now() >= peer.last_read_at() + max_silence
 }
 
 /// Dials the node of `service` if necessary, and waits until the link is up. Cancel safe.
 ///
 /// # Errors
 ///
-/// Returns [`AskError::Unreached`] when a dial fails, or after `MOMENT` if the previous dial failed
+/// Returns [`AskError::Unreached`] when a dial fails, or after `DIAL_POLL_INTERVAL` if the previous dial failed
 /// and no new dial is in progress.
-pub(super) async fn reach(service: &RemoteRef) -> Result<(), AskError> {
+pub(super) async fn wait_for_link(service: &RemoteRef) -> Result<(), AskError> {
     let peer = service.peer();
     loop {
         // Subscribe before checking the link, so that no notification is missed.
@@ -47,26 +47,26 @@ pub(super) async fn reach(service: &RemoteRef) -> Result<(), AskError> {
         if is_up(service) {
             return Ok(());
         }
-        peer.call();
+        peer.request_dial();
         tokio::select! { biased;
             () = linked => {}
-            () = failed => return Err(unreached(peer)),
-            () = sleep(MOMENT) => if !is_dialled(peer) { return Err(unreached(peer)) },
+            () = failed => return Err(unreached_error(peer)),
+            () = sleep(DIAL_POLL_INTERVAL) => if !is_dialing(peer) { return Err(unreached_error(peer)) },
         }
     }
 }
 
 /// Returns an error that explains why there is no link to `peer`.
-pub(super) fn unreached(peer: &Peer) -> AskError {
-    let why = peer.view().last_message();
-    AskError::Unreached { why: why.unwrap_or_else(|| "there is no answer yet".to_owned()) }
+pub(super) fn unreached_error(peer: &Peer) -> AskError {
+    let reason = peer.view().last_error_message();
+    AskError::Unreached { why: reason.unwrap_or_else(|| "there is no answer yet".to_owned()) }
 }
 
-fn is_dialled(peer: &Peer) -> bool {
+fn is_dialing(peer: &Peer) -> bool {
     matches!(peer.view().state, AssociationState::Dialing | AssociationState::Handshaking)
 }
 
 /// The number of consecutive unanswered pings after which a node is reported as silent.
 const SILENT_PINGS: u32 = 2;
-/// The interval at which `reach` checks whether a dial is still in progress.
-const MOMENT: Duration = Duration::from_millis(250);
+/// The interval at which `wait_for_link` checks whether a dial is still in progress.
+const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(250);

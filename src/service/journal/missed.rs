@@ -6,55 +6,58 @@ use std::time::{Duration, Instant};
 
 /// Accumulates the number of missed records until the follower's offset advances.
 #[derive(Default)]
-pub(super) struct Missed {
+pub(super) struct MissedRecords {
     /// The progress before this delivery started: all records up to a number were handled, except
     /// for the listed records.
-    done: (u64, Vec<u64>),
+    handled: (u64, Vec<u64>),
     /// The record after which the latest read started, and the number of records missing after that
     /// record.
-    latest: (u64, u64),
+    latest_gap: (u64, u64),
     /// The number of missing records found by earlier reads.
-    before: u64,
+    earlier_count: u64,
     /// The time at which `take` last returned a count.
-    taken: Option<Instant>,
+    last_taken: Option<Instant>,
 }
 
-impl Missed {
+impl MissedRecords {
     /// Excludes the records that were handled before this delivery started: all records up to
     /// `done.0`, except for those in `done.1`.
-    pub(super) fn leave_out(&mut self, done: (u64, Vec<u64>)) {
-        self.done = done;
+    pub(super) fn exclude_handled(&mut self, handled: (u64, Vec<u64>)) {
+        self.handled = handled;
     }
 
     /// Notes that `next` is the first remaining record after `after`. Repeated reads at the same
     /// position are counted only once.
-    pub(super) fn look(&mut self, after: u64, next: u64) {
-        if self.latest.0 != after {
-            self.before += self.latest.1;
+    pub(super) fn observe(&mut self, after: u64, next: u64) {
+        if self.latest_gap.0 != after {
+            self.earlier_count += self.latest_gap.1;
         }
-        self.latest = (after, self.lost(after + 1..next));
+        self.latest_gap = (after, self.count_unhandled(after + 1..next));
     }
 
     /// Returns and resets the number of missed records. Returns `None` if no records were missed,
-    /// or if a count was returned within the last `TELL_EVERY`.
+    /// or if a count was returned within the last `LOG_INTERVAL`.
     pub(super) fn take(&mut self, now: Instant) -> Option<u64> {
-        let count = self.before + self.latest.1;
-        if count == 0 || self.taken.is_some_and(|taken| now < taken + TELL_EVERY) {
+        let count = self.earlier_count + self.latest_gap.1;
+        if count == 0 || self.last_taken.is_some_and(|taken| now < taken + LOG_INTERVAL) {
             return None;
         }
-        (self.before, self.latest.1, self.taken) = (0, 0, Some(now));
+        (self.earlier_count, self.latest_gap.1, self.last_taken) = (0, 0, Some(now));
         Some(count)
     }
 
-    fn lost(&self, gone: Range<u64>) -> u64 {
-        let (done, left) = &self.done;
-        let left = left.iter().filter(|number| **number <= *done && gone.contains(number)).count();
-        gone.end.saturating_sub(gone.start.max(done + 1)) + left as u64
+    fn count_unhandled(&self, deleted: Range<u64>) -> u64 {
+        let (handled, unhandled) = &self.handled;
+        let unhandled = unhandled
+            .iter()
+            .filter(|number| **number <= *handled && deleted.contains(number))
+            .count();
+        deleted.end.saturating_sub(deleted.start.max(handled + 1)) + unhandled as u64
     }
 }
 
 /// The minimum interval between two log messages. A slow follower may miss records continuously.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -62,29 +65,29 @@ mod tests {
 
     #[test]
     fn each_record_that_is_gone_counts_once_unless_it_was_handled() {
-        let (mut missed, mut now) = (Missed::default(), Instant::now());
-        let mut take = |missed: &mut Missed| {
-            now += TELL_EVERY;
+        let (mut missed, mut now) = (MissedRecords::default(), Instant::now());
+        let mut take = |missed: &mut MissedRecords| {
+            now += LOG_INTERVAL;
             missed.take(now)
         };
-        missed.look(0, 1);
+        missed.observe(0, 1);
         assert_eq!(take(&mut missed), None);
         // The follower fails on the next record, and more records are deleted in the meantime.
-        missed.look(5, 8);
-        missed.look(5, 11);
+        missed.observe(5, 8);
+        missed.observe(5, 11);
         assert_eq!((take(&mut missed), take(&mut missed)), (Some(5), None));
         // A group reads ahead before the first records are handled.
-        missed.look(20, 23);
-        missed.look(30, 31);
-        missed.look(40, 42);
+        missed.observe(20, 23);
+        missed.observe(30, 31);
+        missed.observe(40, 42);
         assert_eq!((take(&mut missed), take(&mut missed)), (Some(3), None));
-        missed.leave_out((60, vec![52, 57]));
-        missed.look(50, 63);
+        missed.exclude_handled((60, vec![52, 57]));
+        missed.observe(50, 63);
         assert_eq!(take(&mut missed), Some(4));
         // Records that are missed right after a log message are included in the next message.
-        missed.look(70, 72);
+        missed.observe(70, 72);
         assert_eq!(missed.take(Instant::now()), None);
-        missed.look(80, 83);
+        missed.observe(80, 83);
         assert_eq!(take(&mut missed), Some(3));
     }
 }

@@ -39,21 +39,21 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 #[cfg(feature = "admin")]
-pub(crate) use self::abandoned::unfed;
+pub(crate) use self::abandoned::abandoned_followers;
 pub use self::fold::Fold;
-use self::follow::Who;
+use self::follow::Target;
 pub use self::follow::{Follow, FollowError, Follower};
-pub use self::parked::SetAside;
 #[cfg(feature = "admin")]
-pub(crate) use self::parked::Shelf;
-use self::pdu::{Batch, Handled};
-use self::receive::Followed;
+pub(crate) use self::parked::ParkedRecords;
+pub use self::parked::SetAside;
+use self::pdu::{Batch, BatchResult};
+use self::receive::JournalReceiver;
 pub use self::records::{Record, Records};
 #[cfg(feature = "entities")]
 pub use self::repair::StoredState;
-pub(crate) use self::status::Outflows;
 #[cfg(any(feature = "metrics", feature = "page"))]
-pub(crate) use self::status::Passing;
+pub(crate) use self::status::DeliveryMode;
+pub(crate) use self::status::DeliveryRegistry;
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::transaction::{Committed, Transaction};
@@ -66,7 +66,7 @@ use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 pub use crate::store::{Keep, Store, StoreError};
-use crate::store::{OpenJournal, Outcome, Step};
+use crate::store::{OpenJournal, Outcome, WriteOp};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
 
@@ -214,16 +214,16 @@ impl Node {
         name: &str,
         store: &Store,
     ) -> Result<Journal<M>, JournalError> {
-        if name.is_empty() || name.len() > MAX_NAME {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(JournalError::Name { length: name.len() });
         }
-        check_type::<M>(self.core(), name, store.tables().first_format(name).as_ref())?;
+        check_type::<M>(self.core(), name, store.backend().first_format(name).as_ref())?;
         let (core, name) = (Arc::clone(self.core()), Arc::from(name));
         let open = store.journals().open(&name, TypeId::of::<M>());
-        let open = open.ok_or_else(|| other_type::<M>(&name))?;
+        let open = open.ok_or_else(|| type_mismatch::<M>(&name))?;
         let journal = Journal { core, store: store.clone(), name, open, message: PhantomData };
-        Outflows::of(&journal.core).add_store(store);
-        abandoned::watch(&journal.core);
+        DeliveryRegistry::of(&journal.core).add_store(store);
+        abandoned::start_monitor(&journal.core);
         Ok(journal)
     }
 }
@@ -238,9 +238,9 @@ impl NodeBuilder {
     pub fn positions(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {
-            Outflows::of(node.core()).add_store(&store);
-            let followed: Option<Arc<Followed>> = node.core().slots.get();
-            followed.into_iter().for_each(|followed| followed.keep_in(&store));
+            DeliveryRegistry::of(node.core()).add_store(&store);
+            let receiver: Option<Arc<JournalReceiver>> = node.core().slots.get();
+            receiver.into_iter().for_each(|receiver| receiver.persist_in(&store));
             Ok(())
         })
     }
@@ -258,7 +258,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// has messages of another type, or if the store fails. After a store error, the record may
     /// still have been written.
     pub async fn append(&self, message: &M) -> Result<u64, JournalError> {
-        self.write(vec![self.step(message)?]).await
+        self.write(vec![self.append_op(message)?]).await
     }
 
     /// Appends several messages atomically. Returns the number of the last appended record, or 0 if
@@ -274,8 +274,9 @@ impl<M: RemoteMessage> Journal<M> {
     where
         M: 'a,
     {
-        let steps: Result<Vec<_>, _> = messages.into_iter().map(|it| self.step(it)).collect();
-        self.write(steps?).await
+        let ops: Result<Vec<_>, _> =
+            messages.into_iter().map(|message| self.append_op(message)).collect();
+        self.write(ops?).await
     }
 
     /// Appends a message only if the new record receives the number `number` (optimistic
@@ -290,7 +291,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// case nothing was written. Otherwise, returns the same errors as [`append`](Self::append).
     pub async fn append_at(&self, number: u64, message: &M) -> Result<u64, JournalError> {
         let journal = Arc::clone(&self.name);
-        self.write(vec![Step::Expect { journal, number }, self.step(message)?]).await
+        self.write(vec![WriteOp::Expect { journal, number }, self.append_op(message)?]).await
     }
 
     /// Returns a reader that starts at the record number `from`.
@@ -305,7 +306,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// and confirmed](crate::node::ReplyTo::confirm) the reply. The actor then receives the next
     /// record. After a failure, the actor receives the same record again.
     pub fn follow(&self, actor: &RemoteRef) -> Follow {
-        self.followed_by(Who::Actor(actor.clone()))
+        self.follow_builder(Target::Actor(actor.clone()))
     }
 
     /// Returns a builder for a follower that distributes the records over a group of competing
@@ -317,48 +318,54 @@ impl<M: RemoteMessage> Journal<M> {
     /// Order is preserved only as far as concurrent processing allows. After a crash, more records
     /// may be redelivered than with a single [follower](Self::follow).
     pub fn share(&self, group: &Group) -> Follow {
-        self.followed_by(Who::Group(group.clone()))
+        self.follow_builder(Target::Group(group.clone()))
     }
 
-    fn followed_by(&self, who: Who) -> Follow {
+    fn follow_builder(&self, target: Target) -> Follow {
         let (core, store) = (Arc::clone(&self.core), self.store.clone());
-        Follow { core, store, journal: Arc::clone(&self.open), who, tries: TRIES }
+        Follow {
+            core,
+            store,
+            journal: Arc::clone(&self.open),
+            target,
+            max_attempts: DEFAULT_MAX_ATTEMPTS,
+        }
     }
 
-    fn step(&self, message: &M) -> Result<Step, JournalError> {
+    fn append_op(&self, message: &M) -> Result<WriteOp, JournalError> {
         let mut bytes = Vec::new();
         encode(message, &mut bytes)?;
-        let limit = self.core.settings.inbound.max_message.saturating_sub(MARGIN);
+        let limit = self.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES);
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
         let format = (M::Codec::NAME, format::manifest_with_hashes::<M>());
-        Ok(Step::Append { journal: Arc::clone(&self.name), format, message: bytes })
+        Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
 
     /// Fails if the journal's records are of another type. With a shared store, the type is not
     /// known until the first read or write.
-    async fn check(&self) -> Result<(), JournalError> {
-        let tables = self.store.tables();
+    async fn check_stored_type(&self) -> Result<(), JournalError> {
+        let tables = self.store.backend();
         if tables.shared().is_none() {
             return Ok(());
         }
         let mut format = tables.first_format(&self.name);
         if format.is_none() {
             let (store, name) = (self.store.clone(), Arc::clone(&self.name));
-            let read = self.store.block(&self.core, move || store.first_format(&name)).await;
+            let read = self.store.run_blocking(&self.core, move || store.first_format(&name)).await;
             format = read.transpose()?.flatten();
         }
         // Close the journal, so that this handle does not prevent opening it with the correct type.
         check_type::<M>(&self.core, &self.name, format.as_ref()).inspect_err(|_| self.open.close())
     }
 
-    async fn write(&self, steps: Vec<Step>) -> Result<u64, JournalError> {
-        self.check().await?;
-        match self.store.write(steps).await? {
+    async fn write(&self, ops: Vec<WriteOp>) -> Result<u64, JournalError> {
+        self.check_stored_type().await?;
+        match self.store.write(ops).await? {
             Outcome::Written(last) => Ok(last),
             // These outcomes occur only for other kinds of writes, such as transactions and syncs.
-            Outcome::WasHandled
+            Outcome::AlreadyHandled
             | Outcome::Refused { .. }
             | Outcome::Stale
             | Outcome::Merged { .. } => Ok(0),
@@ -377,7 +384,7 @@ impl<M> Journal<M> {
     /// The signature allows a [`StoreError`], but the number comes from a cache, so this method
     /// currently does not fail.
     pub fn last(&self) -> Result<u64, StoreError> {
-        Ok(self.store.tables().last(&self.name))
+        Ok(self.store.backend().last(&self.name))
     }
 
     /// Returns the number of the last record appended by any node, or 0 if the journal is empty.
@@ -387,7 +394,7 @@ impl<M> Journal<M> {
     /// Returns [`StoreError`] if the store cannot be read.
     pub async fn newest(&self) -> Result<u64, StoreError> {
         let (store, name) = (self.store.clone(), Arc::clone(&self.name));
-        self.store.block(&self.core, move || store.newest(&name)).await.unwrap_or(Ok(0))
+        self.store.run_blocking(&self.core, move || store.read_last(&name)).await.unwrap_or(Ok(0))
     }
 
     /// Sets the retention policy. Records that the policy does not retain are deleted within about
@@ -400,9 +407,9 @@ impl<M> Journal<M> {
     /// # Errors
     ///
     /// Returns [`StoreError`] if the store fails.
-    pub async fn keep(&self, keep: Keep) -> Result<(), StoreError> {
+    pub async fn keep(&self, retention: Keep) -> Result<(), StoreError> {
         let journal = Arc::clone(&self.name);
-        self.store.write(vec![Step::Keep { journal, keep }]).await.map(drop)
+        self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
     }
 
     /// Stops the follower with the given [name](Follower::name), and deletes its offset and its
@@ -428,10 +435,14 @@ fn check_type<M: RemoteMessage>(
 ) -> Result<(), JournalError> {
     let Some(format) = format else { return Ok(()) };
     let entry = core.registry.find(format).or_else(|| M::ENTRY(format));
-    if entry.is_some_and(CodecEntry::decodes::<M>) { Ok(()) } else { Err(other_type::<M>(journal)) }
+    if entry.is_some_and(CodecEntry::decodes::<M>) {
+        Ok(())
+    } else {
+        Err(type_mismatch::<M>(journal))
+    }
 }
 
-fn other_type<M: RemoteMessage>(journal: &str) -> JournalError {
+fn type_mismatch<M: RemoteMessage>(journal: &str) -> JournalError {
     JournalError::OtherType { name: journal.to_owned(), asked: M::MANIFEST }
 }
 
@@ -439,8 +450,8 @@ fn other_type<M: RemoteMessage>(journal: &str) -> JournalError {
 /// records wait.
 #[cfg(feature = "admin")]
 pub(crate) fn slow_actors(core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
-    let followed: Option<Arc<Followed>> = core.slots.get();
-    followed.map_or_else(Vec::new, |followed| followed.slow(core))
+    let receiver: Option<Arc<JournalReceiver>> = core.slots.get();
+    receiver.map_or_else(Vec::new, |receiver| receiver.slow_actors(core))
 }
 
 impl<M> Clone for Journal<M> {
@@ -451,29 +462,29 @@ impl<M> Clone for Journal<M> {
     }
 }
 
-debug_by!(Journal<M>, |it| it.name);
+debug_by!(Journal<M>, |journal| journal.name);
 
 /// The service definition. Any peer may send batches, because each actor enforces its own
 /// restriction on senders.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(follow::SERVICE_PATH),
     codecs: CODECS,
-    from: Peers::Any,
+    allowed_senders: Peers::Any,
     start: receive::start,
 };
 
 static CODECS: &[CodecEntry] = &[
     CodecEntry::new::<Batch>(Origin::new(file!(), line!(), module_path!())),
     versions::v1_entry::<Batch>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<Handled>(Origin::new(file!(), line!(), module_path!())),
+    CodecEntry::new::<BatchResult>(Origin::new(file!(), line!(), module_path!())),
 ];
 
 /// The maximum length of a journal name in bytes.
-const MAX_NAME: usize = 1_024;
+const MAX_NAME_BYTES: usize = 1_024;
 /// The default number of attempts per record. With backoff, the attempts take about an hour.
-const TRIES: u32 = 370;
+const DEFAULT_MAX_ATTEMPTS: u32 = 370;
 /// The number of bytes reserved for framing when a record is sent.
-const MARGIN: usize = 8 * 1_024;
+const FRAMING_BYTES: usize = 8 * 1_024;
 
 #[cfg(all(test, feature = "tcp"))]
 mod tests;

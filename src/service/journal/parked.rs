@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use super::records::Formats;
 #[cfg(feature = "admin")]
-use super::status::Outflows;
+use super::status::DeliveryRegistry;
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 #[cfg(feature = "admin")]
@@ -19,7 +19,7 @@ use crate::format;
 use crate::node::core::Core;
 #[cfg(feature = "admin")]
 use crate::store::is_snapshot_follower;
-use crate::store::{Aside, Outcome, Step, Store, StoreError};
+use crate::store::{Outcome, ParkedEntry, Store, StoreError, WriteOp};
 
 /// A parked record: a record that is excluded from delivery to a follower after too many failed
 /// attempts.
@@ -40,17 +40,17 @@ pub struct SetAside<M> {
 
 /// A summary of a parked record for the admin interface.
 #[cfg(feature = "admin")]
-pub(crate) struct AsideLine {
+pub(crate) struct ParkedSummary {
     pub(crate) number: u64,
     /// The time at which the record was parked, in microseconds since the Unix epoch.
-    pub(crate) at: u64,
-    pub(crate) why: String,
+    pub(crate) parked_at: u64,
+    pub(crate) reason: String,
 }
 
 /// The admin interface's handle to the parked records of one follower of a journal.
 #[cfg(feature = "admin")]
 #[derive(Clone)]
-pub(crate) struct Shelf {
+pub(crate) struct ParkedRecords {
     store: Store,
     pub(crate) journal: Arc<str>,
     pub(crate) follower: Arc<str>,
@@ -67,15 +67,17 @@ impl<M: RemoteMessage> Journal<M> {
         let (store, name) = (self.store.clone(), Arc::clone(&self.name));
         let read = self
             .store
-            .block(&self.core, move || store.tables().aside(&name, None, AT_A_TIME))
+            .run_blocking(&self.core, move || store.backend().parked(&name, None, READ_LIMIT))
             .await;
         let (mut formats, mut all) = (Formats::default(), Vec::new());
-        for Aside { follower, at, why, record } in read.unwrap_or_else(|| Ok(Vec::new()))? {
-            let by = formats.name(&self.store, record.format)?;
-            let message = format::decode(&self.core.registry, &by, &record.message.0).ok();
-            let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(at));
+        for ParkedEntry { follower, parked_at, reason, record } in
+            read.unwrap_or_else(|| Ok(Vec::new()))?
+        {
+            let format_name = formats.name(&self.store, record.format)?;
+            let message = format::decode(&self.core.registry, &format_name, &record.message.0).ok();
+            let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(parked_at));
             let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
-            all.push(SetAside { follower, number: record.number, time, why, message });
+            all.push(SetAside { follower, number: record.number, time, why: reason, message });
         }
         Ok(all)
     }
@@ -106,7 +108,11 @@ impl<M> Journal<M> {
         numbers: impl RangeBounds<u64>,
     ) -> Result<u64, StoreError> {
         let (journal, follower) = (Arc::clone(&self.name), follower.into());
-        count(&self.store, Step::TryAgain { journal, follower, numbers: bounds(&numbers) }).await
+        write_and_count(
+            &self.store,
+            WriteOp::Retry { journal, follower, numbers: to_inclusive_range(&numbers) },
+        )
+        .await
     }
 
     /// Deletes a follower's parked records in the range `numbers`, and returns the number of
@@ -121,17 +127,21 @@ impl<M> Journal<M> {
         numbers: impl RangeBounds<u64>,
     ) -> Result<u64, StoreError> {
         let (journal, follower) = (Arc::clone(&self.name), follower.into());
-        count(&self.store, Step::Discard { journal, follower, numbers: bounds(&numbers) }).await
+        write_and_count(
+            &self.store,
+            WriteOp::Discard { journal, follower, numbers: to_inclusive_range(&numbers) },
+        )
+        .await
     }
 }
 
 #[cfg(feature = "admin")]
-impl Shelf {
+impl ParkedRecords {
     /// Returns a handle for each follower of the node's open journals, regardless of which node
     /// delivers to the follower. Folds are excluded.
     pub(crate) fn all(core: &Core) -> Vec<Self> {
         let mut all = Vec::new();
-        for store in Outflows::of(core).open_stores() {
+        for store in DeliveryRegistry::of(core).open_stores() {
             let followers = store.followers().into_iter();
             all.extend(followers.filter(|(_, name)| !is_snapshot_follower(name)).map(
                 |(journal, name)| Self { store: store.clone(), journal, follower: name.into() },
@@ -140,31 +150,35 @@ impl Shelf {
         all
     }
 
-    /// Returns the follower's parked records, up to the limits of `AT_A_TIME`.
-    pub(crate) async fn records(&self, core: &Core) -> Result<Vec<AsideLine>, StoreError> {
+    /// Returns the follower's parked records, up to the limits of `READ_LIMIT`.
+    pub(crate) async fn records(&self, core: &Core) -> Result<Vec<ParkedSummary>, StoreError> {
         let Self { store, journal, follower } = self.clone();
-        let read = move || store.tables().aside(&journal, Some(&follower), AT_A_TIME);
-        let aside = self.store.block(core, read).await.unwrap_or_else(|| Ok(Vec::new()))?;
-        let report = |Aside { at, why, record, .. }| AsideLine { number: record.number, at, why };
-        Ok(aside.into_iter().map(report).collect())
+        let read = move || store.backend().parked(&journal, Some(&follower), READ_LIMIT);
+        let parked = self.store.run_blocking(core, read).await.unwrap_or_else(|| Ok(Vec::new()))?;
+        let summarize = |ParkedEntry { parked_at, reason, record, .. }| ParkedSummary {
+            number: record.number,
+            parked_at,
+            reason,
+        };
+        Ok(parked.into_iter().map(summarize).collect())
     }
 
     /// Returns a diagnostic with the number of parked records, or `None` if no records are parked.
     /// The message is identical on all nodes that share the store.
-    pub(crate) async fn problem(&self, core: &Core) -> Option<Diagnostic> {
+    pub(crate) async fn diagnostic(&self, core: &Core) -> Option<Diagnostic> {
         let Self { store, journal, follower } = self.clone();
-        let count = move || store.tables().count_aside(&journal, &follower, AT_A_TIME.0);
+        let count = move || store.backend().count_parked(&journal, &follower, READ_LIMIT.0);
         // An unreadable store has its own diagnostic.
-        let count = core.tasks.block(count).await?.ok().filter(|count| *count > 0)?;
+        let count = core.tasks.run_blocking(count).await?.ok().filter(|count| *count > 0)?;
         let (Self { store, journal, follower }, node) = (self, core.address());
         let records = match count {
             1 => "record",
-            _ if count == AT_A_TIME.0 => "or more records",
+            _ if count == READ_LIMIT.0 => "or more records",
             _ => "records",
         };
         let mut message = format!("{follower} has failed with records, which are set aside");
         // All nodes that share a store report the same problem.
-        if store.tables().shared().is_none() {
+        if store.backend().shared().is_none() {
             message += &format!(" on {node}");
         }
         let detail = format!("{count} {records}; see `tellwire set-aside` on {node}");
@@ -174,23 +188,24 @@ impl Shelf {
 
     /// Schedules the parked record `number` for another attempt, or all parked records if `number`
     /// is `None`. Returns the number of scheduled records.
-    pub(crate) async fn try_again(&self, number: Option<u64>) -> Result<u64, StoreError> {
+    pub(crate) async fn retry(&self, number: Option<u64>) -> Result<u64, StoreError> {
         let Self { store, journal, follower } = self.clone();
         let numbers = number.map_or(0..=u64::MAX, |number| number..=number);
-        count(&store, Step::TryAgain { journal, follower, numbers }).await
+        write_and_count(&store, WriteOp::Retry { journal, follower, numbers }).await
     }
 }
 
-async fn count(store: &Store, step: Step) -> Result<u64, StoreError> {
-    Ok(match store.write(vec![step]).await? {
+async fn write_and_count(store: &Store, op: WriteOp) -> Result<u64, StoreError> {
+    Ok(match store.write(vec![op]).await? {
         Outcome::Written(count) => count,
-        Outcome::WasHandled | Outcome::Refused { .. } | Outcome::Stale | Outcome::Merged { .. } => {
-            0
-        }
+        Outcome::AlreadyHandled
+        | Outcome::Refused { .. }
+        | Outcome::Stale
+        | Outcome::Merged { .. } => 0,
     })
 }
 
-fn bounds(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
+fn to_inclusive_range(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
     let first = match numbers.start_bound() {
         Bound::Included(first) => *first,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -206,4 +221,4 @@ fn bounds(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
 }
 
 /// The maximum number of records and bytes in a single read.
-const AT_A_TIME: (usize, usize) = (1_000, 16 << 20);
+const READ_LIMIT: (usize, usize) = (1_000, 16 << 20);

@@ -10,7 +10,7 @@ use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
 use crate::event::{OneLine, Reason};
 use crate::store::Record;
 
-/// A request that delivers records to an actor, in order. The reply is a [`Handled`].
+/// A request that delivers records to an actor, in order. The reply is a [`BatchResult`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
     /// The ID of the term in which the records were appended, or the ID of the store if the batch
@@ -29,7 +29,7 @@ pub(super) struct Batch {
     ///
     /// - If the batch is not shared, the actor is new to the journal, and its node must reset the
     ///   actor's position.
-    /// - If the batch is shared, the node must [report](Handled::in_term) the actor's position in
+    /// - If the batch is shared, the node must [report](BatchResult::in_term) the actor's position in
     ///   the term `source`.
     ///
     /// Older versions reject an empty batch as malformed.
@@ -38,7 +38,7 @@ pub(super) struct Batch {
 
 /// The result of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Handled {
+pub(super) struct BatchResult {
     /// The number of the record up to which all records are handled, or 0 if the first record of
     /// the batch is not handled.
     ///
@@ -46,27 +46,27 @@ pub(super) struct Handled {
     /// [lost](super::restored) the records after that number.
     pub(super) through: u64,
     /// The reason why the actor did not handle the next record.
-    pub(super) trouble: Option<Trouble>,
+    pub(super) trouble: Option<Failure>,
     /// The processing time in milliseconds.
     pub(super) took: u32,
 }
 
 /// The reason why a record was not handled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Trouble {
+pub(super) struct Failure {
     pub(super) reason: Reason,
     pub(super) why: Option<String>,
 }
 
-impl Trouble {
+impl Failure {
     /// Creates a failure without a description.
-    pub(super) fn of(reason: Reason) -> Self {
+    pub(super) fn new(reason: Reason) -> Self {
         Self { reason, why: None }
     }
 
     /// Creates a failure for a record that never reached the actor.
-    pub(super) fn in_words(why: String) -> Self {
-        Self { reason: Reason::Unreachable, why: Some(why) }
+    pub(super) fn undelivered(detail: String) -> Self {
+        Self { reason: Reason::Unreachable, why: Some(detail) }
     }
 
     /// Creates a failure for an actor that is still processing the previously delivered record
@@ -74,8 +74,8 @@ impl Trouble {
     pub(super) fn busy(number: u64, next: Option<&Record>) -> Self {
         let is_same = next.is_some_and(|next| next.number == number);
         let which = if is_same { "this record".to_owned() } else { format!("record {number}") };
-        let why = Some(format!("it is still at work with {which}"));
-        Self { reason: Reason::MailboxFull, why }
+        let detail = Some(format!("it is still at work with {which}"));
+        Self { reason: Reason::MailboxFull, why: detail }
     }
 
     /// Returns whether the actor is still processing a record or has no capacity.
@@ -84,13 +84,13 @@ impl Trouble {
     }
 
     /// Creates a failure for a record that may be crashing the actor's process.
-    pub(super) fn fatal() -> Self {
-        let why = "the node of its actor has ended, or was cut off, while that had it";
-        Self { reason: Reason::NoReply, why: Some(why.to_owned()) }
+    pub(super) fn suspected_crash() -> Self {
+        let detail = "the node of its actor has ended, or was cut off, while that had it";
+        Self { reason: Reason::NoReply, why: Some(detail.to_owned()) }
     }
 
     /// Returns whether the batch got no answer from the actor's node.
-    pub(super) fn is_unreached(&self) -> bool {
+    pub(super) fn is_unanswered(&self) -> bool {
         self.reason == Reason::Unreachable || self.is_link_lost()
     }
 
@@ -101,7 +101,7 @@ impl Trouble {
 
     /// Returns whether the failure counts as an attempt: the record itself may be the cause, and
     /// could fail forever.
-    pub(super) fn is_its_fault(&self) -> bool {
+    pub(super) fn counts_as_attempt(&self) -> bool {
         matches!(
             self.reason,
             Reason::Panicked | Reason::NoReply | Reason::Undecodable | Reason::TooLarge
@@ -110,7 +110,7 @@ impl Trouble {
 
     /// Returns whether the actor does not accept the record's type, or its program does not know
     /// the type or the schema.
-    pub(super) fn is_unfit(&self) -> bool {
+    pub(super) fn is_type_rejected(&self) -> bool {
         matches!(
             self.reason,
             Reason::NotAccepted | Reason::UnknownManifest | Reason::SchemaMismatch
@@ -121,19 +121,19 @@ impl Trouble {
     ///
     /// Some frameworks do not report panics. An error returned by the actor always has a
     /// description, so a missing reply without a description may be a panic.
-    pub(super) fn may_have_ended_it(&self) -> bool {
+    pub(super) fn may_have_stopped_actor(&self) -> bool {
         self.reason == Reason::Panicked || self.reason == Reason::NoReply && self.why.is_none()
     }
 }
 
-impl From<Trouble> for Handled {
+impl From<Failure> for BatchResult {
     /// Creates the result of a batch in which no record was handled.
-    fn from(trouble: Trouble) -> Self {
-        Self { through: 0, trouble: Some(trouble), took: 0 }
+    fn from(failure: Failure) -> Self {
+        Self { through: 0, trouble: Some(failure), took: 0 }
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self.reason {
             Reason::Panicked => "the actor panicked",
@@ -168,7 +168,7 @@ impl Versioned for Batch {
     }
 }
 
-impl RemoteMessage for Handled {
+impl RemoteMessage for BatchResult {
     const MANIFEST: &'static str = "tellwire.v1.Handled";
     type Codec = Bincode;
 }
@@ -187,9 +187,9 @@ mod tests {
         let batch = Batch { source: 2, journal, follower, is_shared: false, formats, records };
         encode(&batch, &mut bytes).unwrap();
         assert_eq!(bytes, b"\x02\x01j\x02/a\x00\x01\x03b:m\x01\x03\x04\x00\x02\x05\x06");
-        let trouble = Some(Trouble { reason: Reason::Panicked, why: Some("w".to_owned()) });
+        let failure = Some(Failure { reason: Reason::Panicked, why: Some("w".to_owned()) });
         let mut bytes = Vec::new();
-        encode(&Handled { through: 1, trouble, took: 9 }, &mut bytes).unwrap();
+        encode(&BatchResult { through: 1, trouble: failure, took: 9 }, &mut bytes).unwrap();
         assert_eq!(bytes, b"\x01\x01\x06\x01\x01w\x09");
     }
 }

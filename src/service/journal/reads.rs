@@ -4,19 +4,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::core::Core;
-use crate::store::{KeptState, Store, StoreError, Tables};
+use crate::store::{EncodedState, RedbBackend, Store, StoreError};
 
 impl Store {
     /// Runs `read` on a blocking thread, once one of this store's threads is free. Returns `None`
     /// if `read` panics or the runtime shuts down.
-    pub(super) async fn block<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         core: &Core,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         let permit = self.read_permit().await?;
         // The thread holds the permit, because it continues if the caller is cancelled.
-        core.tasks.block(move || permit.run(read)).await
+        core.tasks.run_blocking(move || permit.run(read)).await
     }
 }
 
@@ -28,9 +28,9 @@ impl Store {
         core: &Core,
         kind: &Arc<str>,
         key: &Arc<str>,
-    ) -> Result<Option<KeptState>, StoreError> {
+    ) -> Result<Option<EncodedState>, StoreError> {
         let (kind, key) = (Arc::clone(kind), Arc::clone(key));
-        match self.tables().shared() {
+        match self.backend().shared() {
             Some(shared) => shared.entity(kind, key).await,
             None => self.read_local(core, move |tables| tables.entity(&kind, &key)).await,
         }
@@ -47,10 +47,10 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         let kind = Arc::clone(kind);
-        match self.tables().shared() {
+        match self.backend().shared() {
             Some(shared) => shared.keys(kind, slots, after, limit).await,
             None => {
-                let list = move |tables: &Tables| tables.keys(&kind, (&slots, &after), limit);
+                let list = move |tables: &RedbBackend| tables.keys(&kind, (&slots, &after), limit);
                 self.read_local(core, list).await
             }
         }
@@ -59,12 +59,13 @@ impl Store {
     async fn read_local<T: Send + 'static>(
         &self,
         core: &Core,
-        read: impl FnOnce(&Tables) -> Result<T, StoreError> + Send + 'static,
+        read: impl FnOnce(&RedbBackend) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
         let store = self.clone();
-        let read = self.block(core, move || store.tables().local().map(read)).await;
-        read.flatten().unwrap_or_else(|| Err(self.tables().error_of("the read was interrupted")))
+        let read = self.run_blocking(core, move || store.backend().local().map(read)).await;
+        read.flatten()
+            .unwrap_or_else(|| Err(self.backend().store_error("the read was interrupted")))
     }
 }

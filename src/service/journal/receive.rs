@@ -10,14 +10,14 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
-pub(super) use self::in_flight::{AtHand, Noted};
+pub(super) use self::in_flight::{CommitStatus, InFlightRecord};
 pub(super) use self::subscription::Subscription;
-use super::MAX_NAME;
-use super::pdu::{Batch, Handled, Trouble};
-use super::restored::Remembered;
-use super::subscriptions::{Place, Subscriptions};
+use super::MAX_NAME_BYTES;
+use super::pdu::{Batch, BatchResult, Failure};
+use super::restored::StoredPositions;
+use super::subscriptions::{SubscriptionId, Subscriptions};
 #[cfg(feature = "admin")]
-use super::{follow::SLOW, source::still_has, status::stalled};
+use super::{follow::STALL_THRESHOLD, source::slow_receiver_message, status::stall_diagnostic};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
 use crate::format;
@@ -27,10 +27,10 @@ use crate::node::mailbox::route::Acceptor;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::{ReplyTo, hooks};
-use crate::store::{Position, Step, Store, is_of_any_term, of_any_term};
+use crate::store::{Position, Store, WriteOp, eq_ignoring_term, key_without_term};
 
 /// The per-node state of the receiving side: the subscriptions and positions of all local actors.
-pub(super) struct Followed {
+pub(super) struct JournalReceiver {
     core: Weak<Core>,
     pub(super) cluster: Cluster,
     subscriptions: Mutex<Subscriptions>,
@@ -38,41 +38,41 @@ pub(super) struct Followed {
     store: OnceLock<Store>,
     /// The positions that the store contained at startup, used to detect that the store was
     /// restored from a backup.
-    remembered: Mutex<Remembered>,
+    stored_positions: Mutex<StoredPositions>,
     /// The number of saved positions that may be new to the store.
     new_positions: AtomicUsize,
 }
 
 /// Starts the service when the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
-    let followed = Arc::new(Followed {
+    let receiver = Arc::new(JournalReceiver {
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         subscriptions: Mutex::default(),
         store: OnceLock::new(),
-        remembered: Mutex::default(),
+        stored_positions: Mutex::default(),
         new_positions: AtomicUsize::new(0),
     });
-    core.slots.put(Arc::clone(&followed));
-    hooks::on_end(core, &followed, |followed, registration, _| {
-        followed.subscriptions.lock().forget_actor(registration);
+    core.slots.insert(Arc::clone(&receiver));
+    hooks::on_end(core, &receiver, |receiver, registration, _| {
+        receiver.subscriptions.lock().remove_actor(registration);
     });
-    hooks::takes(&followed, |followed, batch, from, asker| {
-        if let Some((node, asker)) = from.address().zip(asker) {
-            followed.take(batch, node, asker);
+    hooks::service_acceptor(&receiver, |receiver, batch, from, reply_to| {
+        if let Some((node, reply_to)) = from.address().zip(reply_to) {
+            receiver.handle_batch(batch, node, reply_to);
         }
     })
 }
 
 /// A subscription, and the counter of the queued bytes from the peer that sends its records.
-type Counted = (Arc<Subscription>, Arc<AtomicUsize>);
+type CountedSubscription = (Arc<Subscription>, Arc<AtomicUsize>);
 
-impl Followed {
+impl JournalReceiver {
     /// Persists positions in `store` from now on, and loads the positions that the store already
     /// contains.
-    pub(super) fn keep_in(self: &Arc<Self>, store: &Store) {
-        self.subscriptions.lock().keep(store.tables().handled());
-        *self.remembered.lock() = Remembered::of(store);
+    pub(super) fn persist_in(self: &Arc<Self>, store: &Store) {
+        self.subscriptions.lock().init_cache(store.backend().positions());
+        *self.stored_positions.lock() = StoredPositions::load(store);
         if self.store.set(store.clone()).is_err() {
             tracing::warn!("the positions of this node are kept in another store already");
         }
@@ -80,60 +80,60 @@ impl Followed {
 
     /// Handles a batch from another node or from this node. If positions are in a shared store and
     /// the actor's position is not cached, reads the position first.
-    fn take(self: &Arc<Self>, batch: Batch, from: &Address, asker: ReplyTo) {
+    fn handle_batch(self: &Arc<Self>, batch: Batch, from: &Address, reply_to: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         if batch.records.is_empty() && !batch.is_shared {
-            return send(Some((asker, self.begin_anew(&core, &batch))));
+            return send_answer(Some((reply_to, self.reset_position(&core, &batch))));
         }
         // An empty shared batch queries the actor's position as a single follower.
         let batch = Batch { is_shared: batch.is_shared && !batch.records.is_empty(), ..batch };
         let Some((store, key)) = self.position_to_read(&core, &batch) else {
-            return self.take_known(batch, from, asker);
+            return self.dispatch_batch(batch, from, reply_to);
         };
-        let (followed, from, at) = (Arc::clone(self), from.clone(), Arc::clone(&core));
+        let (receiver, from, task_core) = (Arc::clone(self), from.clone(), Arc::clone(&core));
         core.tasks.spawn(async move {
-            let whole = whole_key(&key, at.address());
+            let shared_key = key_with_node(&key, task_core.address());
             let reader = store.clone();
-            let read = move || reader.tables().shared().map(|shared| shared.position(&whole));
-            let (position, exact) = match store.block(&at, read).await.flatten() {
+            let read = move || reader.backend().shared().map(|shared| shared.position(&shared_key));
+            let (position, exact) = match store.run_blocking(&task_core, read).await.flatten() {
                 Some(Ok(position)) => position,
                 Some(Err(error)) => {
-                    let (reason, why) = (Reason::MailboxFull, Some(error.to_string()));
-                    return send(Some((asker, Trouble { reason, why }.into())));
+                    let (reason, detail) = (Reason::MailboxFull, Some(error.to_string()));
+                    return send_answer(Some((reply_to, Failure { reason, why: detail }.into())));
                 }
-                None => return asker.fail(Reason::NodeStopped),
+                None => return reply_to.fail(Reason::NodeStopped),
             };
-            let exact = exact.and_then(|number| Some((of_any_term(&key)?, number)));
-            exact.into_iter().for_each(|(place, number)| {
-                followed.remembered.lock().remember(place, number);
+            let exact = exact.and_then(|number| Some((key_without_term(&key)?, number)));
+            exact.into_iter().for_each(|(any_term_key, number)| {
+                receiver.stored_positions.lock().insert(any_term_key, number);
             });
-            followed.subscriptions.lock().note_kept(&key, position);
-            followed.take_known(batch, &from, asker);
+            receiver.subscriptions.lock().cache_position(&key, position);
+            receiver.dispatch_batch(batch, &from, reply_to);
         });
     }
 
     /// Resets the position of an actor that is new to a journal. A persisted position is kept,
     /// because the actor has really handled those records.
-    fn begin_anew(&self, core: &Core, batch: &Batch) -> Handled {
-        let busy = place_of(core, batch).map(|place| match self.store.get() {
+    fn reset_position(&self, core: &Core, batch: &Batch) -> BatchResult {
+        let busy = subscription_id(core, batch).map(|id| match self.store.get() {
             Some(_) => None,
-            None => self.subscriptions.lock().begin_anew(&place),
+            None => self.subscriptions.lock().reset_position(&id),
         });
         match busy {
-            Ok(None) => Handled { through: 0, trouble: None, took: 0 },
-            Ok(Some(number)) => Trouble::busy(number, None).into(),
-            Err(trouble) => trouble.into(),
+            Ok(None) => BatchResult { through: 0, trouble: None, took: 0 },
+            Ok(Some(number)) => Failure::busy(number, None).into(),
+            Err(failure) => failure.into(),
         }
     }
 
     /// Notes that an actor has handled a record from a shared batch. The record may be a retried
     /// parked record, which closes a gap in the actor's position.
-    fn make_up(&self, of: &Subscription, record: (u64, u64)) {
-        let key = of.key.strip_prefix(SHARED).unwrap_or(&of.key);
-        let made_up = self.subscriptions.lock().make_up((of.actor, key), record);
+    fn fill_gap(&self, subscription: &Subscription, record: (u64, u64)) {
+        let key = subscription.key.strip_prefix(SHARED_PREFIX).unwrap_or(&subscription.key);
+        let updated = self.subscriptions.lock().fill_gap((subscription.actor, key), record);
         // A shared store keeps no gaps, and a failover may have undone the rest of the position.
-        let keeps_gaps = self.store.get().is_some_and(|store| store.tables().shared().is_none());
-        if let Some((key, position)) = made_up.filter(|_| keeps_gaps) {
+        let keeps_gaps = self.store.get().is_some_and(|store| store.backend().shared().is_none());
+        if let Some((key, position)) = updated.filter(|_| keeps_gaps) {
             self.save(&key, position);
         }
     }
@@ -143,71 +143,90 @@ impl Followed {
     fn save(&self, key: &Arc<str>, Position { last: (time, number), gaps }: Position) -> bool {
         let Some(store) = self.store.get() else { return false };
         let core = self.core.upgrade();
-        let key = core.map_or_else(|| Arc::clone(key), |core| key_in(store, key, core.address()));
-        store.write_later(Step::Handled { key, time, number, gaps, is_first: false, behind: 0 })
+        let key =
+            core.map_or_else(|| Arc::clone(key), |core| stored_key(store, key, core.address()));
+        store.try_write(WriteOp::SetPosition {
+            key,
+            time,
+            number,
+            gaps,
+            is_first: false,
+            previous_committed: 0,
+        })
     }
 
-    /// Counts a new position. After every `TRIM_EVERY` new positions, asks the store to trim the
+    /// Counts a new position. After every `POSITIONS_PER_TRIM` new positions, asks the store to trim the
     /// positions of actors that have too many.
     fn count_position(&self) {
-        let is_due = (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % TRIM_EVERY == 0;
+        let is_due =
+            (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % POSITIONS_PER_TRIM == 0;
         let Some(store) = self.store.get().filter(|_| is_due) else { return };
-        store.write_later(Step::Trim);
-        if store.tables().shared().is_none() {
-            let stored = store.tables().handled();
-            self.subscriptions.lock().keep_no_more_than(&stored);
+        store.try_write(WriteOp::Trim);
+        if store.backend().shared().is_none() {
+            let stored = store.backend().positions();
+            self.subscriptions.lock().trim_cache(&stored);
         }
     }
 
     /// Returns whether positions are persisted in a local store that has no position for `key` in
     /// any term.
-    fn has_new_store(&self, key: &str) -> bool {
-        let own = self.store.get().filter(|store| store.tables().shared().is_none());
-        own.is_some_and(|store| {
-            !store.tables().handled().keys().any(|known| is_of_any_term(known, key))
+    fn is_new_to_store(&self, key: &str) -> bool {
+        let local_store = self.store.get().filter(|store| store.backend().shared().is_none());
+        local_store.is_some_and(|store| {
+            !store.backend().positions().keys().any(|known| eq_ignoring_term(known, key))
         })
     }
 
     /// Returns a diagnostic for each actor that has spent too long on a record, worded like the
     /// diagnostic on the journal's node.
     #[cfg(feature = "admin")]
-    pub(super) fn slow(&self, core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
-        let slow = self.subscriptions.lock().slow(SLOW);
-        let line = |(subscription, number): (Arc<Subscription>, u64)| {
+    pub(super) fn slow_actors(&self, core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
+        let slow = self.subscriptions.lock().slow_subscriptions(STALL_THRESHOLD);
+        let to_diagnostic = |(subscription, number): (Arc<Subscription>, u64)| {
             let actor = format!("{}{}", core.address(), subscription.follower);
             let journal = subscription.key.split('\0').nth(1).unwrap_or_default();
-            stalled(journal, &actor, number, &still_has("its actor", SLOW))
-                .with_detail("others wait")
+            stall_diagnostic(
+                journal,
+                &actor,
+                number,
+                &slow_receiver_message("its actor", STALL_THRESHOLD),
+            )
+            .with_detail("others wait")
         };
-        slow.into_iter().map(line).collect()
+        slow.into_iter().map(to_diagnostic).collect()
     }
 
     /// Returns the shared store and the key if the actor's position must be read before the batch
     /// is handled.
     fn position_to_read(&self, core: &Core, batch: &Batch) -> Option<(Store, Arc<str>)> {
-        let store = self.store.get().filter(|store| store.tables().shared().is_some())?;
-        let place = place_of(core, batch).ok().filter(|_| !batch.is_shared)?;
-        let is_known = self.subscriptions.lock().knows_position(&place);
-        (!is_known).then(|| (store.clone(), place.1))
+        let store = self.store.get().filter(|store| store.backend().shared().is_some())?;
+        let id = subscription_id(core, batch).ok().filter(|_| !batch.is_shared)?;
+        let is_known = self.subscriptions.lock().knows_position(&id);
+        (!is_known).then(|| (store.clone(), id.1))
     }
 
-    fn take_known(self: &Arc<Self>, batch: Batch, from: &Address, asker: ReplyTo) {
+    fn dispatch_batch(self: &Arc<Self>, batch: Batch, from: &Address, reply_to: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         if batch.records.is_empty() {
-            let position = |place| self.subscriptions.lock().position(&place).last.1;
-            let answer = place_of(&core, &batch).map(position);
-            return send(Some((asker, answer.map_or_else(Handled::from, Handled::in_term))));
+            let position = |id| self.subscriptions.lock().position(&id).last.1;
+            let answer = subscription_id(&core, &batch).map(position);
+            return send_answer(Some((
+                reply_to,
+                answer.map_or_else(BatchResult::from, BatchResult::in_term),
+            )));
         }
         let Some(peer) = core.peers.get(from) else {
-            return asker.fail(Reason::OutboxFull);
+            return reply_to.fail(Reason::OutboxFull);
         };
         match self.subscription(&core, &batch, &peer) {
-            Ok(Some((subscription, waiting))) if waiting.load(Ordering::Relaxed) < MOST_WAITING => {
-                subscription.take(&core, batch, (peer, waiting), asker);
-                subscription.go_on(&core);
+            Ok(Some((subscription, queued_bytes)))
+                if queued_bytes.load(Ordering::Relaxed) < MAX_QUEUED_BYTES =>
+            {
+                subscription.accept_batch(&core, batch, (peer, queued_bytes), reply_to);
+                subscription.deliver_next(&core);
             }
-            Ok(_) => asker.fail(Reason::OutboxFull),
-            Err(refused) => send(Some((asker, refused))),
+            Ok(_) => reply_to.fail(Reason::OutboxFull),
+            Err(refusal) => send_answer(Some((reply_to, refusal))),
         }
     }
 
@@ -221,111 +240,109 @@ impl Followed {
         core: &Arc<Core>,
         batch: &Batch,
         peer: &Arc<Peer>,
-    ) -> Result<Option<Counted>, Handled> {
-        let place = place_of(core, batch)?;
-        let known = self.subscriptions.lock().find(&peer.address, &place);
+    ) -> Result<Option<CountedSubscription>, BatchResult> {
+        let id = subscription_id(core, batch)?;
+        let known = self.subscriptions.lock().find(&peer.address, &id);
         let subscription = match known {
             Some(subscription) => {
-                self.check_lack(batch, peer, &place, &subscription.position())?;
+                self.check_restored(batch, peer, &id, &subscription.position())?;
                 Some(subscription)
             }
-            None => self.begin(core, batch, peer, place)?,
+            None => self.subscribe(core, batch, peer, id)?,
         };
-        Ok(subscription.zip(self.subscriptions.lock().waiting(&peer.address)))
+        Ok(subscription.zip(self.subscriptions.lock().queued_bytes(&peer.address)))
     }
 
     /// Creates a subscription, provided that the actor accepts the first unhandled record of the
     /// batch.
-    fn begin(
+    fn subscribe(
         self: &Arc<Self>,
         core: &Arc<Core>,
         batch: &Batch,
         peer: &Arc<Peer>,
-        place: Place,
-    ) -> Result<Option<Arc<Subscription>>, Handled> {
-        let position = self.subscriptions.lock().kept(&place.1);
-        let next = batch.records.iter().find(|record| !position.has(record.at()));
-        let first = next.or(batch.records.last()).ok_or(Trouble::of(Reason::Malformed))?;
+        id: SubscriptionId,
+    ) -> Result<Option<Arc<Subscription>>, BatchResult> {
+        let position = self.subscriptions.lock().cached_position(&id.1);
+        let next = batch.records.iter().find(|record| !position.contains(record.time_and_number()));
+        let first = next.or(batch.records.last()).ok_or(Failure::new(Reason::Malformed))?;
         let format = batch.formats.get(usize::from(first.format));
         let codec =
             format.and_then(|format| core.codec(&batch.follower, format::wire_name(format)));
-        let refused = |error: DeliverError| Trouble { reason: error.reason, why: error.detail };
-        core.route(&batch.follower, codec, peer).map_err(refused)?;
-        self.check_lack(batch, peer, &place, &position)?;
+        let to_failure = |error: DeliverError| Failure { reason: error.reason, why: error.detail };
+        core.route(&batch.follower, codec, peer).map_err(to_failure)?;
+        self.check_restored(batch, peer, &id, &position)?;
         let may_have_lost = position.last == (0, 0) && first.number > 1 && !batch.is_shared;
-        let followed = (Arc::downgrade(self), place.clone());
-        let subscription = Subscription::new(followed, &batch.follower, batch.is_shared, position);
-        subscription.state.lock().has_new_store = may_have_lost && self.has_new_store(&place.1);
+        let owner = (Arc::downgrade(self), id.clone());
+        let subscription = Subscription::new(owner, &batch.follower, batch.is_shared, position);
+        subscription.state.lock().has_new_store = may_have_lost && self.is_new_to_store(&id.1);
         let (subscription, mut subscriptions) = (Arc::new(subscription), self.subscriptions.lock());
-        if !subscriptions.knows(&peer.address) {
-            subscriptions.forget_peers(|known| core.peers.get(known).is_none());
-            subscriptions.limit_absent(|known| core.live_incarnation(known).is_none());
+        if !subscriptions.knows_peer(&peer.address) {
+            subscriptions.remove_peers(|known| core.peers.get(known).is_none());
+            subscriptions.limit_disconnected(|known| core.live_incarnation(known).is_none());
         }
-        Ok(subscriptions
-            .add(&peer.address, place, Arc::clone(&subscription))
-            .then_some(subscription))
+        Ok(subscriptions.add(&peer.address, id, Arc::clone(&subscription)).then_some(subscription))
     }
 
     /// Fails if the actor's store was restored and the actor may lack records that precede the
     /// batch.
-    fn check_lack(
+    fn check_restored(
         &self,
         batch: &Batch,
         peer: &Peer,
-        (actor, key): &Place,
+        (actor, key): &SubscriptionId,
         position: &Position,
-    ) -> Result<(), Handled> {
-        let next = batch.records.iter().find(|record| !position.has(record.at()));
+    ) -> Result<(), BatchResult> {
+        let next = batch.records.iter().find(|record| !position.contains(record.time_and_number()));
         let Some(next) = next.filter(|_| !batch.is_shared) else { return Ok(()) };
         let from = peer.view().peer.as_ref().map(UniqueAddress::uid);
         let subscriptions = self.subscriptions.lock();
         let last_in = |key: &Arc<str>| subscriptions.position(&(*actor, Arc::clone(key))).last.1;
-        self.remembered.lock().check((from, key), next.number, last_in)
+        self.stored_positions.lock().check((from, key), next.number, last_in)
     }
 }
 
 /// Returns the actor's registration number and the subscription key for a batch.
-fn place_of(core: &Core, batch: &Batch) -> Result<Place, Trouble> {
+fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure> {
     let Batch { source, journal, follower, .. } = batch;
-    if journal.len() > MAX_NAME {
-        return Err(Trouble::of(Reason::Malformed));
+    if journal.len() > MAX_NAME_BYTES {
+        return Err(Failure::new(Reason::Malformed));
     }
     let missing = || match core.directory.is_closing() {
-        true => Trouble::of(Reason::NodeStopped),
-        false => Trouble::of(Reason::UnknownPath),
+        true => Failure::new(Reason::NodeStopped),
+        false => Failure::new(Reason::UnknownPath),
     };
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
-    let key = if batch.is_shared { format!("{SHARED}{key}") } else { key };
+    let key = if batch.is_shared { format!("{SHARED_PREFIX}{key}") } else { key };
     Ok((actor.number, key.into()))
 }
 
 /// Returns the key under which `store` keeps a position. In a shared store, the key includes the
 /// node's address, because other nodes may have an actor at the same local path.
-fn key_in(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
-    match store.tables().shared() {
-        Some(_) => whole_key(key, node).into(),
+fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
+    match store.backend().shared() {
+        Some(_) => key_with_node(key, node).into(),
         None => Arc::clone(key),
     }
 }
 
-fn whole_key(key: &str, node: &Address) -> String {
+fn key_with_node(key: &str, node: &Address) -> String {
     format!("{key}\0{node}")
 }
 
-fn send(answer: Option<(ReplyTo, Handled)>) {
-    if let Some((asker, handled)) = answer {
+fn send_answer(answer: Option<(ReplyTo, BatchResult)>) {
+    if let Some((reply_to, result)) = answer {
         // If the answer is lost, the journal's node sends the batch again.
-        asker.answer(&handled);
+        reply_to.reply_from_service(&result);
     }
 }
 
 /// The key prefix of a subscription whose records the actor shares with other actors.
-const SHARED: &str = "shared\0";
+const SHARED_PREFIX: &str = "shared\0";
 /// The number of queued record bytes per peer at which further batches are refused.
-const MOST_WAITING: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The number of new positions between two trims. Each trim reads all positions.
-pub(super) const TRIM_EVERY: usize = 1_024;
+pub(super) const POSITIONS_PER_TRIM: usize = 1_024;
 
 #[cfg(all(test, feature = "tcp"))]
 mod tests {
@@ -347,41 +364,46 @@ mod tests {
     #[tokio::test]
     async fn only_a_journal_that_an_actor_takes_leaves_something_here_and_as_long_as_that_lives() {
         let node = || Node::builder("Test").listen("tcp://127.0.0.1:0").start();
-        let (here, there) = (node().await.unwrap(), node().await.unwrap());
-        let take = async |_: u64, _: &mut Context| {};
-        let actor = here.spawn("/user/open", take).unwrap();
-        let members = here.actor::<u64, _>("/user/members", take).accept::<u64>();
+        let (receiving_node, sending_node) = (node().await.unwrap(), node().await.unwrap());
+        let handler = async |_: u64, _: &mut Context| {};
+        let actor = receiving_node.spawn("/user/open", handler).unwrap();
+        let members = receiving_node.actor::<u64, _>("/user/members", handler).accept::<u64>();
         members.only_from(Peers::Members).spawn().unwrap();
-        let followed: Arc<Followed> = here.core().slots.get().unwrap();
-        let service =
-            RemoteRef::to_service(there.core(), "/system/journal", &here.address()).unwrap();
-        let number = "bincode:tellwire.v1.u64";
-        let none = |is_shared| Batch {
+        let receiver: Arc<JournalReceiver> = receiving_node.core().slots.get().unwrap();
+        let service = RemoteRef::to_service(
+            sending_node.core(),
+            "/system/journal",
+            &receiving_node.address(),
+        )
+        .unwrap();
+        let u64_format = "bincode:tellwire.v1.u64";
+        let empty_batch = |is_shared| Batch {
             is_shared,
             records: Vec::new(),
-            ..batch("j", "/user/open", number)
+            ..batch("j", "/user/open", u64_format)
         };
-        for (refused, why) in [
-            (batch("j", "/user/nobody", number), Reason::UnknownPath),
-            (batch("j", "/user/members", number), Reason::NotAccepted),
+        for (refused, reason) in [
+            (batch("j", "/user/nobody", u64_format), Reason::UnknownPath),
+            (batch("j", "/user/members", u64_format), Reason::NotAccepted),
             (batch("j", "/user/open", "bincode:tellwire.v1.String"), Reason::NotAccepted),
             (batch("j", "/user/open", "bincode:a.v1.Unknown"), Reason::UnknownManifest),
-            (batch(&"j".repeat(MAX_NAME + 1), "/user/open", number), Reason::Malformed),
-            (none(true), Reason::NotAccepted),
+            (batch(&"j".repeat(MAX_NAME_BYTES + 1), "/user/open", u64_format), Reason::Malformed),
+            (empty_batch(true), Reason::NotAccepted),
         ] {
-            let answer: Handled = service.ask(&refused, TIME).await.unwrap();
-            assert_eq!((answer.through, answer.trouble.unwrap().reason), (0, why));
-            assert_eq!(followed.subscriptions.lock().len(), 0);
+            let answer: BatchResult = service.ask(&refused, TIMEOUT).await.unwrap();
+            assert_eq!((answer.through, answer.trouble.unwrap().reason), (0, reason));
+            assert_eq!(receiver.subscriptions.lock().len(), 0);
         }
-        let answer: Handled = service.ask(&none(false), TIME).await.unwrap();
+        let answer: BatchResult = service.ask(&empty_batch(false), TIMEOUT).await.unwrap();
         assert_eq!((answer.through, answer.trouble), (0, None), "it is new to the journal");
-        assert_eq!(followed.subscriptions.lock().len(), 0);
-        let answer: Handled = service.ask(&batch("j", "/user/open", number), TIME).await.unwrap();
+        assert_eq!(receiver.subscriptions.lock().len(), 0);
+        let answer: BatchResult =
+            service.ask(&batch("j", "/user/open", u64_format), TIMEOUT).await.unwrap();
         assert_eq!((answer.through, answer.trouble), (1, None));
-        assert_eq!(followed.subscriptions.lock().len(), 1);
+        assert_eq!(receiver.subscriptions.lock().len(), 1);
         actor.stop();
         actor.stopped().await;
-        while followed.subscriptions.lock().len() > 0 {
+        while receiver.subscriptions.lock().len() > 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -389,24 +411,24 @@ mod tests {
     #[tokio::test]
     async fn what_a_restored_journal_appends_is_new_also_if_a_clock_was_ahead_before() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
-        let taken = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&taken);
-        let take = async |taken: &mut Arc<AtomicUsize>, _: u64, _: &mut Context| {
-            taken.fetch_add(1, Ordering::Relaxed);
+        let handled = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&handled);
+        let handler = async |handled: &mut Arc<AtomicUsize>, _: u64, _: &mut Context| {
+            handled.fetch_add(1, Ordering::Relaxed);
         };
-        node.spawn_with("/user/open", count, take).unwrap();
+        node.spawn_with("/user/open", count, handler).unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
-        let number = "bincode:tellwire.v1.u64";
+        let u64_format = "bincode:tellwire.v1.u64";
         // The second record is appended while the clock is ahead, and is then lost.
         let records = [(10, 1), (900, 2), (10, 1), (900, 2), (20, 2), (30, 3), (20, 2)];
         let mut is_new = Vec::new();
-        for (time, number_there) in records {
-            let mut batch = batch("j", "/user/open", number);
-            (batch.records[0].time, batch.records[0].number) = (time, number_there);
-            let before = taken.load(Ordering::Relaxed);
-            let answer: Handled = service.as_ref().unwrap().ask(&batch, TIME).await.unwrap();
-            assert_eq!((answer.through, answer.trouble), (number_there, None));
-            is_new.push(taken.load(Ordering::Relaxed) > before);
+        for (time, number) in records {
+            let mut batch = batch("j", "/user/open", u64_format);
+            (batch.records[0].time, batch.records[0].number) = (time, number);
+            let before = handled.load(Ordering::Relaxed);
+            let answer: BatchResult = service.as_ref().unwrap().ask(&batch, TIMEOUT).await.unwrap();
+            assert_eq!((answer.through, answer.trouble), (number, None));
+            is_new.push(handled.load(Ordering::Relaxed) > before);
         }
         assert_eq!(is_new, [true, true, false, false, true, true, false]);
     }
@@ -416,10 +438,10 @@ mod tests {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         node.spawn("/user/open", async |_: String, _: &mut Context| {}).unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
-        let cut_short = batch("j", "/user/open", "bincode:tellwire.v1.String");
-        let answer: Handled = service.unwrap().ask(&cut_short, TIME).await.unwrap();
-        let why = answer.trouble.unwrap().to_string();
-        assert!(why.starts_with("undecodable payload: "), "{why}");
+        let truncated = batch("j", "/user/open", "bincode:tellwire.v1.String");
+        let answer: BatchResult = service.unwrap().ask(&truncated, TIMEOUT).await.unwrap();
+        let message = answer.trouble.unwrap().to_string();
+        assert!(message.starts_with("undecodable payload: "), "{message}");
     }
 
     /// A batch that does not start at record 1 is either left over from a stopped follower, or
@@ -428,13 +450,13 @@ mod tests {
     async fn an_actor_that_knows_no_record_begins_behind_the_first_one_only_if_that_comes_again() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
-        let from = |journal: &str, first: u64| {
+        let batch_from = |journal: &str, first: u64| {
             let mut batch = batch(journal, "/user/open", "bincode:tellwire.v1.u64");
             (batch.records[0].time, batch.records[0].number) = (first, first);
             batch
         };
         node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
-        for (journal, first, through, is_taken) in [
+        for (journal, first, through, is_accepted) in [
             ("forgotten", 301, 300, false),
             ("forgotten", 1, 1, true),
             ("forgotten", 301, 301, true),
@@ -442,9 +464,9 @@ mod tests {
             ("old", 301, 301, true),
             ("old", 303, 303, true),
         ] {
-            let answer = service.as_ref().unwrap().ask(&from(journal, first), TIME).await;
-            let Handled { trouble, through: said, .. } = answer.unwrap();
-            assert_eq!((said, trouble.is_none()), (through, is_taken), "{journal}, {first}");
+            let answer = service.as_ref().unwrap().ask(&batch_from(journal, first), TIMEOUT).await;
+            let BatchResult { trouble: failure, through: reported, .. } = answer.unwrap();
+            assert_eq!((reported, failure.is_none()), (through, is_accepted), "{journal}, {first}");
         }
     }
 
@@ -452,13 +474,13 @@ mod tests {
     async fn positions_that_the_store_has_forgotten_go_from_memory_too() {
         let builder = Node::builder("Test").listen("tcp://127.0.0.1:0");
         let node = builder.positions(&Store::in_memory()).start().await.unwrap();
-        let followed: Arc<Followed> = node.core().slots.get().unwrap();
-        followed.subscriptions.lock().note_kept(&"gone".into(), (1, 1));
-        let kept = || followed.subscriptions.lock().kept("gone").last;
-        (1..TRIM_EVERY).for_each(|_| followed.count_position());
-        assert_eq!(kept(), (1, 1));
-        followed.count_position();
-        assert_eq!(kept(), (0, 0));
+        let receiver: Arc<JournalReceiver> = node.core().slots.get().unwrap();
+        receiver.subscriptions.lock().cache_position(&"gone".into(), (1, 1));
+        let cached = || receiver.subscriptions.lock().cached_position("gone").last;
+        (1..POSITIONS_PER_TRIM).for_each(|_| receiver.count_position());
+        assert_eq!(cached(), (1, 1));
+        receiver.count_position();
+        assert_eq!(cached(), (0, 0));
     }
 
     #[tokio::test]
@@ -466,18 +488,18 @@ mod tests {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
         let (core, mut counts) = (node.core(), Vec::new());
-        let followed: Arc<Followed> = core.slots.get().unwrap();
+        let receiver: Arc<JournalReceiver> = core.slots.get().unwrap();
         for port in 1..=10 {
             let peer = core.peer(&format!("tcp://Test@gone:{port}").parse().unwrap()).unwrap();
             for number in 0..4_000 {
                 let name = format!("{port}.{number}");
                 let batch = batch(&name, "/user/open", "bincode:tellwire.v1.u64");
-                assert!(followed.subscription(core, &batch, &peer).unwrap().is_some());
+                assert!(receiver.subscription(core, &batch, &peer).unwrap().is_some());
             }
-            counts.push(followed.subscriptions.lock().len());
+            counts.push(receiver.subscriptions.lock().len());
         }
         assert_eq!(counts[8..], [36_000, 4_000]);
     }
 
-    const TIME: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 }

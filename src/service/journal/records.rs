@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::format;
-use crate::store::{Store, StoreError, Stored};
+use crate::store::{Store, StoreError, StoredRecord};
 
 /// A record of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct Records<M> {
     /// The stored time of the record `after`, or 0 if unknown. The time distinguishes the record
     /// from a replacement with the same number after a failover.
     time: u64,
-    read: VecDeque<Stored>,
+    buffer: VecDeque<StoredRecord>,
     formats: Formats,
     /// The total size in bytes of the messages read so far.
     bytes: u64,
@@ -44,8 +44,8 @@ pub(super) struct Formats(HashMap<u16, Arc<str>>);
 
 impl<M: RemoteMessage> Records<M> {
     pub(super) fn new(journal: Journal<M>, after: u64) -> Self {
-        let (read, formats) = (VecDeque::new(), Formats::default());
-        Self { journal, after, time: 0, read, formats, bytes: 0, message: PhantomData }
+        let (buffer, formats) = (VecDeque::new(), Formats::default());
+        Self { journal, after, time: 0, buffer, formats, bytes: 0, message: PhantomData }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -66,36 +66,38 @@ impl<M: RemoteMessage> Records<M> {
     /// Other records may have taken the numbers of the lost records, so create a new reader and
     /// read the journal again.
     pub async fn next(&mut self) -> Result<Option<Record<M>>, JournalError> {
-        if self.read.is_empty() {
-            self.journal.check().await?;
+        if self.buffer.is_empty() {
+            self.journal.check_stored_type().await?;
             let (store, name) = (self.journal.store.clone(), Arc::clone(&self.journal.name));
             let (after, time) = (self.after, self.time);
-            let read = move || match store.tables().shared().filter(|_| time > 0) {
+            let read = move || match store.backend().shared().filter(|_| time > 0) {
                 Some(shared) => {
-                    let read = shared.read_behind(&name, (after, time), AT_A_TIME)?;
-                    read.ok_or_else(|| store.tables().error_of(&lost(after)))
+                    let read = shared.read_after_checked(&name, (after, time), READ_LIMIT)?;
+                    read.ok_or_else(|| store.backend().store_error(&lost_record_message(after)))
                 }
-                None => store.tables().read(&name, after, AT_A_TIME),
+                None => store.backend().read(&name, after, READ_LIMIT),
             };
-            let read = self.journal.store.block(&self.journal.core, read).await;
-            self.read = read.unwrap_or_else(|| Ok(Vec::new()))?.into();
+            let read = self.journal.store.run_blocking(&self.journal.core, read).await;
+            self.buffer = read.unwrap_or_else(|| Ok(Vec::new()))?.into();
         }
-        let Some(Stored { number, time, written, format, message }) = self.read.pop_front() else {
+        let Some(StoredRecord { number, time, origin_time, format, message }) =
+            self.buffer.pop_front()
+        else {
             return Ok(None);
         };
         (self.after, self.time) = (number, time);
         self.bytes += message.len() as u64;
-        let by = self.formats.name(&self.journal.store, format)?;
-        let message = format::decode(&self.journal.core.registry, &by, &message);
-        let message = message.map_err(|why| JournalError::Unreadable { number, why })?;
-        let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(written));
+        let format_name = self.formats.name(&self.journal.store, format)?;
+        let message = format::decode(&self.journal.core.registry, &format_name, &message);
+        let message = message.map_err(|error| JournalError::Unreadable { number, why: error })?;
+        let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(origin_time));
         let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
         Ok(Some(Record { number, time, message }))
     }
 }
 
 /// Returns the error message for a record that was lost in a failover.
-pub(super) fn lost(number: u64) -> String {
+pub(super) fn lost_record_message(number: u64) -> String {
     format!("a failover has lost record {number}, and others may be in its place")
 }
 
@@ -104,13 +106,13 @@ impl Formats {
         if let Some(name) = self.0.get(&format) {
             return Ok(Arc::clone(name));
         }
-        let name = store.tables().format(format)?;
+        let name = store.backend().format(format)?;
         self.0.insert(format, Arc::clone(&name));
         Ok(name)
     }
 }
 
-debug_by!(Records<M>, |it| after: it.after);
+debug_by!(Records<M>, |records| after: records.after);
 
 /// The maximum number of records and bytes in a single read.
-const AT_A_TIME: (usize, usize) = (1_024, 256 << 10);
+const READ_LIMIT: (usize, usize) = (1_024, 256 << 10);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::JournalError;
 use crate::codec::{RemoteMessage, encode};
 use crate::format;
-use crate::store::{KeptState, Store, StoreError, Version};
+use crate::store::{EncodedState, Store, StoreError, Version};
 
 /// The stored state of one entity, as read by [`Store::entity_state`].
 ///
@@ -50,7 +50,7 @@ impl Store {
     ) -> Result<Option<StoredState>, StoreError> {
         let kind: Arc<str> = kind.into();
         let key: Arc<str> = key.into();
-        let state = match self.tables().shared() {
+        let state = match self.backend().shared() {
             Some(shared) => shared.entity(Arc::clone(&kind), Arc::clone(&key)).await?,
             None => self.read_file(Arc::clone(&kind), Arc::clone(&key)).await?,
         };
@@ -68,13 +68,13 @@ impl Store {
         &self,
         kind: Arc<str>,
         key: Arc<str>,
-    ) -> Result<Option<KeptState>, StoreError> {
-        let read = self.on_own_thread("tellwire-read", move |store, _| {
-            store.tables().local().map_or(Ok(None), |tables| tables.entity(&kind, &key))
+    ) -> Result<Option<EncodedState>, StoreError> {
+        let read = self.run_on_new_thread("tellwire-read", move |store, _| {
+            store.backend().local().map_or(Ok(None), |tables| tables.entity(&kind, &key))
         });
-        let failed = |reason: &str| self.tables().error_of(reason);
-        let state = read.await.map_err(|error| failed(&error.to_string()))?;
-        state.unwrap_or_else(|| Err(failed("the read was interrupted")))
+        let to_error = |reason: &str| self.backend().store_error(reason);
+        let state = read.await.map_err(|error| to_error(&error.to_string()))?;
+        state.unwrap_or_else(|| Err(to_error("the read was interrupted")))
     }
 }
 
@@ -117,9 +117,9 @@ impl StoredState {
         self.write(None).await
     }
 
-    async fn write(self, state: Option<KeptState>) -> Result<bool, StoreError> {
+    async fn write(self, state: Option<EncodedState>) -> Result<bool, StoreError> {
         let base = Version::of(&self.format, &self.bytes);
-        let written = self.store.keep_entity(&self.kind, UNFENCED, &self.key, base, state).await?;
+        let written = self.store.write_entity(&self.kind, UNFENCED, &self.key, base, state).await?;
         Ok(written.is_some())
     }
 }

@@ -20,49 +20,49 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::pdu::{Batch, Handled, Trouble};
+use super::pdu::{Batch, BatchResult, Failure};
 use super::source::Source;
 use crate::address::Uid;
 use crate::event::Reason;
 use crate::path::ActorPath;
-use crate::store::{Step, Store, Term, of_any_term};
+use crate::store::{Store, Term, WriteOp, key_without_term};
 
 /// The exact positions that the node's store contained at startup, keyed by the position key
 /// without the term.
 #[derive(Default)]
-pub(super) struct Remembered(HashMap<String, Position>);
+pub(super) struct StoredPositions(HashMap<String, ExactPosition>);
 
 /// An exact position of an actor in a journal.
-struct Position {
+struct ExactPosition {
     /// The number of the last handled record.
     number: u64,
-    /// How often the missing records were reported to the incarnation `told_to` of the journal's
+    /// How often the missing records were reported to the incarnation `reported_to` of the journal's
     /// node.
-    told: u8,
-    told_to: Option<Uid>,
+    report_count: u8,
+    reported_to: Option<Uid>,
     /// Set once the check has passed: the incarnation that delivers the records, and the position
     /// key of their term.
-    settled: Option<(Option<Uid>, Arc<str>)>,
+    verified: Option<(Option<Uid>, Arc<str>)>,
 }
 
-impl Position {
-    fn at(number: u64) -> Self {
-        Self { number, told: 0, told_to: None, settled: None }
+impl ExactPosition {
+    fn new(number: u64) -> Self {
+        Self { number, report_count: 0, reported_to: None, verified: None }
     }
 }
 
-impl Remembered {
-    pub(super) fn of(store: &Store) -> Self {
-        let position = |(place, number)| (place, Position::at(number));
-        Self(store.tables().exact().into_iter().map(position).collect())
+impl StoredPositions {
+    pub(super) fn load(store: &Store) -> Self {
+        let position = |(any_term_key, number)| (any_term_key, ExactPosition::new(number));
+        Self(store.backend().exact_positions().into_iter().map(position).collect())
     }
 
     /// Adds an exact position that was read after startup. A known position is replaced only if its
     /// check has already passed.
-    pub(super) fn remember(&mut self, place: String, number: u64) {
-        let known = self.0.entry(place).or_insert(Position::at(number));
-        if known.settled.is_some() {
-            *known = Position::at(number);
+    pub(super) fn insert(&mut self, any_term_key: String, number: u64) {
+        let known = self.0.entry(any_term_key).or_insert(ExactPosition::new(number));
+        if known.verified.is_some() {
+            *known = ExactPosition::new(number);
         }
     }
 
@@ -77,7 +77,7 @@ impl Remembered {
     ///
     /// # Errors
     ///
-    /// Returns the answer for the journal if records may be missing. After `TIMES_TOLD` such
+    /// Returns the answer for the journal if records may be missing. After `MAX_GAP_REPORTS` such
     /// answers, the check passes: the records are no longer available, or were never meant for this
     /// follower.
     pub(super) fn check(
@@ -85,39 +85,43 @@ impl Remembered {
         (from, key): (Option<Uid>, &Arc<str>),
         next: u64,
         last_in: impl Fn(&Arc<str>) -> u64,
-    ) -> Result<(), Handled> {
-        let Some(place) = of_any_term(key) else { return Ok(()) };
-        let Some(Position { number, told, told_to, settled }) = self.0.get_mut(&place) else {
+    ) -> Result<(), BatchResult> {
+        let Some(any_term_key) = key_without_term(key) else { return Ok(()) };
+        let Some(ExactPosition { number, report_count, reported_to, verified }) =
+            self.0.get_mut(&any_term_key)
+        else {
             return Ok(());
         };
-        if let Some((by, term)) = settled.take() {
-            if by == from {
-                *settled = Some((by, Arc::clone(key)));
+        if let Some((verified_for, term)) = verified.take() {
+            if verified_for == from {
+                *verified = Some((verified_for, Arc::clone(key)));
                 return Ok(());
             }
-            (*number, *told) = (Some(last_in(&term)).filter(|it| *it > 0).unwrap_or(*number), 0);
+            (*number, *report_count) =
+                (Some(last_in(&term)).filter(|last| *last > 0).unwrap_or(*number), 0);
         }
-        if std::mem::replace(told_to, from) != from {
+        if std::mem::replace(reported_to, from) != from {
             // The previous incarnation ended before redelivering any records.
-            *told = 0;
+            *report_count = 0;
         }
-        let own = last_in(key);
+        let last_in_term = last_in(key);
         // Never report a record of the batch, because an older journal version would treat that
         // record as handled.
-        let through = if own > 0 { own } else { (*number).min(next.saturating_sub(1)) };
+        let through =
+            if last_in_term > 0 { last_in_term } else { (*number).min(next.saturating_sub(1)) };
         let is_behind = next > through + 1;
-        let may_be_behind = if own > 0 { is_behind } else { next > 1 };
-        if may_be_behind && *told < TIMES_TOLD {
-            *told += 1;
-            let why = format!("its store knows no record behind {through}: it may be a backup");
-            let reason = if own > 0 { IN_THIS_TERM } else { IN_ANOTHER_TERM };
-            let trouble = Some(Trouble { reason, why: Some(why) });
-            return Err(Handled { through, trouble, took: 0 });
+        let may_be_behind = if last_in_term > 0 { is_behind } else { next > 1 };
+        if may_be_behind && *report_count < MAX_GAP_REPORTS {
+            *report_count += 1;
+            let detail = format!("its store knows no record behind {through}: it may be a backup");
+            let reason = if last_in_term > 0 { IN_THIS_TERM } else { IN_ANOTHER_TERM };
+            let failure = Some(Failure { reason, why: Some(detail) });
+            return Err(BatchResult { through, trouble: failure, took: 0 });
         }
-        *settled = Some((from, Arc::clone(key)));
+        *verified = Some((from, Arc::clone(key)));
         if is_behind {
             let (journal, actor) =
-                place.get(17..).and_then(|it| it.split_once('\0')).unwrap_or_default();
+                any_term_key.get(17..).and_then(|rest| rest.split_once('\0')).unwrap_or_default();
             let (first, last) = (through + 1, next - 1);
             tracing::warn!(
                 journal,
@@ -133,34 +137,34 @@ impl Remembered {
     }
 }
 
-impl Handled {
+impl BatchResult {
     /// Creates an answer that asks the journal to confirm that a follower without a position starts
     /// at `first`. The journal confirms by resending the batch immediately.
     ///
     /// `has_store` means that the follower has a position store, which should have contained a
     /// position.
-    pub(super) fn doubt(first: u64, has_store: bool) -> Self {
-        let why = "it has handled no record before".to_owned();
+    pub(super) fn confirm_start(first: u64, has_store: bool) -> Self {
+        let detail = "it has handled no record before".to_owned();
         let reason = if has_store { IN_NO_TERM } else { IN_THIS_TERM };
-        let trouble = Some(Trouble { reason, why: Some(why) });
-        Self { through: first.saturating_sub(1), trouble, took: 0 }
+        let failure = Some(Failure { reason, why: Some(detail) });
+        Self { through: first.saturating_sub(1), trouble: failure, took: 0 }
     }
 
     /// Creates an answer that reports the last record that an actor has handled in a term, or 0 for
     /// no record.
     pub(super) fn in_term(through: u64) -> Self {
-        Self { through, trouble: Some(Trouble::of(IN_THIS_TERM)), took: 0 }
+        Self { through, trouble: Some(Failure::new(IN_THIS_TERM)), took: 0 }
     }
 
     /// Returns whether the answer reports missing records before `first`, the first record of the
     /// batch.
-    pub(super) fn lacks_before(&self, first: u64) -> bool {
+    pub(super) fn reports_gap_before(&self, first: u64) -> bool {
         let is_before = self.trouble.is_some() && (1..first).contains(&self.through);
-        is_before || self.is_of_another_term()
+        is_before || self.refers_to_another_term()
     }
 
-    fn is_of_another_term(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|it| it.reason == IN_ANOTHER_TERM)
+    fn refers_to_another_term(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|failure| failure.reason == IN_ANOTHER_TERM)
     }
 }
 
@@ -172,22 +176,23 @@ impl Source {
     /// # Errors
     ///
     /// Returns a description of the failure if a term cannot be read or a query fails.
-    pub(super) async fn last_known<F: Future<Output = Handled>>(
+    pub(super) async fn find_last_handled<F: Future<Output = BatchResult>>(
         &self,
-        (actor, answer): (&ActorPath, &Handled),
+        (actor, answer): (&ActorPath, &BatchResult),
         ask: impl Fn(Batch) -> F,
     ) -> Result<u64, String> {
-        if !answer.is_of_another_term() {
+        if !answer.refers_to_another_term() {
             return Ok(answer.through);
         }
         let mut end = self.term.first.saturating_sub(1);
         while end > 0 {
             let term = self.term_of(end).await?;
-            let Handled { through, trouble, .. } = ask(self.inquiry(actor, term)).await;
-            match trouble {
-                Some(trouble) if trouble.reason == IN_THIS_TERM => {}
-                Some(trouble) if trouble.reason != Reason::Malformed => {
-                    return Err(trouble.to_string());
+            let BatchResult { through, trouble: failure, .. } =
+                ask(self.position_query(actor, term)).await;
+            match failure {
+                Some(failure) if failure.reason == IN_THIS_TERM => {}
+                Some(failure) if failure.reason != Reason::Malformed => {
+                    return Err(failure.to_string());
                 }
                 // The follower's node runs an older version, which does not support the query.
                 _ => break,
@@ -195,7 +200,7 @@ impl Source {
             if through > 0 {
                 return Ok(through.min(end));
             }
-            if end < *self.store.tables().there(&self.journal).start() {
+            if end < *self.store.backend().retained(&self.journal).start() {
                 // Retention has deleted all earlier records, together with their terms.
                 break;
             }
@@ -210,7 +215,7 @@ impl Source {
     }
 
     /// Builds a query for the actor's position in `term`.
-    fn inquiry(&self, actor: &ActorPath, term: Term) -> Batch {
+    fn position_query(&self, actor: &ActorPath, term: Term) -> Batch {
         let (journal, follower) = (self.journal.to_string(), actor.local().to_owned());
         let (formats, records) = (Vec::new(), Vec::new());
         Batch { source: term.id, journal, follower, is_shared: true, formats, records }
@@ -218,7 +223,7 @@ impl Source {
 
     /// Rewinds the follower's offset to `number`, the last record known to the follower's store.
     /// Returns `false` if the follower has lost nothing.
-    pub(super) async fn go_back(&mut self, answer: &Handled, number: u64) -> bool {
+    pub(super) async fn rewind(&mut self, answer: &BatchResult, number: u64) -> bool {
         let last = self.confirmed();
         if number >= last || self.has_skipped(number, last).await {
             self.warn_of_new_store(answer).await;
@@ -237,7 +242,7 @@ impl Source {
         }
         self.confirm(number);
         let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let written = self.store.write(vec![Step::GoBack { journal, follower, number }]).await;
+        let written = self.store.write(vec![WriteOp::Rewind { journal, follower, number }]).await;
         // If the write failed, the offset is written again with the next records.
         self.saved = written.ok().map(|_| (number, Instant::now()));
         true
@@ -246,9 +251,9 @@ impl Source {
     /// Logs a warning if the follower's store has no position although the journal has confirmed
     /// records. The effects of those records may be lost or may be stored elsewhere, and the
     /// journal cannot tell which.
-    async fn warn_of_new_store(&self, answer: &Handled) {
+    async fn warn_of_new_store(&self, answer: &BatchResult) {
         let last = self.confirmed();
-        let is_new = answer.trouble.as_ref().is_some_and(|it| it.reason == IN_NO_TERM);
+        let is_new = answer.trouble.as_ref().is_some_and(|failure| failure.reason == IN_NO_TERM);
         if !is_new || last == 0 || self.has_skipped(0, last).await {
             return;
         }
@@ -270,7 +275,8 @@ impl Source {
     /// Returns whether all records after `after` and up to `last` were parked, so the follower has
     /// handled none of them.
     async fn has_skipped(&self, after: u64, last: u64) -> bool {
-        let read = self.query(|tables, journal, follower| tables.skipped(journal, follower));
+        let read =
+            self.query(|tables, journal, follower| tables.last_parked_run(journal, follower));
         let skipped = read.await.and_then(Result::ok);
         skipped.is_some_and(|(from, through)| through == last && after >= from)
     }
@@ -286,7 +292,7 @@ const IN_ANOTHER_TERM: Reason = Reason::SinkRefused;
 const IN_NO_TERM: Reason = Reason::MailboxGone;
 /// How often missing records are reported to the journal. The report is repeated because an answer
 /// can be lost.
-const TIMES_TOLD: u8 = 3;
+const MAX_GAP_REPORTS: u8 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -296,37 +302,44 @@ mod tests {
         format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into()
     }
 
-    fn remembered() -> Remembered {
-        Remembered(HashMap::from([(of_any_term(&key(1)).unwrap(), Position::at(5))]))
+    fn stored_positions() -> StoredPositions {
+        StoredPositions(HashMap::from([(
+            key_without_term(&key(1)).unwrap(),
+            ExactPosition::new(5),
+        )]))
     }
 
     /// Runs the check for a batch from the incarnation `from` in `term`. The actor has handled 5
     /// records of term 1.
-    fn check(known: &mut Remembered, (from, term): (u64, u8), next: u64) -> Result<(), Handled> {
+    fn check(
+        positions: &mut StoredPositions,
+        (from, term): (u64, u8),
+        next: u64,
+    ) -> Result<(), BatchResult> {
         let last_in = |term: &Arc<str>| if *term == key(1) { 5 } else { 0 };
-        known.check((Some(Uid::new(from)), &key(term)), next, last_in)
+        positions.check((Some(Uid::new(from)), &key(term)), next, last_in)
     }
 
     #[test]
     fn a_journal_that_does_not_go_back_has_its_way_after_some_answers() {
-        let mut deaf = remembered();
-        for _ in 0..TIMES_TOLD {
-            assert_eq!(check(&mut deaf, (1, 1), 9).unwrap_err().through, 5);
+        let mut ignoring = stored_positions();
+        for _ in 0..MAX_GAP_REPORTS {
+            assert_eq!(check(&mut ignoring, (1, 1), 9).unwrap_err().through, 5);
         }
-        assert_eq!(check(&mut deaf, (1, 1), 9), Ok(()));
-        let mut restarting = remembered();
+        assert_eq!(check(&mut ignoring, (1, 1), 9), Ok(()));
+        let mut restarting = stored_positions();
         for incarnation in 1..10 {
             assert!(check(&mut restarting, (incarnation, 1), 9).is_err(), "each one is told");
         }
-        let mut willing = remembered();
-        assert!(check(&mut willing, (1, 1), 9).is_err());
-        assert_eq!(check(&mut willing, (1, 1), 6), Ok(()));
-        assert_eq!(check(&mut willing, (1, 1), 9), Ok(()), "it has got the others");
-        assert!(check(&mut willing, (2, 1), 9).is_err(), "that one may have another file");
-        assert_eq!(check(&mut remembered(), (1, 2), 1), Ok(()), "there is nothing before");
+        let mut rewinding = stored_positions();
+        assert!(check(&mut rewinding, (1, 1), 9).is_err());
+        assert_eq!(check(&mut rewinding, (1, 1), 6), Ok(()));
+        assert_eq!(check(&mut rewinding, (1, 1), 9), Ok(()), "it has got the others");
+        assert!(check(&mut rewinding, (2, 1), 9).is_err(), "that one may have another file");
+        assert_eq!(check(&mut stored_positions(), (1, 2), 1), Ok(()), "there is nothing before");
         for next in [3, 6, 9] {
-            let answer = check(&mut remembered(), (1, 2), next).unwrap_err();
-            assert!(answer.is_of_another_term() && answer.lacks_before(next), "{next}");
+            let answer = check(&mut stored_positions(), (1, 2), next).unwrap_err();
+            assert!(answer.refers_to_another_term() && answer.reports_gap_before(next), "{next}");
             assert!((1..next).contains(&answer.through), "{next}");
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! The schedulers in `follow` and `share` decide when and to whom a record is delivered again.
 
-use super::pdu::Trouble;
+use super::pdu::Failure;
 use super::source::Source;
 use crate::path::ActorPath;
 use crate::store::Record;
@@ -40,7 +40,7 @@ impl RetryPolicy {
 }
 
 impl Crashes {
-    pub(super) fn count_one(&mut self) {
+    pub(super) fn increment(&mut self) {
         self.0 = self.0.saturating_add(1);
     }
 
@@ -50,7 +50,7 @@ impl Crashes {
     }
 
     /// Returns whether a crash has also occurred after the record became a suspect.
-    pub(super) fn is_to_blame(self) -> bool {
+    pub(super) fn is_culprit(self) -> bool {
         self.0 > ISOLATE_AFTER
     }
 }
@@ -62,21 +62,21 @@ impl Source {
         &mut self,
         actor: &ActorPath,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Failure,
         failures: &mut u32,
     ) -> Verdict {
-        let why = self.why(record, trouble);
-        if !trouble.is_its_fault() {
-            return Verdict::Retry(why);
+        let reason = self.describe_failure(record, failure);
+        if !failure.counts_as_attempt() {
+            return Verdict::Retry(reason);
         }
         let was_last = self.retry.is_last_attempt(*failures);
         *failures += 1;
         if !was_last {
-            return Verdict::Retry(why);
+            return Verdict::Retry(reason);
         }
-        match self.set_aside(actor, record, trouble).await {
+        match self.park(actor, record, failure).await {
             Ok(()) => Verdict::Parked,
-            Err(error) => Verdict::Retry(format!("{why}; it is not set aside, as {error}")),
+            Err(error) => Verdict::Retry(format!("{reason}; it is not set aside, as {error}")),
         }
     }
 }

@@ -38,8 +38,8 @@ fn server() -> Option<&'static crate::testkit::Postgres> {
     SERVER.get_or_init(|| Postgres::start().unwrap()).as_ref()
 }
 
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
+async fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -53,10 +53,10 @@ async fn a_success_ends_the_pauses_that_failures_have_made_long() {
     };
     node.spawn_with("/user/moody", 0_u64, fail_once).unwrap();
     numbers.append_all(&(1..=2_000).collect::<Vec<_>>()).await.unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     let follower = numbers.follow(&node.resolve("/user/moody").unwrap()).start().unwrap();
     assert!(follower.when_confirmed(2_000).await);
-    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,32 +66,32 @@ async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
     let node = builder.start().await.unwrap();
     node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
     // Simulate a store that has accumulated too many positions since its last trim.
-    let (steps, surplus) = crate::store::too_many("");
-    positions.write(steps).await.unwrap();
+    let (ops, surplus) = crate::store::excess_positions("");
+    positions.write(ops).await.unwrap();
     let (store, open) = (Store::in_memory(), node.resolve("/user/open").unwrap());
-    for number in 0..super::receive::TRIM_EVERY {
+    for number in 0..super::receive::POSITIONS_PER_TRIM {
         let journal = node.journal::<u64>(&format!("made up {number}"), &store).unwrap();
         journal.append(&1).await.unwrap();
         let follower = journal.follow(&open).start().unwrap();
         assert!(follower.when_confirmed(1).await);
         follower.stop();
     }
-    let trimmed = until(|| !positions.tables().handled().contains_key(&surplus[0]));
+    let trimmed = wait_until(|| !positions.backend().positions().contains_key(&surplus[0]));
     tokio::time::timeout(Duration::from_secs(60), trimmed).await.unwrap();
-    assert!(positions.tables().handled().keys().any(|key| key.contains("made up 0\0")));
+    assert!(positions.backend().positions().keys().any(|key| key.contains("made up 0\0")));
 }
 
 /// A tracing layer that collects the logged counts of missed records.
 #[derive(Clone, Default)]
-struct Missed(Arc<Mutex<Vec<u64>>>);
+struct MissedCounts(Arc<Mutex<Vec<u64>>>);
 
-impl<S: Subscriber> Layer<S> for Missed {
+impl<S: Subscriber> Layer<S> for MissedCounts {
     fn on_event(&self, event: &Event<'_>, _: layer::Context<'_, S>) {
         event.record(&mut self.clone());
     }
 }
 
-impl Visit for Missed {
+impl Visit for MissedCounts {
     fn record_u64(&mut self, field: &Field, value: u64) {
         if field.name() == "missed" {
             self.0.lock().push(value);
@@ -104,7 +104,7 @@ impl Visit for Missed {
 #[tokio::test]
 async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_not_wait() {
     for is_group in [false, true] {
-        let missed = Missed::default();
+        let missed = MissedCounts::default();
         let subscriber = tracing_subscriber::registry().with(missed.clone());
         let _guard = tracing::subscriber::set_default(subscriber);
         let (node, store, numbers) = start().await;
@@ -113,15 +113,18 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
             if is_group { numbers.share(&node.group("late")) } else { numbers.follow(&late) };
         let follower = follow.start().unwrap();
         numbers.keep(Keep::Bytes(1)).await.unwrap();
-        let is_last = || store.tables().first("numbers").unwrap() == numbers.last().unwrap();
+        let is_last = || store.backend().first("numbers").unwrap() == numbers.last().unwrap();
         for _ in 0..3 {
             numbers.append_all(&[0; 2_000]).await.unwrap();
-            until(is_last).await;
+            wait_until(is_last).await;
         }
-        until(|| format!("{follower:?}").ends_with("waiting: 1 }")).await;
+        wait_until(|| format!("{follower:?}").ends_with("waiting: 1 }")).await;
         if !is_group {
             // The follower may first have attempted a record that has since been deleted.
-            until(|| follower.trouble().is_some_and(|it| it.starts_with("record 6000:"))).await;
+            wait_until(|| {
+                follower.trouble().is_some_and(|error| error.starts_with("record 6000:"))
+            })
+            .await;
         }
         node.spawn("/user/late", async |_: u64, _: &mut Context| {}).unwrap();
         if is_group {
@@ -130,26 +133,26 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
         assert!(follower.when_confirmed(6_000).await);
         numbers.append(&0).await.unwrap();
         assert!(follower.when_confirmed(6_001).await);
-        let said = missed.0.lock().clone();
+        let logged = missed.0.lock().clone();
         // A group may have read some records before they were deleted.
-        assert!(said == [5_999] || is_group && said.len() <= 2, "{said:?}");
+        assert!(logged == [5_999] || is_group && logged.len() <= 2, "{logged:?}");
     }
 }
 
 #[tokio::test]
 async fn a_member_that_is_still_at_work_with_a_record_is_said_to_be_so() {
     let (node, _store, numbers) = start().await;
-    let (mailbox, mut taken) = mpsc::channel::<Delivery<u64>>(8);
+    let (mailbox, mut deliveries) = mpsc::channel::<Delivery<u64>>(8);
     let workers = node.group("workers");
     workers.join(node.register::<u64, _>("/user/slow", mailbox).unwrap()).unwrap();
     numbers.append(&7).await.unwrap();
-    let former = numbers.share(&workers).start().unwrap();
-    let record = taken.recv().await.unwrap();
-    former.stop();
+    let previous = numbers.share(&workers).start().unwrap();
+    let record = deliveries.recv().await.unwrap();
+    previous.stop();
     let follower = numbers.share(&workers).start().unwrap();
-    until(|| follower.trouble().is_some()).await;
-    let trouble = follower.trouble().unwrap();
-    assert!(trouble.starts_with("record 1: it is still at work with this record ("), "{trouble}");
+    wait_until(|| follower.trouble().is_some()).await;
+    let error = follower.trouble().unwrap();
+    assert!(error.starts_with("record 1: it is still at work with this record ("), "{error}");
     record.envelope.reply.unwrap().confirm();
 }
 
@@ -162,11 +165,14 @@ async fn the_node_of_an_actor_names_it_as_the_journal_does_when_others_wait_for_
     numbers.append_all(&[1, 2]).await.unwrap();
     let _follower = numbers.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();
     sleep(Duration::from_secs(30)).await;
-    let said = super::slow_actors(node.core());
-    let who = format!("{}/user/printer", node.address());
-    let [stalled] = &said[..] else { panic!("{said:?}") };
+    let diagnostics = super::slow_actors(node.core());
+    let follower_name = format!("{}/user/printer", node.address());
+    let [stalled] = &diagnostics[..] else { panic!("{diagnostics:?}") };
     assert_eq!(stalled.code, crate::diagnostic::Code::JournalFollowerStalled);
-    assert!(stalled.subject.name == "numbers" && stalled.message.contains(&who), "{stalled}");
+    assert!(
+        stalled.subject.name == "numbers" && stalled.message.contains(&follower_name),
+        "{stalled}"
+    );
 }
 
 #[tokio::test]

@@ -5,11 +5,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use super::receive::{AtHand, Noted};
+use super::receive::{CommitStatus, InFlightRecord};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::node::Context;
-use crate::store::{Outcome, Step, Store, StoreError};
+use crate::store::{Outcome, Store, StoreError, WriteOp};
 
 /// An atomic set of writes to the journals of one store.
 ///
@@ -18,15 +18,15 @@ use crate::store::{Outcome, Step, Store, StoreError};
 #[must_use = "nothing is written before `commit`"]
 pub struct Transaction {
     store: Store,
-    steps: Vec<Step>,
-    at_hand: Option<Arc<AtHand>>,
+    ops: Vec<WriteOp>,
+    in_flight: Option<Arc<InFlightRecord>>,
     /// Deferred checks of the journals' message types. With a shared store, only the server knows
     /// the types.
-    checks: Vec<Check>,
+    checks: Vec<TypeCheck>,
 }
 
-type Check = Box<dyn Fn() -> Checked + Send + Sync>;
-type Checked = Pin<Box<dyn Future<Output = Result<(), JournalError>> + Send>>;
+type TypeCheck = Box<dyn Fn() -> TypeCheckFuture + Send + Sync>;
+type TypeCheckFuture = Pin<Box<dyn Future<Output = Result<(), JournalError>> + Send>>;
 
 /// The result of a successful commit. Use the result to skip side effects outside the transaction,
 /// such as counting, for a duplicate record.
@@ -42,7 +42,7 @@ pub enum Committed {
 impl Store {
     /// Begins a transaction.
     pub fn transaction(&self) -> Transaction {
-        Transaction { store: self.clone(), steps: Vec::new(), at_hand: None, checks: Vec::new() }
+        Transaction { store: self.clone(), ops: Vec::new(), in_flight: None, checks: Vec::new() }
     }
 }
 
@@ -58,15 +58,15 @@ impl Transaction {
         journal: &Journal<M>,
         message: &M,
     ) -> Result<Self, JournalError> {
-        if !journal.store.is(&self.store) {
+        if !journal.store.ptr_eq(&self.store) {
             return Err(JournalError::OtherStore { name: journal.name.to_string() });
         }
-        self.steps.push(journal.step(message)?);
-        if self.store.tables().shared().is_some() {
+        self.ops.push(journal.append_op(message)?);
+        if self.store.backend().shared().is_some() {
             let journal = journal.clone();
             self.checks.push(Box::new(move || {
                 let journal = journal.clone();
-                Box::pin(async move { journal.check().await })
+                Box::pin(async move { journal.check_stored_type().await })
             }));
         }
         Ok(self)
@@ -78,14 +78,23 @@ impl Transaction {
     /// [shared](Journal::share).
     pub fn handled(mut self, cx: &Context) -> Self {
         let handling = cx.handling().map(Arc::clone);
-        let at_hand = handling.and_then(|it| it.as_any().downcast::<AtHand>().ok());
-        let key = at_hand.as_ref().and_then(|it| it.key_in(&self.store));
-        if let Some((at_hand, key)) = at_hand.as_ref().zip(key) {
-            let (time, number, behind) = (at_hand.time, at_hand.number, at_hand.behind());
-            let gaps = at_hand.gaps();
-            self.steps.push(Step::Handled { key, time, number, gaps, is_first: true, behind });
+        let in_flight =
+            handling.and_then(|handling| handling.as_any().downcast::<InFlightRecord>().ok());
+        let key = in_flight.as_ref().and_then(|record| record.stored_key(&self.store));
+        if let Some((in_flight, key)) = in_flight.as_ref().zip(key) {
+            let (time, number, last_committed) =
+                (in_flight.time, in_flight.number, in_flight.last_committed());
+            let gaps = in_flight.gaps();
+            self.ops.push(WriteOp::SetPosition {
+                key,
+                time,
+                number,
+                gaps,
+                is_first: true,
+                previous_committed: last_committed,
+            });
         }
-        self.at_hand = at_hand;
+        self.in_flight = in_flight;
         self
     }
 
@@ -97,31 +106,36 @@ impl Transaction {
     /// been written. A follower should return the error from its handler. The record is then
     /// redelivered, and the next commit shows whether the first commit succeeded.
     pub async fn commit(self) -> Result<Committed, StoreError> {
-        let note = |noted| self.at_hand.iter().for_each(|it| it.note(noted));
+        let set_status =
+            |status| self.in_flight.iter().for_each(|record| record.set_commit_status(status));
         for check in self.checks {
             check().await.map_err(|error| {
                 if let JournalError::Store(_) = error {
-                    note(Noted::Maybe);
+                    set_status(CommitStatus::Unknown);
                 }
-                self.store.tables().error_of(&error.to_string())
+                self.store.backend().store_error(&error.to_string())
             })?;
         }
-        let is_noted = self.steps.iter().any(|step| matches!(step, Step::Handled { .. }));
-        let outcome = self.store.write(self.steps).await.inspect_err(|_| note(Noted::Maybe))?;
-        if let Some(at_hand) = self.at_hand.as_ref().filter(|_| is_noted) {
-            let is_refused = matches!(outcome, Outcome::WasHandled);
-            at_hand.committed(&self.store, is_refused).await.inspect_err(|_| note(Noted::Maybe))?;
+        let writes_position = self.ops.iter().any(|op| matches!(op, WriteOp::SetPosition { .. }));
+        let outcome =
+            self.store.write(self.ops).await.inspect_err(|_| set_status(CommitStatus::Unknown))?;
+        if let Some(in_flight) = self.in_flight.as_ref().filter(|_| writes_position) {
+            let is_refused = matches!(outcome, Outcome::AlreadyHandled);
+            in_flight
+                .on_commit_result(&self.store, is_refused)
+                .await
+                .inspect_err(|_| set_status(CommitStatus::Unknown))?;
         }
-        note(Noted::Yes);
+        set_status(CommitStatus::Committed);
         Ok(match outcome {
             // A refused write has already been returned as an error.
             Outcome::Written(_)
             | Outcome::Refused { .. }
             | Outcome::Stale
             | Outcome::Merged { .. } => Committed::Now,
-            Outcome::WasHandled => Committed::Before,
+            Outcome::AlreadyHandled => Committed::Before,
         })
     }
 }
 
-debug_by!(Transaction, |it| steps: it.steps.len());
+debug_by!(Transaction, |transaction| ops: transaction.ops.len());

@@ -15,13 +15,16 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::follow::{BACKOFF, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, outcome, paced};
-use super::link::reach;
-use super::pdu::{Handled, Trouble};
-use super::queue::{MOST_WAITING, Queue, Taker, Tries};
+use super::follow::{
+    BACKOFF, BATCH_TIMEOUT, MIN_BACKOFF, SERVICE_PATH, STALL_THRESHOLD, batch_result,
+    next_batch_size,
+};
+use super::link::wait_for_link;
+use super::pdu::{BatchResult, Failure};
+use super::queue::{Assignee, Attempts, MAX_QUEUED_RECORDS, Queue};
 use super::retry::Verdict;
-use super::source::{Feed, Source};
-use super::status::Passing;
+use super::source::{Scheduler, Source};
+use super::status::DeliveryMode;
 use crate::backoff::Backoff;
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
@@ -30,233 +33,244 @@ use crate::service::group::Group;
 use crate::store::Record;
 
 /// Delivers each record to one member of a group.
-pub(super) struct Shared {
+pub(super) struct GroupScheduler {
     group: Group,
     queue: Queue,
     /// The last record that was read.
-    read: u64,
+    last_read: u64,
     /// The progress before this delivery started: all records up to a number were handled, except
     /// for the listed records.
-    done: (u64, Vec<u64>),
+    prior_progress: (u64, Vec<u64>),
     /// A parked record that is waiting to be retried by the next idle member.
-    again: Option<Record>,
+    parked_retry: Option<Record>,
     /// Whether the most recent retry was of a parked record. Parked records alternate with recently
     /// failed records.
-    was_again: bool,
+    last_retry_was_parked: bool,
     members: HashMap<ActorPath, Member>,
-    /// The [bit](Taker::bit) assigned to the newest member.
+    /// The [bit](Assignee::bit) assigned to the newest member.
     last_bit: u64,
     /// The latest failure of each unhandled record, keyed by record number.
     failures: BTreeMap<u64, String>,
     /// The round-robin position: the index of the member that is offered records first.
-    turn: usize,
+    cursor: usize,
     /// The number and the failure of the most recently processed record, if that record may have
     /// terminated its member.
-    fatal: Option<(u64, String)>,
-    answers: JoinSet<(ActorPath, Result<Handled, AskError>)>,
+    fatal_failure: Option<(u64, String)>,
+    answers: JoinSet<(ActorPath, Result<BatchResult, AskError>)>,
 }
 
 /// The scheduling state of a member.
 struct Member {
-    /// The member's [bit](Taker::bit) in masks.
+    /// The member's [bit](Assignee::bit) in masks.
     bit: u64,
     /// The records assigned to the member, in order, with their failure histories.
-    has: Vec<(Record, Tries)>,
+    assigned: Vec<(Record, Attempts)>,
     /// The time at which the records were assigned.
-    since: Instant,
+    assigned_at: Instant,
     /// Whether the assigned record is a parked record.
-    is_again: bool,
+    is_parked_retry: bool,
     /// The maximum number of records in the member's next batch.
-    size: usize,
+    batch_size: usize,
     /// The number of untried records on which the member has failed since its last success.
     failures: u32,
     /// Whether the member's last answer rejected the record's type as unaccepted or unknown.
-    is_unfit: bool,
+    rejects_type: bool,
     /// Whether another member has handled a record since this member became unfit or began to [fail
-    /// on every record](Self::fails_with_all).
+    /// on every record](Self::always_fails).
     is_overtaken: bool,
     /// The number of records on which this member failed and another member succeeded, since this
     /// member's last success.
-    made_up: u32,
+    handled_by_others: u32,
     /// The end of the member's backoff. `None` unless the last answer was a failure.
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     backoff: Backoff,
 }
 
-impl Feed for Shared {
-    fn by(&self) -> Passing {
-        Passing::Share
+impl Scheduler for GroupScheduler {
+    fn mode(&self) -> DeliveryMode {
+        DeliveryMode::Share
     }
 
     async fn run(&mut self, source: &mut Source) {
-        let (mut commits, mut begun) = (source.store.committed(), None);
+        let (mut commits, mut generation) = (source.store.committed(), None);
         loop {
-            if begun != Some(source.begun) {
-                begun = Some(source.begun);
-                self.begin(source).await;
+            if generation != Some(source.generation) {
+                generation = Some(source.generation);
+                self.reset(source).await;
             }
             commits.mark_unchanged();
-            if !source.may_give() {
+            if !source.may_deliver() {
                 return self.finish(source).await;
             }
             if !self.queue.is_full() {
-                self.read(source).await;
+                self.fill_queue(source).await;
             }
-            if begun != Some(source.begun) {
+            if generation != Some(source.generation) {
                 // A failover has lost records that were already read. Those records must not be
                 // confirmed.
                 continue;
             }
-            self.give(source).await;
-            self.note_wait(source);
-            let (is_done, rest) = (self.is_done(), self.rest());
-            if is_done {
+            self.assign(source).await;
+            self.check_stall(source);
+            let (is_idle, delay) = (self.is_idle(), self.next_wakeup());
+            if is_idle {
                 // Records handled before this delivery started produce no answer, so confirm them
                 // here.
-                source.confirm(self.read);
+                source.confirm(self.last_read);
                 source.save();
             }
             if self.answers.is_empty() {
-                source.nobody_has();
+                source.mark_idle();
             }
             tokio::select! {
                 Some(Ok((member, answer))) = self.answers.join_next() => {
-                    self.answered(source, &member, outcome(answer)).await;
+                    self.on_answer(source, &member, batch_result(answer)).await;
                 }
                 changed = commits.changed() => if changed.is_err() { return },
                 // Members may have joined or left, or a backoff may have expired.
-                () = sleep(rest), if !is_done || source.outflow.has_failing() => {}
-                () = sleep_until(source.again.rests) => {}
+                () = sleep(delay), if !is_idle || source.status.has_failing() => {}
+                () = sleep_until(source.parked_retries.backoff_until) => {}
             }
         }
     }
 }
 
-impl Shared {
+impl GroupScheduler {
     pub(super) fn new(group: Group) -> Self {
         let (queue, members, answers) = (Queue::default(), HashMap::new(), JoinSet::new());
         Self {
             group,
             queue,
-            read: 0,
-            done: (0, Vec::new()),
-            again: None,
-            was_again: false,
+            last_read: 0,
+            prior_progress: (0, Vec::new()),
+            parked_retry: None,
+            last_retry_was_parked: false,
             members,
             last_bit: 1,
             failures: BTreeMap::new(),
-            turn: 0,
-            fatal: None,
+            cursor: 0,
+            fatal_failure: None,
             answers,
         }
     }
 
     /// Resets the scheduler to the confirmed offset. Records that are currently assigned to members
     /// will be delivered again.
-    async fn begin(&mut self, source: &mut Source) {
+    async fn reset(&mut self, source: &mut Source) {
         *self = Self::new(self.group.clone());
-        (self.read, self.done) = (source.confirmed(), source.done().await);
-        self.done.1.sort_unstable();
-        let (done, left) = &self.done;
-        let left = left.iter().filter(|number| **number > self.read).count() as u64;
-        source.outflow.pass(done.saturating_sub(left).max(self.read));
+        (self.last_read, self.prior_progress) = (source.confirmed(), source.load_progress().await);
+        self.prior_progress.1.sort_unstable();
+        let (last_handled, unhandled) = &self.prior_progress;
+        let unhandled = unhandled.iter().filter(|number| **number > self.last_read).count() as u64;
+        source.status.set_delivered(last_handled.saturating_sub(unhandled).max(self.last_read));
     }
 
     /// Waits for the batches in flight, without assigning further records.
     async fn finish(&mut self, source: &mut Source) {
         while let Some(answer) = self.answers.join_next().await {
             if let Ok((member, answer)) = answer {
-                self.answered(source, &member, outcome(answer)).await;
+                self.on_answer(source, &member, batch_result(answer)).await;
             }
         }
     }
 
-    async fn read(&mut self, source: &mut Source) {
-        match source.read(self.read, MOST_WAITING).await {
+    async fn fill_queue(&mut self, source: &mut Source) {
+        match source.read(self.last_read, MAX_QUEUED_RECORDS).await {
             Ok(records) => {
-                self.read = records.last().map_or(self.read, |record| record.number);
-                let (done, left) = &self.done;
-                let is_left =
-                    |it: &Record| it.number > *done || left.binary_search(&it.number).is_ok();
-                let records = records.into_iter().filter(is_left);
-                records.for_each(|record| self.queue.add(record, Tries::default()));
+                self.last_read = records.last().map_or(self.last_read, |record| record.number);
+                let (last_handled, unhandled) = &self.prior_progress;
+                let is_unhandled = |record: &Record| {
+                    record.number > *last_handled || unhandled.binary_search(&record.number).is_ok()
+                };
+                let records = records.into_iter().filter(is_unhandled);
+                records.for_each(|record| self.queue.add(record, Attempts::default()));
             }
-            Err(error) => source.note(self.read + 1, error.to_string()),
+            Err(error) => source.record_stall(self.last_read + 1, error.to_string()),
         }
     }
 
-    fn is_done(&self) -> bool {
-        let waits = self.queue.first().is_some() || self.again.is_some();
-        !waits && self.members.values().all(|member| member.has.is_empty())
+    fn is_idle(&self) -> bool {
+        let has_waiting = self.queue.first().is_some() || self.parked_retry.is_some();
+        !has_waiting && self.members.values().all(|member| member.assigned.is_empty())
     }
 
     /// Returns how long to sleep if no answer arrives: until the next backoff expires, but at most
-    /// `LOOK_EVERY`.
-    fn rest(&self) -> Duration {
+    /// `POLL_INTERVAL`.
+    fn next_wakeup(&self) -> Duration {
         let now = Instant::now();
-        let ends = self.members.values().filter_map(|member| member.rests_until);
-        let of_members = ends.filter(|at| *at > now).map(|at| at - now);
-        of_members.chain(self.queue.rest()).min().map_or(LOOK_EVERY, |rest| rest.min(LOOK_EVERY))
+        let deadlines = self.members.values().filter_map(|member| member.backoff_until);
+        let member_delays =
+            deadlines.filter(|deadline| *deadline > now).map(|deadline| deadline - now);
+        member_delays
+            .chain(self.queue.next_backoff_expiry())
+            .min()
+            .map_or(POLL_INTERVAL, |delay| delay.min(POLL_INTERVAL))
     }
 
     /// Assigns records to idle members.
-    async fn give(&mut self, source: &mut Source) {
+    async fn assign(&mut self, source: &mut Source) {
         // Fetch a parked record even if the group is empty, because a waiting record keeps the
         // scheduler polling for members.
-        if self.again.is_none() {
-            self.again = source.asked().await;
+        if self.parked_retry.is_none() {
+            self.parked_retry = source.next_retry().await;
         }
-        let there = self.group.members();
-        source.outflow.keep_failing(|member| there.contains(member));
-        self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
-        let first = self.queue.first().or(self.again.as_ref().map(|record| record.number));
-        match (first, &self.fatal) {
-            _ if !there.is_empty() => source.note_somebody(),
-            (Some(_), Some((number, why))) => source.note_nobody_after(*number, why),
-            (Some(first), None) => source.note_nobody(first),
+        let present = self.group.members();
+        source.status.retain_failing(|member| present.contains(member));
+        self.members.retain(|path, member| !member.assigned.is_empty() || present.contains(path));
+        let first = self.queue.first().or(self.parked_retry.as_ref().map(|record| record.number));
+        match (first, &self.fatal_failure) {
+            _ if !present.is_empty() => source.clear_empty_group(),
+            (Some(_), Some((number, reason))) => source.record_empty_group_after(*number, reason),
+            (Some(first), None) => source.record_empty_group(first),
             (None, _) => {}
         }
-        let all = self.enter(&there);
-        source.outflow.reaches_nobody.store(all == 0 && !self.is_done(), Ordering::Relaxed);
-        let sound = self.bits(|member| member.rests_until.is_none());
-        let able = self.bits(|member| !member.fails_with_all());
+        let candidates = self.register_members(&present);
+        source.status.is_unreachable.store(candidates == 0 && !self.is_idle(), Ordering::Relaxed);
+        let healthy = self.mask_of(|member| member.backoff_until.is_none());
+        let working = self.mask_of(|member| !member.always_fails());
         let suspects = self.members.iter().filter(|(_, member)| member.has_suspect());
         let mut suspects: Vec<_> = suspects.map(|(path, _)| path.clone()).collect();
-        let share = self.queue.len().div_ceil(there.len().max(1));
+        let fair_share = self.queue.len().div_ceil(present.len().max(1));
         // Use round-robin. Otherwise, one member would get all records that arrive singly, and
         // every retry of those records.
-        let first = self.turn % there.len().max(1);
-        for (place, path) in there.iter().cloned().enumerate().cycle().skip(first).take(there.len())
+        let first = self.cursor % present.len().max(1);
+        for (index, path) in
+            present.iter().cloned().enumerate().cycle().skip(first).take(present.len())
         {
-            let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
+            let Some(member) = self.members.get_mut(&path).filter(|member| member.is_free()) else {
                 continue;
             };
-            let who = Taker {
+            let assignee = Assignee {
                 bit: member.bit,
-                all,
-                better: all & if member.fails_with_all() { able } else { sound },
-                has_suspect: suspects.iter().any(|it| it.address() == path.address()),
-                fails_with_all: member.fails_with_all(),
-                last_try: member.rests_until.map(|_| source.retry),
+                candidates,
+                healthier: candidates & if member.always_fails() { working } else { healthy },
+                has_suspect: suspects.iter().any(|suspect| suspect.address() == path.address()),
+                always_fails: member.always_fails(),
+                last_attempt_policy: member.backoff_until.map(|_| source.retry),
             };
-            let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
-            let again =
-                self.again.take_if(|_| repeats && !(self.was_again && self.queue.has_due_for(who)));
-            member.is_again = again.is_some();
-            self.was_again = if repeats { member.is_again } else { self.was_again };
-            member.has = match again {
-                Some(record) => vec![(record, Tries::default())],
-                None => self.queue.take(member.size.min(share), repeats, who),
-            };
-            if !member.has.is_empty() {
-                (member.since, self.turn) = (Instant::now(), place + 1);
-                suspects.extend(member.has_suspect().then(|| path.clone()));
-                self.ask(source, path);
-                if self.again.is_none() {
-                    self.again = source.asked().await;
+            let prefer_repeated =
+                self.queue.should_repeat_next(self.parked_retry.is_some(), assignee.always_fails);
+            let parked_retry = self.parked_retry.take_if(|_| {
+                prefer_repeated && !(self.last_retry_was_parked && self.queue.has_due_for(assignee))
+            });
+            member.is_parked_retry = parked_retry.is_some();
+            self.last_retry_was_parked =
+                if prefer_repeated { member.is_parked_retry } else { self.last_retry_was_parked };
+            member.assigned = match parked_retry {
+                Some(record) => vec![(record, Attempts::default())],
+                None => {
+                    self.queue.take(member.batch_size.min(fair_share), prefer_repeated, assignee)
                 }
-            } else if !repeats {
-                // The queue has nothing to assign. If `repeats` is set, a due record may still suit
+            };
+            if !member.assigned.is_empty() {
+                (member.assigned_at, self.cursor) = (Instant::now(), index + 1);
+                suspects.extend(member.has_suspect().then(|| path.clone()));
+                self.send_batch(source, path);
+                if self.parked_retry.is_none() {
+                    self.parked_retry = source.next_retry().await;
+                }
+            } else if !prefer_repeated {
+                // The queue has nothing to assign. If `prefer_repeated` is set, a due record may still suit
                 // another member.
                 return;
             }
@@ -265,69 +279,76 @@ impl Shared {
 
     /// Registers new members, and returns the mask of all members that are expected to be idle
     /// soon.
-    fn enter(&mut self, there: &[ActorPath]) -> u64 {
-        let mut all = 0;
-        for path in there {
+    fn register_members(&mut self, present: &[ActorPath]) -> u64 {
+        let mut candidates = 0;
+        for path in present {
             let member = self.members.entry(path.clone()).or_insert_with(|| {
                 self.last_bit = self.last_bit.rotate_left(1);
                 Member::new(self.last_bit)
             });
-            all |= if member.is_free_before_long() { member.bit } else { 0 };
+            candidates |= if member.will_be_free_soon() { member.bit } else { 0 };
         }
-        all
+        candidates
     }
 
-    fn bits(&self, is_meant: fn(&Member) -> bool) -> u64 {
-        self.members.values().filter(|it| is_meant(it)).fold(0, |bits, it| bits | it.bit)
+    fn mask_of(&self, predicate: fn(&Member) -> bool) -> u64 {
+        self.members
+            .values()
+            .filter(|member| predicate(member))
+            .fold(0, |mask, member| mask | member.bit)
     }
 
     /// Reports a stall for the member that has had its records the longest, if the member is late
     /// or its node is silent. The report also names other late members.
-    fn note_wait(&self, source: &Source) {
-        let busy = || self.members.iter().filter(|(_, member)| !member.has.is_empty());
-        let Some((path, member)) = busy().min_by_key(|(_, it)| (!it.is_late(), it.since)) else {
+    fn check_stall(&self, source: &Source) {
+        let busy = || self.members.iter().filter(|(_, member)| !member.assigned.is_empty());
+        let Some((path, member)) =
+            busy().min_by_key(|(_, member)| (!member.is_late(), member.assigned_at))
+        else {
             return;
         };
-        let more = || {
-            let mut said = match member.has.len() - 1 {
+        let describe_others = || {
+            let mut description = match member.assigned.len() - 1 {
                 0 => String::new(),
-                1 => format!("{MAY_HANG} the one that came with it"),
-                more => format!("{MAY_HANG} any of the {more} that came with it"),
+                1 => format!("{MAY_BE_STUCK} the one that came with it"),
+                count => format!("{MAY_BE_STUCK} any of the {count} that came with it"),
             };
-            let others = busy().filter(|(other, it)| *other != path && it.is_late());
+            let others =
+                busy().filter(|(other_path, other)| *other_path != path && other.is_late());
             let others: BTreeSet<_> = others.map(|(other, _)| other.to_string()).collect();
             if !others.is_empty() {
-                let named: Vec<_> = others.iter().take(MOST_NAMED).map(String::as_str).collect();
-                said += &format!(
+                let named: Vec<_> =
+                    others.iter().take(MAX_LISTED_MEMBERS).map(String::as_str).collect();
+                description += &format!(
                     "; members that are late too, {} in all: {}",
                     others.len(),
                     named.join(", ")
                 );
             }
-            said
+            description
         };
         let node = path.address().unwrap_or(source.core.address());
-        let first = member.has.first().map(|(record, _)| record.number);
+        let first = member.assigned.first().map(|(record, _)| record.number);
         if let Some((first, peer)) = first.zip(source.core.peers.get(node)) {
-            let times = (member.since.elapsed(), member.patience());
-            source.note_wait((first, more), (&path.to_string(), &peer), times);
+            let times = (member.assigned_at.elapsed(), member.stall_threshold());
+            source.check_stall((first, describe_others), (&path.to_string(), &peer), times);
         }
     }
 
     /// Sends a member its assigned records as a batch.
-    fn ask(&mut self, source: &mut Source, path: ActorPath) {
-        let has = self.members.get(&path).into_iter().flat_map(|member| &member.has);
-        let batch = source.pack(&path, has.map(|(record, _)| record), true);
+    fn send_batch(&mut self, source: &mut Source, path: ActorPath) {
+        let assigned = self.members.get(&path).into_iter().flat_map(|member| &member.assigned);
+        let batch = source.build_batch(&path, assigned.map(|(record, _)| record), true);
         let node = path.address().unwrap_or(source.core.address());
         let service = RemoteRef::to_service(&source.core, SERVICE_PATH, node);
         let answer = async move {
             let answer = match (service, batch) {
-                (Some(service), Ok(batch)) => match reach(&service).await {
-                    Ok(()) => service.ask_if_up(&batch, PATIENCE).await,
+                (Some(service), Ok(batch)) => match wait_for_link(&service).await {
+                    Ok(()) => service.ask_if_up(&batch, BATCH_TIMEOUT).await,
                     Err(error) => Err(error),
                 },
-                (_, Err(error)) => Ok(Trouble::in_words(error.to_string()).into()),
-                (None, _) => Ok(Trouble::in_words("it has no address".to_owned()).into()),
+                (_, Err(error)) => Ok(Failure::undelivered(error.to_string()).into()),
+                (None, _) => Ok(Failure::undelivered("it has no address".to_owned()).into()),
             };
             (path, answer)
         };
@@ -336,186 +357,208 @@ impl Shared {
 
     /// Processes a member's answer: requeues or parks the unhandled records, and advances the
     /// offset.
-    async fn answered(&mut self, source: &mut Source, path: &ActorPath, handled: Handled) {
-        self.learn(source, path, &handled);
+    async fn on_answer(&mut self, source: &mut Source, path: &ActorPath, result: BatchResult) {
+        self.update_health(source, path, &result);
         let Some(member) = self.members.get_mut(path) else { return };
-        let mut has = std::mem::take(&mut member.has);
-        if std::mem::take(&mut member.is_again) {
-            let record = has.pop().map(|(record, _)| record);
-            return source.tried_again(record, handled).await;
+        let mut assigned = std::mem::take(&mut member.assigned);
+        if std::mem::take(&mut member.is_parked_retry) {
+            let record = assigned.pop().map(|(record, _)| record);
+            return source.finish_retry(record, result).await;
         }
-        let Handled { through, trouble, .. } = handled;
-        let (bit, handled) = (member.bit, has.partition_point(|(it, _)| it.number <= through));
-        has.drain(..handled).for_each(|(record, _)| drop(self.failures.remove(&record.number)));
-        let trouble = trouble.map(|it| self.blame(&mut has, it));
-        let mut left = has.into_iter();
+        let BatchResult { through, trouble: failure, .. } = result;
+        let (bit, handled) =
+            (member.bit, assigned.partition_point(|(record, _)| record.number <= through));
+        assigned
+            .drain(..handled)
+            .for_each(|(record, _)| drop(self.failures.remove(&record.number)));
+        let failure = failure.map(|failure| self.count_crashes(&mut assigned, failure));
+        let mut unhandled = assigned.into_iter();
         // The failure applies to the first unhandled record.
-        if let Some((trouble, (record, tries))) = trouble.and_then(|it| Some((it, left.next()?))) {
-            self.failed(source, (path, bit), (record, tries), &trouble).await;
+        if let Some((failure, (record, attempts))) =
+            failure.and_then(|failure| Some((failure, unhandled.next()?)))
+        {
+            self.on_failure(source, (path, bit), (record, attempts), &failure).await;
         }
-        left.for_each(|(record, tries)| self.queue.add(record, tries));
-        let mut left = self.left();
-        source.confirm(left.iter().min().map_or(self.read, |first| first - 1));
+        unhandled.for_each(|(record, attempts)| self.queue.add(record, attempts));
+        let mut unhandled = self.unhandled_numbers();
+        source.confirm(unhandled.iter().min().map_or(self.last_read, |first| first - 1));
         // Some records that were left unhandled before this delivery started may not have been read
         // again yet.
-        let (done, left_before) = &self.done;
-        left.extend(left_before.iter().filter(|number| **number > self.read));
-        source.note_done(self.read.max(*done), left);
+        let (last_handled, prior_unhandled) = &self.prior_progress;
+        unhandled.extend(prior_unhandled.iter().filter(|number| **number > self.last_read));
+        source.update_progress(self.last_read.max(*last_handled), unhandled);
         // The offset advances up to the first unhandled record, so only that record can stall the
         // group.
         let next = source.confirmed() + 1;
-        if let Some(why) = self.failures.get(&next) {
-            source.note(next, why.clone());
+        if let Some(reason) = self.failures.get(&next) {
+            source.record_stall(next, reason.clone());
         }
     }
 
-    /// Counts a crash against each record in `has` if the link was lost, and returns the failure of
+    /// Counts a crash against each record in `assigned` if the link was lost, and returns the failure of
     /// the first record.
     ///
     /// A lost link counts as a failed attempt only if the record was already a suspect and was
     /// delivered alone.
-    fn blame(&mut self, has: &mut [(Record, Tries)], trouble: Trouble) -> Trouble {
-        if !trouble.is_link_lost() {
-            return trouble;
+    fn count_crashes(&mut self, assigned: &mut [(Record, Attempts)], failure: Failure) -> Failure {
+        if !failure.is_link_lost() {
+            return failure;
         }
-        has.iter_mut().for_each(|(_, tries)| tries.crashes.count_one());
-        if !matches!(has, [(_, tries)] if tries.crashes.is_to_blame()) {
-            return trouble;
+        assigned.iter_mut().for_each(|(_, attempts)| attempts.crashes.increment());
+        if !matches!(assigned, [(_, attempts)] if attempts.crashes.is_culprit()) {
+            return failure;
         }
-        self.queue.spent(true, RESTART);
-        Trouble::fatal()
+        self.queue.charge(true, PROCESS_RESTART_COST);
+        Failure::suspected_crash()
     }
 
     /// Updates the health of the members from an answer, and charges the batch's time to the queue.
-    fn learn(&mut self, source: &Source, path: &ActorPath, handled: &Handled) {
-        if handled.through > 0 {
-            source.outflow.keep_failing(|member| member != path);
+    fn update_health(&mut self, source: &Source, path: &ActorPath, result: &BatchResult) {
+        if result.through > 0 {
+            source.status.retain_failing(|member| member != path);
             // A repeated record is delivered alone, so only the first record can have earlier
             // failures.
-            let first = self.members.get(path).and_then(|member| member.has.first());
-            let failed = first.map_or(0, |(_, tries)| tries.by);
+            let first = self.members.get(path).and_then(|member| member.assigned.first());
+            let failed = first.map_or(0, |(_, attempts)| attempts.failed_members);
             for member in self.members.values_mut() {
-                member.is_overtaken = member.fails_with_all() || member.is_unfit;
-                member.made_up = member.made_up.saturating_add(u32::from(member.bit & failed != 0));
+                member.is_overtaken = member.always_fails() || member.rejects_type;
+                member.handled_by_others =
+                    member.handled_by_others.saturating_add(u32::from(member.bit & failed != 0));
             }
         }
         let Some(member) = self.members.get_mut(path) else { return };
-        member.learn(handled);
-        let fault = handled.trouble.as_ref().filter(|it| it.is_its_fault());
-        if handled.through > 0 || fault.is_some() {
-            self.fatal = None;
-            let start = fault.filter(|it| it.may_have_ended_it()).map_or(Duration::ZERO, |_| START);
-            self.queue.spent(member.repeats(), member.since.elapsed() + start);
+        member.update_health(result);
+        let fault = result.trouble.as_ref().filter(|failure| failure.counts_as_attempt());
+        if result.through > 0 || fault.is_some() {
+            self.fatal_failure = None;
+            let restart_cost = fault
+                .filter(|failure| failure.may_have_stopped_actor())
+                .map_or(Duration::ZERO, |_| ACTOR_RESTART_COST);
+            self.queue.charge(member.is_retrying(), member.assigned_at.elapsed() + restart_cost);
         }
         // A failure on a repeated record is no evidence against the member.
-        let is_sick = member.is_overtaken && !member.repeats() || member.made_up >= MOST_FAILURES;
-        let refusal = handled.trouble.as_ref().filter(|_| member.is_unfit && member.is_overtaken);
-        let Some(fault) = fault.filter(|_| is_sick).or(refusal) else { return };
-        source.outflow.note_failing(&source.core, path, &fault.to_string());
+        let is_unhealthy = member.is_overtaken && !member.is_retrying()
+            || member.handled_by_others >= MAX_CONSECUTIVE_FAILURES;
+        let refusal =
+            result.trouble.as_ref().filter(|_| member.rejects_type && member.is_overtaken);
+        let Some(fault) = fault.filter(|_| is_unhealthy).or(refusal) else { return };
+        source.status.record_failing_member(&source.core, path, &fault.to_string());
     }
 
     /// Returns the numbers of the records that were read but are not yet handled.
-    fn left(&self) -> Vec<u64> {
-        let members = self.members.values().filter(|member| !member.is_again);
-        let under_way = members.flat_map(|member| &member.has).map(|(record, _)| record.number);
-        under_way.chain(self.queue.numbers()).collect()
+    fn unhandled_numbers(&self) -> Vec<u64> {
+        let members = self.members.values().filter(|member| !member.is_parked_retry);
+        let in_flight =
+            members.flat_map(|member| &member.assigned).map(|(record, _)| record.number);
+        in_flight.chain(self.queue.numbers()).collect()
     }
 
     /// Queues a record for another attempt, unless the retry policy parks the record.
-    async fn failed(
+    async fn on_failure(
         &mut self,
         source: &mut Source,
         (path, bit): (&ActorPath, u64),
-        (record, mut tries): (Record, Tries),
-        trouble: &Trouble,
+        (record, mut attempts): (Record, Attempts),
+        failure: &Failure,
     ) {
-        let why = match source.on_failure(path, &record, trouble, &mut tries.count).await {
+        let reason = match source.on_failure(path, &record, failure, &mut attempts.count).await {
             Verdict::Parked => return drop(self.failures.remove(&record.number)),
-            Verdict::Retry(why) => format!("{why} ({path})"),
+            Verdict::Retry(reason) => format!("{reason} ({path})"),
         };
-        if trouble.may_have_ended_it() {
-            self.fatal = Some((record.number, why.clone()));
+        if failure.may_have_stopped_actor() {
+            self.fatal_failure = Some((record.number, reason.clone()));
         }
-        self.failures.insert(record.number, why);
-        if trouble.is_its_fault() {
-            self.queue.add_failed(record, Tries { by: tries.by | bit, ..tries });
+        self.failures.insert(record.number, reason);
+        if failure.counts_as_attempt() {
+            self.queue.add_failed(
+                record,
+                Attempts { failed_members: attempts.failed_members | bit, ..attempts },
+            );
         } else {
-            self.queue.add(record, tries);
+            self.queue.add(record, attempts);
         }
     }
 }
 
 impl Member {
     fn new(bit: u64) -> Self {
-        let (has, since, size) = (Vec::new(), Instant::now(), 1);
-        let (is_again, failures, is_overtaken, made_up) = (false, 0, false, 0);
-        let rests_until = None;
+        let (assigned, assigned_at, batch_size) = (Vec::new(), Instant::now(), 1);
+        let (is_parked_retry, failures, is_overtaken, handled_by_others) = (false, 0, false, 0);
+        let backoff_until = None;
         Self {
             bit,
-            has,
-            since,
-            is_again,
-            size,
+            assigned,
+            assigned_at,
+            is_parked_retry,
+            batch_size,
             failures,
-            is_unfit: false,
+            rejects_type: false,
             is_overtaken,
-            made_up,
-            rests_until,
+            handled_by_others,
+            backoff_until,
             backoff: BACKOFF,
         }
     }
 
     fn is_free(&self) -> bool {
-        self.has.is_empty() && self.rests_until.is_none_or(|until| until <= Instant::now())
+        self.assigned.is_empty() && self.backoff_until.is_none_or(|until| until <= Instant::now())
     }
 
     /// Returns whether the member is expected to be idle soon, because it is neither hanging nor
     /// backing off after a failed delivery.
-    fn is_free_before_long(&self) -> bool {
-        !self.backoff.has_failed() && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
+    fn will_be_free_soon(&self) -> bool {
+        !self.backoff.has_failed()
+            && (self.assigned.is_empty()
+                || self.assigned_at.elapsed() < SINGLE_RECORD_STALL_THRESHOLD)
     }
 
     /// Returns how long the member may take for its batch before a stall is reported.
-    fn patience(&self) -> Duration {
-        if self.has.len() > 1 { SLOW } else { SLOW_ALONE }
+    fn stall_threshold(&self) -> Duration {
+        if self.assigned.len() > 1 { STALL_THRESHOLD } else { SINGLE_RECORD_STALL_THRESHOLD }
     }
 
     fn is_late(&self) -> bool {
-        self.since.elapsed() >= self.patience()
+        self.assigned_at.elapsed() >= self.stall_threshold()
     }
 
     fn has_suspect(&self) -> bool {
-        self.has.first().is_some_and(|(_, tries)| tries.crashes.is_suspect())
+        self.assigned.first().is_some_and(|(_, attempts)| attempts.crashes.is_suspect())
     }
 
     /// Returns whether the member's batch is a retry.
-    fn repeats(&self) -> bool {
-        self.is_again || self.has.first().is_some_and(|(_, tries)| tries.is_repeated())
+    fn is_retrying(&self) -> bool {
+        self.is_parked_retry
+            || self.assigned.first().is_some_and(|(_, attempts)| attempts.is_repeated())
     }
 
     /// Returns whether the member has failed too often for the records to be the cause.
-    fn fails_with_all(&self) -> bool {
-        self.failures >= MOST_FAILURES
+    fn always_fails(&self) -> bool {
+        self.failures >= MAX_CONSECUTIVE_FAILURES
     }
 
     /// Updates the member's failure counts, batch size and backoff from its answer.
-    fn learn(&mut self, Handled { through, trouble, took }: &Handled) {
+    fn update_health(
+        &mut self,
+        BatchResult { through, trouble: failure, took: elapsed_ms }: &BatchResult,
+    ) {
         if *through > 0 {
             self.backoff.reset();
             self.failures = 0;
-            (self.is_overtaken, self.made_up) = (false, 0);
+            (self.is_overtaken, self.handled_by_others) = (false, 0);
         }
-        self.is_unfit = trouble.as_ref().is_some_and(Trouble::is_unfit);
-        if !self.repeats() && trouble.as_ref().is_none_or(Trouble::is_its_fault) {
-            self.failures = self.failures.saturating_add(u32::from(trouble.is_some()));
+        self.rejects_type = failure.as_ref().is_some_and(Failure::is_type_rejected);
+        if !self.is_retrying() && failure.as_ref().is_none_or(Failure::counts_as_attempt) {
+            self.failures = self.failures.saturating_add(u32::from(failure.is_some()));
             // Base the size on the records actually handled, because the rest of the batch was
             // wasted. A short batch that was handled quickly is no reason to shrink the size.
-            let handled = self.has.iter().filter(|(record, _)| record.number <= *through).count();
-            let size = paced(handled.max(1), *took);
-            let is_easy = handled == self.has.len() && size >= handled;
-            self.size = if is_easy { size.max(self.size) } else { size };
+            let handled =
+                self.assigned.iter().filter(|(record, _)| record.number <= *through).count();
+            let size = next_batch_size(handled.max(1), *elapsed_ms);
+            let kept_up = handled == self.assigned.len() && size >= handled;
+            self.batch_size = if kept_up { size.max(self.batch_size) } else { size };
         }
-        self.rests_until = trouble.as_ref().map(|trouble| Instant::now() + self.rest(trouble));
+        self.backoff_until =
+            failure.as_ref().map(|failure| Instant::now() + self.backoff_delay(failure));
     }
 
     /// Returns the member's backoff after a failure.
@@ -524,29 +567,29 @@ impl Member {
     /// member pauses briefly in two cases. A member that fails on every record, for example without
     /// its database, must not fail thousands of records per second. A member that is terminating
     /// would fail on the next record too.
-    fn rest(&mut self, trouble: &Trouble) -> Duration {
-        if !trouble.is_its_fault() {
+    fn backoff_delay(&mut self, failure: &Failure) -> Duration {
+        if !failure.counts_as_attempt() {
             return self.backoff.next_delay();
         }
         self.backoff.reset();
-        let rests = self.fails_with_all() || trouble.may_have_ended_it();
-        if rests { SHORTEST_PAUSE } else { Duration::ZERO }
+        let should_pause = self.always_fails() || failure.may_have_stopped_actor();
+        if should_pause { MIN_BACKOFF } else { Duration::ZERO }
     }
 }
 
-const MAY_HANG: &str = ", and may hang with it, or with";
+const MAY_BE_STUCK: &str = ", and may hang with it, or with";
 /// The maximum number of additional late members that a stall report names.
-const MOST_NAMED: usize = 8;
+const MAX_LISTED_MEMBERS: usize = 8;
 /// The number of consecutive failures on untried records after which a member backs off after each
 /// failure.
-const MOST_FAILURES: u32 = 8;
+const MAX_CONSECUTIVE_FAILURES: u32 = 8;
 /// The estimated cost of restarting a member. A singleton restarts after a second.
-const START: Duration = Duration::from_secs(1);
+const ACTOR_RESTART_COST: Duration = Duration::from_secs(1);
 /// The estimated cost of restarting a member's process. A singleton fails over in about 20 s.
-const RESTART: Duration = Duration::from_secs(20);
+const PROCESS_RESTART_COST: Duration = Duration::from_secs(20);
 /// The time that a member may spend on a single record before a stall is reported, if other records
 /// are waiting. The limit is longer than for a single follower, because the member does not block
 /// the other records.
-const SLOW_ALONE: Duration = Duration::from_secs(60);
+const SINGLE_RECORD_STALL_THRESHOLD: Duration = Duration::from_secs(60);
 /// The interval at which the group's membership is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);

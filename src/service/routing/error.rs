@@ -7,7 +7,7 @@ use crate::node::{AskError, TellError};
 #[non_exhaustive]
 pub enum AnyError {
     /// The group has no members, as far as this node knows.
-    #[error("nobody is in the group `{group}`{}", narrowed(.only))]
+    #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
     Empty {
         /// The name of the group.
         group: String,
@@ -17,7 +17,7 @@ pub enum AnyError {
     },
     /// No member hosts the entity's kind, as far as this node knows.
     #[cfg(feature = "entities")]
-    #[error("{}", no_host(.kind))]
+    #[error("{}", no_host_message(.kind))]
     NoHost {
         /// The entity kind.
         kind: String,
@@ -39,7 +39,7 @@ pub enum AnyError {
 #[non_exhaustive]
 pub enum AskAnyError {
     /// The group has no members, as far as this node knows. The message was not processed.
-    #[error("nobody is in the group `{group}`{}", narrowed(.only))]
+    #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
     Empty {
         /// The name of the group.
         group: String,
@@ -56,7 +56,7 @@ pub enum AskAnyError {
     },
     /// No member hosted the entity's kind before the timeout. The message was not processed.
     #[cfg(feature = "entities")]
-    #[error("{}", no_host(.kind))]
+    #[error("{}", no_host_message(.kind))]
     NoHost {
         /// The entity kind.
         kind: String,
@@ -91,24 +91,24 @@ impl AskAnyError {
     /// [`AskError::may_have_run`].
     #[must_use]
     pub fn may_have_run(&self) -> bool {
-        matches!(self, Self::Ask(why) if why.may_have_run())
+        matches!(self, Self::Ask(error) if error.may_have_run())
     }
 }
 
 #[cfg(feature = "entities")]
 impl From<AnyError> for AskAnyError {
-    fn from(why: AnyError) -> Self {
-        match why {
+    fn from(error: AnyError) -> Self {
+        match error {
             AnyError::Empty { group, only } => Self::Empty { group, only },
             AnyError::NoHost { kind } => Self::NoHost { kind },
             AnyError::Key { length } => Self::Key { length },
-            AnyError::Tell(why) => Self::Ask(why.into()),
+            AnyError::Tell(error) => Self::Ask(error.into()),
         }
     }
 }
 
 #[cfg(feature = "entities")]
-fn no_host(kind: &str) -> String {
+fn no_host_message(kind: &str) -> String {
     let kind = crate::event::OneLine(kind);
     format!(
         "no member runs entities of the kind `{kind}`, as far as this node knows: it has to be in \
@@ -116,6 +116,6 @@ fn no_host(kind: &str) -> String {
     )
 }
 
-fn narrowed(only: &str) -> String {
-    if only.is_empty() { String::new() } else { format!(" with {only}") }
+fn restriction_suffix(restriction: &str) -> String {
+    if restriction.is_empty() { String::new() } else { format!(" with {restriction}") }
 }

@@ -21,9 +21,9 @@ pub(in crate::service) trait Message {
 }
 
 /// A message with a reply of type `R`.
-pub(in crate::service) trait Question<R>: Message {
-    /// Asks `actor`, and waits up to `wait` for the reply.
-    async fn ask(&self, actor: &RemoteRef, wait: Duration) -> Result<R, AskError>;
+pub(in crate::service) trait Askable<R>: Message {
+    /// Asks `actor`, and waits up to `timeout` for the reply.
+    async fn ask(&self, actor: &RemoteRef, timeout: Duration) -> Result<R, AskError>;
 }
 
 /// A message that is already encoded.
@@ -85,9 +85,9 @@ impl<M: RemoteMessage> Message for M {
     }
 }
 
-impl<M: RemoteMessage, R: RemoteMessage> Question<R> for M {
-    async fn ask(&self, actor: &RemoteRef, wait: Duration) -> Result<R, AskError> {
-        actor.ask(self, wait).await
+impl<M: RemoteMessage, R: RemoteMessage> Askable<R> for M {
+    async fn ask(&self, actor: &RemoteRef, timeout: Duration) -> Result<R, AskError> {
+        actor.ask(self, timeout).await
     }
 }
 
@@ -107,8 +107,8 @@ impl Message for Untyped<'_> {
     }
 }
 
-impl Question<Encoded> for Untyped<'_> {
-    async fn ask(&self, actor: &RemoteRef, wait: Duration) -> Result<Encoded, AskError> {
-        actor.ask_encoded(self.wire_name, self.payload, wait).await
+impl Askable<Encoded> for Untyped<'_> {
+    async fn ask(&self, actor: &RemoteRef, timeout: Duration) -> Result<Encoded, AskError> {
+        actor.ask_encoded(self.wire_name, self.payload, timeout).await
     }
 }

@@ -7,12 +7,12 @@ use crate::node::AskError;
 
 /// The error of the latest failed attempt that may nevertheless have been processed, if any.
 #[derive(Default)]
-pub(in crate::service) struct LostAsk(Option<AskError>);
+pub(in crate::service) struct IndeterminateAsk(Option<AskError>);
 
-impl LostAsk {
-    pub(in crate::service) fn note(&mut self, why: &AskError) {
-        if why.may_have_run() {
-            self.0 = Some(why.clone());
+impl IndeterminateAsk {
+    pub(in crate::service) fn record(&mut self, error: &AskError) {
+        if error.may_have_run() {
+            self.0 = Some(error.clone());
         }
     }
 
@@ -24,8 +24,8 @@ impl LostAsk {
 }
 
 /// Returns whether an ask failed because the member has stopped or is unreachable.
-pub(in crate::service) fn is_of_the_gone(why: &AskError) -> bool {
-    match why {
+pub(in crate::service) fn is_receiver_gone(error: &AskError) -> bool {
+    match error {
         AskError::Unreached { .. } => true,
         AskError::Failed(reason) => matches!(
             reason,
@@ -44,11 +44,11 @@ pub(in crate::service) fn is_of_the_gone(why: &AskError) -> bool {
     }
 }
 
-/// Returns whether the member may have started to process an ask that failed with `why`.
-pub(in crate::service) fn may_have_begun(why: &AskError) -> bool {
+/// Returns whether the member may have started to process an ask that failed with `error`.
+pub(in crate::service) fn may_have_started(error: &AskError) -> bool {
     use Reason::{LinkLost, NewIncarnation, NoReply};
     matches!(
-        why,
+        error,
         AskError::Unreached { .. } | AskError::Failed(LinkLost | NewIncarnation | NoReply)
     )
 }

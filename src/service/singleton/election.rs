@@ -57,7 +57,7 @@ pub(super) struct Age {
 pub(super) struct ClusterFacts {
     /// This node's priority, or `None` if the node is not eligible, for example because it lacks
     /// the role or is leaving.
-    pub(super) own: Option<Age>,
+    pub(super) local_age: Option<Age>,
     /// This node's incarnation as a member, or `None` if the node is not a member.
     pub(super) incarnation: Option<u64>,
     /// Whether no older member is on standby.
@@ -65,21 +65,21 @@ pub(super) struct ClusterFacts {
     /// All other members, regardless of role.
     pub(super) others: BTreeSet<UniqueAddress>,
     /// The time at which a member was last downed.
-    pub(super) lost_at: Option<Instant>,
+    pub(super) last_downed_at: Option<Instant>,
     /// The highest run number recorded in the shared state table.
     pub(super) number: u64,
 }
 
 /// An action that the state machine asks the service to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Action {
     /// Send a claim to these members. Answers from earlier rounds are ignored.
-    Ask { of: Vec<UniqueAddress>, round: u64, number: u64 },
+    SendClaims { members: Vec<UniqueAddress>, round: u64, number: u64 },
     /// Start the singleton.
     Start { number: u64 },
-    /// Stop the singleton. The actor drains its mailbox first, unless `at_once` is set, as when
+    /// Stop the singleton. The actor drains its mailbox first, unless `immediate` is set, as when
     /// this node is out of the cluster.
-    Stop { at_once: bool, why: &'static str },
+    Stop { immediate: bool, reason: &'static str },
 }
 
 /// The decision about another node's claim.
@@ -95,17 +95,17 @@ pub(super) struct Candidate {
     phase: Phase,
     facts: ClusterFacts,
     round: u64,
-    numbers: Numbers,
+    numbers: RunNumbers,
     /// The end of the backoff before the next claim. Set when another node runs or is about to run
     /// the singleton, or when the last run has just failed.
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     margin: Duration,
 }
 
 /// The run numbers of a singleton that a node has seen. Nodes that are not candidates track the
 /// numbers too.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Numbers {
+pub(super) struct RunNumbers {
     highest: u64,
     /// The claimant and the number of the last granted claim, and the highest number before that
     /// claim. A claimant whose answer was lost repeats the claim, and must get the same answer.
@@ -115,67 +115,68 @@ pub(super) struct Numbers {
 #[derive(Debug, PartialEq, Eq)]
 enum Phase {
     Idle,
-    Claiming { number: u64, missing: BTreeSet<UniqueAddress>, again_at: Instant },
+    Claiming { number: u64, missing: BTreeSet<UniqueAddress>, resend_at: Instant },
     Running { number: u64 },
-    Ending,
+    Stopping,
 }
 
 impl Candidate {
     /// Creates an idle candidate. `margin` is the time that a downed node may need to notice that
     /// it was downed.
-    pub(super) fn new(margin: Duration, numbers: Numbers) -> Self {
+    pub(super) fn new(margin: Duration, numbers: RunNumbers) -> Self {
         let facts = ClusterFacts::default();
-        Self { phase: Phase::Idle, facts, round: 0, numbers, rests_until: None, margin }
+        Self { phase: Phase::Idle, facts, round: 0, numbers, backoff_until: None, margin }
     }
 
-    /// Advances the state machine with the current view of the cluster. `clock` is the wall-clock
+    /// Advances the state machine with the current view of the cluster. `wall_clock_ms` is the wall-clock
     /// time in milliseconds since the Unix epoch.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         now: Instant,
-        clock: u64,
+        wall_clock_ms: u64,
         facts: ClusterFacts,
-        steps: &mut Vec<Step>,
+        actions: &mut Vec<Action>,
     ) {
         self.numbers.highest = self.numbers.highest.max(facts.number);
         // Runs and grants are valid only within the membership in which they began.
-        let is_out = facts.incarnation.is_none() || facts.incarnation != self.facts.incarnation;
+        let membership_changed =
+            facts.incarnation.is_none() || facts.incarnation != self.facts.incarnation;
         self.facts = facts;
-        let may_run = self.facts.own.is_some() && self.facts.is_oldest;
+        let may_run = self.facts.local_age.is_some() && self.facts.is_oldest;
         match &mut self.phase {
-            Phase::Running { .. } if is_out => {
-                self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: true, why: OUT });
+            Phase::Running { .. } if membership_changed => {
+                self.phase = Phase::Stopping;
+                actions.push(Action::Stop { immediate: true, reason: MEMBERSHIP_LOST });
             }
             Phase::Running { number } if *number < self.facts.number => {
-                self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: false, why: LATER_RUN });
+                self.phase = Phase::Stopping;
+                actions.push(Action::Stop { immediate: false, reason: SUPERSEDED });
             }
-            Phase::Running { .. } | Phase::Ending => {}
-            Phase::Idle if may_run && self.rests_until.is_none_or(|until| until <= now) => {
-                self.claim(now, clock, steps);
+            Phase::Running { .. } | Phase::Stopping => {}
+            Phase::Idle if may_run && self.backoff_until.is_none_or(|until| until <= now) => {
+                self.start_claim(now, wall_clock_ms, actions);
             }
             Phase::Idle => {}
-            Phase::Claiming { .. } if is_out || !may_run => self.phase = Phase::Idle,
-            Phase::Claiming { .. } => self.go_on_claiming(now, steps),
+            Phase::Claiming { .. } if membership_changed || !may_run => self.phase = Phase::Idle,
+            Phase::Claiming { .. } => self.continue_claim(now, actions),
         }
     }
 
-    fn claim(&mut self, now: Instant, clock: u64, steps: &mut Vec<Step>) {
+    fn start_claim(&mut self, now: Instant, wall_clock_ms: u64, actions: &mut Vec<Action>) {
         self.round += 1;
-        let (round, number) = (self.round, clock.max(self.numbers.highest + 1));
+        let (round, number) = (self.round, wall_clock_ms.max(self.numbers.highest + 1));
         let missing = self.facts.others.clone();
-        let of: Vec<_> = missing.iter().cloned().collect();
-        self.phase = Phase::Claiming { number, missing, again_at: now + AGAIN_AFTER };
-        if !of.is_empty() {
-            steps.push(Step::Ask { of, round, number });
+        let members: Vec<_> = missing.iter().cloned().collect();
+        self.phase = Phase::Claiming { number, missing, resend_at: now + CLAIM_RETRY_DELAY };
+        if !members.is_empty() {
+            actions.push(Action::SendClaims { members, round, number });
         }
-        self.start_if_free(now, steps);
+        self.start_if_free(now, actions);
     }
 
     /// Continues a claim, and periodically resends it to the members that have not answered.
-    fn go_on_claiming(&mut self, now: Instant, steps: &mut Vec<Step>) {
-        let Phase::Claiming { number, missing, again_at } = &mut self.phase else { return };
+    fn continue_claim(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let Phase::Claiming { number, missing, resend_at } = &mut self.phase else { return };
         // A member that joined after the claim need not be asked, because that member asks this
         // node before starting a run.
         if missing.iter().any(|node| !self.facts.others.contains(node)) {
@@ -184,21 +185,21 @@ impl Candidate {
             self.phase = Phase::Idle;
             return;
         }
-        if now >= *again_at {
-            *again_at = now + AGAIN_AFTER;
-            let of = missing.iter().cloned().collect();
-            steps.push(Step::Ask { of, round: self.round, number: *number });
+        if now >= *resend_at {
+            *resend_at = now + CLAIM_RETRY_DELAY;
+            let members = missing.iter().cloned().collect();
+            actions.push(Action::SendClaims { members, round: self.round, number: *number });
         }
-        self.start_if_free(now, steps);
+        self.start_if_free(now, actions);
     }
 
-    fn start_if_free(&mut self, now: Instant, steps: &mut Vec<Step>) {
+    fn start_if_free(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Phase::Claiming { number, missing, .. } = &self.phase else { return };
-        let is_early = is_early(now, self.facts.lost_at, self.margin);
-        if missing.is_empty() && !is_early && *number > self.numbers.highest {
+        let in_margin = is_within_margin(now, self.facts.last_downed_at, self.margin);
+        if missing.is_empty() && !in_margin && *number > self.numbers.highest {
             let number = *number;
             (self.phase, self.numbers.highest) = (Phase::Running { number }, number);
-            steps.push(Step::Start { number });
+            actions.push(Action::Start { number });
         } else if missing.is_empty() && *number <= self.numbers.highest {
             // A member knows an equal or higher run number, so restart the claim with a higher
             // number.
@@ -207,12 +208,12 @@ impl Candidate {
     }
 
     /// Processes a member's answer to this node's claim.
-    pub(super) fn answered(
+    pub(super) fn on_answer(
         &mut self,
         now: Instant,
         (from, round): (&UniqueAddress, u64),
         answer: Answer,
-        steps: &mut Vec<Step>,
+        actions: &mut Vec<Action>,
     ) {
         let (Answer::Free { number } | Answer::Taken { number }) = answer;
         self.numbers.highest = self.numbers.highest.max(number);
@@ -223,55 +224,59 @@ impl Candidate {
         match answer {
             Answer::Free { .. } => {
                 missing.remove(from);
-                self.start_if_free(now, steps);
+                self.start_if_free(now, actions);
             }
-            Answer::Taken { .. } => self.rest(now),
+            Answer::Taken { .. } => self.back_off(now),
         }
     }
 
     /// Decides on another member's claim.
-    pub(super) fn claimed(
+    pub(super) fn on_claim(
         &mut self,
         now: Instant,
         claim: &Claim,
-        steps: &mut Vec<Step>,
+        actions: &mut Vec<Action>,
     ) -> Verdict {
         let number = self.numbers.highest;
-        if is_early(now, self.facts.lost_at, self.margin) {
+        if is_within_margin(now, self.facts.last_downed_at, self.margin) {
             return Verdict::Now(Answer::Taken { number });
         }
-        let is_younger = self.facts.own.as_ref().is_some_and(|own| *own < claim.age);
+        let claimant_is_younger =
+            self.facts.local_age.as_ref().is_some_and(|local_age| *local_age < claim.age);
         match &self.phase {
-            Phase::Running { .. } | Phase::Claiming { .. } if is_younger => {
+            Phase::Running { .. } | Phase::Claiming { .. } if claimant_is_younger => {
                 return Verdict::Now(Answer::Taken { number });
             }
-            Phase::Idle if is_younger && self.facts.is_oldest => {
+            Phase::Idle if claimant_is_younger && self.facts.is_oldest => {
                 return Verdict::Now(Answer::Taken { number });
             }
             Phase::Running { .. } => {
-                self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: false, why: "another member takes it over" });
+                self.phase = Phase::Stopping;
+                actions.push(Action::Stop {
+                    immediate: false,
+                    reason: "another member takes it over",
+                });
             }
             // Yielding invalidates the answers to this node's own claim.
-            Phase::Claiming { .. } => self.rest(now),
-            Phase::Idle | Phase::Ending => {}
+            Phase::Claiming { .. } => self.back_off(now),
+            Phase::Idle | Phase::Stopping => {}
         }
         let number = self.numbers.grant(claim);
         match self.phase {
-            Phase::Ending => Verdict::WhenStopped,
+            Phase::Stopping => Verdict::WhenStopped,
             _ => Verdict::Now(Answer::Free { number }),
         }
     }
 
-    fn rest(&mut self, now: Instant) {
-        (self.phase, self.rests_until) = (Phase::Idle, Some(now + AGAIN_AFTER));
+    fn back_off(&mut self, now: Instant) {
+        (self.phase, self.backoff_until) = (Phase::Idle, Some(now + CLAIM_RETRY_DELAY));
     }
 
     /// Notes that the run has ended, by itself or on request. Returns the answer for the claimants
     /// that were waiting for the stop.
-    pub(super) fn stopped(&mut self, now: Instant) -> Answer {
+    pub(super) fn on_stopped(&mut self, now: Instant) -> Answer {
         if matches!(self.phase, Phase::Running { .. }) {
-            self.rests_until = Some(now + RESTART_AFTER);
+            self.backoff_until = Some(now + RESTART_DELAY);
         }
         self.phase = Phase::Idle;
         let granted = self.numbers.granted.as_ref();
@@ -279,19 +284,19 @@ impl Candidate {
     }
 
     /// Returns the known run numbers, for use by a later candidate on this node.
-    pub(super) fn into_numbers(self) -> Numbers {
+    pub(super) fn into_numbers(self) -> RunNumbers {
         self.numbers
     }
 
     /// Returns the remainder of the safety margin during which a downed node may still be running
     /// the singleton, or `None` outside the margin.
-    pub(super) fn waits_for_the_dead(&self, now: Instant) -> Option<Duration> {
-        (self.facts.lost_at? + self.margin).checked_duration_since(now)
+    pub(super) fn remaining_margin(&self, now: Instant) -> Option<Duration> {
+        (self.facts.last_downed_at? + self.margin).checked_duration_since(now)
     }
 
     /// Returns the members that have not answered the current claim, or `None` if no claim is in
     /// progress.
-    pub(super) fn waits_for(&self) -> Option<&BTreeSet<UniqueAddress>> {
+    pub(super) fn pending_members(&self) -> Option<&BTreeSet<UniqueAddress>> {
         match &self.phase {
             Phase::Claiming { missing, .. } => Some(missing),
             _ => None,
@@ -299,10 +304,10 @@ impl Candidate {
     }
 }
 
-impl Numbers {
+impl RunNumbers {
     /// Decides on a claim on a node that is not a candidate.
-    pub(super) fn rule(&mut self, claim: &Claim, is_early: bool) -> Answer {
-        match is_early {
+    pub(super) fn decide(&mut self, claim: &Claim, in_margin: bool) -> Answer {
+        match in_margin {
             true => Answer::Taken { number: self.highest },
             false => Answer::Free { number: self.grant(claim) },
         }
@@ -322,8 +327,12 @@ impl Numbers {
 
 /// Returns whether the safety margin after a downing is still running. During the margin, the
 /// downed member may not have noticed, so no node may start the singleton.
-pub(super) fn is_early(now: Instant, lost_at: Option<Instant>, margin: Duration) -> bool {
-    lost_at.is_some_and(|at| now < at + margin)
+pub(super) fn is_within_margin(
+    now: Instant,
+    last_downed_at: Option<Instant>,
+    margin: Duration,
+) -> bool {
+    last_downed_at.is_some_and(|downed_at| now < downed_at + margin)
 }
 
 impl RemoteMessage for Claim {
@@ -337,15 +346,15 @@ impl RemoteMessage for Answer {
 }
 
 /// The reason for stopping a run whose number is not the highest.
-const LATER_RUN: &str =
+const SUPERSEDED: &str =
     "it may have had a later run elsewhere, as in another cluster that this one has met";
-pub(super) const OUT: &str =
+pub(super) const MEMBERSHIP_LOST: &str =
     "others may go on without this node: it is out of its cluster, or not sure to stay";
 /// The delay before a claim is resent to members that have not answered, or is repeated after a
 /// refusal.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay before restarting a singleton whose run has ended by itself.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests;

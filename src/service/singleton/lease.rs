@@ -14,9 +14,9 @@ use crate::lease::{Held, Holder, Lease, LeaseError};
 use crate::node::core::Core;
 
 /// This node's state of a singleton's lease.
-pub(super) struct Right {
+pub(super) struct SingletonLease {
     core: Arc<Core>,
-    lease: Arc<dyn Lease>,
+    backend: Arc<dyn Lease>,
     name: String,
     /// The lease holder. Each run uses a new holder, and therefore gets a higher fencing token.
     holder: Holder,
@@ -27,98 +27,101 @@ enum Phase {
     Idle,
     /// Backing off after a lease failure, so that other nodes can try. The backoff lasts until the
     /// lease backend is reachable again.
-    Resting(Pin<Box<dyn Future<Output = Result<(), LeaseError>> + Send>>),
-    Asking(Pin<Box<dyn Future<Output = Result<Option<Held>, LeaseError>> + Send>>),
+    BackingOff(Pin<Box<dyn Future<Output = Result<(), LeaseError>> + Send>>),
+    Acquiring(Pin<Box<dyn Future<Output = Result<Option<Held>, LeaseError>> + Send>>),
     /// The lease is held, and is renewed until the guard is dropped.
     Held {
         lost: CancellationToken,
-        _renewed: DropGuard,
+        _renewal: DropGuard,
     },
 }
 
 /// A change in the state of the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum LeaseEvent {
     /// This node has acquired the lease. `number` is the fencing token for the run.
-    Taken { number: u64 },
+    Acquired { number: u64 },
     /// The lease was not acquired, because another node holds it or the request failed.
-    Refused { why: String },
+    Refused { reason: String },
     /// The backend is still unavailable, possibly for a different reason.
-    Away { why: String },
+    BackendUnavailable { reason: String },
     /// The backend is available again.
-    Back,
+    BackendRecovered,
     /// The lease was not renewed in time, or another node has acquired it.
     Lost,
 }
 
-impl Right {
-    pub(super) fn new(core: &Arc<Core>, lease: Arc<dyn Lease>, singleton: &str) -> Self {
+impl SingletonLease {
+    pub(super) fn new(core: &Arc<Core>, backend: Arc<dyn Lease>, singleton: &str) -> Self {
         let name = format!("run/{}/{singleton}", core.address().system());
-        let holder = Holder::new(Arc::clone(&lease), &*name, &core.address().to_string());
+        let holder = Holder::new(Arc::clone(&backend), &*name, &core.address().to_string());
         let (core, phase) = (Arc::clone(core), Phase::Idle);
-        Self { core, lease, name, holder, phase }
+        Self { core, backend, name, holder, phase }
     }
 
     /// Starts a single attempt to acquire the lease.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn start_acquire(&mut self) {
         let holder = self.holder.clone();
-        self.phase = Phase::Asking(Box::pin(async move { holder.ask().await }));
+        self.phase = Phase::Acquiring(Box::pin(async move { holder.try_acquire().await }));
     }
 
-    /// Waits for the next lease event, or forever if `right` is `None`. Cancel safe.
-    pub(super) async fn news(right: &mut Option<Self>) -> News {
-        match right {
-            Some(right) => right.next().await,
+    /// Waits for the next lease event, or forever if `lease` is `None`. Cancel safe.
+    pub(super) async fn next_event(lease: &mut Option<Self>) -> LeaseEvent {
+        match lease {
+            Some(lease) => lease.next().await,
             None => pending().await,
         }
     }
 
     /// Waits for the next lease event. Never completes in the phase `Idle`. Cancel safe.
-    async fn next(&mut self) -> News {
-        let asked = match &mut self.phase {
+    async fn next(&mut self) -> LeaseEvent {
+        let result = match &mut self.phase {
             Phase::Idle => pending().await,
-            Phase::Resting(over) => {
-                if let Err(error) = over.await {
-                    self.rest(RETRY_DELAY);
-                    return News::Away { why: unasked(&error) };
+            Phase::BackingOff(backoff) => {
+                if let Err(error) = backoff.await {
+                    self.back_off(RETRY_DELAY);
+                    return LeaseEvent::BackendUnavailable {
+                        reason: request_failed_message(&error),
+                    };
                 }
                 self.phase = Phase::Idle;
-                return News::Back;
+                return LeaseEvent::BackendRecovered;
             }
-            Phase::Asking(answer) => answer.await,
+            Phase::Acquiring(answer) => answer.await,
             Phase::Held { lost, .. } => {
                 lost.cancelled().await;
-                self.rest(REST);
-                return News::Lost;
+                self.back_off(BACKOFF);
+                return LeaseEvent::Lost;
             }
         };
-        match asked {
+        match result {
             Ok(Some(held)) => {
                 self.phase = self.hold(held);
-                News::Taken { number: held.number }
+                LeaseEvent::Acquired { number: held.token }
             }
             Ok(None) => {
                 self.phase = Phase::Idle;
-                News::Refused { why: REFUSED.to_owned() }
+                LeaseEvent::Refused { reason: LEASE_UNAVAILABLE.to_owned() }
             }
             Err(error) => {
-                self.rest(REST);
-                News::Refused { why: unasked(&error) }
+                self.back_off(BACKOFF);
+                LeaseEvent::Refused { reason: request_failed_message(&error) }
             }
         }
     }
 
     /// Spawns a task that renews the lease independently of the singleton's task.
     fn hold(&self, held: Held) -> Phase {
-        let (lost, end) = (CancellationToken::new(), CancellationToken::new());
-        let (ending, ended, over) = (end.clone(), lost.clone(), self.holder.lost(held));
+        let (lost, stop_renewal) = (CancellationToken::new(), CancellationToken::new());
+        let (stop_requested, lost_signal, renewal) =
+            (stop_renewal.clone(), lost.clone(), self.holder.renew_until_lost(held));
         self.core.tasks.spawn(async move {
             tokio::select! {
-                () = ending.cancelled() => {}
-                () = over => ended.cancel(),
+                () = stop_requested.cancelled() => {}
+                () = renewal => lost_signal.cancel(),
             }
         });
-        Phase::Held { lost, _renewed: end.drop_guard() }
+        Phase::Held { lost, _renewal: stop_renewal.drop_guard() }
     }
 
     /// Returns whether the lease was lost during the run, so another node may hold it.
@@ -126,44 +129,44 @@ impl Right {
         matches!(&self.phase, Phase::Held { lost, .. } if lost.is_cancelled())
     }
 
-    fn rest(&mut self, time: Duration) {
+    fn back_off(&mut self, delay: Duration) {
         let holder = self.holder.clone();
-        self.phase = Phase::Resting(Box::pin(async move {
-            sleep(time).await;
+        self.phase = Phase::BackingOff(Box::pin(async move {
+            sleep(delay).await;
             // Probe the backend first. Otherwise, this node would take the singleton from its
             // current node, only to find that it cannot acquire the lease.
-            holder.give_back().await
+            holder.release().await
         }));
     }
 
     /// Returns whether this node is backing off and leaves the singleton to other nodes.
-    pub(super) fn rests(&self) -> bool {
-        matches!(self.phase, Phase::Resting(_))
+    pub(super) fn is_backing_off(&self) -> bool {
+        matches!(self.phase, Phase::BackingOff(_))
     }
 
     /// Releases the lease after a run. The next run must acquire the lease again.
     pub(super) fn end_run(&mut self) {
         let next =
-            Holder::new(Arc::clone(&self.lease), &*self.name, &self.core.address().to_string());
+            Holder::new(Arc::clone(&self.backend), &*self.name, &self.core.address().to_string());
         let holder = std::mem::replace(&mut self.holder, next);
-        if !matches!(self.phase, Phase::Idle | Phase::Resting(_)) {
+        if !matches!(self.phase, Phase::Idle | Phase::BackingOff(_)) {
             self.phase = Phase::Idle;
-            let last_write = self.core.tasks.last_writes.token();
+            let last_write = self.core.tasks.final_writes.token();
             self.core.tasks.spawn(async move {
-                drop(holder.give_back().await);
+                drop(holder.release().await);
                 drop(last_write);
             });
         }
     }
 }
 
-fn unasked(error: &LeaseError) -> String {
+fn request_failed_message(error: &LeaseError) -> String {
     format!("its lease cannot be asked for: {error}")
 }
 
-const REFUSED: &str = "the lease of its last run is not over yet, or another cluster has it, or \
+const LEASE_UNAVAILABLE: &str = "the lease of its last run is not over yet, or another cluster has it, or \
     the database was started within the last 15 s";
 /// The minimum time for which a node leaves the singleton to others after a lease failure.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF: Duration = Duration::from_secs(10);
 /// The delay between attempts to reach the lease backend again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::election::{Answer, Claim};
-use self::service::{Plan, Singletons};
+use self::service::{SingletonConfig, Singletons};
 use crate::codec::RemoteMessage;
-use crate::lease::OfNode;
+use crate::lease::NodeLease;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
@@ -26,7 +26,7 @@ use crate::service::group::topic::Selector;
 #[derive(Debug, Clone)]
 pub struct Singleton {
     stop: CancellationToken,
-    runs: watch::Receiver<Option<u64>>,
+    current_run: watch::Receiver<Option<u64>>,
 }
 
 /// A builder that configures where a singleton runs and which peers may send to it.
@@ -177,7 +177,7 @@ impl SingletonBuilder {
 
     /// Restricts the singleton to the members that `selector` includes. Used by other services.
     #[cfg(feature = "entities")]
-    pub(in crate::service) fn among(self, selector: Selector) -> Self {
+    pub(in crate::service) fn restrict_to(self, selector: Selector) -> Self {
         Self { selector, ..self }
     }
 
@@ -218,16 +218,24 @@ impl SingletonBuilder {
         let path = "/singleton".parse::<ActorPath>()?.child(&name)?;
         let singletons: std::sync::Arc<Singletons> =
             node.core().slots.get().ok_or(SingletonError::Stopped)?;
-        let lease = node.core().slots.get::<OfNode>().filter(|_| is_leased);
+        let lease = node.core().slots.get::<NodeLease>().filter(|_| is_leased);
         if is_leased && lease.is_none() {
             return Err(SingletonError::NoLease { name });
         }
-        let (stop, (sender, runs)) = (CancellationToken::new(), watch::channel(None));
+        let (stop, (sender, current_run)) = (CancellationToken::new(), watch::channel(None));
         let (node, core) = (node.downgrade(), std::sync::Arc::clone(node.core()));
-        let plan =
-            Plan { node, name, path, selector, from, start, stop: stop.clone(), runs: sender };
-        singletons.start(&core, plan, lease)?;
-        Ok(Singleton { stop, runs })
+        let config = SingletonConfig {
+            node,
+            name,
+            path,
+            selector,
+            from,
+            start,
+            stop: stop.clone(),
+            current_run: sender,
+        };
+        singletons.start(&core, config, lease)?;
+        Ok(Singleton { stop, current_run })
     }
 }
 
@@ -235,13 +243,13 @@ impl Singleton {
     /// Returns the run number if the singleton is running on this node.
     #[must_use]
     pub fn runs_here(&self) -> Option<u64> {
-        *self.runs.borrow()
+        *self.current_run.borrow()
     }
 
     /// Waits until this node has left standby after [`stop`](Self::stop).
     #[cfg(feature = "entities")]
-    pub(in crate::service) async fn ended(mut self) {
-        while self.runs.changed().await.is_ok() {}
+    pub(in crate::service) async fn wait_until_stopped(mut self) {
+        while self.current_run.changed().await.is_ok() {}
     }
 
     /// Takes this node off standby. If the singleton is running on this node, the actor drains its
@@ -253,29 +261,33 @@ impl Singleton {
 
 /// Records why the actor at `path` failed to start, if the actor is a singleton.
 #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why: String) {
+pub(crate) fn record_start_failure(
+    core: &crate::node::core::Core,
+    path: &ActorPath,
+    reason: String,
+) {
     if let Some(singletons) = core.slots.get::<Singletons>() {
-        singletons.note_failure(path, why);
+        singletons.record_start_failure(path, reason);
     }
 }
 
 /// Returns the reason why a singleton is not running, if this node is on standby and knows a
 /// specific cause.
 #[cfg(feature = "entities")]
-pub(crate) fn why_nowhere(
+pub(crate) fn not_running_reason(
     core: &crate::node::core::Core,
     name: &str,
 ) -> Option<crate::diagnostic::Diagnostic> {
-    let problem = core.slots.get::<Singletons>()?.problem(name)?;
-    (problem.code != crate::diagnostic::Code::SingletonNotRunning).then_some(problem)
+    let diagnostic = core.slots.get::<Singletons>()?.diagnostic(name)?;
+    (diagnostic.code != crate::diagnostic::Code::SingletonNotRunning).then_some(diagnostic)
 }
 
-debug_by!(SingletonBuilder, |it| it.name);
+debug_by!(SingletonBuilder, |builder| builder.name);
 
 /// The service definition.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
     codecs: codecs![Claim, Answer],
-    from: Peers::Members,
+    allowed_senders: Peers::Members,
     start: service::start,
 };

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
-use super::pdu::{Content, Entry, Shared, StatePdu, Stored};
-use super::table::{Difference, Merged, PARTS, Table};
+use super::pdu::{Content, Entry, SharedEntry, StatePdu, SyncStatus};
+use super::table::{BUCKETS, Difference, Merged, Table};
 use crate::address::Address;
 use crate::node::clock::Moment;
 use crate::settings::{PushTo, StateSettings};
@@ -27,16 +27,16 @@ use crate::settings::{PushTo, StateSettings};
 /// The shared state table of a node, and the entries that the node still has to send to other
 /// members.
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(super) struct Replicator {
     table: Table,
     /// Local writes that have not been pushed yet.
-    untold: Vec<Arc<Entry>>,
+    unpushed: Vec<Arc<Entry>>,
     /// The time until which no new comparison starts, because a comparison is in progress or the
     /// table is full.
-    compares_until: Option<Instant>,
+    busy_until: Option<Instant>,
     /// The hashes of the entries that remain to be sent, by member.
-    owed: HashMap<Address, Vec<u64>>,
-    max_owed: usize,
+    pending: HashMap<Address, Vec<u64>>,
+    max_pending: usize,
 }
 
 /// An outcome of handling a message from a member.
@@ -45,22 +45,22 @@ pub(super) enum Step {
     /// The entry is new and was added to the local table.
     New(Arc<Entry>),
     /// At least one entry was rejected.
-    Refused(StateError),
+    Rejected(StateError),
     /// Send this message to the member.
     Tell(StatePdu),
     /// Start sending the entries queued for the member, one message at a time.
-    SendOwed,
+    SendPending,
     /// The reply to send if the message was an ask.
-    Answer(Stored),
+    Reply(SyncStatus),
 }
 
-impl Exchange {
+impl Replicator {
     pub(super) fn new(settings: StateSettings) -> Self {
         Self {
-            untold: Vec::new(),
-            compares_until: None,
-            owed: HashMap::new(),
-            max_owed: settings.max_entries,
+            unpushed: Vec::new(),
+            busy_until: None,
+            pending: HashMap::new(),
+            max_pending: settings.max_entries,
             table: Table::new(settings),
         }
     }
@@ -69,49 +69,49 @@ impl Exchange {
         &self.table
     }
 
-    /// Writes an entry to the local table, and queues the entry for [`news`](Self::news).
+    /// Writes an entry to the local table, and queues the entry for [`take_pushes`](Self::news).
     pub(super) fn write(
         &mut self,
         now: Moment,
-        place: (&str, &str),
+        state_key: (&str, &str),
         content: Content,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
-        let entry = self.table.write(now, place, content, version)?;
+        let entry = self.table.write(now, state_key, content, version)?;
         // Beyond this limit, anti-entropy is cheaper than pushing.
-        if self.untold.len() < MOST_UNTOLD {
-            self.untold.push(Arc::clone(&entry));
+        if self.unpushed.len() < MAX_UNPUSHED {
+            self.unpushed.push(Arc::clone(&entry));
         }
         Ok(entry)
     }
 
     /// Returns the messages that push the local writes made since the previous call.
-    pub(super) fn news(&mut self) -> Vec<StatePdu> {
-        let (mut news, mut bytes) = (Vec::new(), 0);
+    pub(super) fn take_pushes(&mut self) -> Vec<StatePdu> {
+        let (mut pushes, mut bytes) = (Vec::new(), 0);
         let mut entries = Vec::new();
-        for entry in self.untold.drain(..) {
-            if bytes + entry.size() > MOST_NEWS && !entries.is_empty() {
-                news.push(StatePdu::News(std::mem::take(&mut entries)));
+        for entry in self.unpushed.drain(..) {
+            if bytes + entry.size() > MAX_PUSH_BYTES && !entries.is_empty() {
+                pushes.push(StatePdu::News(std::mem::take(&mut entries)));
                 bytes = 0;
             }
             bytes += entry.size();
-            entries.push(Shared(entry));
+            entries.push(SharedEntry(entry));
         }
         if !entries.is_empty() {
-            news.push(StatePdu::News(entries));
+            pushes.push(StatePdu::News(entries));
         }
-        news
+        pushes
     }
 
     /// Expires old tombstones and returns the message that starts a comparison with a member.
     /// Returns `None` while `is_busy` holds.
-    pub(super) fn compare(&mut self, now: Moment) -> Option<StatePdu> {
-        self.table.forget(now);
-        (!self.is_busy(now)).then(|| StatePdu::Sum { sum: self.table.sum(), forgotten: 0 })
+    pub(super) fn start_comparison(&mut self, now: Moment) -> Option<StatePdu> {
+        self.table.expire_tombstones(now);
+        (!self.is_busy(now)).then(|| StatePdu::Sum { sum: self.table.checksum(), forgotten: 0 })
     }
 
     /// Handles a message from a member, and appends the outcomes to `steps`.
-    pub(super) fn take(
+    pub(super) fn handle(
         &mut self,
         now: Moment,
         from: &Address,
@@ -120,15 +120,21 @@ impl Exchange {
     ) {
         match pdu {
             StatePdu::News(entries) => _ = self.merge(now, entries, steps),
-            StatePdu::Sum { sum, forgotten: _ } => self.compare_sum(now, sum, steps),
-            StatePdu::Sums(sums) if sums.len() == PARTS => self.tell_unlike(now, &sums, steps),
+            StatePdu::Sum { sum: checksum, forgotten: _ } => {
+                self.compare_checksum(now, checksum, steps)
+            }
+            StatePdu::Sums(checksums) if checksums.len() == BUCKETS => {
+                self.send_differing_hashes(now, &checksums, steps)
+            }
             StatePdu::Sums(_) => {}
-            StatePdu::Have(parts) => self.compare_hashes(from, parts, steps),
-            StatePdu::Want(hashes) => self.owe(from, hashes, steps),
-            StatePdu::Missing { entries, is_all } => self.fill_up(now, entries, is_all, steps),
+            StatePdu::Have(buckets) => self.compare_hashes(from, buckets, steps),
+            StatePdu::Want(hashes) => self.queue_entries(from, hashes, steps),
+            StatePdu::Missing { entries, is_all } => {
+                self.merge_missing(now, entries, is_all, steps)
+            }
             StatePdu::Store(entry) => {
-                let has_room = self.merge(now, vec![entry], steps);
-                steps.push(Step::Answer(Stored { is_there: has_room, is_here: false }));
+                let all_accepted = self.merge(now, vec![entry], steps);
+                steps.push(Step::Reply(SyncStatus { is_there: all_accepted, is_here: false }));
             }
         }
     }
@@ -139,35 +145,35 @@ impl Exchange {
         // Comparing with `u64::MAX` selects every bucket. A bucket that has this sum by chance is
         // covered by the next comparison.
         let mut messages = Vec::new();
-        say_hashes(self.table.unlike(&[u64::MAX; PARTS]), &mut messages);
+        split_hashes(self.table.differing_buckets(&[u64::MAX; BUCKETS]), &mut messages);
         messages
     }
 
     /// Returns the next batch of entries queued for a member, or `None` if all have been sent.
-    pub(super) fn owed(&mut self, to: &Address) -> Option<StatePdu> {
-        let hashes = self.owed.get_mut(to)?;
+    pub(super) fn next_pending(&mut self, to: &Address) -> Option<StatePdu> {
+        let hashes = self.pending.get_mut(to)?;
         if hashes.is_empty() {
-            self.owed.remove(to);
+            self.pending.remove(to);
             return None;
         }
-        let entries = self.table.batch(hashes).into_iter().map(Shared).collect();
+        let entries = self.table.batch(hashes).into_iter().map(SharedEntry).collect();
         Some(StatePdu::Missing { entries, is_all: hashes.is_empty() })
     }
 
     /// Discards the entries queued for a member to which sending is impossible.
-    pub(super) fn forget_owed(&mut self, to: &Address) {
-        self.owed.remove(to);
+    pub(super) fn discard_pending(&mut self, to: &Address) {
+        self.pending.remove(to);
     }
 
     /// Compares the checksum of the whole table with a member's checksum, and sends the bucket
     /// checksums if the two differ.
-    fn compare_sum(&mut self, now: Moment, sum: u64, steps: &mut Vec<Step>) {
+    fn compare_checksum(&mut self, now: Moment, checksum: u64, steps: &mut Vec<Step>) {
         // Expire tombstones first, as the sender did before computing its checksum.
-        self.table.forget(now);
-        let is_same = self.table.sum() == sum;
-        steps.push(Step::Answer(Stored { is_there: is_same, is_here: is_same }));
+        self.table.expire_tombstones(now);
+        let is_same = self.table.checksum() == checksum;
+        steps.push(Step::Reply(SyncStatus { is_there: is_same, is_here: is_same }));
         if !is_same && !self.is_busy(now) {
-            steps.push(Step::Tell(StatePdu::Sums(self.table.sums().to_vec())));
+            steps.push(Step::Tell(StatePdu::Sums(self.table.bucket_checksums().to_vec())));
         }
     }
 
@@ -176,120 +182,133 @@ impl Exchange {
     fn compare_hashes(
         &mut self,
         from: &Address,
-        parts: Vec<(u8, Vec<u64>)>,
+        buckets: Vec<(u8, Vec<u64>)>,
         steps: &mut Vec<Step>,
     ) {
         let mut difference = Difference::default();
-        for (part, hashes) in parts {
-            self.table.compare(part, &hashes, &mut difference);
+        for (bucket, hashes) in buckets {
+            self.table.compare(bucket, &hashes, &mut difference);
         }
-        let Difference { here, there } = difference;
-        steps.push(Step::Answer(Stored { is_there: here.is_empty(), is_here: there.is_empty() }));
-        if !here.is_empty() {
-            steps.push(Step::Tell(StatePdu::Want(here)));
+        let Difference { missing_locally, missing_remotely } = difference;
+        steps.push(Step::Reply(SyncStatus {
+            is_there: missing_locally.is_empty(),
+            is_here: missing_remotely.is_empty(),
+        }));
+        if !missing_locally.is_empty() {
+            steps.push(Step::Tell(StatePdu::Want(missing_locally)));
         }
-        self.owe(from, there, steps);
+        self.queue_entries(from, missing_remotely, steps);
     }
 
     /// Merges entries that were missing locally. The last batch ends the comparison.
-    fn fill_up(&mut self, now: Moment, entries: Vec<Shared>, is_all: bool, steps: &mut Vec<Step>) {
-        let has_room = self.merge(now, entries, steps);
+    fn merge_missing(
+        &mut self,
+        now: Moment,
+        entries: Vec<SharedEntry>,
+        is_last: bool,
+        steps: &mut Vec<Step>,
+    ) {
+        let all_accepted = self.merge(now, entries, steps);
         // Back off when the table is full. Otherwise the same entries would arrive again in every
         // round.
-        let pause = match (has_room, is_all) {
-            (false, _) => Some(FULL_FOR),
-            (true, false) => Some(PATIENCE),
+        let delay = match (all_accepted, is_last) {
+            (false, _) => Some(TABLE_FULL_BACKOFF),
+            (true, false) => Some(COMPARISON_TIMEOUT),
             (true, true) => None,
         };
-        self.compares_until = pause.map(|pause| now.instant + pause);
+        self.busy_until = delay.map(|delay| now.instant + delay);
     }
 
-    fn owe(&mut self, to: &Address, mut hashes: Vec<u64>, steps: &mut Vec<Step>) {
-        let owed = self.owed.get_mut(to);
-        hashes.truncate(self.max_owed.saturating_sub(owed.as_ref().map_or(0, |owed| owed.len())));
-        match owed {
-            Some(owed) => owed.extend(hashes),
+    fn queue_entries(&mut self, to: &Address, mut hashes: Vec<u64>, steps: &mut Vec<Step>) {
+        let pending = self.pending.get_mut(to);
+        hashes.truncate(
+            self.max_pending.saturating_sub(pending.as_ref().map_or(0, |pending| pending.len())),
+        );
+        match pending {
+            Some(pending) => pending.extend(hashes),
             None => {
-                self.owed.insert(to.clone(), hashes);
-                steps.push(Step::SendOwed);
+                self.pending.insert(to.clone(), hashes);
+                steps.push(Step::SendPending);
             }
         }
     }
 
     /// Sends a member the entry hashes of the buckets whose checksums differ.
-    fn tell_unlike(&mut self, now: Moment, sums: &[u64], steps: &mut Vec<Step>) {
-        let unlike = self.table.unlike(sums);
-        if !unlike.is_empty() {
-            self.compares_until = Some(now.instant + PATIENCE);
+    fn send_differing_hashes(&mut self, now: Moment, checksums: &[u64], steps: &mut Vec<Step>) {
+        let differing = self.table.differing_buckets(checksums);
+        if !differing.is_empty() {
+            self.busy_until = Some(now.instant + COMPARISON_TIMEOUT);
         }
-        let mut have = Vec::new();
-        say_hashes(unlike, &mut have);
-        steps.extend(have.into_iter().map(Step::Tell));
+        let mut messages = Vec::new();
+        split_hashes(differing, &mut messages);
+        steps.extend(messages.into_iter().map(Step::Tell));
     }
 
     /// Merges entries from another member. Returns `false` if any entry was rejected, for example
     /// because the table is full.
-    fn merge(&mut self, now: Moment, entries: Vec<Shared>, steps: &mut Vec<Step>) -> bool {
-        let (mut refused, mut over) = (None, Vec::new());
-        for Shared(entry) in entries {
+    fn merge(&mut self, now: Moment, entries: Vec<SharedEntry>, steps: &mut Vec<Step>) -> bool {
+        let (mut rejection, mut corrections) = (None, Vec::new());
+        for SharedEntry(entry) in entries {
             match self.table.merge(now, Arc::clone(&entry)) {
                 Ok(Merged::New) => steps.push(Step::New(entry)),
                 Ok(Merged::Known) => {}
-                Ok(Merged::Over(answer)) => over.push(Shared(Arc::new(answer))),
-                Err(error) => refused = Some(error),
+                Ok(Merged::Expired(correction)) => {
+                    corrections.push(SharedEntry(Arc::new(correction)))
+                }
+                Err(error) => rejection = Some(error),
             }
         }
-        if !over.is_empty() {
-            steps.push(Step::Tell(StatePdu::News(over)));
+        if !corrections.is_empty() {
+            steps.push(Step::Tell(StatePdu::News(corrections)));
         }
-        let has_room = refused.is_none();
-        steps.extend(refused.map(Step::Refused));
-        has_room
+        let all_accepted = rejection.is_none();
+        steps.extend(rejection.map(Step::Rejected));
+        all_accepted
     }
 
     /// Returns whether comparisons are suspended, because a comparison is in progress or the table
     /// was recently full.
     fn is_busy(&self, now: Moment) -> bool {
-        self.compares_until.is_some_and(|until| now.instant < until)
+        self.busy_until.is_some_and(|until| now.instant < until)
     }
 }
 
 /// Splits the buckets into `Have` messages of bounded size.
-fn say_hashes(unlike: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
-    let (mut parts, mut hashes) = (Vec::new(), 0);
-    for part in unlike {
-        hashes += part.1.len();
-        parts.push(part);
-        if hashes >= MOST_HASHES {
-            hashes = 0;
-            messages.push(StatePdu::Have(std::mem::take(&mut parts)));
+fn split_hashes(differing: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
+    let (mut buckets, mut hash_count) = (Vec::new(), 0);
+    for bucket in differing {
+        hash_count += bucket.1.len();
+        buckets.push(bucket);
+        if hash_count >= MAX_HASHES {
+            hash_count = 0;
+            messages.push(StatePdu::Have(std::mem::take(&mut buckets)));
         }
     }
-    if !parts.is_empty() {
-        messages.push(StatePdu::Have(parts));
+    if !buckets.is_empty() {
+        messages.push(StatePdu::Have(buckets));
     }
 }
 
 /// Reduces `members` to a random sample of the size that `push_to` specifies.
-pub(super) fn choose<T>(members: &mut Vec<T>, push_to: PushTo, random: &mut fastrand::Rng) {
+pub(super) fn sample<T>(members: &mut Vec<T>, push_to: PushTo, rng: &mut fastrand::Rng) {
     let count = push_to.count(members.len());
     if count < members.len() {
-        random.shuffle(members);
+        rng.shuffle(members);
         members.truncate(count);
     }
 }
 
 /// The maximum number of entries waiting to be pushed. Further writes spread through anti-entropy.
-const MOST_UNTOLD: usize = 65_536;
+const MAX_UNPUSHED: usize = 65_536;
 /// The maximum total size of the entries in a `News` message, in bytes. A larger entry is sent
 /// alone.
-pub(super) const MOST_NEWS: usize = 64 * 1024;
+pub(super) const MAX_PUSH_BYTES: usize = 64 * 1024;
 /// The number of hashes after which no further bucket is added to a `Have` message.
-const MOST_HASHES: usize = 8_192;
+const MAX_HASHES: usize = 8_192;
 /// The time without progress after which a comparison is abandoned and another may start.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which comparisons are suspended after the table was found to be full.
-const FULL_FOR: Duration = Duration::from_secs(60);
+const TABLE_FULL_BACKOFF: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -299,28 +318,28 @@ mod tests {
     fn a_member_is_owed_no_more_than_a_table_may_have() {
         let mut settings = StateSettings::default();
         settings.max_entries = 3;
-        let (mut exchange, mut steps) = (Exchange::new(settings), Vec::new());
+        let (mut replicator, mut steps) = (Replicator::new(settings), Vec::new());
         let now = Moment { instant: Instant::now(), since_1970: Duration::ZERO };
         let member = "mem://Test@a:1".parse().unwrap();
         for _ in 0..2 {
-            exchange.take(now, &member, StatePdu::Want((0..10).collect()), &mut steps);
-            assert_eq!(exchange.owed[&member].len(), 3);
+            replicator.handle(now, &member, StatePdu::Want((0..10).collect()), &mut steps);
+            assert_eq!(replicator.pending[&member].len(), 3);
         }
-        assert_eq!(steps, [Step::SendOwed]);
+        assert_eq!(steps, [Step::SendPending]);
     }
 
     #[test]
     fn no_member_makes_others_forget_removals() {
-        let (mut exchange, mut steps) = (Exchange::new(StateSettings::default()), Vec::new());
+        let (mut replicator, mut steps) = (Replicator::new(StateSettings::default()), Vec::new());
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
-        let removal = exchange.write(now, ("s", "k"), Content::NOTHING, None).unwrap();
+        let tombstone = replicator.write(now, ("s", "k"), Content::TOMBSTONE, None).unwrap();
         let member = "mem://Test@a:1".parse().unwrap();
         // A member that runs an early release sends such a value if its clock is ahead.
-        let sum = StatePdu::Sum { sum: exchange.table().sum(), forgotten: u64::MAX };
-        exchange.take(now, &member, sum, &mut steps);
-        assert_eq!(steps, [Step::Answer(Stored { is_there: true, is_here: true })]);
-        assert_eq!(exchange.table().get("s", "k"), Some(&removal));
-        let said = exchange.compare(now);
-        assert!(matches!(said, Some(StatePdu::Sum { forgotten: 0, .. })), "{said:?}");
+        let checksum = StatePdu::Sum { sum: replicator.table().checksum(), forgotten: u64::MAX };
+        replicator.handle(now, &member, checksum, &mut steps);
+        assert_eq!(steps, [Step::Reply(SyncStatus { is_there: true, is_here: true })]);
+        assert_eq!(replicator.table().get("s", "k"), Some(&tombstone));
+        let pdu = replicator.start_comparison(now);
+        assert!(matches!(pdu, Some(StatePdu::Sum { forgotten: 0, .. })), "{pdu:?}");
     }
 }

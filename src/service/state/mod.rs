@@ -32,8 +32,8 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
-use self::pdu::{Content, Entry, StatePdu, Stored};
-use self::service::States;
+use self::pdu::{Content, Entry, StatePdu, SyncStatus};
+use self::service::StateService;
 use crate::address::UniqueAddress;
 use crate::codec::{Codec, CodecError, DecodeError, Encoding, RemoteMessage, decode_reply, encode};
 use crate::event::OneLine;
@@ -141,7 +141,7 @@ pub enum StateError {
         limit: usize,
     },
     /// The version of the write is not higher than the key's current version.
-    #[error("{}", outdated(*version))]
+    #[error("{}", outdated_message(*version))]
     Outdated {
         /// The current version, or 0 if the key has none.
         version: u64,
@@ -199,7 +199,7 @@ impl Node {
     pub fn state<V: RemoteMessage>(&self, name: &str) -> State<V> {
         let state = State { core: Arc::clone(self.core()), name: name.into(), value: PhantomData };
         // Start the gossip task, so that this node begins to receive the other members' entries.
-        state.states().into_iter().for_each(|states| states.wake(self.core()));
+        state.states().into_iter().for_each(|states| states.ensure_started(self.core()));
         state
     }
 }
@@ -234,7 +234,7 @@ impl<V: RemoteMessage> State<V> {
     /// # Errors
     /// Returns the same errors as [`set`](Self::set).
     pub fn remove(&self, key: &str) -> Result<Write, StateError> {
-        self.write(key, Content::NOTHING, None)
+        self.write(key, Content::TOMBSTONE, None)
     }
 
     /// Returns the value of a key from this node's replica.
@@ -256,7 +256,7 @@ impl<V: RemoteMessage> State<V> {
     /// This method is cancel safe.
     pub async fn when_ready(&self) {
         if let Some(states) = self.states() {
-            states.when_complete(&self.core).await;
+            states.wait_for_full_sync(&self.core).await;
         }
     }
 
@@ -270,7 +270,7 @@ impl<V: RemoteMessage> State<V> {
 
     /// Returns a snapshot of all keys and their values, in key order.
     pub fn entries(&self) -> impl Iterator<Item = (String, Result<V, Unreadable>)> + use<V> {
-        let entries = self.states().map(|states| states.of_state(&self.name)).unwrap_or_default();
+        let entries = self.states().map(|states| states.entries(&self.name)).unwrap_or_default();
         let state = self.clone();
         entries.into_iter().filter_map(move |entry| {
             state.decode(&entry).transpose().map(|value| (entry.key.clone(), value))
@@ -327,10 +327,15 @@ impl<V: RemoteMessage> State<V> {
 
     fn decode(&self, entry: &Entry) -> Result<Option<V>, Unreadable> {
         match &entry.content {
-            Content::Value { by, bytes } => {
-                let decoded = decode_reply(self.core.registry.find(by), by, bytes).map(Some);
+            Content::Value { by: wire_name, bytes } => {
+                let decoded =
+                    decode_reply(self.core.registry.find(wire_name), wire_name, bytes).map(Some);
                 let (state, key) = (&entry.state, &entry.key);
-                decoded.map_err(|why| Unreadable { state: state.clone(), key: key.clone(), why })
+                decoded.map_err(|error| Unreadable {
+                    state: state.clone(),
+                    key: key.clone(),
+                    why: error,
+                })
             }
             Content::Removed { .. } => Ok(None),
         }
@@ -338,7 +343,7 @@ impl<V: RemoteMessage> State<V> {
 }
 
 impl<V> State<V> {
-    fn states(&self) -> Option<Arc<States>> {
+    fn states(&self) -> Option<Arc<StateService>> {
         self.core.slots.get()
     }
 }
@@ -365,9 +370,9 @@ impl Write {
     /// Returns [`NotReached`] if too few members acknowledge the write within `wait`. The error
     /// lists the members with and without the write. Replication continues in the background.
     pub async fn reached(&self, members: Members, wait: Duration) -> Result<Reached, NotReached> {
-        let states: Option<Arc<States>> = self.core.slots.get();
+        let states: Option<Arc<StateService>> = self.core.slots.get();
         match states {
-            Some(states) => states.reached(&self.core, &self.entry, (members, wait)).await,
+            Some(states) => states.wait_for_acks(&self.core, &self.entry, (members, wait)).await,
             None => Err(NotReached { has: Vec::new(), lacks: Vec::new(), needed: 1 }),
         }
     }
@@ -380,12 +385,12 @@ impl Write {
 }
 
 impl Members {
-    /// Returns the required number of members in a cluster of `all` members.
-    fn of(self, all: usize) -> usize {
+    /// Returns the required number of members in a cluster of `total` members.
+    fn required(self, total: usize) -> usize {
         match self {
-            Self::All => all,
-            Self::Majority => all / 2 + 1,
-            Self::Number(number) => number.min(all),
+            Self::All => total,
+            Self::Majority => total / 2 + 1,
+            Self::Number(number) => number.min(total),
         }
     }
 }
@@ -438,8 +443,8 @@ impl<V> Clone for State<V> {
     }
 }
 
-debug_by!(State<V>, |it| it.name);
-debug_by!(Changes<V>, |it| it.state.name);
+debug_by!(State<V>, |state| state.name);
+debug_by!(Changes<V>, |changes| changes.state.name);
 
 impl fmt::Debug for Write {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -452,7 +457,7 @@ impl fmt::Debug for Write {
     }
 }
 
-fn outdated(version: u64) -> String {
+fn outdated_message(version: u64) -> String {
     match version {
         0 => "versions begin with 1".to_owned(),
         _ => format!("version {version} is there already"),
@@ -462,7 +467,7 @@ fn outdated(version: u64) -> String {
 /// The plan from which a node starts the shared state service.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
-    codecs: codecs![StatePdu, Stored],
-    from: Peers::Members,
+    codecs: codecs![StatePdu, SyncStatus],
+    allowed_senders: Peers::Members,
     start: service::start,
 };

@@ -32,9 +32,9 @@ pub(crate) enum Content {
 
 impl Content {
     /// The content to pass when removing a key. The table sets the timestamp during the write.
-    pub(crate) const NOTHING: Self = Self::Removed { at: 0 };
+    pub(crate) const TOMBSTONE: Self = Self::Removed { at: 0 };
     /// The content sent to a member that still replicates an expired tombstone.
-    pub(super) const OVER: Self = Self::NOTHING;
+    pub(super) const EXPIRED: Self = Self::TOMBSTONE;
 
     /// Encodes a value that a service stores under `wire_name`.
     pub(crate) fn encode<T: Serialize + DeserializeOwned + 'static>(
@@ -54,7 +54,7 @@ impl Content {
         wire_name: &str,
     ) -> Option<T> {
         match self {
-            Self::Value { by, bytes } if by == wire_name => Bincode::decode(bytes).ok(),
+            Self::Value { by: name, bytes } if name == wire_name => Bincode::decode(bytes).ok(),
             _ => None,
         }
     }
@@ -70,9 +70,9 @@ impl Content {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StatePdu {
     /// New entries, pushed as soon as they are written.
-    News(Vec<Shared>),
+    News(Vec<SharedEntry>),
     /// The checksum of the sender's table, which starts a comparison. If sent as an ask, the reply
-    /// is [`Stored`].
+    /// is [`SyncStatus`].
     ///
     /// Early releases set `forgotten` to the Unix time, in seconds, up to which they have expired
     /// tombstones, and expire their own tombstones up to any time that they receive. Current
@@ -81,19 +81,19 @@ pub(super) enum StatePdu {
     /// The checksum of each bucket, sent in response to a `Sum` that differs.
     Sums(Vec<u64>),
     /// The entry hashes of the buckets whose checksums differ. If sent as an ask, the reply is
-    /// [`Stored`].
+    /// [`SyncStatus`].
     Have(Vec<(u8, Vec<u64>)>),
     /// A request for the entries with these hashes, which the sender lacks.
     Want(Vec<u64>),
     /// Entries that the receiver lacks. `is_all` marks the last batch.
-    Missing { entries: Vec<Shared>, is_all: bool },
-    /// A request to store an entry. The reply is [`Stored`].
-    Store(Shared),
+    Missing { entries: Vec<SharedEntry>, is_all: bool },
+    /// A request to store an entry. The reply is [`SyncStatus`].
+    Store(SharedEntry),
 }
 
 /// A member's reply about an entry, a table, or some buckets of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct SyncStatus {
     /// Whether the replying member has all of the entries in question, or later versions of them.
     pub(super) is_there: bool,
     /// Whether the asking member has all of the replying member's entries.
@@ -102,15 +102,15 @@ pub(super) struct Stored {
 
 /// A reference-counted entry, which can be put into a message without copying.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Shared(pub(super) Arc<Entry>);
+pub(super) struct SharedEntry(pub(super) Arc<Entry>);
 
-impl Serialize for Shared {
+impl Serialize for SharedEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Shared {
+impl<'de> Deserialize<'de> for SharedEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Entry::deserialize(deserializer).map(|entry| Self(Arc::new(entry)))
     }
@@ -121,7 +121,7 @@ impl RemoteMessage for StatePdu {
     type Codec = Bincode;
 }
 
-impl RemoteMessage for Stored {
+impl RemoteMessage for SyncStatus {
     const MANIFEST: &'static str = "tellwire.v1.Stored";
     type Codec = Bincode;
 }
@@ -138,7 +138,7 @@ mod tests {
     fn what_nodes_of_other_versions_say_about_states_stays_the_same() {
         let entry = |content| {
             let (state, key) = ("s".to_owned(), "k".to_owned());
-            Shared(Arc::new(Entry { state, key, version: 7, content }))
+            SharedEntry(Arc::new(Entry { state, key, version: 7, content }))
         };
         let value = || Content::Value { by: "b:m".to_owned(), bytes: vec![1, 2] };
         let cases: [(StatePdu, &[u8]); 7] = [
@@ -159,7 +159,7 @@ mod tests {
             assert_eq!(bytes, expected, "{pdu:?}");
         }
         let mut bytes = Vec::new();
-        encode(&Stored { is_there: true, is_here: false }, &mut bytes).unwrap();
+        encode(&SyncStatus { is_there: true, is_here: false }, &mut bytes).unwrap();
         assert_eq!(bytes, [1, 0]);
     }
 }

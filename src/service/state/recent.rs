@@ -9,14 +9,14 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::anti_entropy::MOST_NEWS;
-use super::pdu::{Entry, Shared, StatePdu};
+use super::anti_entropy::MAX_PUSH_BYTES;
+use super::pdu::{Entry, SharedEntry, StatePdu};
 use super::table::Table;
 use crate::address::UniqueAddress;
 
 /// The latest writes of this node, and the members to which the writes were offered.
 #[derive(Debug, Default)]
-pub(super) struct Lately {
+pub(super) struct RecentWrites {
     /// The writes, oldest first. Limited to the size of one message, except that a single larger
     /// entry is kept.
     entries: VecDeque<(Instant, Arc<Entry>)>,
@@ -26,17 +26,19 @@ pub(super) struct Lately {
     up: HashSet<UniqueAddress>,
 }
 
-impl Lately {
+impl RecentWrites {
     /// Records the writes that are being pushed, and evicts writes that are too old or exceed the
     /// size limit.
-    pub(super) fn note(&mut self, now: Instant, news: &[StatePdu]) {
-        for pdu in news {
+    pub(super) fn record(&mut self, now: Instant, pushes: &[StatePdu]) {
+        for pdu in pushes {
             let StatePdu::News(entries) = pdu else { continue };
-            self.bytes += entries.iter().map(|it| it.0.size()).sum::<usize>();
-            self.entries.extend(entries.iter().map(|it| (now, Arc::clone(&it.0))));
+            self.bytes += entries.iter().map(|entry| entry.0.size()).sum::<usize>();
+            self.entries.extend(entries.iter().map(|entry| (now, Arc::clone(&entry.0))));
         }
-        while let Some((written, entry)) = self.entries.front() {
-            if now < *written + RECENT && (self.bytes <= MOST_NEWS || self.entries.len() == 1) {
+        while let Some((written_at, entry)) = self.entries.front() {
+            if now < *written_at + RESEND_WINDOW
+                && (self.bytes <= MAX_PUSH_BYTES || self.entries.len() == 1)
+            {
                 return;
             }
             self.bytes -= entry.size();
@@ -48,19 +50,19 @@ impl Lately {
     ///
     /// A member is returned when first seen, and again when the member or this node becomes `Up`.
     /// Only then are the two nodes certain to know each other.
-    pub(super) fn who_missed(
+    pub(super) fn resend_targets(
         &mut self,
         members: Vec<UniqueAddress>,
-        own: &UniqueAddress,
+        local: &UniqueAddress,
         is_up: &dyn Fn(&UniqueAddress) -> bool,
     ) -> HashSet<UniqueAddress> {
         let (known, were_up) = (std::mem::take(&mut self.known), std::mem::take(&mut self.up));
         let mut has_come_up = |node: &UniqueAddress| {
             is_up(node) && self.up.insert(node.clone()) && !were_up.contains(node)
         };
-        let (are_all, mut missed) = (has_come_up(own), HashSet::new());
+        let (local_came_up, mut missed) = (has_come_up(local), HashSet::new());
         for member in members {
-            if has_come_up(&member) || are_all || !known.contains(&member) {
+            if has_come_up(&member) || local_came_up || !known.contains(&member) {
                 missed.insert(member.clone());
             }
             self.known.insert(member);
@@ -69,17 +71,17 @@ impl Lately {
     }
 
     /// Returns a message with the recent writes that have not been overwritten, if there are any.
-    pub(super) fn news(&self, table: &Table) -> Option<StatePdu> {
-        let stands = |it: &&Arc<Entry>| table.get(&it.state, &it.key) == Some(*it);
-        let entries = self.entries.iter().map(|(_, entry)| entry).filter(stands);
-        let entries: Vec<_> = entries.cloned().map(Shared).collect();
+    pub(super) fn resend_message(&self, table: &Table) -> Option<StatePdu> {
+        let is_current = |entry: &&Arc<Entry>| table.get(&entry.state, &entry.key) == Some(*entry);
+        let entries = self.entries.iter().map(|(_, entry)| entry).filter(is_current);
+        let entries: Vec<_> = entries.cloned().map(SharedEntry).collect();
         (!entries.is_empty()).then_some(StatePdu::News(entries))
     }
 }
 
 /// How long writes are kept: the time for all members to learn of a new member, with a generous
 /// margin.
-const RECENT: Duration = Duration::from_secs(10);
+const RESEND_WINDOW: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -91,12 +93,12 @@ mod tests {
             let address = format!("mem://Shop@a:{port}").parse().unwrap();
             UniqueAddress::new(address, crate::Uid::new(1))
         };
-        let mut lately = Lately::default();
+        let mut recent = RecentWrites::default();
         let mut missed = |members: &[u16], up: &[u16]| {
-            let is_up = |it: &UniqueAddress| up.contains(&it.address().port());
+            let is_up = |member: &UniqueAddress| up.contains(&member.address().port());
             let members = members.iter().copied().map(node).collect();
-            let missed = lately.who_missed(members, &node(1), &is_up);
-            let mut ports: Vec<_> = missed.iter().map(|it| it.address().port()).collect();
+            let missed = recent.resend_targets(members, &node(1), &is_up);
+            let mut ports: Vec<_> = missed.iter().map(|member| member.address().port()).collect();
             ports.sort_unstable();
             ports
         };

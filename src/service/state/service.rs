@@ -1,4 +1,4 @@
-//! Shared state service: guards the `Exchange` state machine with a lock and performs its I/O.
+//! Shared state service: guards the `Replicator` state machine with a lock and performs its I/O.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,9 +10,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
-use super::anti_entropy::{Exchange, Step, choose};
-use super::pdu::{Content, Entry, Shared, StatePdu, Stored};
-use super::recent::Lately;
+use super::anti_entropy::{Replicator, Step, sample};
+use super::pdu::{Content, Entry, SharedEntry, StatePdu, SyncStatus};
+use super::recent::RecentWrites;
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
 use crate::backoff::Backoff;
@@ -27,12 +27,12 @@ use crate::node::{Peers, RemoteRef, ReplyTo};
 use crate::settings::{PushTo, StateSettings};
 
 /// The shared state service of a node.
-pub(crate) struct States {
+pub(crate) struct StateService {
     core: Weak<Core>,
     pub(crate) cluster: Cluster,
     settings: StateSettings,
     clock: WallClock,
-    exchange: Mutex<Exchange>,
+    replicator: Mutex<Replicator>,
     /// Wakes the gossip task when there are local writes to push.
     written: Notify,
     pub(super) changes: Publisher<Arc<Entry>>,
@@ -41,44 +41,44 @@ pub(crate) struct States {
     listeners: RwLock<Vec<Listener>>,
     /// Whether the gossip task is running. The task starts at the first local use, or at the first
     /// message from a member.
-    is_awake: AtomicBool,
+    is_started: AtomicBool,
     /// The UID of this node's last incarnation to complete the initial sync with other members, or
     /// 0 if none has.
-    ready: AtomicU64,
+    synced_uid: AtomicU64,
 }
 
 type Listener = Box<dyn Fn(&Entry) + Send + Sync>;
 
 /// A guard owned by the gossip task, which ends the change streams when the node stops.
-struct Awake(Arc<States>);
+struct GossipTaskGuard(Arc<StateService>);
 
 /// Starts the shared state service while the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let settings = core.settings.state.clone();
-    let states = Arc::new(States {
+    let states = Arc::new(StateService {
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
-        exchange: Mutex::new(Exchange::new(settings.clone())),
+        replicator: Mutex::new(Replicator::new(settings.clone())),
         written: Notify::new(),
         changes: Publisher::new(core.settings.observe.stream_capacity),
         listeners: RwLock::default(),
-        is_awake: AtomicBool::new(false),
-        ready: AtomicU64::new(0),
+        is_started: AtomicBool::new(false),
+        synced_uid: AtomicU64::new(0),
         settings,
         clock: core.clock.clone(),
     });
-    core.slots.put(Arc::clone(&states));
-    hooks::before_leaving(core, &states, |states: Arc<States>, time| async move {
-        states.hand_over(time).await;
+    core.slots.insert(Arc::clone(&states));
+    hooks::before_leaving(core, &states, |states: Arc<StateService>, timeout| async move {
+        states.hand_over(timeout).await;
     });
-    hooks::takes(&states, |states, pdu, from, asker| {
+    hooks::service_acceptor(&states, |states, pdu, from, asker| {
         if let Some(node) = from.address() {
-            states.take(pdu, node, asker);
+            states.handle(pdu, node, asker);
         }
     })
 }
 
-impl States {
+impl StateService {
     /// Registers a callback for each new entry, whether written locally or received from a member.
     ///
     /// The callback runs under the table's lock, and must not call back into this service.
@@ -90,115 +90,125 @@ impl States {
     pub(crate) fn write(
         &self,
         core: &Arc<Core>,
-        place: (&str, &str),
+        state_key: (&str, &str),
         content: Content,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
         if core.tasks.closing.is_cancelled() {
             return Err(StateError::Stopped);
         }
-        let mut exchange = self.exchange.lock();
-        let entry = exchange.write(self.clock.moment(), place, content, version)?;
-        self.tell_here(&entry);
-        drop(exchange);
+        let mut replicator = self.replicator.lock();
+        let entry = replicator.write(self.clock.moment(), state_key, content, version)?;
+        self.notify_local(&entry);
+        drop(replicator);
         self.written.notify_one();
         Ok(entry)
     }
 
     /// Notifies local listeners and subscribers of a new entry. The caller must hold the table's
     /// lock, so that notifications arrive in the order of the changes.
-    fn tell_here(&self, entry: &Arc<Entry>) {
+    fn notify_local(&self, entry: &Arc<Entry>) {
         self.listeners.read().iter().for_each(|listener| listener(entry));
         self.changes.publish(Arc::clone(entry));
     }
 
     pub(crate) fn get(&self, state: &str, key: &str) -> Option<Arc<Entry>> {
-        self.exchange.lock().table().get(state, key).cloned()
+        self.replicator.lock().table().get(state, key).cloned()
     }
 
-    pub(crate) fn of_state(&self, state: &str) -> Vec<Arc<Entry>> {
-        self.exchange.lock().table().of_state(state).cloned().collect()
+    pub(crate) fn entries(&self, state: &str) -> Vec<Arc<Entry>> {
+        self.replicator.lock().table().entries(state).cloned().collect()
     }
 
     /// Returns the entries of all states whose names start with `prefix`.
-    pub(crate) fn of_prefix(&self, prefix: &str) -> Vec<Arc<Entry>> {
-        self.exchange.lock().table().of_prefix(prefix).cloned().collect()
+    pub(crate) fn entries_with_prefix(&self, prefix: &str) -> Vec<Arc<Entry>> {
+        self.replicator.lock().table().entries_with_prefix(prefix).cloned().collect()
     }
 
     /// Waits until the `wanted` number of members have acknowledged an entry, for at most `wait`.
-    pub(crate) async fn reached(
+    pub(crate) async fn wait_for_acks(
         &self,
         core: &Arc<Core>,
         entry: &Arc<Entry>,
         (wanted, wait): (Members, Duration),
     ) -> Result<Reached, NotReached> {
-        let begun = now();
-        let mut has = HashSet::from([core.local()]);
+        let start = now();
+        let mut acknowledged = HashSet::from([core.local()]);
         loop {
-            let members = self.members(&[]).into_iter();
-            let (there, lacks): (Vec<_>, Vec<_>) = members.partition(|it| has.contains(it));
-            let needed = wanted.of(there.len() + lacks.len() + 1);
-            let missing = needed.saturating_sub(there.len() + 1);
+            let members = self.other_members(&[]).into_iter();
+            let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
+                members.partition(|member| acknowledged.contains(member));
+            let needed = wanted.required(confirmed.len() + unconfirmed.len() + 1);
+            let missing = needed.saturating_sub(confirmed.len() + 1);
             if missing == 0 {
-                return Ok(Reached { members: has.into_iter().collect(), took: now() - begun });
+                return Ok(Reached {
+                    members: acknowledged.into_iter().collect(),
+                    took: now() - start,
+                });
             }
-            let left = wait.saturating_sub(now() - begun);
-            if left.is_zero() {
-                return Err(NotReached { has: has.into_iter().collect(), lacks, needed });
+            let remaining = wait.saturating_sub(now() - start);
+            if remaining.is_zero() {
+                return Err(NotReached {
+                    has: acknowledged.into_iter().collect(),
+                    lacks: unconfirmed,
+                    needed,
+                });
             }
             // Ask in rounds, so that the wait does not include members that have been removed
             // meanwhile.
-            let new = store_at(core, entry, lacks, (missing, left.min(ROUND))).await;
-            if new.len() < missing {
-                sleep(AGAIN_AFTER.min(left)).await;
+            let new_acks =
+                store_on(core, entry, unconfirmed, (missing, remaining.min(ASK_TIMEOUT))).await;
+            if new_acks.len() < missing {
+                sleep(RETRY_DELAY.min(remaining)).await;
             }
-            has.extend(new);
+            acknowledged.extend(new_acks);
         }
     }
 
     /// Waits for the initial sync, after which this node has all entries that the other members had
     /// when this node joined. Also returns if there is no reachable member to sync from.
-    pub(crate) async fn when_ready(&self, core: &Arc<Core>) {
+    pub(crate) async fn wait_for_sync(&self, core: &Arc<Core>) {
         let mut view = self.cluster.view();
         let is_settled = |view: &ClusterView| !matches!(view.phase, Phase::Joining | Phase::Idle);
         // A node outside a cluster has nothing to sync.
         if self.cluster.phase() == Phase::Joining && view.wait_for(is_settled).await.is_err() {
             return;
         }
-        let own = core.local().uid().get();
-        while self.ready.load(Ordering::Acquire) != own {
-            let others = self.choose(core, PushTo::Members(2));
-            let (Some(one), Some(other)) = (others.first(), others.last()) else { return };
-            let compare = |with| self.compare_all(core, with, ROUND, |stored| stored.is_here);
+        let local_uid = core.local().uid().get();
+        while self.synced_uid.load(Ordering::Acquire) != local_uid {
+            let others = self.choose_targets(core, PushTo::Members(2));
+            let (Some(first), Some(second)) = (others.first(), others.last()) else { return };
+            let compare =
+                |member| self.sync_with(core, member, ASK_TIMEOUT, |status| status.is_here);
             // The first member may be stalled without being marked unreachable yet, so try a second
             // member after a delay.
-            let instead = async {
-                sleep(STALLED_AFTER).await;
-                compare(other).await
+            let fallback = async {
+                sleep(HEDGE_DELAY).await;
+                compare(second).await
             };
             tokio::select! {
                 biased;
-                true = compare(one) => {}
-                true = instead => {}
+                true = compare(first) => {}
+                true = fallback => {}
                 else => continue,
             }
-            self.ready.store(own, Ordering::Release);
+            self.synced_uid.store(local_uid, Ordering::Release);
         }
     }
 
-    /// Like [`when_ready`](Self::when_ready), but also waits while the members that this node could
+    /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node could
     /// learn from are unreachable.
-    pub(crate) async fn when_complete(&self, core: &Arc<Core>) {
+    pub(crate) async fn wait_for_full_sync(&self, core: &Arc<Core>) {
         let mut view = self.cluster.view();
         loop {
             view.mark_unchanged();
-            self.when_ready(core).await;
-            let is_complete = self.ready.load(Ordering::Acquire) == core.local().uid().get();
+            self.wait_for_sync(core).await;
+            let is_complete = self.synced_uid.load(Ordering::Acquire) == core.local().uid().get();
             let state = self.cluster.state();
-            let is_cut_off =
-                self.members(&[]).iter().any(|node| state.unreachable().contains(node));
+            let is_partitioned =
+                self.other_members(&[]).iter().any(|node| state.unreachable().contains(node));
             let is_stale = view.has_changed().unwrap_or(false);
-            if is_complete || !is_cut_off && !is_stale || view.changed().await.is_err() {
+            if is_complete || !is_partitioned && !is_stale || view.changed().await.is_err() {
                 return;
             }
         }
@@ -207,66 +217,68 @@ impl States {
     /// Waits until another member has all local entries. Called before leaving, because this node
     /// may hold the only copy of some entries.
     async fn hand_over(&self, wait: Duration) {
-        let Some(core) = self.core.upgrade().filter(|_| self.exchange.lock().table().len() > 0)
+        let Some(core) = self.core.upgrade().filter(|_| self.replicator.lock().table().len() > 0)
         else {
             return;
         };
         // Keep retrying: a busy member replies late, but has received some of the entries by then.
-        let handing_over = async {
+        let handover = async {
             // A stalled member may not be marked unreachable yet. A short first timeout leaves time
             // to try other members.
-            let mut patience = ROUND.min(wait / PATIENCE_PART);
+            let mut first_timeout = ASK_TIMEOUT.min(wait / FIRST_TIMEOUT_DIVISOR);
             loop {
-                let heirs = self.choose(&core, PushTo::Members(HEIRS));
-                if heirs.is_empty() {
+                let targets = self.choose_targets(&core, PushTo::Members(HANDOVER_TARGETS));
+                if targets.is_empty() {
                     return;
                 }
-                for heir in heirs {
-                    if self.compare_all(&core, &heir, patience, |stored| stored.is_there).await {
+                for target in targets {
+                    if self.sync_with(&core, &target, first_timeout, |status| status.is_there).await
+                    {
                         return;
                     }
                 }
-                patience = ROUND;
-                sleep(AGAIN_AFTER).await;
+                first_timeout = ASK_TIMEOUT;
+                sleep(RETRY_DELAY).await;
             }
         };
-        if timeout(wait, handing_over).await.is_err() {
+        if timeout(wait, handover).await.is_err() {
             tracing::warn!("this node leaves, and no other may have all that it has of the states");
         }
     }
 
     /// Compares the whole table with a member's table until the replies satisfy `is_done`.
     ///
-    /// Returns `false` if an ask fails or times out. The timeout is `patience` for the first ask
-    /// and `ROUND` for later asks.
-    async fn compare_all(
+    /// Returns `false` if an ask fails or times out. The timeout is `first_timeout` for the first ask
+    /// and `ASK_TIMEOUT` for later asks.
+    async fn sync_with(
         &self,
         core: &Arc<Core>,
         member: &UniqueAddress,
-        patience: Duration,
-        is_done: fn(&Stored) -> bool,
+        first_timeout: Duration,
+        is_done: fn(&SyncStatus) -> bool,
     ) -> bool {
-        let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, member.address()) else {
+        let Some(service) = RemoteRef::to_service(core, SERVICE_PATH, member.address()) else {
             return false;
         };
-        let sum = StatePdu::Sum { sum: self.exchange.lock().table().sum(), forgotten: 0 };
-        match to.ask::<_, Stored>(&sum, patience).await {
-            Ok(stored) if is_done(&stored) => return true,
+        let checksum =
+            StatePdu::Sum { sum: self.replicator.lock().table().checksum(), forgotten: 0 };
+        match service.ask::<_, SyncStatus>(&checksum, first_timeout).await {
+            Ok(status) if is_done(&status) => return true,
             Ok(_) => {}
             Err(_) => return false,
         }
-        let mut backoff = Backoff::new(AGAIN_AFTER, ROUND);
+        let mut backoff = Backoff::new(RETRY_DELAY, ASK_TIMEOUT);
         loop {
             // New writes are pushed anyway. Repeat the comparison until all other entries have been
             // transferred.
-            let (mut is_all, inventory) = (true, self.exchange.lock().inventory());
-            for have in inventory {
-                match to.ask::<_, Stored>(&have, ROUND).await {
-                    Ok(stored) => is_all &= is_done(&stored),
+            let (mut all_done, inventory) = (true, self.replicator.lock().inventory());
+            for hashes in inventory {
+                match service.ask::<_, SyncStatus>(&hashes, ASK_TIMEOUT).await {
+                    Ok(status) => all_done &= is_done(&status),
                     Err(_) => return false,
                 }
             }
-            if is_all {
+            if all_done {
                 return true;
             }
             sleep(backoff.next_delay()).await;
@@ -274,42 +286,45 @@ impl States {
     }
 
     /// Handles a message from a member.
-    fn take(self: &Arc<Self>, pdu: StatePdu, from: &Address, mut asker: Option<ReplyTo>) {
+    fn handle(self: &Arc<Self>, pdu: StatePdu, from: &Address, mut reply_to: Option<ReplyTo>) {
         let Some(core) = self.core.upgrade() else { return };
-        self.wake(&core);
+        self.ensure_started(&core);
         let mut steps = Vec::new();
         {
-            let mut exchange = self.exchange.lock();
-            exchange.take(self.clock.moment(), from, pdu, &mut steps);
+            let mut replicator = self.replicator.lock();
+            replicator.handle(self.clock.moment(), from, pdu, &mut steps);
             for step in &steps {
                 if let Step::New(entry) = step {
-                    self.tell_here(entry);
+                    self.notify_local(entry);
                 }
             }
         }
         for step in steps {
             match step {
                 Step::New(_) => {}
-                Step::Refused(error) => {
+                Step::Rejected(error) => {
                     if let Some(held_back) = core.log.admit_once(format!("state {from}")) {
                         tracing::warn!(node = %from, %error, held_back, "an entry of another member was refused");
                     }
                 }
                 Step::Tell(pdu) => tell(&core, from, &pdu),
-                Step::SendOwed => self.send_owed(&core, from.clone()),
-                Step::Answer(stored) => {
-                    asker.take().into_iter().for_each(|asker| asker.answer(&stored));
+                Step::SendPending => self.send_pending(&core, from.clone()),
+                Step::Reply(status) => {
+                    reply_to
+                        .take()
+                        .into_iter()
+                        .for_each(|reply_to| reply_to.reply_from_service(&status));
                 }
             }
         }
     }
 
     /// Spawns a task that sends a member its queued entries, with backpressure.
-    fn send_owed(self: &Arc<Self>, core: &Arc<Core>, node: Address) {
+    fn send_pending(self: &Arc<Self>, core: &Arc<Core>, node: Address) {
         let (states, to) = (Arc::clone(self), RemoteRef::to_service(core, SERVICE_PATH, &node));
         core.tasks.spawn(async move {
             loop {
-                let next = states.exchange.lock().owed(&node);
+                let next = states.replicator.lock().next_pending(&node);
                 let Some(missing) = next else { return };
                 // The member may have left the cluster meanwhile.
                 let to = to.as_ref().filter(|to| to.core().is_among(&Peers::Members, &node));
@@ -318,17 +333,17 @@ impl States {
                     None => false,
                 };
                 if !sent {
-                    return states.exchange.lock().forget_owed(&node);
+                    return states.replicator.lock().discard_pending(&node);
                 }
             }
         });
     }
 
     /// Starts the gossip task, unless the task is already running.
-    pub(crate) fn wake(self: &Arc<Self>, core: &Arc<Core>) {
-        if !self.is_awake.swap(true, Ordering::AcqRel) {
-            let awake = Awake(Arc::clone(self));
-            core.tasks.spawn(async move { awake.0.run().await });
+    pub(crate) fn ensure_started(self: &Arc<Self>, core: &Arc<Core>) {
+        if !self.is_started.swap(true, Ordering::AcqRel) {
+            let guard = GossipTaskGuard(Arc::clone(self));
+            core.tasks.spawn(async move { guard.0.run().await });
         }
     }
 
@@ -336,7 +351,7 @@ impl States {
         let mut round = interval(self.settings.gossip_interval);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut view, mut is_member) = (self.cluster.view(), false);
-        let mut lately = Lately::default();
+        let mut recent = RecentWrites::default();
         view.mark_changed();
         loop {
             let (mut is_round, has_changed) = tokio::select! {
@@ -350,100 +365,107 @@ impl States {
                 is_member = self.cluster.phase() == Phase::Member;
                 // A node that has just become a member starts a comparison immediately.
                 is_round = is_member && !was_member;
-                self.tell_again(&core, &mut lately);
+                self.resend_recent(&core, &mut recent);
             }
-            let news = self.exchange.lock().news();
-            lately.note(now(), &news);
-            if !news.is_empty() {
-                let to = self.choose(&core, self.settings.push_to);
-                for pdu in &news {
-                    to.iter().for_each(|member| tell(&core, member.address(), pdu));
+            let pushes = self.replicator.lock().take_pushes();
+            recent.record(now(), &pushes);
+            if !pushes.is_empty() {
+                let targets = self.choose_targets(&core, self.settings.push_to);
+                for pdu in &pushes {
+                    targets.iter().for_each(|member| tell(&core, member.address(), pdu));
                 }
             }
             if is_round {
-                let one = self.choose(&core, PushTo::Members(1));
-                let sum = self.exchange.lock().compare(self.clock.moment());
-                one.iter().zip(sum).for_each(|(member, sum)| tell(&core, member.address(), &sum));
+                let target = self.choose_targets(&core, PushTo::Members(1));
+                let checksum = self.replicator.lock().start_comparison(self.clock.moment());
+                target
+                    .iter()
+                    .zip(checksum)
+                    .for_each(|(member, checksum)| tell(&core, member.address(), &checksum));
             }
         }
     }
 
     /// Resends recent writes to members that may have missed them.
-    fn tell_again(&self, core: &Arc<Core>, lately: &mut Lately) {
+    fn resend_recent(&self, core: &Arc<Core>, recent: &mut RecentWrites) {
         let state = self.cluster.state();
-        let is_up = |node: &_| state.member(node).is_some_and(|it| it.status() == MemberStatus::Up);
-        let missed = lately.who_missed(self.members(&[]), state.own(), &is_up);
+        let is_up =
+            |node: &_| state.member(node).is_some_and(|member| member.status() == MemberStatus::Up);
+        let missed = recent.resend_targets(self.other_members(&[]), state.own(), &is_up);
         if missed.is_empty() {
             return;
         }
-        let Some(news) = lately.news(self.exchange.lock().table()) else { return };
-        let to = self.choose_among(core, self.settings.push_to, |it| missed.contains(it));
-        to.iter().for_each(|member| tell(core, member.address(), &news));
+        let Some(pdu) = recent.resend_message(self.replicator.lock().table()) else { return };
+        let targets =
+            self.choose_targets_where(core, self.settings.push_to, |node| missed.contains(node));
+        targets.iter().for_each(|member| tell(core, member.address(), &pdu));
     }
 
     /// Chooses random targets among the other members that are reachable, are not leaving, and
     /// support shared state.
-    fn choose(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
-        self.choose_among(core, push_to, |_| true)
+    fn choose_targets(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
+        self.choose_targets_where(core, push_to, |_| true)
     }
 
-    fn choose_among(
+    fn choose_targets_where(
         &self,
         core: &Core,
         push_to: PushTo,
         is_wanted: impl Fn(&UniqueAddress) -> bool,
     ) -> Vec<UniqueAddress> {
         let state = self.cluster.state();
-        let mut members = self.members(&state.unreachable().iter().collect::<Vec<_>>());
+        let mut members = self.other_members(&state.unreachable().iter().collect::<Vec<_>>());
         members.retain(is_wanted);
         members.retain(|node| {
-            let leaves = state.member(node).is_some_and(|member| {
+            let is_leaving = state.member(node).is_some_and(|member| {
                 matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting)
             });
-            let lists =
+            let supports_state =
                 core.peers.view(node.address(), |peer| peer.negotiation.lists::<StatePdu>());
-            !leaves && lists.flatten() != Some(false) && !core.keeps_out(node.address())
+            !is_leaving
+                && supports_state.flatten() != Some(false)
+                && !core.is_excluded(node.address())
         });
-        choose(&mut members, push_to, &mut fastrand::Rng::with_seed(core.entropy.draw()));
+        sample(&mut members, push_to, &mut fastrand::Rng::with_seed(core.entropy.next_u64()));
         members
     }
 
-    fn members(&self, without: &[&UniqueAddress]) -> Vec<UniqueAddress> {
-        if self.cluster.view().borrow().is_out() {
+    fn other_members(&self, excluded: &[&UniqueAddress]) -> Vec<UniqueAddress> {
+        if self.cluster.view().borrow().is_outside() {
             // The membership state still lists the members of the former cluster.
             return Vec::new();
         }
         let state = self.cluster.state();
-        let is_other = |node: &&UniqueAddress| *node != state.own() && !without.contains(node);
-        let members = state.members().iter().filter(|it| it.status() != MemberStatus::Down);
+        let is_other = |node: &&UniqueAddress| *node != state.own() && !excluded.contains(node);
+        let members = state.members().iter().filter(|member| member.status() != MemberStatus::Down);
         members.map(|member| member.node()).filter(is_other).cloned().collect()
     }
 }
 
 /// Asks `members` to store an entry, and returns the members that acknowledged. Returns as soon as
 /// `wanted` members have acknowledged, and at the latest after `wait`.
-async fn store_at(
+async fn store_on(
     core: &Arc<Core>,
     entry: &Arc<Entry>,
     members: Vec<UniqueAddress>,
     (wanted, wait): (usize, Duration),
 ) -> Vec<UniqueAddress> {
-    let (mut asks, mut keepers) = (JoinSet::new(), Vec::new());
-    for member in members.into_iter().filter(|it| !core.keeps_out(it.address())) {
+    let (mut asks, mut acknowledged) = (JoinSet::new(), Vec::new());
+    for member in members.into_iter().filter(|member| !core.is_excluded(member.address())) {
         let to = RemoteRef::to_service(core, SERVICE_PATH, member.address());
-        let store = StatePdu::Store(Shared(Arc::clone(entry)));
+        let store = StatePdu::Store(SharedEntry(Arc::clone(entry)));
         let ask = async move {
-            let stored = to?.ask::<_, Stored>(&store, wait).await;
-            stored.is_ok_and(|stored| stored.is_there).then_some(member)
+            let status = to?.ask::<_, SyncStatus>(&store, wait).await;
+            status.is_ok_and(|status| status.is_there).then_some(member)
         };
         asks.spawn_on(ask, &core.tasks.runtime);
     }
-    let until = tokio::time::Instant::now() + wait;
-    while keepers.len() < wanted {
-        let Ok(Some(asked)) = timeout_at(until, asks.join_next()).await else { break };
-        keepers.extend(asked.ok().flatten());
+    let deadline = tokio::time::Instant::now() + wait;
+    while acknowledged.len() < wanted {
+        let Ok(Some(result)) = timeout_at(deadline, asks.join_next()).await else { break };
+        acknowledged.extend(result.ok().flatten());
     }
-    keepers
+    acknowledged
 }
 
 /// Sends a message to a member. The message is dropped if the outbox is full, and the next
@@ -455,9 +477,9 @@ fn tell(core: &Arc<Core>, node: &Address, pdu: &StatePdu) {
     }
 }
 
-impl Drop for Awake {
+impl Drop for GossipTaskGuard {
     fn drop(&mut self) {
-        self.0.changes.end();
+        self.0.changes.close();
     }
 }
 
@@ -465,15 +487,15 @@ impl Drop for Awake {
 pub(super) const SERVICE_PATH: &str = "/system/state";
 /// The number of members that a leaving node tries per round when handing over its entries. Rounds
 /// repeat until a member confirms.
-const HEIRS: usize = 3;
-/// The divisor of the handover time that gives the first timeout for each member. If all `HEIRS`
+const HANDOVER_TARGETS: usize = 3;
+/// The divisor of the handover time that gives the first timeout for each member. If all `HANDOVER_TARGETS`
 /// members time out, half of the time remains.
-const PATIENCE_PART: u32 = 6;
+const FIRST_TIMEOUT_DIVISOR: u32 = 6;
 /// The timeout for a single ask to a member. The timeout is short because the member may be removed
 /// during the wait.
-const ROUND: Duration = Duration::from_secs(1);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the initial sync also tries a second member. The delay is below the 0.5 s for
 /// which `/readyz` waits.
-const STALLED_AFTER: Duration = Duration::from_millis(200);
+const HEDGE_DELAY: Duration = Duration::from_millis(200);
 /// The delay before retrying a request to members.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);

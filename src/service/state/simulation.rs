@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::anti_entropy::{Exchange, Step, choose};
-use super::pdu::{Content, StatePdu, Stored};
+use super::anti_entropy::{Replicator, Step, sample};
+use super::pdu::{Content, StatePdu, SyncStatus};
 use super::{StateError, pdu};
 use crate::address::Address;
 use crate::codec::encode;
@@ -29,21 +29,21 @@ use crate::settings::{PushTo, StateSettings};
 /// # Ok::<(), tellwire::service::state::StateError>(())
 /// ```
 pub struct Spread {
-    begun: Instant,
+    start: Instant,
     now: Instant,
-    random: fastrand::Rng,
+    rng: fastrand::Rng,
     settings: StateSettings,
     members: Vec<SimMember>,
     /// The scheduled events, in chronological order.
-    due: BTreeMap<(Instant, u64), Due>,
-    events: u64,
+    schedule: BTreeMap<(Instant, u64), Event>,
+    event_count: u64,
     bytes: u64,
 }
 
 struct SimMember {
     address: Address,
-    exchange: Exchange,
-    is_cut_off: bool,
+    replicator: Replicator,
+    is_partitioned: bool,
     /// The offset of the member's wall clock from the true time.
     clock: Skew,
 }
@@ -54,7 +54,7 @@ enum Skew {
     Behind(Duration),
 }
 
-enum Due {
+enum Event {
     Round(usize),
     Delivery { from: usize, to: usize, pdu: StatePdu },
 }
@@ -75,23 +75,24 @@ impl Spread {
     /// Panics under the same condition as [`new`](Self::new).
     #[must_use]
     pub fn with_settings(members: usize, seed: u64, settings: StateSettings) -> Self {
-        let begun = Instant::now();
-        let mut random = fastrand::Rng::with_seed(seed);
-        let member = |place: usize| SimMember {
-            address: Address::new("mem", "Spread", "member", u16::try_from(place + 1).unwrap_or(0))
+        let start = Instant::now();
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let member = |index: usize| SimMember {
+            address: Address::new("mem", "Spread", "member", u16::try_from(index + 1).unwrap_or(0))
                 .unwrap_or_else(|error| panic!("{members} members are too many: {error}")),
-            exchange: Exchange::new(settings.clone()),
-            is_cut_off: false,
+            replicator: Replicator::new(settings.clone()),
+            is_partitioned: false,
             clock: Skew::Ahead(Duration::ZERO),
         };
         let members: Vec<_> = (0..members).map(member).collect();
         let interval = settings.gossip_interval.as_secs_f64();
-        let first = |_: &SimMember| begun + Duration::from_secs_f64(interval * random.f64());
-        let firsts: Vec<_> = members.iter().map(first).collect();
-        let (due, now) = (BTreeMap::new(), begun);
-        let mut spread = Self { begun, now, random, settings, members, due, events: 0, bytes: 0 };
-        for (place, at) in firsts.into_iter().enumerate() {
-            spread.plan(at, Due::Round(place));
+        let first_round = |_: &SimMember| start + Duration::from_secs_f64(interval * rng.f64());
+        let first_rounds: Vec<_> = members.iter().map(first_round).collect();
+        let (schedule, now) = (BTreeMap::new(), start);
+        let mut spread =
+            Self { start, now, rng, settings, members, schedule, event_count: 0, bytes: 0 };
+        for (index, at) in first_rounds.into_iter().enumerate() {
+            spread.schedule_event(at, Event::Round(index));
         }
         spread
     }
@@ -116,20 +117,20 @@ impl Spread {
     /// # Errors
     /// Returns [`StateError`] in the same cases as a removal on a real node.
     pub fn remove(&mut self, member: usize, state: &str, key: &str) -> Result<(), StateError> {
-        self.put(member, (state, key), Content::NOTHING)
+        self.put(member, (state, key), Content::TOMBSTONE)
     }
 
     fn put(
         &mut self,
         member: usize,
-        place: (&str, &str),
+        state_key: (&str, &str),
         value: Content,
     ) -> Result<(), StateError> {
         let now = self.moment(member);
-        self.members[member].exchange.write(now, place, value, None)?;
-        let news = self.members[member].exchange.news();
+        self.members[member].replicator.write(now, state_key, value, None)?;
+        let pushes = self.members[member].replicator.take_pushes();
         let to = self.choose(member, self.settings.push_to);
-        for (to, pdu) in to.iter().flat_map(|to| news.iter().map(move |pdu| (*to, pdu))) {
+        for (to, pdu) in to.iter().flat_map(|to| pushes.iter().map(move |pdu| (*to, pdu))) {
             self.send(member, to, pdu.clone());
         }
         Ok(())
@@ -141,19 +142,20 @@ impl Spread {
     /// Returns the number of members that acknowledged the entry, including `member`, or 0 if
     /// `member` has no such entry.
     pub fn reach(&mut self, member: usize, state: &str, key: &str, others: &[usize]) -> usize {
-        let entry = self.members[member].exchange.table().get(state, key).cloned();
+        let entry = self.members[member].replicator.table().get(state, key).cloned();
         let Some(entry) = entry else { return 0 };
         let from = self.members[member].address.clone();
         let mut count = 1;
         for other in others {
-            if self.members[*other].is_cut_off {
+            if self.members[*other].is_partitioned {
                 continue;
             }
             let (now, mut steps) = (self.moment(*other), Vec::new());
-            let pdu = StatePdu::Store(pdu::Shared(entry.clone()));
-            self.members[*other].exchange.take(now, &from, pdu, &mut steps);
-            let is_kept = |step: &Step| matches!(step, Step::Answer(Stored { is_there: true, .. }));
-            count += usize::from(steps.iter().any(is_kept));
+            let pdu = StatePdu::Store(pdu::SharedEntry(entry.clone()));
+            self.members[*other].replicator.handle(now, &from, pdu, &mut steps);
+            let is_stored =
+                |step: &Step| matches!(step, Step::Reply(SyncStatus { is_there: true, .. }));
+            count += usize::from(steps.iter().any(is_stored));
         }
         count
     }
@@ -161,7 +163,7 @@ impl Spread {
     /// Returns the value of a key on the given member.
     #[must_use]
     pub fn read(&self, member: usize, state: &str, key: &str) -> Option<Vec<u8>> {
-        match &self.members[member].exchange.table().get(state, key)?.content {
+        match &self.members[member].replicator.table().get(state, key)?.content {
             Content::Value { bytes, .. } => Some(bytes.clone()),
             Content::Removed { .. } => None,
         }
@@ -170,12 +172,12 @@ impl Spread {
     /// Returns the version of a key on the given member, or 0 if the member does not know the key.
     #[must_use]
     pub fn version(&self, member: usize, state: &str, key: &str) -> u64 {
-        self.members[member].exchange.table().get(state, key).map_or(0, |entry| entry.version)
+        self.members[member].replicator.table().get(state, key).map_or(0, |entry| entry.version)
     }
 
     /// Partitions a member from all other members, or heals the partition.
-    pub fn cut(&mut self, member: usize, is_cut_off: bool) {
-        self.members[member].is_cut_off = is_cut_off;
+    pub fn cut(&mut self, member: usize, is_partitioned: bool) {
+        self.members[member].is_partitioned = is_partitioned;
     }
 
     /// Sets a member's wall clock ahead of the true time. A duration of zero corrects the clock.
@@ -191,22 +193,25 @@ impl Spread {
     /// Returns the number of keys in all states on the given member, including tombstones.
     #[must_use]
     pub fn kept(&self, member: usize) -> usize {
-        self.members[member].exchange.table().len()
+        self.members[member].replicator.table().len()
     }
 
     /// Returns whether all members that are not partitioned have identical tables.
     #[must_use]
     pub fn agree(&self) -> bool {
-        let mut sums =
-            self.members.iter().filter(|it| !it.is_cut_off).map(|it| it.exchange.table().sum());
-        let first = sums.next();
-        sums.all(|sum| Some(sum) == first)
+        let mut checksums = self
+            .members
+            .iter()
+            .filter(|member| !member.is_partitioned)
+            .map(|member| member.replicator.table().checksum());
+        let first = checksums.next();
+        checksums.all(|checksum| Some(checksum) == first)
     }
 
     /// Returns the virtual time since the start of the simulation.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        self.now - self.begun
+        self.now - self.start
     }
 
     /// Returns the total size of all messages sent so far, in bytes.
@@ -217,43 +222,44 @@ impl Spread {
 
     /// Advances the virtual time, and processes the events that become due.
     pub fn run_for(&mut self, time: Duration) {
-        let until = self.now + time;
-        while let Some(entry) = self.due.first_entry().filter(|next| next.key().0 <= until) {
-            let ((at, _), due) = entry.remove_entry();
+        let deadline = self.now + time;
+        while let Some(entry) = self.schedule.first_entry().filter(|next| next.key().0 <= deadline)
+        {
+            let ((at, _), event) = entry.remove_entry();
             self.now = at;
-            match due {
-                Due::Round(member) => self.round(member),
-                Due::Delivery { from, to, pdu } => self.deliver(from, to, pdu),
+            match event {
+                Event::Round(member) => self.round(member),
+                Event::Delivery { from, to, pdu } => self.deliver(from, to, pdu),
             }
         }
-        self.now = until;
+        self.now = deadline;
     }
 
     fn round(&mut self, member: usize) {
-        self.plan(self.now + self.settings.gossip_interval, Due::Round(member));
+        self.schedule_event(self.now + self.settings.gossip_interval, Event::Round(member));
         let now = self.moment(member);
-        if let Some(pdu) = self.members[member].exchange.compare(now) {
+        if let Some(pdu) = self.members[member].replicator.start_comparison(now) {
             let to = self.choose(member, PushTo::Members(1));
             to.into_iter().for_each(|to| self.send(member, to, pdu.clone()));
         }
     }
 
     fn deliver(&mut self, from: usize, to: usize, pdu: StatePdu) {
-        if self.members[from].is_cut_off || self.members[to].is_cut_off {
+        if self.members[from].is_partitioned || self.members[to].is_partitioned {
             return;
         }
         let (now, mut steps) = (self.moment(to), Vec::new());
         let sender = self.members[from].address.clone();
-        self.members[to].exchange.take(now, &sender, pdu, &mut steps);
+        self.members[to].replicator.handle(now, &sender, pdu, &mut steps);
         for step in steps {
             match step {
                 Step::Tell(pdu) => self.send(to, from, pdu),
-                Step::SendOwed => {
-                    while let Some(pdu) = self.members[to].exchange.owed(&sender) {
+                Step::SendPending => {
+                    while let Some(pdu) = self.members[to].replicator.next_pending(&sender) {
                         self.send(to, from, pdu);
                     }
                 }
-                Step::New(_) | Step::Refused(_) | Step::Answer(_) => {}
+                Step::New(_) | Step::Rejected(_) | Step::Reply(_) => {}
             }
         }
     }
@@ -263,32 +269,32 @@ impl Spread {
         // Encoding cannot fail for the messages that the state machine produces.
         drop(encode(&pdu, &mut bytes));
         self.bytes += bytes.len() as u64;
-        let delay = Duration::from_micros(self.random.u64(200..2_000));
-        self.plan(self.now + delay, Due::Delivery { from, to, pdu });
+        let delay = Duration::from_micros(self.rng.u64(200..2_000));
+        self.schedule_event(self.now + delay, Event::Delivery { from, to, pdu });
     }
 
     fn choose(&mut self, member: usize, push_to: PushTo) -> Vec<usize> {
-        let mut others: Vec<_> = (0..self.members.len()).filter(|it| *it != member).collect();
-        choose(&mut others, push_to, &mut self.random);
+        let mut others: Vec<_> = (0..self.members.len()).filter(|index| *index != member).collect();
+        sample(&mut others, push_to, &mut self.rng);
         others
     }
 
-    fn plan(&mut self, at: Instant, due: Due) {
-        self.events += 1;
-        self.due.insert((at, self.events), due);
+    fn schedule_event(&mut self, at: Instant, event: Event) {
+        self.event_count += 1;
+        self.schedule.insert((at, self.event_count), event);
     }
 
     fn moment(&self, member: usize) -> Moment {
-        let right = SINCE_1970 + (self.now - self.begun);
+        let true_time = START_UNIX_TIME + (self.now - self.start);
         let since_1970 = match self.members[member].clock {
-            Skew::Ahead(by) => right + by,
-            Skew::Behind(by) => right.saturating_sub(by),
+            Skew::Ahead(offset) => true_time + offset,
+            Skew::Behind(offset) => true_time.saturating_sub(offset),
         };
         Moment { instant: self.now, since_1970 }
     }
 }
 
-debug_by!(Spread, |it| members: it.members.len(), elapsed: it.elapsed());
+debug_by!(Spread, |simulation| members: simulation.members.len(), elapsed: simulation.elapsed());
 
 /// The wall clock time at the start of the simulation.
-const SINCE_1970: Duration = Duration::from_secs(1_700_000_000);
+const START_UNIX_TIME: Duration = Duration::from_secs(1_700_000_000);

@@ -3,7 +3,7 @@
 //! The table performs no I/O and reads no clock; the caller passes in the time.
 //!
 //! Each entry has a hash, and a checksum is a sum of such hashes. Two nodes first compare the
-//! checksums of their whole tables, then the checksums of [`PARTS`] buckets, and finally the entry
+//! checksums of their whole tables, then the checksums of [`BUCKETS`] buckets, and finally the entry
 //! hashes in the buckets that differ. Comparing identical tables therefore costs a single number,
 //! and finding a missed write costs a few kilobytes.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
-use super::expired::Past;
+use super::expired::ExpiredTombstones;
 use super::pdu::{COUNTER_BITS, Content, Entry};
 use crate::hash::fnv1a;
 use crate::node::clock::Moment;
@@ -24,13 +24,13 @@ pub(super) struct Table {
     states: HashMap<String, BTreeMap<String, Arc<Entry>>>,
     by_hash: BTreeMap<u64, Arc<Entry>>,
     /// The checksum of each bucket: the wrapping sum of its entry hashes.
-    sums: Vec<u64>,
+    checksums: Vec<u64>,
     /// The arrival time and hash of each tombstone, oldest first. Some of these tombstones may have
     /// been overwritten since.
-    removals: VecDeque<(Instant, u64)>,
-    past: Past,
+    tombstones: VecDeque<(Instant, u64)>,
+    expired: ExpiredTombstones,
     /// The highest version written or seen, excluding versions far ahead of the clock.
-    latest: u64,
+    latest_version: u64,
     bytes: usize,
     limits: StateSettings,
 }
@@ -45,15 +45,15 @@ pub(super) enum Merged {
     Known,
     /// A tombstone that has expired locally covers the entry. The contained correction should be
     /// sent to the member.
-    Over(Entry),
+    Expired(Entry),
 }
 
-/// The hashes of the entries that the remote table lacks (`there`) and that the local table lacks
-/// (`here`).
+/// The hashes of the entries that the remote table lacks (`missing_remotely`) and that the local table lacks
+/// (`missing_locally`).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Difference {
-    pub(super) there: Vec<u64>,
-    pub(super) here: Vec<u64>,
+    pub(super) missing_remotely: Vec<u64>,
+    pub(super) missing_locally: Vec<u64>,
 }
 
 impl Table {
@@ -61,10 +61,10 @@ impl Table {
         Self {
             states: HashMap::new(),
             by_hash: BTreeMap::new(),
-            sums: vec![0; PARTS],
-            removals: VecDeque::new(),
-            past: Past::default(),
-            latest: 0,
+            checksums: vec![0; BUCKETS],
+            tombstones: VecDeque::new(),
+            expired: ExpiredTombstones::default(),
+            latest_version: 0,
             bytes: 0,
             limits,
         }
@@ -75,12 +75,12 @@ impl Table {
     }
 
     /// Returns the entries of a state in key order, including tombstones.
-    pub(super) fn of_state(&self, state: &str) -> impl Iterator<Item = &Arc<Entry>> {
+    pub(super) fn entries(&self, state: &str) -> impl Iterator<Item = &Arc<Entry>> {
         self.states.get(state).into_iter().flat_map(BTreeMap::values)
     }
 
     /// Returns the entries of all states whose names start with `prefix`.
-    pub(super) fn of_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Entry>> {
+    pub(super) fn entries_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Entry>> {
         let states = self.states.iter().filter(move |(name, _)| name.starts_with(prefix));
         states.flat_map(|(_, entries)| entries.values())
     }
@@ -95,14 +95,15 @@ impl Table {
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
         check_names(state, key)?;
-        let there = self.get(state, key).map_or(0, |entry| entry.version);
-        let there = there.max(self.past.removes(state, key));
+        let current_version = self.get(state, key).map_or(0, |entry| entry.version);
+        let current_version = current_version.max(self.expired.removed_up_to(state, key));
         // Ignore a version that was recorded while the local clock was far ahead.
-        let latest = Some(self.latest).filter(|latest| *latest <= version_at(now, FAR_AHEAD));
-        let present = version_at(now, Duration::ZERO).max(latest.unwrap_or(0) + 1);
-        let next = || Some(present.max(there.checked_add(1)?));
-        let version = version.or_else(next).filter(|version| *version > there);
-        let version = version.ok_or(StateError::Outdated { version: there })?;
+        let latest =
+            Some(self.latest_version).filter(|latest| *latest <= version_at(now, MAX_CLOCK_LEAD));
+        let clock_version = version_at(now, Duration::ZERO).max(latest.unwrap_or(0) + 1);
+        let next = || Some(clock_version.max(current_version.checked_add(1)?));
+        let version = version.or_else(next).filter(|version| *version > current_version);
+        let version = version.ok_or(StateError::Outdated { version: current_version })?;
         let content = match content {
             Content::Removed { .. } => Content::removed(version),
             value @ Content::Value { .. } => value,
@@ -117,18 +118,22 @@ impl Table {
     /// break ties between equal versions in the same way.
     pub(super) fn merge(&mut self, now: Moment, entry: Arc<Entry>) -> Result<Merged, StateError> {
         check_names(&entry.state, &entry.key)?;
-        let there = self.get(&entry.state, &entry.key).cloned();
-        if entry.content == Content::OVER {
-            let is_meant =
-                |there: &Arc<Entry>| there.is_removal() && there.version == entry.version;
-            there.filter(is_meant).into_iter().for_each(|removal| self.retire(now, &removal));
+        let existing = self.get(&entry.state, &entry.key).cloned();
+        if entry.content == Content::EXPIRED {
+            let is_matching_tombstone = |existing: &Arc<Entry>| {
+                existing.is_tombstone() && existing.version == entry.version
+            };
+            existing
+                .filter(is_matching_tombstone)
+                .into_iter()
+                .for_each(|tombstone| self.evict(now, &tombstone));
             return Ok(Merged::Known);
         }
-        if there.is_some_and(|there| there.rank() >= entry.rank()) {
+        if existing.is_some_and(|existing| existing.rank() >= entry.rank()) {
             return Ok(Merged::Known);
         }
-        match self.past.answer(&entry) {
-            Some(answer) => Ok(Merged::Over(answer)),
+        match self.expired.correction(&entry) {
+            Some(correction) => Ok(Merged::Expired(correction)),
             None => self.put(now, entry).map(|()| Merged::New),
         }
     }
@@ -138,22 +143,24 @@ impl Table {
         if size > limit {
             return Err(StateError::TooLarge { size, limit });
         }
-        self.make_room(now, &entry)?;
-        if let Some(there) = self.get(&entry.state, &entry.key).cloned() {
-            self.drop_entry(&there);
+        self.reserve(now, &entry)?;
+        if let Some(existing) = self.get(&entry.state, &entry.key).cloned() {
+            self.remove_entry(&existing);
         }
-        let most = version_at(now, FAR_AHEAD);
-        if entry.version <= most && (entry.version > self.latest || self.latest > most) {
-            self.latest = entry.version;
+        let max_version = version_at(now, MAX_CLOCK_LEAD);
+        if entry.version <= max_version
+            && (entry.version > self.latest_version || self.latest_version > max_version)
+        {
+            self.latest_version = entry.version;
         }
         let hash = entry.hash();
-        self.sums[part_of(hash)] = self.sums[part_of(hash)].wrapping_add(hash);
+        self.checksums[bucket_of(hash)] = self.checksums[bucket_of(hash)].wrapping_add(hash);
         self.bytes += entry.size();
         self.by_hash.insert(hash, Arc::clone(&entry));
-        if entry.is_removal() {
-            self.removals.push_back((now.instant, hash));
-            if self.removals.len() > 2 * self.by_hash.len() + FEW {
-                self.removals.retain(|(_, hash)| self.by_hash.contains_key(hash));
+        if entry.is_tombstone() {
+            self.tombstones.push_back((now.instant, hash));
+            if self.tombstones.len() > 2 * self.by_hash.len() + PRUNE_SLACK {
+                self.tombstones.retain(|(_, hash)| self.by_hash.contains_key(hash));
             }
         }
         let state = self.states.entry(entry.state.clone()).or_default();
@@ -163,31 +170,31 @@ impl Table {
 
     /// Evicts the oldest tombstones until `entry` fits. Returns `StateError::Full` if no tombstone
     /// is left to evict.
-    fn make_room(&mut self, now: Moment, entry: &Entry) -> Result<(), StateError> {
+    fn reserve(&mut self, now: Moment, entry: &Entry) -> Result<(), StateError> {
         let (max_entries, max_bytes) = (self.limits.max_entries, self.limits.max_bytes);
         if self.by_hash.len() < max_entries && self.bytes + entry.size() <= max_bytes {
             return Ok(());
         }
         loop {
-            let there = self.get(&entry.state, &entry.key).map(|there| there.size());
-            let before = there.unwrap_or(0);
-            let full = if there.is_none() && self.by_hash.len() >= max_entries {
+            let existing_size = self.get(&entry.state, &entry.key).map(|existing| existing.size());
+            let old_size = existing_size.unwrap_or(0);
+            let full = if existing_size.is_none() && self.by_hash.len() >= max_entries {
                 StateError::Full { setting: "state.max_entries", limit: max_entries }
-            } else if entry.size() > before && self.bytes - before + entry.size() > max_bytes {
+            } else if entry.size() > old_size && self.bytes - old_size + entry.size() > max_bytes {
                 StateError::Full { setting: "state.max_bytes", limit: max_bytes }
             } else {
                 return Ok(());
             };
-            if !self.retire_first(now) {
+            if !self.evict_oldest(now) {
                 return Err(full);
             }
         }
     }
 
-    fn drop_entry(&mut self, entry: &Entry) {
+    fn remove_entry(&mut self, entry: &Entry) {
         let hash = entry.hash();
         self.by_hash.remove(&hash);
-        self.sums[part_of(hash)] = self.sums[part_of(hash)].wrapping_sub(hash);
+        self.checksums[bucket_of(hash)] = self.checksums[bucket_of(hash)].wrapping_sub(hash);
         self.bytes -= entry.size();
         if let Some(state) = self.states.get_mut(&entry.state) {
             state.remove(&entry.key);
@@ -201,30 +208,31 @@ impl Table {
     ///
     /// The timestamp of a tombstone is ignored, because wall clocks may have been wrong at the time
     /// of the removal or may be wrong now.
-    pub(super) fn forget(&mut self, now: Moment) {
-        let age = self.limits.remember_removals;
-        let is_old = |heard: Instant| now.instant.saturating_duration_since(heard) >= age;
-        while self.removals.front().is_some_and(|(heard, _)| is_old(*heard)) {
-            let first = self.removals.pop_front().and_then(|(_, hash)| self.by_hash.get(&hash));
-            first.cloned().into_iter().for_each(|removal| self.retire(now, &removal));
+    pub(super) fn expire_tombstones(&mut self, now: Moment) {
+        let max_age = self.limits.remember_removals;
+        let is_old =
+            |received_at: Instant| now.instant.saturating_duration_since(received_at) >= max_age;
+        while self.tombstones.front().is_some_and(|(received_at, _)| is_old(*received_at)) {
+            let first = self.tombstones.pop_front().and_then(|(_, hash)| self.by_hash.get(&hash));
+            first.cloned().into_iter().for_each(|tombstone| self.evict(now, &tombstone));
         }
-        self.past.forget(now.instant);
+        self.expired.prune(now.instant);
     }
 
     /// Evicts the oldest tombstone. Returns `false` if the table has no tombstones.
-    fn retire_first(&mut self, now: Moment) -> bool {
-        while let Some((_, hash)) = self.removals.pop_front() {
-            if let Some(removal) = self.by_hash.get(&hash).cloned() {
-                self.retire(now, &removal);
+    fn evict_oldest(&mut self, now: Moment) -> bool {
+        while let Some((_, hash)) = self.tombstones.pop_front() {
+            if let Some(tombstone) = self.by_hash.get(&hash).cloned() {
+                self.evict(now, &tombstone);
                 return true;
             }
         }
         false
     }
 
-    fn retire(&mut self, now: Moment, removal: &Entry) {
-        self.drop_entry(removal);
-        self.past.note(now.instant, removal, version_at(now, AHEAD));
+    fn evict(&mut self, now: Moment, tombstone: &Entry) {
+        self.remove_entry(tombstone);
+        self.expired.record(now.instant, tombstone, version_at(now, MAX_TOMBSTONE_LEAD));
     }
 
     /// Returns the number of entries, including tombstones.
@@ -233,37 +241,39 @@ impl Table {
     }
 
     /// Returns the checksum of the whole table.
-    pub(super) fn sum(&self) -> u64 {
-        self.sums.iter().fold(0, |sum, part| sum.wrapping_add(*part))
+    pub(super) fn checksum(&self) -> u64 {
+        self.checksums.iter().fold(0, |sum, checksum| sum.wrapping_add(*checksum))
     }
 
     /// Returns the checksum of each bucket.
-    pub(super) fn sums(&self) -> &[u64] {
-        &self.sums
+    pub(super) fn bucket_checksums(&self) -> &[u64] {
+        &self.checksums
     }
 
     /// Returns the entry hashes of each bucket whose checksum differs from the remote checksum in
-    /// `there`.
-    pub(super) fn unlike(&self, there: &[u64]) -> Vec<(u8, Vec<u64>)> {
-        let parts = (0..=u8::MAX).zip(self.sums.iter().zip(there));
-        let unlike = parts.filter(|(_, (here, there))| here != there);
-        unlike.map(|(part, _)| (part, self.hashes(part).collect())).collect()
+    /// `remote`.
+    pub(super) fn differing_buckets(&self, remote: &[u64]) -> Vec<(u8, Vec<u64>)> {
+        let buckets = (0..=u8::MAX).zip(self.checksums.iter().zip(remote));
+        let differing = buckets.filter(|(_, (local, remote))| local != remote);
+        differing.map(|(bucket, _)| (bucket, self.hashes(bucket).collect())).collect()
     }
 
     /// Compares a bucket with another node's hashes for the same bucket, and adds the result to
     /// `difference`.
-    pub(super) fn compare(&self, part: u8, there: &[u64], difference: &mut Difference) {
-        let known: HashSet<u64> = there.iter().copied().collect();
-        difference.there.extend(self.hashes(part).filter(|hash| !known.contains(hash)));
+    pub(super) fn compare(&self, bucket: u8, remote: &[u64], difference: &mut Difference) {
+        let known: HashSet<u64> = remote.iter().copied().collect();
+        difference
+            .missing_remotely
+            .extend(self.hashes(bucket).filter(|hash| !known.contains(hash)));
         let is_unknown = |hash: &&u64| !self.by_hash.contains_key(*hash);
-        difference.here.extend(there.iter().filter(is_unknown));
+        difference.missing_locally.extend(remote.iter().filter(is_unknown));
     }
 
     /// Pops hashes from the end of `hashes`, and returns their entries, up to the size of one
     /// message.
     pub(super) fn batch(&self, hashes: &mut Vec<u64>) -> Vec<Arc<Entry>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while bytes < BATCH {
+        while bytes < MAX_BATCH_BYTES {
             let Some(hash) = hashes.pop() else { break };
             let Some(entry) = self.by_hash.get(&hash) else { continue };
             bytes += entry.size();
@@ -272,9 +282,9 @@ impl Table {
         batch
     }
 
-    fn hashes(&self, part: u8) -> impl Iterator<Item = u64> {
-        let first = u64::from(part) << PART_SHIFT;
-        let last = first | (u64::MAX >> (u64::BITS - PART_SHIFT));
+    fn hashes(&self, bucket: u8) -> impl Iterator<Item = u64> {
+        let first = u64::from(bucket) << BUCKET_SHIFT;
+        let last = first | (u64::MAX >> (u64::BITS - BUCKET_SHIFT));
         self.by_hash.range(first..=last).map(|(hash, _)| *hash)
     }
 }
@@ -288,18 +298,18 @@ impl Entry {
     /// Hashes all fields of the entry. The final mixing step distributes the hash over all bits.
     fn hash(&self) -> u64 {
         let texts = [self.state.as_bytes(), &[0], self.key.as_bytes(), &[0]];
-        let (by, bytes, at) = match &self.content {
-            Content::Value { by, bytes } => (by.as_str(), bytes.as_slice(), 0),
+        let (wire_name, bytes, at) = match &self.content {
+            Content::Value { by: wire_name, bytes } => (wire_name.as_str(), bytes.as_slice(), 0),
             Content::Removed { at } => ("", &[][..], *at),
         };
         let numbers = [self.version, at].map(u64::to_le_bytes).into_iter().flatten();
-        let rest = by.bytes().chain([0]).chain(bytes.iter().copied());
+        let rest = wire_name.bytes().chain([0]).chain(bytes.iter().copied());
         let hash = fnv1a(texts.into_iter().flatten().copied().chain(numbers).chain(rest));
         let hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         hash ^ (hash >> 32)
     }
 
-    fn is_removal(&self) -> bool {
+    fn is_tombstone(&self) -> bool {
         matches!(self.content, Content::Removed { .. })
     }
 
@@ -312,7 +322,7 @@ impl Entry {
 impl Content {
     fn size(&self) -> usize {
         match self {
-            Self::Value { by, bytes } => by.len() + bytes.len(),
+            Self::Value { by: wire_name, bytes } => wire_name.len() + bytes.len(),
             Self::Removed { .. } => 0,
         }
     }
@@ -320,36 +330,36 @@ impl Content {
 
 fn check_names(state: &str, key: &str) -> Result<(), StateError> {
     let mut names = [("state", state), ("key", key)].into_iter();
-    let wrong = names.find(|(_, text)| text.is_empty() || text.len() > MAX_NAME);
-    wrong.map_or(Ok(()), |(what, text)| Err(StateError::Name { what, length: text.len() }))
+    let invalid = names.find(|(_, text)| text.is_empty() || text.len() > MAX_NAME_BYTES);
+    invalid.map_or(Ok(()), |(kind, text)| Err(StateError::Name { what: kind, length: text.len() }))
 }
 
 /// Returns the lowest version for the wall clock time `now + later`.
-fn version_at(now: Moment, later: Duration) -> u64 {
-    let ms = u64::try_from((now.since_1970 + later).as_millis()).unwrap_or(u64::MAX);
+fn version_at(now: Moment, offset: Duration) -> u64 {
+    let ms = u64::try_from((now.since_1970 + offset).as_millis()).unwrap_or(u64::MAX);
     ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS
 }
 
-fn part_of(hash: u64) -> usize {
-    (hash >> PART_SHIFT) as usize
+fn bucket_of(hash: u64) -> usize {
+    (hash >> BUCKET_SHIFT) as usize
 }
 
 /// The number of buckets that are compared separately. This number is part of the wire protocol.
-pub(super) const PARTS: usize = 256;
-const PART_SHIFT: u32 = 56;
-/// How far a version may be ahead of the local clock and still advance `latest`. The limit prevents
+pub(super) const BUCKETS: usize = 256;
+const BUCKET_SHIFT: u32 = 56;
+/// How far a version may be ahead of the local clock and still advance `latest_version`. The limit prevents
 /// a node whose clock is wrong by years from advancing the versions of all other nodes.
-const FAR_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 60 * 60);
 /// How far the version of a tombstone may be ahead of the local clock for the tombstone to keep
 /// suppressing values after expiry.
-const AHEAD: Duration = Duration::from_secs(60 * 60);
-/// The number of extra records tolerated in `removals` before the overwritten tombstones are
+const MAX_TOMBSTONE_LEAD: Duration = Duration::from_secs(60 * 60);
+/// The number of extra records tolerated in `tombstones` before the overwritten tombstones are
 /// pruned.
-const FEW: usize = 64;
+const PRUNE_SLACK: usize = 64;
 /// The size in bytes after which no further entry is added to a batch.
-const BATCH: usize = 64 * 1024;
+const MAX_BATCH_BYTES: usize = 64 * 1024;
 /// The maximum length of a state name or key, in bytes.
-const MAX_NAME: usize = 1024;
+const MAX_NAME_BYTES: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -367,9 +377,9 @@ mod tests {
     /// Returns the moment `ms` milliseconds after the Unix epoch, with the monotonic clock advanced
     /// by the same amount.
     fn at(ms: u64) -> Moment {
-        static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         let since_1970 = Duration::from_millis(ms);
-        Moment { instant: *BEGUN + since_1970, since_1970 }
+        Moment { instant: *START + since_1970, since_1970 }
     }
 
     fn table() -> Table {
@@ -382,26 +392,26 @@ mod tests {
 
     /// Merges an entry into `to`, and merges any correction back into `from`. Returns whether the
     /// entry was new to `to`.
-    fn hand_over(entry: Arc<Entry>, from: &mut Table, to: &mut Table) -> bool {
+    fn transfer(entry: Arc<Entry>, from: &mut Table, to: &mut Table) -> bool {
         let merged = to.merge(at(0), entry).unwrap();
-        if let Merged::Over(answer) = &merged {
-            from.merge(at(0), Arc::new(answer.clone())).unwrap();
+        if let Merged::Expired(correction) = &merged {
+            from.merge(at(0), Arc::new(correction.clone())).unwrap();
         }
         merged == Merged::New
     }
 
     /// Reconciles two tables as two nodes would. Returns the number of entries transferred.
-    fn exchange(one: &mut Table, other: &mut Table) -> usize {
+    fn reconcile(one: &mut Table, other: &mut Table) -> usize {
         let (mut moved, mut rounds) = (0, 0);
-        while one.sum() != other.sum() {
-            for (part, hashes) in one.unlike(other.sums()) {
+        while one.checksum() != other.checksum() {
+            for (bucket, hashes) in one.differing_buckets(other.bucket_checksums()) {
                 let mut difference = Difference::default();
-                other.compare(part, &hashes, &mut difference);
-                for entry in other.batch(&mut difference.there) {
-                    moved += usize::from(hand_over(entry, other, one));
+                other.compare(bucket, &hashes, &mut difference);
+                for entry in other.batch(&mut difference.missing_remotely) {
+                    moved += usize::from(transfer(entry, other, one));
                 }
-                for entry in one.batch(&mut difference.here) {
-                    moved += usize::from(hand_over(entry, one, other));
+                for entry in one.batch(&mut difference.missing_locally) {
+                    moved += usize::from(transfer(entry, one, other));
                 }
             }
             rounds += 1;
@@ -413,19 +423,19 @@ mod tests {
     #[test]
     fn tables_become_alike_whatever_the_order_and_move_only_what_differs() {
         let (mut one, mut other) = (table(), table());
-        let mut random = fastrand::Rng::with_seed(7);
+        let mut rng = fastrand::Rng::with_seed(7);
         for number in 0..5_000_u64 {
-            let to = if random.bool() { &mut one } else { &mut other };
-            let key = format!("k{}", random.u32(..1_000));
-            let content = if random.u8(..4) == 0 { Content::NOTHING } else { value(&key) };
+            let to = if rng.bool() { &mut one } else { &mut other };
+            let key = format!("k{}", rng.u32(..1_000));
+            let content = if rng.u8(..4) == 0 { Content::TOMBSTONE } else { value(&key) };
             write(to, number, &key, content);
         }
-        assert!(exchange(&mut one, &mut other) > 0);
-        assert_eq!(exchange(&mut one, &mut other), 0);
+        assert!(reconcile(&mut one, &mut other) > 0);
+        assert_eq!(reconcile(&mut one, &mut other), 0);
         let written = write(&mut one, 9_000, "k5", value("last"));
-        assert_eq!(exchange(&mut one, &mut other), 1);
+        assert_eq!(reconcile(&mut one, &mut other), 1);
         assert_eq!(other.get("s", "k5"), Some(&written));
-        assert!(one.of_state("s").eq(other.of_state("s")));
+        assert!(one.entries("s").eq(other.entries("s")));
     }
 
     #[test]
@@ -445,12 +455,12 @@ mod tests {
         // future.
         let ahead = write(&mut one, 3_600_000, "a", value("ahead"));
         let far = one.write(at(0), ("s", "b"), value("far"), Some(u64::MAX - 5)).unwrap();
-        assert!(hand_over(ahead, &mut one, &mut other) && hand_over(far, &mut one, &mut other));
-        let answers =
+        assert!(transfer(ahead, &mut one, &mut other) && transfer(far, &mut one, &mut other));
+        let overwrites =
             [write(&mut other, 7, "a", value("b")), write(&mut other, 7, "b", value("c"))];
-        assert!(answers.into_iter().all(|answer| hand_over(answer, &mut other, &mut one)));
-        let usual = write(&mut other, 7, "c", value("d"));
-        assert!(usual.version < u64::MAX / 2, "the far future does not become the present");
+        assert!(overwrites.into_iter().all(|entry| transfer(entry, &mut other, &mut one)));
+        let normal = write(&mut other, 7, "c", value("d"));
+        assert!(normal.version < u64::MAX / 2, "the far future does not become the present");
         for _ in 0..4 {
             write(&mut other, 7, "b", value("c"));
         }
@@ -461,60 +471,60 @@ mod tests {
     #[test]
     fn equal_versions_end_alike_and_only_later_ones_of_the_caller_count() {
         let (mut one, mut other) = (table(), table());
-        let at = |table: &mut Table, version, text| {
+        let write_at = |table: &mut Table, version, text| {
             table.write(at(0), ("s", "k"), value(text), Some(version)).map(|entry| entry.version)
         };
-        assert_eq!(at(&mut one, 0, "a"), Err(StateError::Outdated { version: 0 }));
+        assert_eq!(write_at(&mut one, 0, "a"), Err(StateError::Outdated { version: 0 }));
         assert!(one.by_hash.is_empty());
-        assert_eq!((at(&mut one, 5, "a"), at(&mut other, 5, "b")), (Ok(5), Ok(5)));
-        assert_eq!(at(&mut one, 5, "c"), Err(StateError::Outdated { version: 5 }));
-        assert_eq!(exchange(&mut one, &mut other), 1);
+        assert_eq!((write_at(&mut one, 5, "a"), write_at(&mut other, 5, "b")), (Ok(5), Ok(5)));
+        assert_eq!(write_at(&mut one, 5, "c"), Err(StateError::Outdated { version: 5 }));
+        assert_eq!(reconcile(&mut one, &mut other), 1);
         assert_eq!(one.get("s", "k"), other.get("s", "k"));
     }
 
     #[test]
     fn what_was_removed_stays_away_until_that_is_forgotten_everywhere() {
-        let (mut one, mut other, mut away) = (table(), table(), table());
+        let (mut one, mut other, mut disconnected) = (table(), table(), table());
         let entry = write(&mut one, 0, "k", value("v"));
-        for table in [&mut other, &mut away] {
-            hand_over(Arc::clone(&entry), &mut one, table);
+        for table in [&mut other, &mut disconnected] {
+            transfer(Arc::clone(&entry), &mut one, table);
         }
-        let removal = write(&mut one, 1, "k", Content::NOTHING);
-        exchange(&mut one, &mut other);
-        one.forget(at(DAY));
-        assert_eq!(one.get("s", "k"), Some(&removal), "a day is not over");
-        one.forget(at(DAY + 1));
+        let tombstone = write(&mut one, 1, "k", Content::TOMBSTONE);
+        reconcile(&mut one, &mut other);
+        one.expire_tombstones(at(DAY));
+        assert_eq!(one.get("s", "k"), Some(&tombstone), "a day is not over");
+        one.expire_tombstones(at(DAY + 1));
         assert!(
-            one.by_hash.is_empty() && one.sum() == 0 && one.bytes == 0 && one.states.is_empty()
+            one.by_hash.is_empty()
+                && one.checksum() == 0
+                && one.bytes == 0
+                && one.states.is_empty()
         );
         // The first table to expire the tombstone makes the other tables drop the tombstone and the
         // stale value.
-        exchange(&mut other, &mut one);
-        exchange(&mut away, &mut one);
-        assert!(other.by_hash.is_empty() && away.by_hash.is_empty());
+        reconcile(&mut other, &mut one);
+        reconcile(&mut disconnected, &mut one);
+        assert!(other.by_hash.is_empty() && disconnected.by_hash.is_empty());
         // Once the expired tombstone is forgotten too, a disconnected member can bring the value
         // back.
-        one.forget(at(DAY + HOUR));
-        assert!(hand_over(entry, &mut away, &mut one));
+        one.expire_tombstones(at(DAY + HOUR));
+        assert!(transfer(entry, &mut disconnected, &mut one));
     }
 
     #[test]
     fn a_removal_from_the_far_future_is_forgotten_without_harm_to_what_was_written_since() {
         let (mut one, mut other, mut new) = (table(), table(), table());
         write(&mut one, 0, "k", value("v"));
-        let removal = write(&mut one, 3_650 * DAY, "k", Content::NOTHING);
-        let usual = write(&mut one, 5, "l", value("v"));
-        assert!(usual.version < removal.version / 2, "a clock that is right again counts");
-        exchange(&mut one, &mut other);
+        let tombstone = write(&mut one, 3_650 * DAY, "k", Content::TOMBSTONE);
+        let normal = write(&mut one, 5, "l", value("v"));
+        assert!(normal.version < tombstone.version / 2, "a clock that is right again counts");
+        reconcile(&mut one, &mut other);
         // This table recorded the tombstone while its clock was ahead.
-        one.forget(Moment { since_1970: Duration::from_millis(DAY), ..at(3_651 * DAY) });
+        one.expire_tombstones(Moment { since_1970: Duration::from_millis(DAY), ..at(3_651 * DAY) });
         assert_eq!(one.get("s", "k"), None);
         let written = write(&mut new, DAY + 1, "k", value("w"));
-        assert!(
-            hand_over(Arc::clone(&written), &mut new, &mut one),
-            "by one that never knew of it"
-        );
-        exchange(&mut one, &mut other);
+        assert!(transfer(Arc::clone(&written), &mut new, &mut one), "by one that never knew of it");
+        reconcile(&mut one, &mut other);
         assert_eq!((one.get("s", "k"), other.get("s", "k")), (Some(&written), Some(&written)));
     }
 
@@ -525,7 +535,7 @@ mod tests {
         let mut table = Table::new(limits);
         for (now, key) in (1..).zip(["a", "b", "c"]) {
             write(&mut table, now, key, value("v"));
-            write(&mut table, now, key, Content::NOTHING);
+            write(&mut table, now, key, Content::TOMBSTONE);
         }
         write(&mut table, 9, "d", value("v"));
         write(&mut table, 9, "e", value("v"));

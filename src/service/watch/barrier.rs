@@ -20,44 +20,46 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::Terminated;
 use super::outgoing::Watcher;
-use super::service::{OpenWatch, Watches};
+use super::service::{WatchGuard, WatchService};
 use crate::node::RemoteRef;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 
 /// A barrier that completes when a set of nodes have delivered all messages that were queued for an
 /// actor when the request arrived.
-pub(in crate::service) struct Rest(Vec<Part>);
+pub(in crate::service) struct FlushBarrier(Vec<NodeBarrier>);
 
 /// The pending barrier of a single node.
-struct Part {
-    from: Arc<Peer>,
-    _watch: OpenWatch,
-    last: oneshot::Receiver<Terminated>,
+struct NodeBarrier {
+    peer: Arc<Peer>,
+    _watch: WatchGuard,
+    receiver: oneshot::Receiver<Terminated>,
 }
 
-impl Rest {
+impl FlushBarrier {
     /// Starts a barrier for the local path `actor`. Nodes that have no link or cannot be watched
     /// are skipped.
-    pub(in crate::service) fn of(core: &Arc<Core>, nodes: Vec<Arc<Peer>>, actor: &str) -> Self {
-        let ask = |from: Arc<Peer>| {
-            let (end, last) = oneshot::channel();
-            let watcher = Watcher::Place { path: actor.to_owned(), end };
-            let nobody = RemoteRef::to_service(core, NOBODY, &from.address)?;
-            let watch = Watches::of(core).ok()?.begin_open(&nobody, watcher, None).ok()?;
-            Some(Part { from, _watch: watch, last })
+    pub(in crate::service) fn start(core: &Arc<Core>, nodes: Vec<Arc<Peer>>, actor: &str) -> Self {
+        let request = |peer: Arc<Peer>| {
+            let (sender, receiver) = oneshot::channel();
+            let watcher = Watcher::TaskAtPath { path: actor.to_owned(), sender };
+            let target = RemoteRef::to_service(core, UNUSED_PATH, &peer.address)?;
+            let watch = WatchService::of(core).ok()?.open_guarded(&target, watcher, None).ok()?;
+            Some(NodeBarrier { peer, _watch: watch, receiver })
         };
-        Self(nodes.into_iter().filter(|it| is_up(it)).filter_map(ask).collect())
+        Self(nodes.into_iter().filter(|peer| is_up(peer)).filter_map(request).collect())
     }
 
     /// Returns the longest round-trip time among the nodes that are still pending.
     pub(in crate::service) fn round_trip(&self) -> Duration {
-        self.0.iter().filter_map(|part| part.from.view().round_trip).max().unwrap_or_default()
+        self.0.iter().filter_map(|node| node.peer.view().round_trip).max().unwrap_or_default()
     }
 
     /// Returns whether the barrier is complete: every node has replied, or can no longer reply.
-    pub(in crate::service) fn has_come(&mut self) -> bool {
-        self.0.retain_mut(|it| is_up(&it.from) && it.last.try_recv() == Err(TryRecvError::Empty));
+    pub(in crate::service) fn is_complete(&mut self) -> bool {
+        self.0.retain_mut(|node| {
+            is_up(&node.peer) && node.receiver.try_recv() == Err(TryRecvError::Empty)
+        });
         self.0.is_empty()
     }
 }
@@ -68,4 +70,4 @@ fn is_up(peer: &Peer) -> bool {
 }
 
 /// A path at which no node has an actor.
-const NOBODY: &str = "/system/watch/nobody";
+const UNUSED_PATH: &str = "/system/watch/nobody";

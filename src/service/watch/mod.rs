@@ -32,11 +32,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::barrier::Rest;
+pub(super) use self::barrier::FlushBarrier;
 #[cfg(feature = "entities")]
-use self::entity::{Keyed, Lasts};
-use self::pdu::{End, WatchPdu};
-use self::service::Watches;
+use self::entity::{EntityWatchesSlot, WatchableEntity};
+use self::pdu::{TerminatedWire, WatchPdu};
+use self::service::WatchService;
 use crate::address::Address;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::node::hooks::ServicePlan;
@@ -47,7 +47,7 @@ use crate::path::ActorPath;
 ///
 /// This is an ordinary message, which a watching actor must accept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "End", try_from = "End")]
+#[serde(into = "TerminatedWire", try_from = "TerminatedWire")]
 #[non_exhaustive]
 pub struct Terminated {
     /// The full path of the actor. For an entity, this is the path of the entity's kind.
@@ -124,7 +124,7 @@ debug_in_words!(WatchError);
 #[must_use = "it begins when it is awaited"]
 pub struct Watch {
     pub(super) target: Target,
-    pub(super) patience: Option<Duration>,
+    pub(super) unreachable_timeout: Option<Duration>,
 }
 
 /// The target of a watch.
@@ -132,7 +132,7 @@ pub struct Watch {
 pub(super) enum Target {
     Actor(RemoteRef),
     #[cfg(feature = "entities")]
-    Entity(Arc<dyn Lasts>),
+    Entity(Arc<dyn WatchableEntity>),
 }
 
 impl Watch {
@@ -153,14 +153,14 @@ impl Watch {
     /// The timeout starts when the link is found to be broken, which heartbeats detect within
     /// seconds. The timeout does not apply if both nodes are in the same cluster, where downing
     /// decides about unreachable nodes.
-    pub fn unreachable_after(self, time: Duration) -> Self {
-        Self { patience: Some(time), ..self }
+    pub fn unreachable_after(self, timeout: Duration) -> Self {
+        Self { unreachable_timeout: Some(timeout), ..self }
     }
 }
 
 impl From<&RemoteRef> for Watch {
     fn from(actor: &RemoteRef) -> Self {
-        Self { target: Target::Actor(actor.clone()), patience: None }
+        Self { target: Target::Actor(actor.clone()), unreachable_timeout: None }
     }
 }
 
@@ -178,11 +178,11 @@ impl IntoFuture for Watch {
         let actor = match self.target {
             Target::Actor(actor) => actor,
             #[cfg(feature = "entities")]
-            Target::Entity(entity) => return entity.end(),
+            Target::Entity(entity) => return entity.terminated(),
         };
-        let watches = Watches::of(actor.core());
-        let begun = watches.map(|watches| watches.watch(&actor, self.patience));
-        Box::pin(async move { begun?.await })
+        let watches = WatchService::of(actor.core());
+        let started = watches.map(|watches| watches.watch(&actor, self.unreachable_timeout));
+        Box::pin(async move { started?.await })
     }
 }
 
@@ -220,14 +220,14 @@ impl Context {
     /// [`Cause::Unwatchable`] is sent instead.
     pub fn watch(&self, actor: impl Into<Watch>) -> Result<(), WatchError> {
         let watch = actor.into();
-        let watches = Watches::of(self.core())?;
+        let watches = WatchService::of(self.core())?;
         watches.check_accepts(self)?;
         #[cfg(feature = "entities")]
         if self.entity().is_some() || matches!(watch.target, Target::Entity(_)) {
-            return Keyed::of(self.core())?.watch_for(self, watch);
+            return EntityWatchesSlot::of(self.core())?.watch_for(self, watch);
         }
         match watch.target {
-            Target::Actor(actor) => watches.watch_for(self, &actor, watch.patience),
+            Target::Actor(actor) => watches.watch_for(self, &actor, watch.unreachable_timeout),
             #[cfg(feature = "entities")]
             Target::Entity(_) => Ok(()),
         }
@@ -237,10 +237,12 @@ impl Context {
     /// message is already in the mailbox.
     pub fn unwatch(&self, actor: &RemoteRef) {
         #[cfg(feature = "entities")]
-        if let Some((_, keyed)) = self.entity().zip(Keyed::of(self.core()).ok()) {
-            return keyed.unwatch_for(self, actor.into());
+        if let Some((_, entity_watches)) =
+            self.entity().zip(EntityWatchesSlot::of(self.core()).ok())
+        {
+            return entity_watches.unwatch_for(self, actor.into());
         }
-        if let Ok(watches) = Watches::of(self.core()) {
+        if let Ok(watches) = WatchService::of(self.core()) {
             watches.unwatch_for(self, actor);
         }
     }
@@ -271,15 +273,15 @@ impl RemoteMessage for Terminated {
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(outgoing::SERVICE_PATH),
     codecs: codecs![WatchPdu],
-    from: Peers::Any,
+    allowed_senders: Peers::Any,
     start: service::start,
 };
 
 /// The plan that registers the `Terminated` message. Only the watcher's own node may send this
 /// message, because a peer could otherwise report a live actor as terminated.
-pub(super) const ENDS: ServicePlan = ServicePlan {
+pub(super) const TERMINATED_SERVICE: ServicePlan = ServicePlan {
     path: None,
     codecs: codecs![Terminated],
-    from: Peers::Nobody,
+    allowed_senders: Peers::Nobody,
     start: |_, _| None,
 };

@@ -13,33 +13,33 @@ use crate::path::ActorPath;
 
 /// The outgoing watches of this node.
 #[derive(Debug, Default)]
-pub(super) struct Watching {
-    open: HashMap<u64, OpenWatch>,
+pub(super) struct OutgoingWatches {
+    open: HashMap<u64, OutgoingWatch>,
     by_node: HashMap<Address, BTreeSet<u64>>,
     /// The watch numbers of local actors, by the watcher's registration and the watched path.
     by_actor: HashMap<u64, HashMap<ActorPath, u64>>,
     /// The cause for each lost incarnation of a node with watched actors.
     gone: HashMap<UniqueAddress, Cause>,
-    last: u64,
+    last_number: u64,
 }
 
 /// An outgoing watch.
 #[derive(Debug)]
-struct OpenWatch {
+struct OutgoingWatch {
     /// The full path of the watched actor.
     target: ActorPath,
     watcher: Watcher,
     /// How long the watched node may be unreachable, if the node is not in this node's cluster.
-    patience: Duration,
+    timeout: Duration,
     /// The registration number of the watched actor, once its node has confirmed the watch.
     registration: Option<u64>,
     /// The incarnation to which the watch was sent.
     node: Option<Uid>,
     /// The activation of the association on which the watch was sent.
-    told_on: Option<u64>,
+    sent_on: Option<u64>,
     /// The time since which the watched node has been unreachable. A new link resets this time only
     /// by confirming the watch, so a flapping link does not extend the timeout.
-    away_since: Option<Instant>,
+    unreachable_since: Option<Instant>,
 }
 
 /// The recipient of a termination notice.
@@ -51,7 +51,7 @@ pub(super) enum Watcher {
     Actor { path: String, registration: u64 },
     /// A task that is notified through this local path, and therefore after the messages sent to
     /// the path earlier.
-    Place { path: String, end: oneshot::Sender<Terminated> },
+    TaskAtPath { path: String, sender: oneshot::Sender<Terminated> },
 }
 
 /// A snapshot of the state of a watched node.
@@ -64,7 +64,7 @@ pub(super) struct PeerView {
     /// itself as restarted.
     pub(super) node: Option<Uid>,
     /// Whether the node supports death watch, once known.
-    pub(super) tells: Option<bool>,
+    pub(super) supports_watch: Option<bool>,
     pub(super) is_quarantined: bool,
     /// Whether the node is a member of this node's cluster, in which case downing replaces the
     /// timeout.
@@ -77,45 +77,53 @@ pub(super) enum Step {
     /// Send a message to the watch service of a node, on behalf of the local path `from`.
     Tell { node: Address, from: String, pdu: WatchPdu },
     /// Dial a node.
-    Call(Address),
+    Dial(Address),
     /// Notify a watcher of a termination.
-    End(Watcher, Terminated),
+    Notify(Watcher, Terminated),
 }
 
 /// The next action that a watch requires.
-enum Need {
+enum Action {
     Nothing,
-    Tell,
-    Call,
+    Send,
+    Dial,
     End(Cause),
 }
 
-impl Watching {
-    /// Adds a watch and returns its number. Returns `None` if this node already has `most` watches
+impl OutgoingWatches {
+    /// Adds a watch and returns its number. Returns `None` if this node already has `limit` watches
     /// on the target's node.
     pub(super) fn open(
         &mut self,
         target: ActorPath,
         watcher: Watcher,
-        patience: Duration,
-        most: usize,
+        timeout: Duration,
+        limit: usize,
     ) -> Option<u64> {
-        let of_node = self.by_node.entry(target.address()?.clone()).or_default();
-        if of_node.len() >= most {
+        let numbers = self.by_node.entry(target.address()?.clone()).or_default();
+        if numbers.len() >= limit {
             return None;
         }
-        self.last += 1;
-        of_node.insert(self.last);
+        self.last_number += 1;
+        numbers.insert(self.last_number);
         if let Watcher::Actor { registration, .. } = &watcher {
-            let of_actor = self.by_actor.entry(*registration).or_default();
-            of_actor.insert(target.clone(), self.last);
+            let watches = self.by_actor.entry(*registration).or_default();
+            watches.insert(target.clone(), self.last_number);
         }
-        let (registration, node, told_on, away_since) = (None, None, None, None);
+        let (registration, node, sent_on, unreachable_since) = (None, None, None, None);
         self.open.insert(
-            self.last,
-            OpenWatch { target, watcher, patience, registration, node, told_on, away_since },
+            self.last_number,
+            OutgoingWatch {
+                target,
+                watcher,
+                timeout,
+                registration,
+                node,
+                sent_on,
+                unreachable_since,
+            },
         );
-        Some(self.last)
+        Some(self.last_number)
     }
 
     /// Returns the number of the watch that the local actor `registration` holds on `target`.
@@ -126,12 +134,12 @@ impl Watching {
     /// Cancels a watch, and informs the watched node if the watch was already sent.
     pub(super) fn close(&mut self, number: u64, steps: &mut Vec<Step>) {
         let Some(watch) = self.remove(number) else { return };
-        let Some(node) = watch.target.address().filter(|_| watch.told_on.is_some()) else { return };
+        let Some(node) = watch.target.address().filter(|_| watch.sent_on.is_some()) else { return };
         steps.push(Step::tell(node, watch.watcher.path(), WatchPdu::Unwatch { number }));
     }
 
     /// Cancels all watches held by a local actor that has terminated.
-    pub(super) fn close_of(&mut self, registration: u64, steps: &mut Vec<Step>) {
+    pub(super) fn close_all_for(&mut self, registration: u64, steps: &mut Vec<Step>) {
         let Some(watches) = self.by_actor.remove(&registration) else { return };
         watches.into_values().for_each(|number| self.close(number, steps));
     }
@@ -140,13 +148,13 @@ impl Watching {
     pub(super) fn confirm(&mut self, node: &Address, number: u64, registration: u64) {
         let watch = self.open.get_mut(&number);
         if let Some(watch) = watch.filter(|watch| watch.target.address() == Some(node)) {
-            (watch.registration, watch.away_since) = (Some(registration), None);
+            (watch.registration, watch.unreachable_since) = (Some(registration), None);
         }
     }
 
     /// Handles a termination reported by `node`. The report is ignored unless the watched actor is
     /// on that node.
-    pub(super) fn ended(
+    pub(super) fn handle_ended(
         &mut self,
         node: &Address,
         number: u64,
@@ -161,20 +169,20 @@ impl Watching {
 
     /// Records that an incarnation is gone, or soon will be. Its watches end only after the link
     /// has closed, so that messages in flight are delivered first.
-    pub(super) fn note_gone(&mut self, node: &UniqueAddress, cause: Cause) {
+    pub(super) fn mark_gone(&mut self, node: &UniqueAddress, cause: Cause) {
         if self.by_node.contains_key(node.address()) {
             self.gone.entry(node.clone()).or_insert(cause);
         }
     }
 
     /// Updates all watches on a node according to the current state of that node.
-    pub(super) fn settle(&mut self, now: Instant, peer: &PeerView, steps: &mut Vec<Step>) {
+    pub(super) fn reconcile(&mut self, now: Instant, peer: &PeerView, steps: &mut Vec<Step>) {
         let numbers = self.by_node.get(&peer.address).cloned().unwrap_or_default();
-        numbers.into_iter().for_each(|number| self.settle_one(now, number, peer, steps));
+        numbers.into_iter().for_each(|number| self.reconcile_one(now, number, peer, steps));
     }
 
     /// Updates a single watch according to the current state of its node.
-    pub(super) fn settle_one(
+    pub(super) fn reconcile_one(
         &mut self,
         now: Instant,
         number: u64,
@@ -182,19 +190,19 @@ impl Watching {
         steps: &mut Vec<Step>,
     ) {
         let Some(watch) = self.open.get_mut(&number) else { return };
-        match watch.look(now, peer, &self.gone) {
-            Need::Nothing => {}
-            Need::Tell => steps.push(watch.told(number, peer)),
+        match watch.next_action(now, peer, &self.gone) {
+            Action::Nothing => {}
+            Action::Send => steps.push(watch.mark_sent(number, peer)),
             // A single dial serves all watches on the node.
-            Need::Call if matches!(steps.last(), Some(Step::Call(_))) => {}
-            Need::Call => steps.push(Step::Call(peer.address.clone())),
-            Need::End(cause) => self.end(number, cause, steps),
+            Action::Dial if matches!(steps.last(), Some(Step::Dial(_))) => {}
+            Action::Dial => steps.push(Step::Dial(peer.address.clone())),
+            Action::End(cause) => self.end(number, cause, steps),
         }
     }
 
     /// Restarts all unreachability timeouts after a local process pause.
-    pub(super) fn note_pause(&mut self) {
-        self.open.values_mut().for_each(|watch| watch.away_since = None);
+    pub(super) fn reset_timeouts(&mut self) {
+        self.open.values_mut().for_each(|watch| watch.unreachable_since = None);
     }
 
     /// Returns the nodes whose actors are watched.
@@ -204,25 +212,27 @@ impl Watching {
 
     fn end(&mut self, number: u64, cause: Cause, steps: &mut Vec<Step>) {
         if let Some(watch) = self.remove(number) {
-            steps.push(Step::End(
+            steps.push(Step::Notify(
                 watch.watcher,
                 Terminated { path: watch.target, key: None, cause },
             ));
         }
     }
 
-    fn remove(&mut self, number: u64) -> Option<OpenWatch> {
+    fn remove(&mut self, number: u64) -> Option<OutgoingWatch> {
         let watch = self.open.remove(&number)?;
         if let Some(address) = watch.target.address() {
-            let of_node = self.by_node.get_mut(address);
-            if of_node.is_some_and(|of_node| of_node.remove(&number) && of_node.is_empty()) {
+            let numbers = self.by_node.get_mut(address);
+            if numbers.is_some_and(|numbers| numbers.remove(&number) && numbers.is_empty()) {
                 self.by_node.remove(address);
                 self.gone.retain(|node, _| node.address() != address);
             }
         }
         if let Watcher::Actor { registration, .. } = &watch.watcher {
-            let of_actor = self.by_actor.get_mut(registration);
-            if of_actor.is_some_and(|it| it.remove(&watch.target).is_some() && it.is_empty()) {
+            let watches = self.by_actor.get_mut(registration);
+            if watches.is_some_and(|watches| {
+                watches.remove(&watch.target).is_some() && watches.is_empty()
+            }) {
                 self.by_actor.remove(registration);
             }
         }
@@ -230,37 +240,39 @@ impl Watching {
     }
 }
 
-impl OpenWatch {
-    fn look(
+impl OutgoingWatch {
+    fn next_action(
         &mut self,
         now: Instant,
         peer: &PeerView,
         gone: &HashMap<UniqueAddress, Cause>,
-    ) -> Need {
-        let why = |uid| gone.get(&UniqueAddress::new(peer.address.clone(), uid)).copied();
-        if let Some((told, _)) = self.node.zip(peer.node).filter(|(told, there)| told != there) {
-            return Need::End(why(told).unwrap_or(Cause::NodeRestarted));
+    ) -> Action {
+        let cause_for = |uid| gone.get(&UniqueAddress::new(peer.address.clone(), uid)).copied();
+        if let Some((watched_uid, _)) =
+            self.node.zip(peer.node).filter(|(watched_uid, current_uid)| watched_uid != current_uid)
+        {
+            return Action::End(cause_for(watched_uid).unwrap_or(Cause::NodeRestarted));
         }
         if peer.link.is_some() {
-            return match peer.tells {
-                Some(false) => Need::End(Cause::Unwatchable),
-                Some(true) if self.told_on != peer.link => Need::Tell,
-                Some(true) | None => Need::Nothing,
+            return match peer.supports_watch {
+                Some(false) => Action::End(Cause::Unwatchable),
+                Some(true) if self.sent_on != peer.link => Action::Send,
+                Some(true) | None => Action::Nothing,
             };
         }
-        if let Some(cause) = self.node.and_then(why) {
-            return Need::End(cause);
+        if let Some(cause) = self.node.and_then(cause_for) {
+            return Action::End(cause);
         }
         if peer.is_quarantined {
-            return Need::End(Cause::NodeDowned);
+            return Action::End(Cause::NodeDowned);
         }
-        let since = *self.away_since.get_or_insert(now);
-        let is_over = now.saturating_duration_since(since) >= self.patience;
-        if is_over && !peer.is_member { Need::End(Cause::Unreachable) } else { Need::Call }
+        let since = *self.unreachable_since.get_or_insert(now);
+        let is_timed_out = now.saturating_duration_since(since) >= self.timeout;
+        if is_timed_out && !peer.is_member { Action::End(Cause::Unreachable) } else { Action::Dial }
     }
 
-    fn told(&mut self, number: u64, peer: &PeerView) -> Step {
-        (self.told_on, self.node) = (peer.link, peer.node);
+    fn mark_sent(&mut self, number: u64, peer: &PeerView) -> Step {
+        (self.sent_on, self.node) = (peer.link, peer.node);
         let (path, registration) = (self.target.local().to_owned(), self.registration);
         let pdu = WatchPdu::Watch { number, path, registration };
         Step::tell(&peer.address, self.watcher.path(), pdu)
@@ -269,9 +281,9 @@ impl OpenWatch {
 
 impl PeerView {
     /// Returns the view of a node that has no link and no known state.
-    pub(super) fn away(address: Address) -> Self {
-        let (link, node, tells) = (None, None, None);
-        Self { address, link, node, tells, is_quarantined: false, is_member: false }
+    pub(super) fn disconnected(address: Address) -> Self {
+        let (link, node, supports_watch) = (None, None, None);
+        Self { address, link, node, supports_watch, is_quarantined: false, is_member: false }
     }
 }
 
@@ -286,7 +298,7 @@ impl Watcher {
     fn path(&self) -> &str {
         match self {
             Self::Task(_) => SERVICE_PATH,
-            Self::Actor { path, .. } | Self::Place { path, .. } => path,
+            Self::Actor { path, .. } | Self::TaskAtPath { path, .. } => path,
         }
     }
 }
@@ -298,151 +310,151 @@ pub(super) const SERVICE_PATH: &str = "/system/watch";
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// A test fixture: a table with one watch on a remote actor, and a virtual clock.
-    struct World {
-        watching: Watching,
+    struct Fixture {
+        outgoing: OutgoingWatches,
         peer: PeerView,
         now: Instant,
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
             let target: ActorPath = "mem://Test@there:1/user/a".parse().unwrap();
             let address = target.address().unwrap().clone();
-            let mut watching = Watching::default();
+            let mut outgoing = OutgoingWatches::default();
             let watcher = Watcher::Actor { path: "/user/w".to_owned(), registration: 5 };
-            assert_eq!(watching.open(target.clone(), watcher, PATIENCE, 1), Some(1));
+            assert_eq!(outgoing.open(target.clone(), watcher, TIMEOUT, 1), Some(1));
             let another = Watcher::Actor { path: "/user/w".to_owned(), registration: 5 };
-            assert_eq!(watching.open(target, another, PATIENCE, 1), None);
-            Self { watching, peer: PeerView::away(address), now: Instant::now() }
+            assert_eq!(outgoing.open(target, another, TIMEOUT, 1), None);
+            Self { outgoing, peer: PeerView::disconnected(address), now: Instant::now() }
         }
 
         /// Advances the clock, and returns the resulting steps as strings.
-        fn after(&mut self, seconds: u64) -> Vec<String> {
+        fn advance(&mut self, seconds: u64) -> Vec<String> {
             self.now += Duration::from_secs(seconds);
             let mut steps = Vec::new();
-            self.watching.settle(self.now, &self.peer, &mut steps);
-            steps.iter().map(in_words).collect()
+            self.outgoing.reconcile(self.now, &self.peer, &mut steps);
+            steps.iter().map(describe).collect()
         }
 
-        fn up(&mut self, link: u64, uid: u64) -> Vec<String> {
+        fn link_up(&mut self, link: u64, uid: u64) -> Vec<String> {
             (self.peer.link, self.peer.node) = (Some(link), Some(Uid::new(uid)));
-            self.peer.tells = Some(true);
-            self.after(0)
+            self.peer.supports_watch = Some(true);
+            self.advance(0)
         }
 
-        fn down(&mut self) -> Vec<String> {
+        fn link_down(&mut self) -> Vec<String> {
             self.peer.link = None;
-            self.after(0)
+            self.advance(0)
         }
     }
 
-    fn in_words(step: &Step) -> String {
+    fn describe(step: &Step) -> String {
         match step {
             Step::Tell { pdu: WatchPdu::Watch { registration, .. }, .. } => {
                 format!("watch {registration:?}")
             }
             Step::Tell { pdu, .. } => format!("{pdu:?}"),
-            Step::Call(_) => "call".to_owned(),
-            Step::End(_, Terminated { cause, .. }) => format!("{cause:?}"),
+            Step::Dial(_) => "call".to_owned(),
+            Step::Notify(_, Terminated { cause, .. }) => format!("{cause:?}"),
         }
     }
 
     #[test]
     fn a_watch_is_told_on_each_link_with_what_is_known_by_then() {
-        let mut world = World::new();
-        assert_eq!(world.after(0), ["call"]);
-        assert_eq!(world.up(1, 7), ["watch None"]);
-        assert!(world.after(100).is_empty());
-        let there = world.peer.address.clone();
-        world.watching.confirm(&there, 1, 33);
-        assert_eq!(world.down(), ["call"]);
-        assert_eq!(world.up(2, 7), ["watch Some(33)"]);
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.advance(0), ["call"]);
+        assert_eq!(fixture.link_up(1, 7), ["watch None"]);
+        assert!(fixture.advance(100).is_empty());
+        let address = fixture.peer.address.clone();
+        fixture.outgoing.confirm(&address, 1, 33);
+        assert_eq!(fixture.link_down(), ["call"]);
+        assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
         let (mut steps, elsewhere) = (Vec::new(), "mem://Test@else:1".parse().unwrap());
-        world.watching.ended(&elsewhere, 1, Cause::Stopped, &mut steps);
+        fixture.outgoing.handle_ended(&elsewhere, 1, Cause::Stopped, &mut steps);
         assert!(steps.is_empty(), "another node says nothing about it");
-        world.watching.ended(&there, 1, Cause::Stopped, &mut steps);
-        world.watching.ended(&there, 1, Cause::Stopped, &mut steps);
-        assert_eq!(steps.iter().map(in_words).collect::<Vec<_>>(), ["Stopped"]);
-        assert!(world.watching.open.is_empty() && world.watching.by_node.is_empty());
-        assert!(world.watching.by_actor.is_empty());
+        fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
+        fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
+        assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Stopped"]);
+        assert!(fixture.outgoing.open.is_empty() && fixture.outgoing.by_node.is_empty());
+        assert!(fixture.outgoing.by_actor.is_empty());
     }
 
     #[test]
     fn a_node_that_is_away_is_given_up_by_time_or_by_the_cluster() {
-        let mut world = World::new();
-        world.up(1, 7);
-        assert_eq!(world.down(), ["call"]);
-        assert_eq!(world.after(9), ["call"]);
-        assert_eq!(world.after(1), ["Unreachable"]);
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
+        assert_eq!(fixture.link_down(), ["call"]);
+        assert_eq!(fixture.advance(9), ["call"]);
+        assert_eq!(fixture.advance(1), ["Unreachable"]);
 
-        let mut world = World::new();
-        world.after(0);
+        let mut fixture = Fixture::new();
+        fixture.advance(0);
         for link in 1..=3 {
-            world.after(3);
-            assert_eq!(world.up(link, 7), ["watch None"]);
-            world.down();
+            fixture.advance(3);
+            assert_eq!(fixture.link_up(link, 7), ["watch None"]);
+            fixture.link_down();
         }
-        assert_eq!(world.after(1), ["Unreachable"], "a link that is no use does not count");
+        assert_eq!(fixture.advance(1), ["Unreachable"], "a link that is no use does not count");
 
-        let mut world = World::new();
-        world.up(1, 7);
-        world.down();
-        world.watching.note_pause();
-        assert_eq!(world.after(10), ["call"]);
-        world.up(2, 7);
-        world.watching.confirm(&world.peer.address, 1, 33);
-        world.after(10);
-        assert_eq!(world.down(), ["call"]);
-        assert_eq!(world.after(10), ["Unreachable"]);
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
+        fixture.link_down();
+        fixture.outgoing.reset_timeouts();
+        assert_eq!(fixture.advance(10), ["call"]);
+        fixture.link_up(2, 7);
+        fixture.outgoing.confirm(&fixture.peer.address, 1, 33);
+        fixture.advance(10);
+        assert_eq!(fixture.link_down(), ["call"]);
+        assert_eq!(fixture.advance(10), ["Unreachable"]);
 
-        let mut world = World::new();
-        world.up(1, 7);
-        world.peer.is_member = true;
-        world.down();
-        assert_eq!(world.after(1_000), ["call"]);
-        let node = UniqueAddress::new(world.peer.address.clone(), Uid::new(7));
-        world.watching.note_gone(&node, Cause::NodeLeft);
-        world.watching.note_gone(&node, Cause::NodeDowned);
-        assert_eq!(world.after(0), ["NodeLeft"], "what was known first");
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
+        fixture.peer.is_member = true;
+        fixture.link_down();
+        assert_eq!(fixture.advance(1_000), ["call"]);
+        let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
+        fixture.outgoing.mark_gone(&node, Cause::NodeLeft);
+        fixture.outgoing.mark_gone(&node, Cause::NodeDowned);
+        assert_eq!(fixture.advance(0), ["NodeLeft"], "what was known first");
     }
 
     #[test]
     fn what_the_last_link_brings_comes_before_the_end_of_its_node() {
-        let mut world = World::new();
-        world.up(1, 7);
-        let node = UniqueAddress::new(world.peer.address.clone(), Uid::new(7));
-        world.watching.note_gone(&node, Cause::NodeDowned);
-        assert!(world.after(1).is_empty());
-        assert_eq!(world.down(), ["NodeDowned"]);
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
+        let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
+        fixture.outgoing.mark_gone(&node, Cause::NodeDowned);
+        assert!(fixture.advance(1).is_empty());
+        assert_eq!(fixture.link_down(), ["NodeDowned"]);
     }
 
     #[test]
     fn another_incarnation_and_a_node_that_tells_nobody_end_a_watch() {
-        let mut world = World::new();
-        world.up(1, 7);
-        assert_eq!(world.up(2, 8), ["NodeRestarted"]);
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
+        assert_eq!(fixture.link_up(2, 8), ["NodeRestarted"]);
 
-        let mut world = World::new();
-        (world.peer.link, world.peer.tells) = (Some(1), Some(false));
-        assert_eq!(world.after(0), ["Unwatchable"]);
+        let mut fixture = Fixture::new();
+        (fixture.peer.link, fixture.peer.supports_watch) = (Some(1), Some(false));
+        assert_eq!(fixture.advance(0), ["Unwatchable"]);
 
-        let mut world = World::new();
-        world.peer.is_quarantined = true;
-        assert_eq!(world.after(0), ["NodeDowned"]);
+        let mut fixture = Fixture::new();
+        fixture.peer.is_quarantined = true;
+        assert_eq!(fixture.advance(0), ["NodeDowned"]);
     }
 
     #[test]
     fn an_actor_that_ends_watches_nothing_any_more() {
-        let mut world = World::new();
-        world.up(1, 7);
+        let mut fixture = Fixture::new();
+        fixture.link_up(1, 7);
         let mut steps = Vec::new();
-        world.watching.close_of(4, &mut steps);
+        fixture.outgoing.close_all_for(4, &mut steps);
         assert!(steps.is_empty());
-        world.watching.close_of(5, &mut steps);
-        assert_eq!(steps.iter().map(in_words).collect::<Vec<_>>(), ["Unwatch { number: 1 }"]);
-        assert!(world.watching.open.is_empty() && world.watching.by_actor.is_empty());
+        fixture.outgoing.close_all_for(5, &mut steps);
+        assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Unwatch { number: 1 }"]);
+        assert!(fixture.outgoing.open.is_empty() && fixture.outgoing.by_actor.is_empty());
     }
 }

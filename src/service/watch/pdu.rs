@@ -28,22 +28,22 @@ pub(super) enum WatchPdu {
 /// The wire form of a [`Terminated`]. An entity's key is appended to the path after a `#`, which
 /// cannot occur in a path.
 #[derive(Serialize, Deserialize)]
-pub(super) struct End {
+pub(super) struct TerminatedWire {
     path: String,
     cause: Cause,
 }
 
-impl From<Terminated> for End {
+impl From<Terminated> for TerminatedWire {
     fn from(Terminated { path, key, cause }: Terminated) -> Self {
         let path = key.map_or_else(|| path.to_string(), |key| format!("{path}#{key}"));
         Self { path, cause }
     }
 }
 
-impl TryFrom<End> for Terminated {
+impl TryFrom<TerminatedWire> for Terminated {
     type Error = PathError;
 
-    fn try_from(End { path, cause }: End) -> Result<Self, PathError> {
+    fn try_from(TerminatedWire { path, cause }: TerminatedWire) -> Result<Self, PathError> {
         let (path, key) =
             path.split_once('#').map_or((&*path, None), |(path, key)| (path, Some(key)));
         Ok(Self { path: path.parse()?, key: key.map(Arc::from), cause })
@@ -84,10 +84,10 @@ mod tests {
             Cause::Unwatchable,
             Cause::Panicked,
         ];
-        for (at, cause) in (0..).zip(causes) {
-            assert_eq!(bytes(&WatchPdu::Ended { number: 7, cause }), [2, 7, at]);
-            let end = Terminated { path: "/a".parse().unwrap(), key: None, cause };
-            assert_eq!(bytes(&end), [2, b'/', b'a', at]);
+        for (index, cause) in (0..).zip(causes) {
+            assert_eq!(bytes(&WatchPdu::Ended { number: 7, cause }), [2, 7, index]);
+            let terminated = Terminated { path: "/a".parse().unwrap(), key: None, cause };
+            assert_eq!(bytes(&terminated), [2, b'/', b'a', index]);
         }
     }
 
@@ -95,9 +95,10 @@ mod tests {
     fn the_end_of_an_entity_has_its_key() {
         for key in [None, Some("ada"), Some(""), Some("#a/#b")] {
             let key = key.map(Arc::from);
-            let end = Terminated { path: "/entity/a".parse().unwrap(), key, cause: Cause::Stopped };
-            let decoded: Terminated = Bincode::decode(&bytes(&end)).unwrap();
-            assert_eq!(decoded, end);
+            let terminated =
+                Terminated { path: "/entity/a".parse().unwrap(), key, cause: Cause::Stopped };
+            let decoded: Terminated = Bincode::decode(&bytes(&terminated)).unwrap();
+            assert_eq!(decoded, terminated);
         }
     }
 }

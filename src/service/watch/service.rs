@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::incoming::{RemoteWatcher, Watched};
-use super::outgoing::{PeerView, SERVICE_PATH, Step, Watcher, Watching};
+use super::incoming::{IncomingWatches, RemoteWatcher};
+use super::outgoing::{OutgoingWatches, PeerView, SERVICE_PATH, Step, Watcher};
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated, WatchError};
 use crate::address::Address;
@@ -26,7 +26,7 @@ use crate::node::clock::now;
 use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
 use crate::node::core::Core;
 use crate::node::hooks;
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
 use crate::path::ActorPath;
@@ -34,45 +34,45 @@ use crate::service::pause::PauseDetector;
 
 /// The death watch service of a node.
 #[derive(Debug)]
-pub(super) struct Watches {
+pub(super) struct WatchService {
     core: Weak<Core>,
     cluster: Cluster,
     tables: Mutex<Tables>,
     /// Whether the monitor task is running. The task starts with the first watch.
-    is_awake: AtomicBool,
+    is_started: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Tables {
-    watching: Watching,
-    watched: Watched,
+    outgoing: OutgoingWatches,
+    incoming: IncomingWatches,
     /// Whether the node has stopped. No terminations are reported after that point.
-    is_over: bool,
+    is_stopped: bool,
 }
 
 /// A guard owned by the monitor task, which fails all awaited watches when the node stops.
-struct Awake(Arc<Watches>);
+struct MonitorGuard(Arc<WatchService>);
 
 /// A guard that cancels a watch when dropped.
-pub(super) struct OpenWatch {
-    watches: Arc<Watches>,
+pub(super) struct WatchGuard {
+    watches: Arc<WatchService>,
     number: u64,
 }
 
 /// Starts the death watch service while the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
-    let watches = Arc::new(Watches {
+    let watches = Arc::new(WatchService {
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         tables: Mutex::default(),
-        is_awake: AtomicBool::new(false),
+        is_started: AtomicBool::new(false),
     });
-    core.slots.put(Arc::clone(&watches));
-    hooks::on_end(core, &watches, Watches::registration_ended);
-    hooks::takes(&watches, |watches, pdu, from, _| watches.take(pdu, from))
+    core.slots.insert(Arc::clone(&watches));
+    hooks::on_end(core, &watches, WatchService::registration_ended);
+    hooks::service_acceptor(&watches, |watches, pdu, from, _| watches.handle(pdu, from))
 }
 
-impl Watches {
+impl WatchService {
     /// Returns the node's death watch service, or `WatchError::Stopped` if the node has none.
     pub(super) fn of(core: &Core) -> Result<Arc<Self>, WatchError> {
         core.slots.get().ok_or(WatchError::Stopped)
@@ -82,13 +82,13 @@ impl Watches {
     pub(super) fn watch(
         self: &Arc<Self>,
         actor: &RemoteRef,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Terminated, WatchError>> + Send + use<> {
-        let (sender, end) = oneshot::channel();
-        let begun = self.begin_open(actor, Watcher::Task(sender), patience);
+        let (sender, receiver) = oneshot::channel();
+        let opened = self.open_guarded(actor, Watcher::Task(sender), timeout);
         async move {
-            let _open = begun?;
-            let terminated = end.await.map_err(|_| WatchError::Stopped)?;
+            let _guard = opened?;
+            let terminated = receiver.await.map_err(|_| WatchError::Stopped)?;
             match (terminated.cause, terminated.path.address()) {
                 (Cause::Unwatchable, Some(node)) => {
                     Err(WatchError::Unwatchable { node: node.clone() })
@@ -101,8 +101,8 @@ impl Watches {
     /// Returns an error if the local actor `watcher` does not accept `Terminated`.
     pub(super) fn check_accepts(&self, watcher: &Context) -> Result<(), WatchError> {
         let (core, path) = (watcher.core(), watcher.path());
-        let codec = core.registry.find(TERMINATED);
-        match core.directory.takes(path.local(), codec, &core.observers, core.peers.own()) {
+        let codec = core.registry.find(TERMINATED_WIRE_NAME);
+        match core.directory.accepts(path.local(), codec, &core.observers, core.peers.local()) {
             true => Ok(()),
             false => Err(WatchError::NotAccepted { path: path.clone() }),
         }
@@ -113,105 +113,105 @@ impl Watches {
         self: &Arc<Self>,
         watcher: &Context,
         actor: &RemoteRef,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<(), WatchError> {
-        let (core, path, registration) = (watcher.core(), watcher.path(), watcher.number());
+        let (core, path, registration) = (watcher.core(), watcher.path(), watcher.registration());
         let node = actor.path().address().unwrap_or(core.address());
-        if self.view(core, node).tells == Some(false) {
+        if self.peer_view(core, node).supports_watch == Some(false) {
             return Err(WatchError::Unwatchable { node: node.clone() });
         }
-        if self.tables.lock().watching.find(registration, actor.path()).is_none() {
+        if self.tables.lock().outgoing.find(registration, actor.path()).is_none() {
             let path = path.local().to_owned();
-            self.open(actor, Watcher::Actor { path, registration }, patience)?;
+            self.open(actor, Watcher::Actor { path, registration }, timeout)?;
         }
         Ok(())
     }
 
     /// Cancels a watch held by a local actor.
     pub(super) fn unwatch_for(&self, watcher: &Context, actor: &RemoteRef) {
-        let number = self.tables.lock().watching.find(watcher.number(), actor.path());
+        let number = self.tables.lock().outgoing.find(watcher.registration(), actor.path());
         number.into_iter().for_each(|number| self.close(number));
     }
 
     /// Starts a watch that lasts until the returned guard is dropped.
-    pub(super) fn begin_open(
+    pub(super) fn open_guarded(
         self: &Arc<Self>,
         actor: &RemoteRef,
         watcher: Watcher,
-        patience: Option<Duration>,
-    ) -> Result<OpenWatch, WatchError> {
-        let number = self.open(actor, watcher, patience)?;
-        Ok(OpenWatch { watches: Arc::clone(self), number })
+        timeout: Option<Duration>,
+    ) -> Result<WatchGuard, WatchError> {
+        let number = self.open(actor, watcher, timeout)?;
+        Ok(WatchGuard { watches: Arc::clone(self), number })
     }
 
     fn open(
         self: &Arc<Self>,
         actor: &RemoteRef,
         watcher: Watcher,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<u64, WatchError> {
         let core = actor.core();
         if core.tasks.closing.is_cancelled() {
             return Err(WatchError::Stopped);
         }
-        self.wake(core);
+        self.ensure_started(core);
         // Enforce a minimum timeout, so that a dial has time to succeed.
-        let patience =
-            patience.unwrap_or(core.settings.association.give_up_after).max(TICK_INTERVAL);
+        let timeout = timeout.unwrap_or(core.settings.association.give_up_after).max(TICK_INTERVAL);
         let limit = core.settings.outbox.max_watches;
         let node = actor.path().address().unwrap_or(core.address());
         let mut steps = Vec::new();
         let number = {
             let mut tables = self.tables.lock();
-            if tables.is_over {
+            if tables.is_stopped {
                 return Err(WatchError::Stopped);
             }
-            let opened = tables.watching.open(actor.path().clone(), watcher, patience, limit);
+            let opened = tables.outgoing.open(actor.path().clone(), watcher, timeout, limit);
             let number = opened.ok_or(WatchError::TooMany { limit })?;
             // Read the peer's state after inserting the watch, so that the monitor task handles any
             // later change.
-            let peer = self.view(core, node);
-            tables.watching.settle_one(now(), number, &peer, &mut steps);
+            let peer = self.peer_view(core, node);
+            tables.outgoing.reconcile_one(now(), number, &peer, &mut steps);
             number
         };
-        self.carry_out(core, steps);
+        self.execute(core, steps);
         Ok(number)
     }
 
     fn close(&self, number: u64) {
         let mut steps = Vec::new();
-        self.tables.lock().watching.close(number, &mut steps);
+        self.tables.lock().outgoing.close(number, &mut steps);
         if let Some(core) = self.core.upgrade() {
-            self.carry_out(&core, steps);
+            self.execute(&core, steps);
         }
     }
 
     /// Handles a watch message from a node. `from` is the full path on whose behalf the message was
     /// sent.
-    fn take(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
+    fn handle(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
         let Some((core, node)) = self.core.upgrade().zip(from.address()) else { return };
         match pdu {
             WatchPdu::Watch { number, path, registration } => {
-                self.wake(&core);
-                match self.begin(&core, from, (number, &path, registration)) {
+                self.ensure_started(&core);
+                match self.add_incoming(&core, from, (number, &path, registration)) {
                     Ok(registration) => {
-                        let service = SERVICE_PATH.parse().and_then(|it: ActorPath| it.at(node));
+                        let service =
+                            SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(node));
                         let pdu = WatchPdu::Watching { number, registration };
-                        service.into_iter().for_each(|it| self.answer(&core, it, pdu.clone()));
+                        service.into_iter().for_each(|path| self.reply(&core, path, pdu.clone()));
                     }
                     Err(cause) => {
-                        self.answer(&core, from.clone(), WatchPdu::Ended { number, cause });
+                        self.reply(&core, from.clone(), WatchPdu::Ended { number, cause });
                     }
                 }
             }
-            WatchPdu::Unwatch { number } => drop(self.tables.lock().watched.remove(node, number)),
+            WatchPdu::Unwatch { number } => drop(self.tables.lock().incoming.remove(node, number)),
             WatchPdu::Watching { number, registration } => {
-                self.tables.lock().watching.confirm(node, number, registration);
+                self.tables.lock().outgoing.confirm(node, number, registration);
             }
             WatchPdu::Ended { number, cause } => {
                 let mut steps = Vec::new();
-                self.tables.lock().watching.ended(node, number, cause, &mut steps);
-                self.carry_out(&core, steps);
+                self.tables.lock().outgoing.handle_ended(node, number, cause, &mut steps);
+                self.execute(&core, steps);
             }
         }
     }
@@ -220,27 +220,28 @@ impl Watches {
     ///
     /// Returns the actor's registration number, or the cause to report immediately if the watch
     /// cannot be registered.
-    fn begin(
+    fn add_incoming(
         &self,
         core: &Core,
         from: &ActorPath,
-        (number, path, wanted): (u64, &str, Option<u64>),
+        (number, path, expected): (u64, &str, Option<u64>),
     ) -> Result<u64, Cause> {
         let node = from.address().ok_or(Cause::Unknown)?;
         // Lock before the lookup, so that the termination of a registration found here is handled
         // after the watch is added.
         let mut tables = self.tables.lock();
-        let there = core.directory.living(path).filter(|there| may_know(core, there, node));
-        let registered = match (there, wanted) {
-            (Some(there), None) => there,
-            (Some(there), Some(wanted)) if there.number == wanted => there,
-            (_, Some(_)) => return Err(end_of(core, false)),
+        let current =
+            core.directory.live_registration(path).filter(|current| may_watch(core, current, node));
+        let registered = match (current, expected) {
+            (Some(current), None) => current,
+            (Some(current), Some(expected)) if current.number == expected => current,
+            (_, Some(_)) => return Err(termination_cause(core, false)),
             (None, None) => return Err(Cause::Unknown),
         };
         let (registration, path) = (registered.number, from.clone());
-        let activation = self.view(core, node).link.unwrap_or_default();
+        let activation = self.peer_view(core, node).link.unwrap_or_default();
         let watcher = RemoteWatcher { registered, path, activation };
-        match tables.watched.add(node, number, watcher, core.settings.outbox.max_watches) {
+        match tables.incoming.add(node, number, watcher, core.settings.outbox.max_watches) {
             true => Ok(registration),
             false => Err(Cause::Unwatchable),
         }
@@ -253,33 +254,33 @@ impl Watches {
         let mut steps = Vec::new();
         let watchers = {
             let mut tables = self.tables.lock();
-            tables.watching.close_of(registration, &mut steps);
-            tables.watched.ended(registration)
+            tables.outgoing.close_all_for(registration, &mut steps);
+            tables.incoming.remove_registration(registration)
         };
-        let cause = end_of(&core, has_panicked);
+        let cause = termination_cause(&core, has_panicked);
         for (number, RemoteWatcher { registered, path, .. }) in watchers {
-            let may_know = |node| cause == Cause::NodeLeft || may_know(&core, &registered, node);
+            let may_watch = |node| cause == Cause::NodeLeft || may_watch(&core, &registered, node);
             // A watcher that has lost access to the actor gets the same answer as for a new watch.
-            let is_known = path.address().is_some_and(may_know);
-            let cause = if is_known { cause } else { Cause::Unknown };
+            let is_allowed = path.address().is_some_and(may_watch);
+            let cause = if is_allowed { cause } else { Cause::Unknown };
             // Send to the watcher's own path, so that the notification follows the actor's earlier
             // messages.
-            self.answer(&core, path, WatchPdu::Ended { number, cause });
+            self.reply(&core, path, WatchPdu::Ended { number, cause });
         }
-        self.carry_out(&core, steps);
+        self.execute(&core, steps);
     }
 
     /// Starts the monitor task, unless the task is already running.
-    fn wake(self: &Arc<Self>, core: &Core) {
-        if !self.is_awake.swap(true, Ordering::AcqRel) {
+    fn ensure_started(self: &Arc<Self>, core: &Core) {
+        if !self.is_started.swap(true, Ordering::AcqRel) {
             let streams = (core.observers.events(), self.cluster.subscribe());
-            let awake = Awake(Arc::clone(self));
-            core.tasks.spawn(async move { awake.0.look(streams).await });
+            let guard = MonitorGuard(Arc::clone(self));
+            core.tasks.spawn(async move { guard.0.monitor(streams).await });
         }
     }
 
     /// Monitors links and cluster membership until the node stops.
-    async fn look(self: &Arc<Self>, (mut events, mut updates): (EventStream, ClusterUpdates)) {
+    async fn monitor(self: &Arc<Self>, (mut events, mut updates): (EventStream, ClusterUpdates)) {
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
@@ -289,12 +290,12 @@ impl Watches {
             // updates do.
             let changed = tokio::select! { biased;
                 event = events.next() => match event {
-                    Some(Observed::Item(event)) => self.note_event(event),
+                    Some(Observed::Item(event)) => self.handle_node_event(event),
                     Some(_) => Changed::All,
                     None => return,
                 },
                 update = updates.next(), if has_cluster => match update {
-                    Some(update) => self.note_update(update),
+                    Some(update) => self.handle_cluster_update(update),
                     None => {
                         has_cluster = false;
                         Changed::Nothing
@@ -303,91 +304,93 @@ impl Watches {
                 _ = tick.tick() => Changed::All,
             };
             if pauses.check(PAUSE_TOLERANCE).is_some() {
-                self.tables.lock().watching.note_pause();
+                self.tables.lock().outgoing.reset_timeouts();
             }
             let Some(core) = self.core.upgrade() else { return };
             match changed {
                 Changed::Nothing => {}
-                Changed::Node(node) => self.settle(&core, &node),
+                Changed::Node(node) => self.reconcile(&core, &node),
                 Changed::All => {
                     let nodes = {
                         let tables = self.tables.lock();
-                        [tables.watching.nodes(), tables.watched.nodes()].concat()
+                        [tables.outgoing.nodes(), tables.incoming.nodes()].concat()
                     };
-                    nodes.iter().for_each(|node| self.settle(&core, node));
-                    self.look_after_mailboxes(&core);
+                    nodes.iter().for_each(|node| self.reconcile(&core, node));
+                    self.poll_closed_mailboxes(&core);
                 }
             }
         }
     }
 
     /// Polls for watched mailboxes whose receiver was dropped, because no event reports this case.
-    fn look_after_mailboxes(self: &Arc<Self>, core: &Core) {
-        let watched = self.tables.lock().watched.registrations();
-        let is_gone = |watched: &Arc<Registered>| {
-            let there = core.directory.registered(watched.local());
-            let is_there = there.is_some_and(|there| there.number == watched.number);
-            is_there && core.directory.living(watched.local()).is_none()
+    fn poll_closed_mailboxes(self: &Arc<Self>, core: &Core) {
+        let watched = self.tables.lock().incoming.registrations();
+        let is_closed = |watched: &Arc<RegistrationState>| {
+            let current = core.directory.registered(watched.local());
+            let is_registered = current.is_some_and(|current| current.number == watched.number);
+            is_registered && core.directory.live_registration(watched.local()).is_none()
         };
-        for registered in watched.into_iter().filter(is_gone) {
+        for registered in watched.into_iter().filter(is_closed) {
             self.registration_ended(registered.number, false);
         }
     }
 
-    fn note_event(&self, event: NodeEvent) -> Changed {
+    fn handle_node_event(&self, event: NodeEvent) -> Changed {
         match event {
             NodeEvent::AssociationUp { peer } | NodeEvent::RegistryDiffers { peer, .. } => {
                 Changed::Node(peer.address().clone())
             }
             NodeEvent::AssociationDown { peer, .. } => Changed::Node(peer),
             NodeEvent::NewIncarnation { previous, .. } => {
-                self.tables.lock().watching.note_gone(&previous, Cause::NodeRestarted);
+                self.tables.lock().outgoing.mark_gone(&previous, Cause::NodeRestarted);
                 Changed::Node(previous.address().clone())
             }
             NodeEvent::Quarantined { peer } => {
-                self.tables.lock().watching.note_gone(&peer, Cause::NodeDowned);
+                self.tables.lock().outgoing.mark_gone(&peer, Cause::NodeDowned);
                 Changed::Node(peer.address().clone())
             }
             _ => Changed::Nothing,
         }
     }
 
-    fn note_update(&self, update: ClusterUpdate) -> Changed {
+    fn handle_cluster_update(&self, update: ClusterUpdate) -> Changed {
         let ClusterUpdate::Event(ClusterEvent::Removed { member, previous }) = update else {
             return Changed::Nothing;
         };
         let has_left = matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting);
         let cause = if has_left { Cause::NodeLeft } else { Cause::NodeDowned };
-        self.tables.lock().watching.note_gone(member.node(), cause);
+        self.tables.lock().outgoing.mark_gone(member.node(), cause);
         Changed::Node(member.node().address().clone())
     }
 
     /// Updates all incoming and outgoing watches that involve `node`, according to the current
     /// state of that node.
-    fn settle(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
+    fn reconcile(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
         let mut steps = Vec::new();
         // If this node is the one leaving the cluster, the watchers learn of the departure through
         // their own membership.
-        let stays = self.cluster.phase() == Phase::Member;
-        let refused = {
+        let is_member = self.cluster.phase() == Phase::Member;
+        let revoked = {
             let mut tables = self.tables.lock();
-            let peer = self.view(core, node);
-            tables.watched.forget_earlier(node, peer.link);
-            tables.watching.settle(now(), &peer, &mut steps);
-            tables.watched.remove_if(node, &|it| stays && !may_know(core, &it.registered, node))
+            let peer = self.peer_view(core, node);
+            tables.incoming.remove_stale(node, peer.link);
+            tables.outgoing.reconcile(now(), &peer, &mut steps);
+            tables.incoming.remove_if(node, &|watcher| {
+                is_member && !may_watch(core, &watcher.registered, node)
+            })
         };
         // End these watches now. Otherwise a peer that has lost access would learn when the actor
         // terminates.
-        for (number, RemoteWatcher { path, .. }) in refused {
-            self.answer(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
+        for (number, RemoteWatcher { path, .. }) in revoked {
+            self.reply(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
         }
-        self.carry_out(core, steps);
+        self.execute(core, steps);
     }
 
-    fn view(&self, core: &Core, node: &Address) -> PeerView {
-        let mut peer = PeerView::away(node.clone());
+    fn peer_view(&self, core: &Core, node: &Address) -> PeerView {
+        let mut peer = PeerView::disconnected(node.clone());
         if node == core.address() {
-            (peer.link, peer.tells) = (Some(0), Some(true));
+            (peer.link, peer.supports_watch) = (Some(0), Some(true));
             return peer;
         }
         core.peers.view(node, |known| {
@@ -395,33 +398,36 @@ impl Watches {
             peer.link = view.up_since.map(|_| view.activations);
             peer.node = view.peer.as_ref().map(|node| node.uid());
             peer.is_quarantined = view.state == AssociationState::Quarantined;
-            peer.tells = known.negotiation.lists::<WatchPdu>();
+            peer.supports_watch = known.negotiation.lists::<WatchPdu>();
         });
         // Membership matters only for nodes without a link, so skip the lookup for other nodes.
-        let is_there = |member: &Member| member.node().address() == node;
+        let has_address = |member: &Member| member.node().address() == node;
         peer.is_member = peer.link.is_none()
             && matches!(self.cluster.phase(), Phase::Member | Phase::Exiting)
-            && self.cluster.members().iter().any(is_there);
+            && self.cluster.members().iter().any(has_address);
         peer
     }
 
-    fn carry_out(&self, core: &Arc<Core>, steps: Vec<Step>) {
+    fn execute(&self, core: &Arc<Core>, steps: Vec<Step>) {
         for step in steps {
             match step {
                 Step::Tell { node, from, pdu } => {
                     let service = SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(&node));
                     service.into_iter().for_each(|to| tell(core, to, &from, pdu.clone()));
                 }
-                Step::Call(node) => {
-                    core.peer(&node).into_iter().for_each(|peer| peer.call());
+                Step::Dial(node) => {
+                    core.peer(&node).into_iter().for_each(|peer| peer.request_dial());
                 }
                 // Sending fails only if the task has stopped waiting, in which case the task
                 // cancels its watch.
-                Step::End(Watcher::Task(end) | Watcher::Place { end, .. }, terminated) => {
-                    drop(end.send(terminated));
+                Step::Notify(
+                    Watcher::Task(sender) | Watcher::TaskAtPath { sender, .. },
+                    terminated,
+                ) => {
+                    drop(sender.send(terminated));
                 }
-                Step::End(Watcher::Actor { path, registration }, terminated) => {
-                    tell_end(core, (&path, registration), &terminated);
+                Step::Notify(Watcher::Actor { path, registration }, terminated) => {
+                    deliver_terminated(core, (&path, registration), &terminated);
                 }
             }
         }
@@ -429,21 +435,22 @@ impl Watches {
 
     /// Sends a reply to a watching node. If the outbox is full, a task waits for capacity, for at
     /// most `outbox.max_watches` replies per node.
-    fn answer(self: &Arc<Self>, core: &Arc<Core>, to: ActorPath, pdu: WatchPdu) {
+    fn reply(self: &Arc<Self>, core: &Arc<Core>, to: ActorPath, pdu: WatchPdu) {
         let Ok((path, peer)) = core.locate(to) else { return };
         let to = RemoteRef::new(Arc::clone(core), peer, path);
         match to.tell_as(Some(SERVICE_PATH), &pdu) {
             Err(TellError::Full) => {}
-            told => return note_untold(&to, told),
+            result => return log_send_error(&to, result),
         }
         let Some(node) = to.path().address().cloned() else { return };
-        if !self.tables.lock().watched.begin_late(&node, core.settings.outbox.max_watches) {
+        if !self.tables.lock().incoming.begin_pending_reply(&node, core.settings.outbox.max_watches)
+        {
             return tracing::debug!(%node, "it asks for watches, and does not read the answers");
         }
         let watches = Arc::clone(self);
         core.tasks.spawn(async move {
-            note_untold(&to, to.send_as(Some(SERVICE_PATH), &pdu).await);
-            watches.tables.lock().watched.end_late(&node);
+            log_send_error(&to, to.send_as(Some(SERVICE_PATH), &pdu).await);
+            watches.tables.lock().incoming.end_pending_reply(&node);
         });
     }
 }
@@ -456,12 +463,12 @@ enum Changed {
 }
 
 /// Returns whether a node may watch an actor, which requires permission to send to the actor.
-fn may_know(core: &Core, registered: &Registered, node: &Address) -> bool {
-    registered.from().is_none_or(|peers| core.is_among(peers, node))
+fn may_watch(core: &Core, registered: &RegistrationState, node: &Address) -> bool {
+    registered.allowed_peers().is_none_or(|peers| core.is_among(peers, node))
 }
 
 /// Returns the cause to report for a local actor that terminates now.
-fn end_of(core: &Core, has_panicked: bool) -> Cause {
+fn termination_cause(core: &Core, has_panicked: bool) -> Cause {
     match core.directory.is_closing() || core.tasks.closing.is_cancelled() {
         _ if has_panicked => Cause::Panicked,
         true => Cause::NodeLeft,
@@ -470,14 +477,14 @@ fn end_of(core: &Core, has_panicked: bool) -> Cause {
 }
 
 /// Delivers `Terminated` to a local watcher, if the watcher is still registered.
-pub(in crate::service) fn tell_end(
+pub(in crate::service) fn deliver_terminated(
     core: &Arc<Core>,
     (path, registration): (&str, u64),
     terminated: &Terminated,
 ) {
-    let there = core.directory.registered(path);
-    let is_there = there.is_some_and(|there| there.number == registration);
-    let to = path.parse().ok().filter(|_| is_there);
+    let current = core.directory.registered(path);
+    let is_registered = current.is_some_and(|current| current.number == registration);
+    let to = path.parse().ok().filter(|_| is_registered);
     let from = terminated.path.to_string();
     to.into_iter().for_each(|to| tell(core, to, &from, terminated.clone()));
 }
@@ -490,38 +497,38 @@ fn tell<M: RemoteMessage + Sync>(core: &Arc<Core>, to: ActorPath, from: &str, me
         Err(TellError::Full) => {
             let from = from.to_owned();
             core.tasks
-                .spawn(async move { note_untold(&to, to.send_as(Some(&from), &message).await) });
+                .spawn(async move { log_send_error(&to, to.send_as(Some(&from), &message).await) });
         }
-        told => note_untold(&to, told),
+        result => log_send_error(&to, result),
     }
 }
 
-fn note_untold(to: &RemoteRef, told: Result<(), TellError>) {
-    if let Err(error) = told {
+fn log_send_error(to: &RemoteRef, result: Result<(), TellError>) {
+    if let Err(error) = result {
         tracing::debug!(%to, %error, "not told of a watch");
     }
 }
 
-impl Drop for Awake {
+impl Drop for MonitorGuard {
     fn drop(&mut self) {
-        let ended = {
+        let outgoing = {
             let mut tables = self.0.tables.lock();
-            tables.is_over = true;
-            mem::take(&mut tables.watching)
+            tables.is_stopped = true;
+            mem::take(&mut tables.outgoing)
         };
         // Drop the watches outside the lock, because dropping them wakes the waiting tasks.
-        drop(ended);
+        drop(outgoing);
     }
 }
 
-impl Drop for OpenWatch {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         self.watches.close(self.number);
     }
 }
 
 /// The wire name of [`Terminated`].
-const TERMINATED: &str = "bincode:tellwire.v1.Terminated";
+const TERMINATED_WIRE_NAME: &str = "bincode:tellwire.v1.Terminated";
 /// The period of the tick that times out unreachable nodes and finds closed mailboxes.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two iterations of the task is a process pause.

@@ -5,51 +5,51 @@ use std::sync::Arc;
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
-use super::Shared;
+use super::PostgresBackend;
 use crate::store::backend::{JournalCache, JournalInfo};
 
 /// The metadata most recently received from the server.
 #[derive(Default)]
-pub(super) struct Known(RwLock<Contents>);
+pub(super) struct MetadataCache(RwLock<Contents>);
 
 #[derive(Default)]
 struct Contents {
     journals: HashMap<Arc<str>, JournalInfo>,
     formats: HashMap<u16, Arc<str>>,
     /// The server's timestamp of the latest request to retry parked records, across all journals.
-    asked: u64,
+    last_retry_request: u64,
 }
 
-impl JournalCache for Shared {
+impl JournalCache for PostgresBackend {
     fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
-        RwLockReadGuard::try_map(self.known.0.read(), |contents| contents.journals.get(name)).ok()
+        RwLockReadGuard::try_map(self.cache.0.read(), |contents| contents.journals.get(name)).ok()
     }
 }
 
-impl Known {
+impl MetadataCache {
     pub(super) fn format(&self, number: u16) -> Option<Arc<str>> {
         self.0.read().formats.get(&number).cloned()
     }
 
-    pub(super) fn asked(&self) -> u64 {
-        self.0.read().asked
+    pub(super) fn last_retry_request(&self) -> u64 {
+        self.0.read().last_retry_request
     }
 
-    pub(super) fn note_format(&self, number: u16, name: &Arc<str>) {
+    pub(super) fn insert_format(&self, number: u16, name: &Arc<str>) {
         self.0.write().formats.insert(number, Arc::clone(name));
     }
 
     /// Updates the last record of each journal after a write.
-    pub(super) fn note_lasts(&self, names: &[(Arc<str>, Option<String>)], lasts: &[i64]) {
+    pub(super) fn advance_lasts(&self, names: &[(Arc<str>, Option<String>)], lasts: &[i64]) {
         for ((journal, _), last) in names.iter().zip(lasts) {
-            self.note_last(journal, u64::try_from(*last).unwrap_or(0));
+            self.advance_last(journal, u64::try_from(*last).unwrap_or(0));
         }
     }
 
     /// Advances the last record of a journal. Returns whether `last` is higher than the cached
     /// value.
-    pub(super) fn note_last(&self, journal: &str, last: u64) -> bool {
-        self.change(journal, |journal| {
+    pub(super) fn advance_last(&self, journal: &str, last: u64) -> bool {
+        self.update(journal, |journal| {
             let is_new = last > journal.last;
             journal.last = journal.last.max(last);
             is_new
@@ -58,28 +58,28 @@ impl Known {
 
     /// Rewinds the last record after a failover has lost records. Also clears the cached format,
     /// because the first record, which determines the journal's type, may have been lost too.
-    pub(super) fn go_back(&self, journal: &str, last: u64) {
-        self.change(journal, |journal| (journal.last, journal.format) = (last, None));
+    pub(super) fn rewind(&self, journal: &str, last: u64) {
+        self.update(journal, |journal| (journal.last, journal.format) = (last, None));
     }
 
-    pub(super) fn note_first(&self, journal: &str, first: u64) {
-        self.change(journal, |journal| journal.first = first);
+    pub(super) fn set_first(&self, journal: &str, first: u64) {
+        self.update(journal, |journal| journal.first = first);
     }
 
-    pub(super) fn note_first_format(&self, journal: &str, format: &str) {
-        self.change(journal, |journal| journal.format = Some(format.into()));
+    pub(super) fn set_first_format(&self, journal: &str, format: &str) {
+        self.update(journal, |journal| journal.format = Some(format.into()));
     }
 
-    pub(super) fn note_confirmed(&self, journal: &str, confirmed: HashMap<Arc<str>, u64>) {
-        self.change(journal, |journal| journal.confirmed = confirmed);
+    pub(super) fn set_confirmed(&self, journal: &str, confirmed: HashMap<Arc<str>, u64>) {
+        self.update(journal, |journal| journal.confirmed = confirmed);
     }
 
     /// Records the timestamp of a request to retry parked records. Returns whether the request is
     /// newer than the cached request.
-    pub(super) fn note_asked(&self, at: u64) -> bool {
+    pub(super) fn record_retry_request(&self, at: u64) -> bool {
         let mut contents = self.0.write();
-        let is_new = at > contents.asked;
-        contents.asked = contents.asked.max(at);
+        let is_new = at > contents.last_retry_request;
+        contents.last_retry_request = contents.last_retry_request.max(at);
         is_new
     }
 
@@ -98,11 +98,11 @@ impl Known {
         });
     }
 
-    fn change<T>(&self, journal: &str, change: impl FnOnce(&mut JournalInfo) -> T) -> T {
+    fn update<T>(&self, journal: &str, apply: impl FnOnce(&mut JournalInfo) -> T) -> T {
         let mut contents = self.0.write();
         match contents.journals.get_mut(journal) {
-            Some(journal) => change(journal),
-            None => change(contents.journals.entry(journal.into()).or_default()),
+            Some(journal) => apply(journal),
+            None => apply(contents.journals.entry(journal.into()).or_default()),
         }
     }
 }

@@ -13,24 +13,24 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::timeout;
 use tokio_postgres::Row;
 
-use super::batch::text;
+use super::batch::escape;
 use super::link::Arg;
-use super::reads::plain;
-use super::target::TO_ANSWER;
-use super::{OUTAGE_TIMEOUT, Shared};
-use crate::store::{KeptState, MOST_WAITING, StoreError, from_thread, slot_of};
+use super::reads::unescape;
+use super::target::QUERY_TIMEOUT;
+use super::{OUTAGE_TIMEOUT, PostgresBackend};
+use crate::store::{EncodedState, StoreError, WRITE_QUEUE_CAPACITY, recv_from_thread, slot_of};
 
 /// A type of read request that can be batched into a single query.
 pub(super) trait Request: Sized + Send + 'static {
-    type Answer: Send + 'static;
+    type Response: Send + 'static;
     /// The query, which returns one row per request, in order. The query may omit trailing rows,
     /// but always answers the first request.
     const SQL: &str;
     const MAX_BATCH: usize;
 
-    fn queue(shared: &Shared) -> &Queue<Self>;
+    fn queue(backend: &PostgresBackend) -> &Queue<Self>;
     fn args(batch: &[&Self]) -> Vec<Arg>;
-    fn answer(row: &Row) -> Self::Answer;
+    fn parse_row(row: &Row) -> Self::Response;
 }
 
 /// The requests of one type that wait for the next query.
@@ -43,7 +43,7 @@ pub(super) struct Queue<R: Request> {
 
 struct Pending<R: Request> {
     request: R,
-    reply: oneshot::Sender<Result<R::Answer, StoreError>>,
+    reply: oneshot::Sender<Result<R::Response, StoreError>>,
 }
 
 /// A request for the state of an entity.
@@ -61,39 +61,39 @@ pub(super) struct ListKeys {
     pub(super) limit: usize,
 }
 
-impl Shared {
+impl PostgresBackend {
     /// Queues a request and waits for its answer, for at most [`OUTAGE_TIMEOUT`].
     pub(super) async fn request<R: Request>(
         self: &Arc<Self>,
         request: R,
-    ) -> Result<R::Answer, StoreError> {
-        let (mut done, answered) = oneshot::channel();
-        let shared = Arc::clone(self);
+    ) -> Result<R::Response, StoreError> {
+        let (mut sender, receiver) = oneshot::channel();
+        let backend = Arc::clone(self);
         // The timeout runs on the store's runtime, because the caller's clock may be paused.
         self.runtime.spawn(async move {
-            let answer = tokio::select! {
-                answer = timeout(OUTAGE_TIMEOUT, R::queue(&shared).submit(request)) => answer,
-                () = done.closed() => return,
+            let result = tokio::select! {
+                result = timeout(OUTAGE_TIMEOUT, R::queue(&backend).submit(request)) => result,
+                () = sender.closed() => return,
             };
-            drop(done.send(answer.ok().flatten().unwrap_or_else(|| Err(shared.timed_out()))));
+            drop(sender.send(result.ok().flatten().unwrap_or_else(|| Err(backend.timed_out()))));
         });
-        from_thread(answered).await.unwrap_or_else(|| Err(super::writer::ended(self)))
+        recv_from_thread(receiver).await.unwrap_or_else(|| Err(super::writer::closed_error(self)))
     }
 }
 
 /// Serves requests of one type until the store's runtime shuts down.
-pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
-    let queue = R::queue(&shared);
+pub(super) async fn run<R: Request>(backend: Arc<PostgresBackend>) {
+    let queue = R::queue(&backend);
     let mut limit = R::MAX_BATCH;
     loop {
         let mut batch = queue.take(limit).await;
         let args = R::args(&batch.iter().map(|pending| &pending.request).collect::<Vec<_>>());
         let deadline = Instant::now() + OUTAGE_TIMEOUT;
-        match shared.rows_until(deadline, TO_ANSWER, R::SQL, &args).await {
+        match backend.rows_until(deadline, QUERY_TIMEOUT, R::SQL, &args).await {
             Ok(rows) => {
                 let answered = batch.drain(..rows.len().min(batch.len()));
                 for (pending, row) in answered.zip(&rows) {
-                    drop(pending.reply.send(Ok(R::answer(row))));
+                    drop(pending.reply.send(Ok(R::parse_row(row))));
                 }
                 limit = (2 * limit).min(R::MAX_BATCH);
             }
@@ -104,7 +104,7 @@ pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
             Err(_) if batch.len() > 1 => limit = batch.len() / 2,
             Err(failure) => {
                 for pending in batch.drain(..) {
-                    drop(pending.reply.send(Err(shared.target.away(failure.why()))));
+                    drop(pending.reply.send(Err(backend.target.error(failure.reason()))));
                 }
             }
         }
@@ -114,22 +114,22 @@ pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
 
 impl<R: Request> Queue<R> {
     pub(super) fn new() -> Self {
-        let capacity = Semaphore::new(MOST_WAITING);
+        let capacity = Semaphore::new(WRITE_QUEUE_CAPACITY);
         Self { waiting: Mutex::default(), capacity, pushed: Notify::new() }
     }
 
-    async fn submit(&self, request: R) -> Option<Result<R::Answer, StoreError>> {
+    async fn submit(&self, request: R) -> Option<Result<R::Response, StoreError>> {
         let _permit = self.capacity.acquire().await.ok()?;
-        let (reply, answered) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
-            if waiting.len() >= 2 * MOST_WAITING {
+            if waiting.len() >= 2 * WRITE_QUEUE_CAPACITY {
                 waiting.retain(|pending| !pending.reply.is_closed());
             }
             waiting.push_back(Pending { request, reply });
         }
         self.pushed.notify_one();
-        answered.await.ok()
+        receiver.await.ok()
     }
 
     /// Waits for pending requests and takes the first `limit` requests, skipping requests whose
@@ -155,7 +155,7 @@ impl<R: Request> Queue<R> {
 }
 
 impl Request for ReadState {
-    type Answer = Option<KeptState>;
+    type Response = Option<EncodedState>;
     const SQL: &str = "SELECT format, state FROM (SELECT wanted.place, stored.format, \
         stored.state, sum(octet_length(stored.state)) OVER (ORDER BY wanted.place \
             ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before \
@@ -167,26 +167,26 @@ impl Request for ReadState {
         WHERE coalesce(bytes_before, 0) < $4 ORDER BY place";
     const MAX_BATCH: usize = 1_024;
 
-    fn queue(shared: &Shared) -> &Queue<Self> {
-        &shared.state_reads
+    fn queue(backend: &PostgresBackend) -> &Queue<Self> {
+        &backend.state_reads
     }
 
     fn args(batch: &[&Self]) -> Vec<Arg> {
         vec![
-            Arg::texts(batch.iter().map(|read| text(&read.kind)).collect()),
+            Arg::texts(batch.iter().map(|read| escape(&read.kind)).collect()),
             Arg::numbers(batch.iter().map(|read| slot_of(&read.key).into()).collect()),
-            Arg::texts(batch.iter().map(|read| text(&read.key)).collect()),
+            Arg::texts(batch.iter().map(|read| escape(&read.key)).collect()),
             Arg::count(MAX_STATE_BYTES),
         ]
     }
 
-    fn answer(row: &Row) -> Self::Answer {
-        row.get::<_, Option<&str>>(0).map(|format| (plain(format), row.get(1)))
+    fn parse_row(row: &Row) -> Self::Response {
+        row.get::<_, Option<&str>>(0).map(|format| (unescape(format), row.get(1)))
     }
 }
 
 impl Request for ListKeys {
-    type Answer = Vec<Arc<str>>;
+    type Response = Vec<Arc<str>>;
     const SQL: &str = "SELECT ARRAY(SELECT it.key FROM tellwire.entities it \
             WHERE it.kind = wanted.kind AND (it.slot, it.key) > (wanted.first, wanted.after) \
             AND it.slot <= wanted.last ORDER BY it.slot, it.key LIMIT wanted.most) \
@@ -194,22 +194,22 @@ impl Request for ListKeys {
             wanted (kind, first, after, last, most, place) ORDER BY place";
     const MAX_BATCH: usize = 64;
 
-    fn queue(shared: &Shared) -> &Queue<Self> {
-        &shared.key_reads
+    fn queue(backend: &PostgresBackend) -> &Queue<Self> {
+        &backend.key_reads
     }
 
     fn args(batch: &[&Self]) -> Vec<Arg> {
         vec![
-            Arg::texts(batch.iter().map(|list| text(&list.kind)).collect()),
+            Arg::texts(batch.iter().map(|list| escape(&list.kind)).collect()),
             Arg::numbers(batch.iter().map(|list| (*list.slots.start()).into()).collect()),
-            Arg::texts(batch.iter().map(|list| text(&list.after)).collect()),
+            Arg::texts(batch.iter().map(|list| escape(&list.after)).collect()),
             Arg::numbers(batch.iter().map(|list| (*list.slots.end()).into()).collect()),
             Arg::numbers(batch.iter().map(|list| list.limit as u64).collect()),
         ]
     }
 
-    fn answer(row: &Row) -> Self::Answer {
-        row.get::<_, Vec<&str>>(0).into_iter().map(|key| plain(key).into()).collect()
+    fn parse_row(row: &Row) -> Self::Response {
+        row.get::<_, Vec<&str>>(0).into_iter().map(|key| unescape(key).into()).collect()
     }
 }
 

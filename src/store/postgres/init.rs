@@ -3,7 +3,7 @@
 use tokio_postgres::Row;
 
 use super::link::{Arg, Failure, Link};
-use super::reads::plain;
+use super::reads::unescape;
 use super::target::Target;
 use crate::store::{StoreError, slot_of};
 
@@ -11,35 +11,35 @@ impl Target {
     /// Opens the first connection and prepares the schema. Returns the connection, the ID of the
     /// store, and warnings about the server's settings.
     pub(super) async fn open(&self) -> Result<(Link, u128, Vec<&'static str>), StoreError> {
-        let away = |failure: Failure| self.away(failure.why());
-        let link = self.connect().await.map_err(away)?;
-        let settings = link.rows(self, SETTINGS, &[]).await.map_err(away)?;
-        let exists = link.rows(self, ARE_THERE, &[]).await.map_err(away)?;
+        let to_error = |failure: Failure| self.error(failure.reason());
+        let link = self.connect().await.map_err(to_error)?;
+        let settings = link.rows(self, SETTINGS, &[]).await.map_err(to_error)?;
+        let exists = link.rows(self, TABLES_EXIST, &[]).await.map_err(to_error)?;
         let exists = exists.first().is_some_and(|row| row.get(0));
         let mut warnings = Vec::new();
         if let Some(settings) = settings.first() {
-            warnings = self.check(settings)?;
+            warnings = self.check_settings(settings)?;
             warnings.extend(self.check_encoding(settings.get(6), exists)?);
         }
         if !exists {
-            link.run(self, MAKE).await.map_err(away)?;
+            link.execute(self, CREATE_TABLES).await.map_err(to_error)?;
         }
-        let (version, id) = self.look(&link).await.map_err(away)??;
+        let (version, id) = self.read_version(&link).await.map_err(to_error)??;
         if version > VERSION {
             return Err(StoreError::Newer { path: self.name.clone().into(), version });
         }
-        self.migrate(&link).await.map_err(away)?;
+        self.migrate(&link).await.map_err(to_error)?;
         Ok((link, id, warnings))
     }
 
-    async fn look(&self, link: &Link) -> Result<Result<(u32, u128), StoreError>, Failure> {
-        let mut about = link.rows(self, ABOUT, &[]).await?;
-        if about.iter().any(is_first_version) {
-            self.renew(link).await?;
-            about = link.rows(self, ABOUT, &[]).await?;
+    async fn read_version(&self, link: &Link) -> Result<Result<(u32, u128), StoreError>, Failure> {
+        let mut metadata = link.rows(self, ABOUT, &[]).await?;
+        if metadata.iter().any(is_first_version) {
+            self.upgrade_from_v1(link).await?;
+            metadata = link.rows(self, ABOUT, &[]).await?;
         }
         let value = |name: &str| {
-            let row = about.iter().find(|row| row.get::<_, &str>(0) == name);
+            let row = metadata.iter().find(|row| row.get::<_, &str>(0) == name);
             row.map_or("", |row| row.get::<_, &str>(1)).to_owned()
         };
         let (version, id) = (value("version").parse(), u128::from_str_radix(&value("id"), 16));
@@ -51,40 +51,42 @@ impl Target {
 
     /// Upgrades the tables from version 1 to the current version in a single transaction. After a
     /// failure, closing the connection rolls the transaction back.
-    async fn renew(&self, link: &Link) -> Result<(), Failure> {
-        link.run(self, BEGIN).await?;
+    async fn upgrade_from_v1(&self, link: &Link) -> Result<(), Failure> {
+        link.execute(self, BEGIN_UPGRADE).await?;
         if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
-            return link.run(self, "COMMIT").await;
+            return link.execute(self, "COMMIT").await;
         }
-        link.run(self, "ALTER TABLE tellwire.entities ADD slot bigint").await?;
+        link.execute(self, "ALTER TABLE tellwire.entities ADD slot bigint").await?;
         let mut last = (String::new(), String::new());
         loop {
-            let behind = [Arg::text(last.0), Arg::text(last.1)];
-            let rows = link.rows(self, WITHOUT_SLOTS, &behind).await?;
-            let column = |place: usize| rows.iter().map(|row| row.get(place)).collect::<Vec<_>>();
+            let after = [Arg::text(last.0), Arg::text(last.1)];
+            let rows = link.rows(self, NEXT_ENTITY_KEYS, &after).await?;
+            let column = |index: usize| rows.iter().map(|row| row.get(index)).collect::<Vec<_>>();
             let (kinds, keys): (Vec<String>, Vec<String>) = (column(0), column(1));
             let Some(end) = kinds.last().cloned().zip(keys.last().cloned()) else { break };
             last = end;
-            let slots = keys.iter().map(|key| slot_of(&plain(key)).into()).collect();
+            let slots = keys.iter().map(|key| slot_of(&unescape(key)).into()).collect();
             let args = [Arg::texts(kinds), Arg::texts(keys), Arg::numbers(slots)];
-            link.rows(self, ENTER_SLOTS, &args).await?;
+            link.rows(self, SET_SLOTS, &args).await?;
         }
-        link.run(self, RENEW).await
+        link.execute(self, FINISH_UPGRADE).await
     }
 
     /// Returns an error for server settings that would make the store incorrect, and warnings for
     /// settings that risk data loss.
-    fn check(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
+    fn check_settings(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
         let text = |column: usize| settings.get::<_, &str>(column);
         let (version, isolation): (i32, _) = (settings.get(0), text(2));
-        if version < OLDEST {
-            return Err(self.away(format!("it is of version {}, and must be 13 or later", text(5))));
+        if version < MIN_SERVER_VERSION {
+            return Err(
+                self.error(format!("it is of version {}, and must be 13 or later", text(5)))
+            );
         }
         if isolation != "read committed" {
-            let why = format!(
+            let reason = format!(
                 "`default_transaction_isolation` is `{isolation}`, and has to be `read committed`"
             );
-            return Err(self.away(why));
+            return Err(self.error(reason));
         }
         let has_standbys = settings.get::<_, i64>(4) > 0;
         let no_fsync = (text(1) == "off")
@@ -109,7 +111,7 @@ impl Target {
                 "`server_encoding` is not `UTF8`: keys and names with characters outside that \
                  encoding fail; restore a dump into a database created with `ENCODING 'UTF8'`",
             )),
-            _ => Err(self.away(format!(
+            _ => Err(self.error(format!(
                 "`server_encoding` is `{encoding}`, which cannot represent every key and name; \
                  create the database with `ENCODING 'UTF8'`"
             ))),
@@ -117,19 +119,19 @@ impl Target {
     }
 
     /// Registers journals and formats on the server, which assigns their numeric IDs.
-    pub(super) async fn name(
+    pub(super) async fn register_names(
         &self,
         link: &Link,
         (journals, formats): (&[(String, String)], &[String]),
     ) -> Result<(), Failure> {
-        let (names, of): (Vec<_>, Vec<_>) = journals.iter().cloned().unzip();
-        let args = [Arg::texts(names), Arg::texts(of), Arg::texts(formats.to_vec())];
+        let (names, first_formats): (Vec<_>, Vec<_>) = journals.iter().cloned().unzip();
+        let args = [Arg::texts(names), Arg::texts(first_formats), Arg::texts(formats.to_vec())];
         link.rows(self, "SELECT tellwire.name_2($1, $2, $3)", &args).await.map(drop)
     }
 }
 
-fn is_first_version(about: &Row) -> bool {
-    about.get::<_, &str>(0) == "version" && about.get::<_, &str>(1) == "1"
+fn is_first_version(row: &Row) -> bool {
+    row.get::<_, &str>(0) == "version" && row.get::<_, &str>(1) == "1"
 }
 
 const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
@@ -138,11 +140,11 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     (SELECT count(*) FROM pg_stat_replication), current_setting('server_version'), \
     current_setting('server_encoding')";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
-const ARE_THERE: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
+const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
 pub(super) const ABOUT: &str = "SELECT name, value FROM tellwire.about";
 /// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
 /// creates the tables if several nodes connect concurrently.
-const MAKE: &str = concat!(
+const CREATE_TABLES: &str = concat!(
     "DO $make$ BEGIN PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
      IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') THEN \
      IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA tellwire; \
@@ -154,17 +156,17 @@ const MAKE: &str = concat!(
 /// The current schema version.
 const VERSION: u32 = 2;
 /// Starts the upgrade transaction. The table lock waits for entity writes in progress to finish.
-const BEGIN: &str = "BEGIN; \
+const BEGIN_UPGRADE: &str = "BEGIN; \
     SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
     LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE";
-const WITHOUT_SLOTS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, $2) \
+const NEXT_ENTITY_KEYS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, $2) \
     ORDER BY kind, key LIMIT 5000";
-const ENTER_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \
+const SET_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \
     FROM unnest($1, $2, $3) new (kind, key, slot) WHERE it.kind = new.kind AND it.key = new.key";
-const RENEW: &str = concat!(
+const FINISH_UPGRADE: &str = concat!(
     "ALTER TABLE tellwire.entities DROP CONSTRAINT entities_pkey, ADD PRIMARY KEY (kind, slot, key);\n",
     include_str!("functions.sql"),
     "\nUPDATE tellwire.about SET value = '2' WHERE name = 'version'; COMMIT"
 );
 /// The oldest supported server version (13), in the format of `server_version_num`.
-const OLDEST: i32 = 130_000;
+const MIN_SERVER_VERSION: i32 = 130_000;

@@ -10,7 +10,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, Error, Row, SimpleQueryMessage};
 
 use super::notices::Notices;
-use super::target::{Connector, TO_ANSWER, Target};
+use super::target::{Connector, QUERY_TIMEOUT, Target};
 
 /// A connection to the server. No session state outlives a call, so the connection may go through a
 /// pooler.
@@ -26,8 +26,8 @@ pub(super) struct Link {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     /// A transient failure. The call may have taken effect anyway, and a retry may succeed.
-    Lost(String),
-    /// Like [`Self::Lost`], because the response was not complete within this time.
+    Transient(String),
+    /// Like [`Self::Transient`], because the response was not complete within this time.
     TimedOut(Duration),
     /// The server has rejected the call, and would reject a retry.
     Refused(String),
@@ -40,16 +40,20 @@ pub(super) struct Arg(Box<dyn ToSql + Send + Sync>, Type);
 
 impl Target {
     /// Classifies the failure of a call on an open connection.
-    pub(super) fn failure(&self, error: &Error) -> Failure {
-        let Some(error) = error.as_db_error() else { return Failure::Lost(root_cause(error)) };
+    pub(super) fn call_failure(&self, error: &Error) -> Failure {
+        let Some(error) = error.as_db_error() else { return Failure::Transient(root_cause(error)) };
         let reason = advice(error, self.user()).unwrap_or_else(|| error.message().to_owned());
         // A server or pooler can end the session after the commit, with any code.
-        if ends_session(error) { Failure::Lost(reason) } else { classify(error.code(), reason) }
+        if ends_session(error) {
+            Failure::Transient(reason)
+        } else {
+            classify(error.code(), reason)
+        }
     }
 
     /// Classifies a failure to open a connection. No call was sent, so only the error code matters.
     pub(super) fn login_failure(&self, error: &Error) -> Failure {
-        let Some(error) = error.as_db_error() else { return Failure::Lost(root_cause(error)) };
+        let Some(error) = error.as_db_error() else { return Failure::Transient(root_cause(error)) };
         let user = self.user();
         let message = error.message();
         let reason = match *error.code() {
@@ -73,7 +77,7 @@ fn classify(code: &SqlState, reason: String) -> Failure {
     // operator intervention.
     let transient = ["08", "25", "40", "53", "55", "57"];
     if transient.iter().any(|class| code.code().starts_with(class)) {
-        Failure::Lost(reason)
+        Failure::Transient(reason)
     } else if *code == SqlState::INSUFFICIENT_PRIVILEGE {
         Failure::Denied(reason)
     } else {
@@ -126,14 +130,14 @@ impl Link {
     }
 
     /// Returns this connection if its server accepts writes.
-    pub(super) async fn if_writable(self, target: &Target) -> Result<Self, Failure> {
+    pub(super) async fn require_writable(self, target: &Target) -> Result<Self, Failure> {
         let messages = self.client.simple_query("SHOW transaction_read_only").await;
         let is_on = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => matches!(row.try_get(0), Ok(Some("on"))),
             _ => false,
         };
         if messages.map_err(|error| target.login_failure(&error))?.iter().any(is_on) {
-            return Err(Failure::Lost(READ_ONLY.to_owned()));
+            return Err(Failure::Transient(READ_ONLY.to_owned()));
         }
         Ok(self)
     }
@@ -149,10 +153,10 @@ impl Link {
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        self.rows_within(target, TO_ANSWER, (sql, args)).await
+        self.rows_within(target, QUERY_TIMEOUT, (sql, args)).await
     }
 
-    /// Runs a query with the timeout `time`, and cancels the query on the server if the timeout
+    /// Runs a query with the timeout `limit`, and cancels the query on the server if the timeout
     /// expires.
     ///
     /// The server does not notice a closed connection while a query waits for a lock. Without
@@ -160,39 +164,40 @@ impl Link {
     pub(super) async fn rows_within(
         &self,
         target: &Target,
-        time: Duration,
+        limit: Duration,
         call: (&str, &[Arg]),
     ) -> Result<Vec<Row>, Failure> {
-        let rows = self.commit_within(target, time, call).await;
-        if rows.as_ref().is_err_and(|why| *why == Failure::TimedOut(time)) {
+        let rows = self.commit_within(target, limit, call).await;
+        if rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit)) {
             let token = self.client.cancel_token();
-            drop(timeout(TO_CANCEL, token.cancel_query(self.tls.clone())).await);
+            drop(timeout(CANCEL_TIMEOUT, token.cancel_query(self.tls.clone())).await);
         }
         rows
     }
 
-    /// Runs a statement with the timeout `time`, but never cancels the statement.
+    /// Runs a statement with the timeout `limit`, but never cancels the statement.
     ///
     /// Cancelling a commit that waits for a synchronous standby would complete the commit without
     /// the standby. The statement must therefore set its own lock timeout.
     pub(super) async fn commit_within(
         &self,
         target: &Target,
-        time: Duration,
+        limit: Duration,
         (sql, args): (&str, &[Arg]),
     ) -> Result<Vec<Row>, Failure> {
-        let args: Vec<_> = args.iter().map(|Arg(value, of)| (&**value as _, of.clone())).collect();
-        match timeout(time, self.client.query_typed(sql, &args)).await {
-            Ok(rows) => self.notices.check().and(rows.map_err(|error| target.failure(&error))),
-            Err(_) => Err(Failure::TimedOut(time)),
+        let args: Vec<_> =
+            args.iter().map(|Arg(value, sql_type)| (&**value as _, sql_type.clone())).collect();
+        match timeout(limit, self.client.query_typed(sql, &args)).await {
+            Ok(rows) => self.notices.check().and(rows.map_err(|error| target.call_failure(&error))),
+            Err(_) => Err(Failure::TimedOut(limit)),
         }
     }
 
     /// Executes several SQL statements without parameters.
-    pub(super) async fn run(&self, target: &Target, sql: &str) -> Result<(), Failure> {
-        match timeout(TO_ANSWER, self.client.batch_execute(sql)).await {
-            Ok(done) => done.map_err(|error| target.failure(&error)),
-            Err(_) => Err(Failure::TimedOut(TO_ANSWER)),
+    pub(super) async fn execute(&self, target: &Target, sql: &str) -> Result<(), Failure> {
+        match timeout(QUERY_TIMEOUT, self.client.batch_execute(sql)).await {
+            Ok(result) => result.map_err(|error| target.call_failure(&error)),
+            Err(_) => Err(Failure::TimedOut(QUERY_TIMEOUT)),
         }
     }
 }
@@ -207,13 +212,15 @@ impl Drop for Link {
 impl Failure {
     /// Returns whether a retry of the same call may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        matches!(self, Self::Lost(_) | Self::TimedOut(_))
+        matches!(self, Self::Transient(_) | Self::TimedOut(_))
     }
 
-    pub(super) fn why(&self) -> String {
+    pub(super) fn reason(&self) -> String {
         match self {
-            Self::Lost(why) | Self::Refused(why) | Self::Denied(why) => why.clone(),
-            Self::TimedOut(time) => format!("no answer within {time:?}"),
+            Self::Transient(reason) | Self::Refused(reason) | Self::Denied(reason) => {
+                reason.clone()
+            }
+            Self::TimedOut(limit) => format!("no answer within {limit:?}"),
         }
     }
 }
@@ -235,8 +242,8 @@ impl Arg {
         Self(Box::new(text.map(str::to_owned)), Type::TEXT)
     }
 
-    pub(super) fn place(place: i32) -> Self {
-        Self(Box::new(place), Type::INT4)
+    pub(super) fn index(index: i32) -> Self {
+        Self(Box::new(index), Type::INT4)
     }
 
     pub(super) fn texts(texts: Vec<String>) -> Self {
@@ -247,8 +254,8 @@ impl Arg {
         Self(Box::new(texts), Type::TEXT_ARRAY)
     }
 
-    pub(super) fn places(places: Vec<i32>) -> Self {
-        Self(Box::new(places), Type::INT4_ARRAY)
+    pub(super) fn indexes(indexes: Vec<i32>) -> Self {
+        Self(Box::new(indexes), Type::INT4_ARRAY)
     }
 
     pub(super) fn numbers(numbers: Vec<u64>) -> Self {
@@ -276,7 +283,7 @@ impl Arg {
 const READ_ONLY: &str =
     "the database can only be read: it is a standby, or `default_transaction_read_only` is on";
 /// The timeout for sending a cancellation request to the server.
-const TO_CANCEL: Duration = Duration::from_secs(1);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Converts a number to `bigint`, saturating at the maximum, because PostgreSQL has no unsigned
 /// integers.

@@ -31,13 +31,13 @@ impl Target {
     /// Applies the migrations that the database lacks. No special privilege is needed if the
     /// database is up to date.
     pub(super) async fn migrate(&self, link: &Link) -> Result<(), Failure> {
-        let about = link.rows(self, ABOUT, &[]).await?;
+        let metadata = link.rows(self, ABOUT, &[]).await?;
         for migration in MIGRATIONS {
-            let marker = about.iter().find(|row| row.get::<_, &str>(0) == migration.marker);
+            let marker = metadata.iter().find(|row| row.get::<_, &str>(0) == migration.marker);
             let applied = marker.and_then(|row| row.get::<_, &str>(1).parse::<u32>().ok());
             if applied < Some(migration.revision) {
                 self.check_may_migrate(link).await?;
-                link.run(self, &migration.statement()).await?;
+                link.execute(self, &migration.statement()).await?;
                 let Migration { marker, revision, .. } = migration;
                 tracing::debug!(store = self.name, marker, revision, "database migrated");
             }

@@ -43,22 +43,22 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
-use self::cache::Known;
+use self::cache::MetadataCache;
 use self::entities::{ListKeys, Queue, ReadState};
-use self::leases::Leasing;
+use self::leases::LeaseQueue;
 use self::link::{Arg, Failure};
 use self::pool::{Connection, Pool};
-use self::retention::Keeping;
-use self::target::{TO_ANSWER, Target};
+use self::retention::RetentionState;
+use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
 use super::health::Health;
-use super::{Inner, Journals, MOST_WAITING, Store, StoreError};
+use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
 use crate::backoff::Backoff;
-use crate::store::from_thread;
+use crate::store::recv_from_thread;
 
 /// The state of a PostgreSQL store in this process, shared by the store's tasks.
-pub(super) struct Shared {
+pub(super) struct PostgresBackend {
     target: Target,
     id: u128,
     /// The runtime of the store's thread.
@@ -68,32 +68,32 @@ pub(super) struct Shared {
     pool: Pool,
     state_reads: Queue<ReadState>,
     key_reads: Queue<ListKeys>,
-    leasing: Leasing,
-    /// Limits the number of concurrent read queries to `READERS`.
-    turns: Semaphore,
-    known: Known,
+    lease_queue: LeaseQueue,
+    /// Limits the number of concurrent read queries to `MAX_READERS`.
+    read_permits: Semaphore,
+    cache: MetadataCache,
     health: Health,
     /// The event that clears the current error in `health`, if any.
-    cure: Mutex<Cure>,
-    keeping: Keeping,
+    recovery: Mutex<RecoverySignal>,
+    retention: RetentionState,
     /// Notified when the write queue is closed, because the last `Store` handle was dropped.
     closed: Notify,
 }
 
 /// The event that shows that a database error has been resolved.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Cure {
+enum RecoverySignal {
     /// Any successful call, because the server was unreachable.
     Read,
     /// A successful write, because reads do not reveal other write problems.
     Write,
     /// A successful check of all privileges, because a single successful call does not prove that
     /// all privileges are granted.
-    Rights,
+    Privileges,
 }
 
 /// The result of opening a store, with any warnings about the server's settings.
-type Opened = Result<(Arc<Shared>, Vec<&'static str>), StoreError>;
+type OpenResult = Result<(Arc<PostgresBackend>, Vec<&'static str>), StoreError>;
 
 impl Store {
     /// Opens a store in a PostgreSQL database, and creates the tables if necessary. Many nodes can
@@ -136,23 +136,24 @@ impl Store {
     /// Returns [`StoreError::Newer`] if the tables have a version that only a newer release
     /// supports.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
-        let target = Target::read(url)?;
-        let (writes, gathered) = mpsc::channel(MOST_WAITING);
+        let target = Target::parse(url)?;
+        let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
-        let (opened, opening) = oneshot::channel();
+        let (open_sender, open_receiver) = oneshot::channel();
         let journals = Arc::new(Journals::default());
-        let (used, failed) = (Arc::downgrade(&journals), target.clone());
+        let (weak_journals, error_target) = (Arc::downgrade(&journals), target.clone());
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
-            .spawn(move || run(target, (gathered, commits), used, opened));
-        let writer = writer.map_err(|error| failed.away(error.to_string()))?;
-        let ended = || Err(failed.away("its thread has ended"));
-        let (shared, warnings) = from_thread(opening).await.unwrap_or_else(ended)?;
+            .spawn(move || run(target, (queue, commits), weak_journals, open_sender));
+        let writer = writer.map_err(|error| error_target.error(error.to_string()))?;
+        let thread_stopped = || Err(error_target.error("its thread has ended"));
+        let (backend, warnings) =
+            recv_from_thread(open_receiver).await.unwrap_or_else(thread_stopped)?;
         for warning in warnings {
-            tracing::warn!(store = failed.name, "{warning}");
+            tracing::warn!(store = error_target.name, "{warning}");
         }
-        let tables = Arc::new(shared);
-        Ok(Self(Arc::new(Inner::new(tables, Some(writes), Some(writer), committed, journals))))
+        let backend = Arc::new(backend);
+        Ok(Self(Arc::new(Inner::new(backend, Some(writes), Some(writer), committed, journals))))
     }
 }
 
@@ -162,30 +163,30 @@ fn run(
     target: Target,
     (writes, commits): (mpsc::Receiver<Write>, watch::Sender<u64>),
     journals: Weak<Journals>,
-    opened: oneshot::Sender<Opened>,
+    open_sender: oneshot::Sender<OpenResult>,
 ) {
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return drop(opened.send(Err(target.away(error.to_string())))),
+        Err(error) => return drop(open_sender.send(Err(target.error(error.to_string())))),
     };
     runtime.block_on(async {
         let (link, id, warnings) = match target.open().await {
             Ok(link) => link,
-            Err(error) => return drop(opened.send(Err(error))),
+            Err(error) => return drop(open_sender.send(Err(error))),
         };
-        let shared = Arc::new(Shared::new(target, id));
-        let link = shared.pool.adopt(link);
-        shared.runtime.spawn(entities::run::<ReadState>(Arc::clone(&shared)));
-        shared.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&shared)));
-        shared.runtime.spawn(retention::run(Arc::clone(&shared), Weak::clone(&journals)));
-        shared.runtime.spawn(polling::run(Arc::clone(&shared), journals, commits.clone()));
-        if opened.send(Ok((Arc::clone(&shared), warnings))).is_ok() {
+        let backend = Arc::new(PostgresBackend::new(target, id));
+        let link = backend.pool.adopt(link);
+        backend.runtime.spawn(entities::run::<ReadState>(Arc::clone(&backend)));
+        backend.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&backend)));
+        backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
+        backend.runtime.spawn(polling::run(Arc::clone(&backend), journals, commits.clone()));
+        if open_sender.send(Ok((Arc::clone(&backend), warnings))).is_ok() {
             let closed = async {
-                shared.closed.notified().await;
-                sleep(TO_CLOSE).await;
+                backend.closed.notified().await;
+                sleep(CLOSE_TIMEOUT).await;
             };
             tokio::select! {
-                () = Writer::new(Arc::clone(&shared), writes, (commits, link)).run() => {}
+                () = Writer::new(Arc::clone(&backend), writes, (commits, link)).run() => {}
                 // The remaining writes are best-effort, and their data can be reconstructed.
                 () = closed => {}
             }
@@ -193,7 +194,7 @@ fn run(
     });
 }
 
-impl Shared {
+impl PostgresBackend {
     fn new(target: Target, id: u128) -> Self {
         Self {
             target,
@@ -203,71 +204,74 @@ impl Shared {
             pool: Pool::default(),
             state_reads: Queue::new(),
             key_reads: Queue::new(),
-            leasing: Leasing::default(),
-            turns: Semaphore::new(READERS),
-            known: Known::default(),
+            lease_queue: LeaseQueue::default(),
+            read_permits: Semaphore::new(MAX_READERS),
+            cache: MetadataCache::default(),
             health: Health::default(),
-            cure: Mutex::new(Cure::Read),
-            keeping: Keeping::default(),
+            recovery: Mutex::new(RecoverySignal::Read),
+            retention: RetentionState::default(),
             closed: Notify::new(),
         }
     }
 
     /// Runs a query, retrying for [`OUTAGE_TIMEOUT`] while the server is unavailable.
     async fn rows(&self, sql: &str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
-        let rows = self.rows_until(Instant::now() + OUTAGE_TIMEOUT, TO_ANSWER, sql, &args).await;
-        rows.map_err(|failure| self.target.away(failure.why()))
+        let rows =
+            self.rows_until(Instant::now() + OUTAGE_TIMEOUT, QUERY_TIMEOUT, sql, &args).await;
+        rows.map_err(|failure| self.target.error(failure.reason()))
     }
 
     /// Runs a query, retrying until `deadline` while the server is unavailable.
     async fn rows_until(
         &self,
         deadline: Instant,
-        longest: Duration,
+        max_timeout: Duration,
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
         let mut backoff = BACKOFF;
-        let mut failure = Failure::Lost("earlier queries have not been answered".to_owned());
-        while let Ok(turn) = timeout_at(deadline.into(), self.turns.acquire()).await {
-            let rows = self.rows_within(longest, sql, args).await;
-            drop(turn);
-            self.note_read(rows.as_ref().err());
-            let left = deadline.saturating_duration_since(Instant::now());
+        let mut failure = Failure::Transient("earlier queries have not been answered".to_owned());
+        while let Ok(permit) = timeout_at(deadline.into(), self.read_permits.acquire()).await {
+            let rows = self.rows_within(max_timeout, sql, args).await;
+            drop(permit);
+            self.record_read(rows.as_ref().err());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             match rows {
-                Err(lost) if lost.is_transient() && !left.is_zero() => failure = lost,
+                Err(error) if error.is_transient() && !remaining.is_zero() => failure = error,
                 rows => return rows,
             }
             let delay = backoff.next_jittered(&mut fastrand::Rng::new());
-            sleep(delay.min(left)).await;
+            sleep(delay.min(remaining)).await;
         }
         Err(failure)
     }
 
     /// Runs a query whose result may be large. After each timeout, the query is retried with a
-    /// longer timeout, up to `longest`.
+    /// longer timeout, up to `max_timeout`.
     async fn rows_within(
         &self,
-        longest: Duration,
+        max_timeout: Duration,
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        let mut time = TO_ANSWER;
+        let mut limit = QUERY_TIMEOUT;
         loop {
-            let rows = self.rows_once(time, (sql, args)).await;
-            if time >= longest || !rows.as_ref().is_err_and(|why| *why == Failure::TimedOut(time)) {
+            let rows = self.rows_once(limit, (sql, args)).await;
+            if limit >= max_timeout
+                || !rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit))
+            {
                 return rows;
             }
             let store = &self.target.name;
-            tracing::warn!(store, "records were not read within {time:?}: they get more time");
-            time = (4 * time).min(longest);
+            tracing::warn!(store, "records were not read within {limit:?}: they get more time");
+            limit = (4 * limit).min(max_timeout);
         }
     }
 
     /// Returns the error for a caller that has waited for [`OUTAGE_TIMEOUT`].
     fn timed_out(&self) -> StoreError {
-        let silence = || self.target.away(format!("no answer within {OUTAGE_TIMEOUT:?}"));
-        self.health.trouble().unwrap_or_else(silence)
+        let no_response = || self.target.error(format!("no answer within {OUTAGE_TIMEOUT:?}"));
+        self.health.error().unwrap_or_else(no_response)
     }
 
     async fn connect(&self) -> Result<Connection, Failure> {
@@ -276,56 +280,65 @@ impl Shared {
 
     /// Updates the health status after a read, so that an outage and its end are reported even
     /// without writes.
-    fn note_read(&self, failure: Option<&Failure>) {
+    fn record_read(&self, failure: Option<&Failure>) {
         match failure {
-            Some(failure) if failure.is_transient() => self.note_away(failure.why()),
-            Some(failure @ Failure::Denied(_)) => self.note(Some(failure)),
+            Some(failure) if failure.is_transient() => self.record_unavailable(failure.reason()),
+            Some(failure @ Failure::Denied(_)) => self.record_write(Some(failure)),
             Some(_) => {}
-            None => self.note_cured(Cure::Read),
+            None => self.record_recovery(RecoverySignal::Read),
         }
     }
 
     /// Updates the health status after a write.
-    fn note(&self, failure: Option<&Failure>) {
-        let Some(failure) = failure else { return self.note_cured(Cure::Write) };
-        let mut cure = self.cure.lock();
-        *cure = if matches!(failure, Failure::Denied(_)) { Cure::Rights } else { Cure::Write };
-        self.health.note(Some(self.target.away(failure.why())));
+    fn record_write(&self, failure: Option<&Failure>) {
+        let Some(failure) = failure else { return self.record_recovery(RecoverySignal::Write) };
+        let mut recovery = self.recovery.lock();
+        *recovery = if matches!(failure, Failure::Denied(_)) {
+            RecoverySignal::Privileges
+        } else {
+            RecoverySignal::Write
+        };
+        self.health.record(Some(self.target.error(failure.reason())));
     }
 
     /// Checks whether missing privileges have been granted, and clears the error if so.
-    async fn look_at_rights(&self) {
-        let is_lacking = *self.cure.lock() == Cure::Rights;
-        if is_lacking && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty()) {
-            self.note_cured(Cure::Rights);
+    async fn recheck_privileges(&self) {
+        let is_denied = *self.recovery.lock() == RecoverySignal::Privileges;
+        if is_denied
+            && self.rows(MISSING_PRIVILEGES, vec![]).await.is_ok_and(|rows| rows.is_empty())
+        {
+            self.record_recovery(RecoverySignal::Privileges);
         }
     }
 
     /// Records that a read could not reach the server, unless the writer is retrying and reports
     /// its own error.
-    fn note_away(&self, why: String) {
-        let mut cure = self.cure.lock();
-        if *cure != Cure::Write {
-            *cure = Cure::Read;
-            self.health.note(Some(self.target.away(why)));
+    fn record_unavailable(&self, reason: String) {
+        let mut recovery = self.recovery.lock();
+        if *recovery != RecoverySignal::Write {
+            *recovery = RecoverySignal::Read;
+            self.health.record(Some(self.target.error(reason)));
         }
     }
 
-    fn note_cured(&self, by: Cure) {
-        let mut cure = self.cure.lock();
-        if *cure == by || *cure == Cure::Read {
-            *cure = Cure::Read;
-            self.health.note(None);
+    fn record_recovery(&self, signal: RecoverySignal) {
+        let mut recovery = self.recovery.lock();
+        if *recovery == signal || *recovery == RecoverySignal::Read {
+            *recovery = RecoverySignal::Read;
+            self.health.record(None);
         }
     }
 
-    async fn rows_once(&self, time: Duration, call: (&str, &[Arg])) -> Result<Vec<Row>, Failure> {
+    async fn rows_once(&self, limit: Duration, call: (&str, &[Arg])) -> Result<Vec<Row>, Failure> {
         let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
         let link = match idle {
             Some(link) => link,
-            None => self.connect().await.inspect_err(|it| self.note_away(it.why()))?,
+            None => self
+                .connect()
+                .await
+                .inspect_err(|failure| self.record_unavailable(failure.reason()))?,
         };
-        let rows = link.rows_within(&self.target, time, call).await?;
+        let rows = link.rows_within(&self.target, limit, call).await?;
         if link.is_owned() {
             self.idle.lock().push(link);
         }
@@ -334,13 +347,13 @@ impl Shared {
 
     /// Runs `work` on the store's thread and blocks until `work` completes. Must be called only on
     /// a blocking thread.
-    fn wait<T: Send + 'static>(
+    fn block_on<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (done, waits) = sync_channel(1);
-        self.runtime.spawn(async move { drop(done.send(work.await)) });
-        waits.recv().unwrap_or_else(|_| Err(writer::ended(self)))
+        let (sender, receiver) = sync_channel(1);
+        self.runtime.spawn(async move { drop(sender.send(work.await)) });
+        receiver.recv().unwrap_or_else(|_| Err(writer::closed_error(self)))
     }
 }
 
@@ -348,22 +361,22 @@ impl Shared {
 /// that returns just before [`OUTAGE_TIMEOUT`] is still reached.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-impl fmt::Display for Shared {
+impl fmt::Display for PostgresBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.target.name)
     }
 }
 
-const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
+const MISSING_PRIVILEGES: &str = "SELECT 1 FROM pg_class, \
     unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it \
     WHERE relkind = 'r' AND relnamespace = 'tellwire'::regnamespace \
     AND NOT (has_table_privilege(oid, it) AND has_schema_privilege(relnamespace, 'USAGE')) \
     UNION ALL SELECT 1 FROM pg_proc \
     WHERE pronamespace = 'tellwire'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE')";
 /// The maximum number of concurrent read queries, and therefore of read connections.
-const READERS: usize = 2;
+const MAX_READERS: usize = 2;
 /// How long closing the store waits for pending writes.
-const TO_CLOSE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a read or a write waits for an unavailable server, measured from the time of the
 /// request.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -42,7 +42,9 @@ impl Notices {
     /// identify the affected call.
     pub(super) fn check(&self) -> Result<(), Failure> {
         if self.is_wait_cancelled.load(Ordering::Relaxed) {
-            return Err(Failure::Lost("the wait for the synchronous standby was cancelled".into()));
+            return Err(Failure::Transient(
+                "the wait for the synchronous standby was cancelled".into(),
+            ));
         }
         Ok(())
     }

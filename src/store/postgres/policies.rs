@@ -23,11 +23,11 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    pub(super) fn set(&mut self, journal: &Arc<str>, keep: Keep) {
-        if keep == Keep::All {
+    pub(super) fn set(&mut self, journal: &Arc<str>, policy: Keep) {
+        if policy == Keep::All {
             self.by_journal.remove(journal);
         } else {
-            self.by_journal.insert(Arc::clone(journal), keep);
+            self.by_journal.insert(Arc::clone(journal), policy);
             self.changed.insert(Arc::clone(journal));
         }
     }
@@ -61,7 +61,7 @@ impl Policies {
 
     fn select(&self, journals: HashSet<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
         let with_policy =
-            |journal: Arc<str>| self.by_journal.get(&journal).map(|keep| (journal, *keep));
+            |journal: Arc<str>| self.by_journal.get(&journal).map(|policy| (journal, *policy));
         journals.into_iter().filter_map(with_policy).collect()
     }
 }

@@ -52,7 +52,7 @@ impl Pool {
         let Some(borrowed) = self.borrow(target).await else { return Err(failure) };
         if !is_sharing {
             *self.sharing_until.lock() = Some(Instant::now() + RECONNECT_INTERVAL);
-            let error = failure.why();
+            let error = failure.reason();
             tracing::warn!(store = target.name, error, "connect failed; sharing open connections");
         }
         Ok(borrowed)

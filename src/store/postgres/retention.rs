@@ -8,125 +8,126 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::Shared;
-use super::batch::text;
+use super::PostgresBackend;
+use super::batch::escape;
 use super::link::{Arg, number};
 use super::policies::Policies;
-use crate::store::position::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
+use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
 use crate::store::{Journals, Keep, StoreError};
 
 /// The retention policies set by this process, and the state of the retention task.
 #[derive(Default)]
-pub(super) struct Keeping {
+pub(super) struct RetentionState {
     policies: Mutex<Policies>,
     /// Whether the positions of some actors may exceed their size limit.
-    is_to_trim: AtomicBool,
+    needs_trim: AtomicBool,
     changed: Notify,
 }
 
-impl Keeping {
-    pub(super) fn keep(&self, journal: &Arc<str>, keep: Keep) {
-        self.policies.lock().set(journal, keep);
+impl RetentionState {
+    pub(super) fn set_policy(&self, journal: &Arc<str>, policy: Keep) {
+        self.policies.lock().set(journal, policy);
         self.changed.notify_one();
     }
 
-    pub(super) fn trim_soon(&self) {
-        self.is_to_trim.store(true, Ordering::Relaxed);
+    pub(super) fn request_trim(&self) {
+        self.needs_trim.store(true, Ordering::Relaxed);
         self.changed.notify_one();
     }
 }
 
 /// Returns the time until journals with these policies are checked again.
-fn pause(keeps: &[(Arc<str>, Keep)]) -> Duration {
-    let pause = |(_, keep): &(Arc<str>, Keep)| match keep {
-        Keep::For(time) => (*time).clamp(SHORTEST_PAUSE, PAUSE),
-        _ => PAUSE,
+fn round_interval(policies: &[(Arc<str>, Keep)]) -> Duration {
+    let interval = |(_, policy): &(Arc<str>, Keep)| match policy {
+        Keep::For(time) => (*time).clamp(MIN_INTERVAL, INTERVAL),
+        _ => INTERVAL,
     };
-    keeps.iter().map(pause).min().unwrap_or(PAUSE)
+    policies.iter().map(interval).min().unwrap_or(INTERVAL)
 }
 
 /// Runs the retention task until the store is closed.
-pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
+pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>) {
     let mut next_round = Instant::now();
     loop {
         let is_round = Instant::now() >= next_round;
-        let keeps = if is_round {
-            let open = used.upgrade().map_or_else(Vec::new, |used| used.opened());
-            let mut policies = shared.keeping.policies.lock();
+        let due = if is_round {
+            let open = journals.upgrade().map_or_else(Vec::new, |journals| journals.opened());
+            let mut policies = backend.retention.policies.lock();
             // Discard the changed policies, because the round includes those journals.
             policies.take_changed();
             policies.next_round(open)
         } else {
-            shared.keeping.policies.lock().take_changed()
+            backend.retention.policies.lock().take_changed()
         };
-        let pause = pause(&keeps);
-        for (journal, keep) in keeps {
-            let holders = || used.upgrade().map_or_else(Vec::new, |used| used.holders(&journal));
+        let interval = round_interval(&due);
+        for (journal, policy) in due {
+            let holders =
+                || journals.upgrade().map_or_else(Vec::new, |journals| journals.holders(&journal));
             // After a failure, the remaining records are deleted in a later round.
-            while shared
-                .remove(&journal, keep, &holders())
+            while backend
+                .delete_expired(&journal, policy, &holders())
                 .await
-                .is_ok_and(|count| count >= AT_A_TIME)
+                .is_ok_and(|count| count >= CHUNK_ROWS)
             {}
         }
-        if shared.keeping.is_to_trim.swap(false, Ordering::Relaxed) {
+        if backend.retention.needs_trim.swap(false, Ordering::Relaxed) {
             // After a failure, the positions of further journals trigger another trim.
-            while shared.trim_positions().await.is_ok_and(|count| count >= AT_A_TIME) {}
+            while backend.trim_positions().await.is_ok_and(|count| count >= CHUNK_ROWS) {}
         }
         if is_round {
-            drop(shared.rows(FORGET_BATCHES, vec![]).await);
-            shared.look_at_rights().await;
-            next_round = Instant::now() + pause;
+            drop(backend.rows(DELETE_OLD_BATCHES, vec![]).await);
+            backend.recheck_privileges().await;
+            next_round = Instant::now() + interval;
         }
-        next_round = next_round.min(Instant::now() + pause);
+        next_round = next_round.min(Instant::now() + interval);
         tokio::select! {
             () = sleep_until(next_round) => {}
-            () = shared.keeping.changed.notified() => {}
+            () = backend.retention.changed.notified() => {}
         }
     }
 }
 
-impl Shared {
-    /// Deletes up to `AT_A_TIME` expired records, and returns the number deleted.
-    async fn remove(
+impl PostgresBackend {
+    /// Deletes up to `CHUNK_ROWS` expired records, and returns the number deleted.
+    async fn delete_expired(
         &self,
         journal: &str,
-        keep: Keep,
+        policy: Keep,
         holders: &[Arc<str>],
     ) -> Result<u64, StoreError> {
-        let (condition, bound) = match keep {
+        let (condition, bound) = match policy {
             Keep::All => return Ok(0),
             Keep::UntilConfirmed => (UNTIL_CONFIRMED, 0),
             Keep::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
             Keep::Bytes(bytes) => (BYTES, bytes),
         };
-        // Expired records form a prefix of the journal, so only the first `AT_A_TIME` records need
+        // Expired records form a prefix of the journal, so only the first `CHUNK_ROWS` records need
         // to be examined.
-        let remove = format!(
+        let sql = format!(
             "WITH ends AS (SELECT j.id, last.number, last.upto FROM tellwire.journals j, LATERAL \
-             (SELECT * FROM tellwire.records r WHERE r.journal = j.id ORDER BY number DESC LIMIT 1) \
-             last WHERE j.name = $1), old AS (SELECT r.journal, r.number FROM ends, LATERAL \
+             (SELECT * FROM tellwire.records r WHERE r.journal = j.id ORDER BY number DESC LIMIT \
+             1) last WHERE j.name = $1), old AS (SELECT r.journal, r.number FROM ends, LATERAL \
              (SELECT journal, number, time, upto FROM tellwire.records WHERE journal = ends.id \
-             ORDER BY number LIMIT {AT_A_TIME}) r WHERE r.number < ends.number AND {condition}), \
-             gone AS (DELETE FROM tellwire.records r USING old WHERE r.journal = old.journal \
-             AND r.number = old.number RETURNING r.number) SELECT count(*), max(number) FROM gone"
+             ORDER BY number LIMIT {CHUNK_ROWS}) r WHERE r.number < ends.number AND {condition}), \
+             gone AS (DELETE FROM tellwire.records r USING old WHERE r.journal = old.journal AND \
+             r.number = old.number RETURNING r.number) SELECT count(*), max(number) FROM gone"
         );
-        let mut args = vec![Arg::text(text(journal)), Arg::number(bound)];
-        if keep == Keep::UntilConfirmed {
-            args.push(Arg::texts(holders.iter().map(|name| text(name)).collect()));
+        let mut args = vec![Arg::text(escape(journal)), Arg::number(bound)];
+        if policy == Keep::UntilConfirmed {
+            args.push(Arg::texts(holders.iter().map(|name| escape(name)).collect()));
         }
-        let rows = self.rows(&remove, args).await?;
+        let rows = self.rows(&sql, args).await?;
         let (count, last) = rows.first().map_or((0, 0), |row| (number(row, 0), number(row, 1)));
         if count > 0 {
-            self.known.note_first(journal, last + 1);
-            let args = vec![Arg::text(text(journal)), Arg::number(last)];
+            self.cache.set_first(journal, last + 1);
+            let args = vec![Arg::text(escape(journal)), Arg::number(last)];
             // If this query fails, the next deletion removes these runs too.
-            drop(self.rows(FORGET_RUNS, args).await);
+            drop(self.rows(DELETE_RUNS, args).await);
         }
         Ok(count)
     }
 
-    /// Deletes up to `AT_A_TIME` positions of actors that exceed their size limit, and returns the
+    /// Deletes up to `CHUNK_ROWS` positions of actors that exceed their size limit, and returns the
     /// number deleted.
     ///
     /// The query skips locked rows, so no write can become the victim of a deadlock with this
@@ -134,20 +135,19 @@ impl Shared {
     async fn trim_positions(&self) -> Result<u64, StoreError> {
         // A key ends with the local path and the node, each preceded by a NUL. `$1` is the escaped
         // NUL.
-        let trim = format!(
-            "WITH ranked AS (SELECT key, time, sum(octet_length(replace(key, $1, '0')) + {BESIDE_KEY}) OVER \
-             (PARTITION BY split_part(reverse(key), reverse($1), 1), \
-             split_part(reverse(key), reverse($1), 2) \
-             ORDER BY time > tellwire.now_2(), time DESC, key) AS taken \
-             FROM tellwire.handled WHERE exact IS NULL), old AS (SELECT it.key \
-             FROM tellwire.handled it JOIN ranked USING (key, time) WHERE taken > {ROOM_OF_ACTOR} \
-             AND it.exact IS NULL LIMIT {AT_A_TIME} FOR UPDATE OF it SKIP LOCKED), \
-             gone AS (DELETE FROM tellwire.handled it USING old WHERE it.key = old.key \
-             RETURNING 1) SELECT count(*) FROM gone"
+        let sql = format!(
+            "WITH ranked AS (SELECT key, time, sum(octet_length(replace(key, $1, '0')) + \
+             {POSITION_OVERHEAD_BYTES}) OVER (PARTITION BY split_part(reverse(key), reverse($1), \
+             1), split_part(reverse(key), reverse($1), 2) ORDER BY time > tellwire.now_2(), time \
+             DESC, key) AS taken FROM tellwire.handled WHERE exact IS NULL), old AS (SELECT \
+             it.key FROM tellwire.handled it JOIN ranked USING (key, time) WHERE taken > \
+             {MAX_POSITION_BYTES_PER_ACTOR} AND it.exact IS NULL LIMIT {CHUNK_ROWS} FOR UPDATE OF \
+             it SKIP LOCKED), gone AS (DELETE FROM tellwire.handled it USING old WHERE it.key = \
+             old.key RETURNING 1) SELECT count(*) FROM gone"
         );
-        let rows = self.rows(&trim, vec![Arg::text(text("\0"))]).await?;
+        let rows = self.rows(&sql, vec![Arg::text(escape("\0"))]).await?;
         let count = rows.first().map_or(0, |row| number(row, 0));
-        warn_of_forgotten(count);
+        warn_evicted(count);
         Ok(count)
     }
 }
@@ -164,13 +164,14 @@ const FOR_TIME: &str = "r.time < tellwire.now_2() - $2";
 const BYTES: &str = "r.upto <= ends.upto - $2";
 /// Deletes the runs that map deleted records to their writers, since that mapping is no longer
 /// needed.
-const FORGET_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
+const DELETE_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
     WHERE j.name = $1 AND it.journal = j.id AND it.last + it.shift <= $2";
 /// Deletes old deduplication rows. A writer that lost a response has retried within ten minutes.
-const FORGET_BATCHES: &str = "DELETE FROM tellwire.batches WHERE time < now() - interval '10 min'";
+const DELETE_OLD_BATCHES: &str =
+    "DELETE FROM tellwire.batches WHERE time < now() - interval '10 min'";
 /// The maximum number of rows deleted in one transaction.
-const AT_A_TIME: u64 = 10_000;
+const CHUNK_ROWS: u64 = 10_000;
 /// The interval between retention rounds.
-const PAUSE: Duration = Duration::from_secs(10);
-/// The minimum interval between rounds, for journals whose retention time is shorter than `PAUSE`.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The minimum interval between rounds, for journals whose retention time is shorter than `INTERVAL`.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);

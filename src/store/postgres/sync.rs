@@ -9,85 +9,96 @@ use std::sync::Arc;
 
 use tokio_postgres::Row;
 
-use super::Shared;
-use super::batch::text;
+use super::PostgresBackend;
+use super::batch::escape;
 use super::link::{Arg, number};
 use crate::codec::Bytes;
 use crate::store::backend::SyncStorage;
-use crate::store::delta::PassedRecord;
-use crate::store::delta::{MOST_NUMBER, RecordId};
-use crate::store::{Passed, Progress, StoreError};
+use crate::store::delta::DeltaRecord;
+use crate::store::delta::{MAX_RECORD_NUMBER, RecordId};
+use crate::store::{PartDelta, StoreError, VersionEntry};
 
-impl SyncStorage for Arc<Shared> {
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
-        let rows = self.ask(PROGRESS, vec![Arg::text(text(journal))])?;
-        let progress = |row: &Row| {
+impl SyncStorage for Arc<PostgresBackend> {
+    fn version_vector(&self, journal: &str) -> Result<Vec<VersionEntry>, StoreError> {
+        let rows = self.query(VERSION_VECTOR, vec![Arg::text(escape(journal))])?;
+        let parse_row = |row: &Row| {
             let (last, time) = (number(row, 1), number(row, 2));
-            Progress { part: part_of(row), last, time }
+            VersionEntry { part: parse_part(row), last, time }
         };
-        Ok(rows.iter().map(progress).collect())
+        Ok(rows.iter().map(parse_row).collect())
     }
 
-    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
-        Ok(self.progress(journal)?.len())
+    fn writer_count(&self, journal: &str) -> Result<usize, StoreError> {
+        Ok(self.version_vector(journal)?.len())
     }
 
-    fn time_of(&self, journal: &str, part: u128, at: u64) -> Result<u64, StoreError> {
-        let args = vec![Arg::text(text(journal)), Arg::text(name_of(part)), Arg::number(at)];
-        Ok(self.ask(TIME_OF, args)?.first().map_or(0, |row| number(row, 0)))
-    }
-
-    fn lacking(
+    fn record_time(
         &self,
         journal: &str,
-        behind: &HashMap<u128, u64>,
-        until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError> {
-        let behind = |part| behind.get(part).copied().unwrap_or(0);
-        let wanted: Vec<_> = until.iter().filter(|(part, until)| behind(part) < **until).collect();
+        part: u128,
+        record_number: u64,
+    ) -> Result<u64, StoreError> {
         let args = vec![
-            Arg::text(text(journal)),
-            Arg::texts(wanted.iter().map(|(part, _)| name_of(**part)).collect()),
-            Arg::numbers(wanted.iter().map(|(part, _)| behind(part)).collect()),
-            Arg::numbers(wanted.iter().map(|(_, until)| **until).collect()),
-            Arg::number(MOST_RECORDS),
-            Arg::count(most),
+            Arg::text(escape(journal)),
+            Arg::text(format_part(part)),
+            Arg::number(record_number),
         ];
-        let (mut passed, mut reached) = (Vec::<Passed>::new(), HashMap::new());
-        for row in self.ask(LACKING, args)? {
+        Ok(self.query(RECORD_TIME, args)?.first().map_or(0, |row| number(row, 0)))
+    }
+
+    fn deltas(
+        &self,
+        journal: &str,
+        after: &HashMap<u128, u64>,
+        until: &HashMap<u128, u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<PartDelta>, StoreError> {
+        let after = |part| after.get(part).copied().unwrap_or(0);
+        let wanted: Vec<_> = until.iter().filter(|(part, until)| after(part) < **until).collect();
+        let args = vec![
+            Arg::text(escape(journal)),
+            Arg::texts(wanted.iter().map(|(part, _)| format_part(**part)).collect()),
+            Arg::numbers(wanted.iter().map(|(part, _)| after(part)).collect()),
+            Arg::numbers(wanted.iter().map(|(_, until)| **until).collect()),
+            Arg::number(MAX_RECORDS),
+            Arg::count(max_bytes),
+        ];
+        let (mut deltas, mut last_ids) = (Vec::<PartDelta>::new(), HashMap::new());
+        for row in self.query(DELTAS, args)? {
             let (part, id) =
-                (part_of(&row), RecordId { number: number(&row, 3), time: number(&row, 4) });
-            let before = *reached
+                (parse_part(&row), RecordId { number: number(&row, 3), time: number(&row, 4) });
+            let before = *last_ids
                 .entry(part)
                 .or_insert_with(|| RecordId { number: number(&row, 1), time: number(&row, 2) });
-            reached.insert(part, id);
-            let record = PassedRecord {
+            last_ids.insert(part, id);
+            let record = DeltaRecord {
                 skipped: id.number.saturating_sub(before.number + 1),
                 later: id.time.wrapping_sub(before.time),
-                format: super::reads::format_of(&row, 5),
+                format: super::reads::format_id(&row, 5),
                 message: Bytes(row.get(6)),
             };
-            match passed.last_mut().filter(|last| last.part == part) {
+            match deltas.last_mut().filter(|last| last.part == part) {
                 Some(last) => last.records.push(record),
-                None => passed.push(Passed { part, before, records: vec![record] }),
+                None => deltas.push(PartDelta { part, before, records: vec![record] }),
             }
         }
-        self.know_formats(passed.iter().flat_map(|it| &it.records).map(|record| record.format))?;
-        Ok(passed)
+        self.cache_formats(
+            deltas.iter().flat_map(|delta| &delta.records).map(|record| record.format),
+        )?;
+        Ok(deltas)
     }
 }
 
 /// Returns the parameters of `merge_2` that follow the names of the journal and the formats.
-pub(super) fn merged(formats: usize, passed: Vec<Passed>) -> Vec<Arg> {
+pub(super) fn merge_args(format_count: usize, deltas: Vec<PartDelta>) -> Vec<Arg> {
     let mut records = Records::default();
-    for Passed { part, before, records: of_part } in passed {
-        let (part, mut id) = (name_of(part), before);
+    for PartDelta { part, before, records: part_records } in deltas {
+        let (part, mut id) = (format_part(part), before);
         records.push(&part, id, None);
-        for record in of_part {
+        for record in part_records {
             id = id.next(&record);
             // Skip the remaining records after an invalid record, as the file backend does.
-            if usize::from(record.format) >= formats || id.number >= MOST_NUMBER {
+            if usize::from(record.format) >= format_count || id.number >= MAX_RECORD_NUMBER {
                 break;
             }
             records.push(&part, id, Some(record));
@@ -114,11 +125,11 @@ struct Records {
 impl Records {
     /// Adds a record. If `record` is `None`, adds only the ID of the predecessor of the following
     /// records.
-    fn push(&mut self, part: &str, id: RecordId, record: Option<PassedRecord>) {
+    fn push(&mut self, part: &str, id: RecordId, record: Option<DeltaRecord>) {
         self.parts.push(part.to_owned());
         self.numbers.push(id.number);
         self.times.push(id.time);
-        let record = record.map(|it| (u64::from(it.format) + 1, it.message.0));
+        let record = record.map(|record| (u64::from(record.format) + 1, record.message.0));
         let (format, message) = record.unzip();
         self.formats.push(format);
         self.messages.push(message);
@@ -126,24 +137,25 @@ impl Records {
 }
 
 /// Returns the ID of a part in the hexadecimal form stored on the server.
-pub(super) fn name_of(part: u128) -> String {
+pub(super) fn format_part(part: u128) -> String {
     format!("{part:032x}")
 }
 
-fn part_of(row: &Row) -> u128 {
+fn parse_part(row: &Row) -> u128 {
     u128::from_str_radix(row.get(0), 16).unwrap_or(0)
 }
 
-const PROGRESS: &str = "SELECT part, last, time FROM tellwire.progress_2 \
+const VERSION_VECTOR: &str = "SELECT part, last, time FROM tellwire.progress_2 \
     WHERE journal = (SELECT id FROM tellwire.journals WHERE name = $1)";
-const TIME_OF: &str = "SELECT tellwire.time_2(id, $2, $3) FROM tellwire.journals WHERE name = $1";
+const RECORD_TIME: &str =
+    "SELECT tellwire.time_2(id, $2, $3) FROM tellwire.journals WHERE name = $1";
 /// Selects the records that another store lacks. Each run of wanted records yields a piece, from
 /// `low` to `high` in the journal.
 ///
 /// The result ends before the first record beyond the wanted range, because the writers of later
 /// records may have seen that record. The result is empty if a wanted part has been split
 /// meanwhile, because the missing records are then unknown.
-const LACKING: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
+const DELTAS: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
     wanted AS (SELECT * FROM unnest($2, $3, $4) it (part, behind, until)), \
     runs AS MATERIALIZED (SELECT wanted.*, run.* FROM wanted, journal, LATERAL \
         (SELECT it.first, it.last, it.shift FROM tellwire.runs it \
@@ -173,4 +185,4 @@ const LACKING: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE n
         JOIN wanted USING (part) WHERE known.journal = (SELECT id FROM journal) \
         AND wanted.until > known.last) ORDER BY number";
 /// The maximum number of records per read.
-const MOST_RECORDS: u64 = 8_192;
+const MAX_RECORDS: u64 = 8_192;

@@ -23,7 +23,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::ChannelBinding;
 
 pub(super) use self::connect::Connector;
-use self::connect::Reached;
+use self::connect::LastConnected;
 use self::options::{Environment, Options, UserFile};
 use self::server::Server;
 use self::tls::{TlsFiles, TlsOptions};
@@ -50,7 +50,7 @@ struct Settings {
     tls: TlsOptions,
     /// The last valid contents of the TLS files.
     tls_files: Mutex<TlsFiles>,
-    reached: Mutex<Option<Reached>>,
+    last_connected: Mutex<Option<LastConnected>>,
 }
 
 impl Target {
@@ -59,19 +59,19 @@ impl Target {
     /// # Errors
     /// Returns [`StoreError::Away`] if an option is invalid or unsupported. The error names the
     /// option.
-    pub(super) fn read(string: &str) -> Result<Self, StoreError> {
-        Self::read_in(string, &|name| std::env::var_os(name))
+    pub(super) fn parse(string: &str) -> Result<Self, StoreError> {
+        Self::parse_with_env(string, &|name| std::env::var_os(name))
     }
 
-    pub(super) fn away(&self, why: impl Into<String>) -> StoreError {
-        StoreError::Away { store: self.name.clone(), why: why.into() }
+    pub(super) fn error(&self, reason: impl Into<String>) -> StoreError {
+        StoreError::Away { store: self.name.clone(), why: reason.into() }
     }
 
     pub(super) fn user(&self) -> &str {
         self.settings.config.get_user().unwrap_or_default()
     }
 
-    fn read_in(string: &str, environment: Environment<'_>) -> Result<Self, StoreError> {
+    fn parse_with_env(string: &str, environment: Environment<'_>) -> Result<Self, StoreError> {
         let invalid = |store: &str, reason: String| StoreError::Away {
             store: store.to_owned(),
             why: format!("invalid connection string: {reason}"),
@@ -104,7 +104,7 @@ impl Settings {
             shuffles: options.choice("load_balance_hosts", &orders)?.unwrap_or(false),
             tls_files: Mutex::new(tls.load()?),
             tls,
-            reached: Mutex::default(),
+            last_connected: Mutex::default(),
         })
     }
 }
@@ -146,7 +146,7 @@ fn session_config(options: &Options) -> Result<Config, String> {
 fn configure_socket(config: &mut Config, options: &Options) -> Result<(), String> {
     let millis = options.number("tcp_user_timeout")?;
     let timeout =
-        millis.map_or(Some(TO_ANSWER), |millis| positive(millis).map(Duration::from_millis));
+        millis.map_or(Some(QUERY_TIMEOUT), |millis| positive(millis).map(Duration::from_millis));
     if let Some(timeout) = timeout {
         config.tcp_user_timeout(timeout);
     }
@@ -173,7 +173,7 @@ fn positive(number: i64) -> Option<u64> {
 /// The default of `connect_timeout`. libpq has no limit, which would prevent failover.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default timeout for a query.
-pub(super) const TO_ANSWER: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests;

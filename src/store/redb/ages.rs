@@ -19,68 +19,73 @@ use std::time::Duration;
 
 use redb::{ReadableTable, TableDefinition};
 
-use super::apply::SET_BACK;
-use super::schema::{Failure, Head};
-use super::writer::{Open, Tail, Writer};
-use crate::store::clock::{boot, micros, present, uptime};
+use super::apply::CLOCK_SKEW_TOLERANCE_MICROS;
+use super::schema::{DbError, RecordHeader};
+use super::writer::{Tail, WriteTables, Writer};
+use crate::store::clock::{boot_id, micros, uptime, wall_micros};
 
 /// Bounds on the wall-clock time, derived from all clock samples of this process and the earliest
 /// sample of previous processes.
 #[derive(Default)]
-pub(super) struct Day {
+pub(super) struct WallClockBounds {
     /// The uptime at the first sample, and the earliest and latest estimate of the boot time in
     /// microseconds since 1970.
-    looks: Option<(Duration, u64, u64)>,
+    samples: Option<(Duration, u64, u64)>,
     /// The boot time estimate persisted in the store.
-    pub(super) kept: Option<u64>,
+    pub(super) persisted_boot_time: Option<u64>,
 }
 
 /// The ages of a journal's records, as observed by this process.
 #[derive(Default)]
 pub(super) struct Ages {
     /// Samples of the journal's last record number, each with the uptime of the sample.
-    seen: VecDeque<(u64, Duration)>,
+    samples: VecDeque<(u64, Duration)>,
     /// The highest record number observed at least a full retention period ago.
-    old: u64,
+    last_expired: u64,
     /// The highest record number with an age mark.
-    marked: u64,
+    last_marked: u64,
 }
 
 /// Age marks: maps a journal and record number to a wall-clock time at which the record existed.
-pub(super) const SEEN: TableDefinition<'_, (u32, u64), u64> = TableDefinition::new("seen");
+pub(super) const AGE_MARKS: TableDefinition<'_, (u32, u64), u64> = TableDefinition::new("seen");
 /// The persisted clock sample: maps the current boot ID to the uptime at the first sample and the
 /// earliest boot time estimate, both in microseconds.
-pub(super) const LOOKS: TableDefinition<'_, u128, (u64, u64)> = TableDefinition::new("looks");
+pub(super) const CLOCK_SAMPLES: TableDefinition<'_, u128, (u64, u64)> =
+    TableDefinition::new("looks");
 
 impl Writer {
-    /// Returns the number of the first record younger than `time`, or of the last record if all
+    /// Returns the number of the first record younger than `retention`, or of the last record if all
     /// records are older.
-    pub(super) fn first_young(
+    pub(super) fn first_unexpired(
         &mut self,
-        open: &Open<'_>,
+        tables: &WriteTables<'_>,
         tail: &Tail,
-        time: Duration,
+        retention: Duration,
         first: u64,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, DbError> {
         let Some(uptime) = uptime() else { return Ok(first) };
-        self.keep_look(open)?;
+        self.persist_clock_sample(tables)?;
         let ages = self.ages.entry(tail.journal).or_default();
-        let mut old = ages.look(tail.last, uptime, time);
-        if let Some((earliest, latest)) = self.day.look(uptime, time) {
-            let since = earliest.saturating_sub(micros(time));
-            let mut marks = open.transaction.open_table(SEEN)?;
+        let mut last_expired = ages.sample(tail.last, uptime, retention);
+        if let Some((earliest, latest)) = self.wall_clock.sample(uptime, retention) {
+            let cutoff = earliest.saturating_sub(micros(retention));
+            let mut marks = tables.transaction.open_table(AGE_MARKS)?;
             for mark in marks.range((tail.journal, 0)..=(tail.journal, u64::MAX))? {
-                let (key, at) = mark?;
-                old = if at.value() < since { old.max(key.value().1) } else { old };
+                let (key, marked_at) = mark?;
+                last_expired = if marked_at.value() < cutoff {
+                    last_expired.max(key.value().1)
+                } else {
+                    last_expired
+                };
             }
-            let is_ahead = tail.head.time > latest + SET_BACK;
-            if let Some(number) = is_ahead.then(|| ages.unmarked()).flatten() {
+            let is_ahead = tail.header.time > latest + CLOCK_SKEW_TOLERANCE_MICROS;
+            if let Some(number) = is_ahead.then(|| ages.take_unmarked()).flatten() {
                 marks.insert((tail.journal, number), latest)?;
-                self.marks += 1;
+                self.marks_written += 1;
             }
-            old = old.max(last_before(open, tail, first, since)?);
+            last_expired = last_expired.max(last_record_before(tables, tail, first, cutoff)?);
         }
-        Ok(first.max(old + 1).min(tail.last))
+        Ok(first.max(last_expired + 1).min(tail.last))
     }
 
     /// Loads the persisted clock sample, and persists an earlier boot time estimate for processes
@@ -88,100 +93,130 @@ impl Writer {
     ///
     /// A sample is not persisted while the clock is behind a journal's last record, because either
     /// the clock is about to be corrected or the timestamps are wrong.
-    pub(super) fn keep_look(&mut self, open: &Open<'_>) -> Result<(), Failure> {
-        let (Some(boot), Some(uptime)) = (boot(), uptime()) else { return Ok(()) };
-        let mut kept = open.transaction.open_table(LOOKS)?;
-        if self.day.kept.is_none() {
-            let before = kept.get(boot)?.map(|it| it.value());
-            self.day.kept = before.map(|(first, begin)| self.day.hear(first, begin));
+    pub(super) fn persist_clock_sample(&mut self, tables: &WriteTables<'_>) -> Result<(), DbError> {
+        let (Some(boot_id), Some(uptime)) = (boot_id(), uptime()) else { return Ok(()) };
+        let mut samples = tables.transaction.open_table(CLOCK_SAMPLES)?;
+        if self.wall_clock.persisted_boot_time.is_none() {
+            let stored = samples.get(boot_id)?.map(|entry| entry.value());
+            self.wall_clock.persisted_boot_time = stored.map(|(first_uptime, boot_time)| {
+                self.wall_clock.merge_sample(first_uptime, boot_time)
+            });
         }
-        let (begin, present) = (begin(uptime), present());
-        let is_behind = self.journals.values().any(|tail| tail.head.time > present + SET_BACK);
-        if !is_behind && self.day.kept.is_none_or(|kept| begin + SET_BACK < kept) {
-            let first = self.day.looks.map_or(uptime, |(first, ..)| first);
-            kept.retain(|_, _| false)?;
-            kept.insert(boot, (micros(first), begin))?;
-            self.day.kept = Some(begin);
-            self.marks += 1;
+        let (boot_time, now) = (estimate_boot_time(uptime), wall_micros());
+        let is_behind =
+            self.journals.values().any(|tail| tail.header.time > now + CLOCK_SKEW_TOLERANCE_MICROS);
+        if !is_behind
+            && self
+                .wall_clock
+                .persisted_boot_time
+                .is_none_or(|persisted| boot_time + CLOCK_SKEW_TOLERANCE_MICROS < persisted)
+        {
+            let first_uptime =
+                self.wall_clock.samples.map_or(uptime, |(first_uptime, ..)| first_uptime);
+            samples.retain(|_, _| false)?;
+            samples.insert(boot_id, (micros(first_uptime), boot_time))?;
+            self.wall_clock.persisted_boot_time = Some(boot_time);
+            self.marks_written += 1;
         }
         Ok(())
     }
 
     /// Removes the age marks of the deleted records before `until`.
-    pub(super) fn forget_marks(open: &Open<'_>, tail: &Tail, until: u64) -> Result<(), Failure> {
-        let mut marks = open.transaction.open_table(SEEN)?;
+    pub(super) fn remove_age_marks(
+        tables: &WriteTables<'_>,
+        tail: &Tail,
+        until: u64,
+    ) -> Result<(), DbError> {
+        let mut marks = tables.transaction.open_table(AGE_MARKS)?;
         marks.retain_in((tail.journal, 0)..(tail.journal, until), |_, _| false)?;
         Ok(())
     }
 }
 
-/// Returns the last record that predates this process and has a timestamp before `since`. Returns
+/// Returns the last record that predates this process and has a timestamp before `cutoff`. Returns
 /// `first - 1` if there is no such record.
-fn last_before(open: &Open<'_>, tail: &Tail, first: u64, since: u64) -> Result<u64, Failure> {
-    let (mut low, mut high) = (first, tail.before + 1);
+fn last_record_before(
+    tables: &WriteTables<'_>,
+    tail: &Tail,
+    first: u64,
+    cutoff: u64,
+) -> Result<u64, DbError> {
+    let (mut low, mut high) = (first, tail.initial_last + 1);
     while low < high {
         let middle = low + (high - low) / 2;
-        let record = open.records.get((tail.journal, middle))?;
-        let head = record.and_then(|it| Some(Head::of(it.value())?.0));
-        if head.is_some_and(|head| head.time < since) { low = middle + 1 } else { high = middle }
+        let record = tables.records.get((tail.journal, middle))?;
+        let header = record.and_then(|record| Some(RecordHeader::decode(record.value())?.0));
+        if header.is_some_and(|header| header.time < cutoff) {
+            low = middle + 1
+        } else {
+            high = middle
+        }
     }
     Ok(low - 1)
 }
 
 /// Estimates the boot time: the wall-clock time at which the uptime was zero, assuming that the
 /// wall clock is correct.
-fn begin(uptime: Duration) -> u64 {
-    present().saturating_sub(micros(uptime))
+fn estimate_boot_time(uptime: Duration) -> u64 {
+    wall_micros().saturating_sub(micros(uptime))
 }
 
-impl Day {
+impl WallClockBounds {
     /// Merges a clock sample from a previous process, and returns the sample's boot time estimate.
-    fn hear(&mut self, first: u64, begin: u64) -> u64 {
-        let first = Duration::from_micros(first);
-        let (other, earliest, latest) = self.looks.unwrap_or((first, begin, begin));
-        self.looks = Some((first.min(other), earliest.min(begin), latest.max(begin)));
-        begin
+    fn merge_sample(&mut self, first_uptime: u64, boot_time: u64) -> u64 {
+        let first_uptime = Duration::from_micros(first_uptime);
+        let (known_uptime, earliest, latest) =
+            self.samples.unwrap_or((first_uptime, boot_time, boot_time));
+        self.samples =
+            Some((first_uptime.min(known_uptime), earliest.min(boot_time), latest.max(boot_time)));
+        boot_time
     }
 
     /// Samples the clock, and returns the lower and upper bound of the current wall-clock time.
     ///
-    /// Returns `None` until `SET_AFTER` or the retention period `time`, whichever is shorter, has
+    /// Returns `None` until `CLOCK_SYNC_GRACE_PERIOD` or the retention period `retention`, whichever is shorter, has
     /// passed since the first sample. The delay allows a clock that was wrong at boot to be
     /// corrected.
-    fn look(&mut self, uptime: Duration, time: Duration) -> Option<(u64, u64)> {
-        let begin = begin(uptime);
-        let (first, earliest, latest) = self.looks.get_or_insert((uptime, begin, begin));
-        (*earliest, *latest) = (begin.min(*earliest), begin.max(*latest));
-        let is_settled = uptime.saturating_sub(*first) >= time.min(SET_AFTER);
+    fn sample(&mut self, uptime: Duration, retention: Duration) -> Option<(u64, u64)> {
+        let boot_time = estimate_boot_time(uptime);
+        let (first_uptime, earliest, latest) =
+            self.samples.get_or_insert((uptime, boot_time, boot_time));
+        (*earliest, *latest) = (boot_time.min(*earliest), boot_time.max(*latest));
+        let is_settled =
+            uptime.saturating_sub(*first_uptime) >= retention.min(CLOCK_SYNC_GRACE_PERIOD);
         is_settled.then_some((*earliest + micros(uptime), *latest + micros(uptime)))
     }
 }
 
 impl Ages {
-    /// Samples the last record number, and returns the highest number observed at least `time` ago.
-    fn look(&mut self, last: u64, uptime: Duration, time: Duration) -> u64 {
-        let since = |at: Duration| uptime.saturating_sub(at);
-        let is_due = |(number, at): &(u64, Duration)| *number < last && since(*at) >= time / MOST;
-        if self.seen.back().is_none_or(is_due) && last > self.old {
-            self.seen.push_back((last, uptime));
+    /// Samples the last record number, and returns the highest number observed at least `retention` ago.
+    fn sample(&mut self, last: u64, uptime: Duration, retention: Duration) -> u64 {
+        let age = |sampled_at: Duration| uptime.saturating_sub(sampled_at);
+        let is_due = |(number, sampled_at): &(u64, Duration)| {
+            *number < last && age(*sampled_at) >= retention / MAX_SAMPLES
+        };
+        if self.samples.back().is_none_or(is_due) && last > self.last_expired {
+            self.samples.push_back((last, uptime));
         }
-        while let Some((number, _)) = self.seen.front().filter(|(_, at)| since(*at) >= time) {
-            self.old = *number;
-            self.seen.pop_front();
+        while let Some((number, _)) =
+            self.samples.front().filter(|(_, sampled_at)| age(*sampled_at) >= retention)
+        {
+            self.last_expired = *number;
+            self.samples.pop_front();
         }
-        self.old
+        self.last_expired
     }
 
     /// Returns the most recently sampled record number unless the record already has an age mark,
     /// and treats the record as marked from now on.
-    fn unmarked(&mut self) -> Option<u64> {
-        let (number, _) = self.seen.back().filter(|(number, _)| *number > self.marked)?;
-        self.marked = *number;
+    fn take_unmarked(&mut self) -> Option<u64> {
+        let (number, _) = self.samples.back().filter(|(number, _)| *number > self.last_marked)?;
+        self.last_marked = *number;
         Some(*number)
     }
 }
 
 /// The time allowed for a machine to synchronize its clock after booting.
-const SET_AFTER: Duration = Duration::from_secs(300);
+const CLOCK_SYNC_GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The maximum number of samples per journal and retention period.
-const MOST: u32 = 1_000;
+const MAX_SAMPLES: u32 = 1_000;

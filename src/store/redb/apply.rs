@@ -1,94 +1,99 @@
-//! Write operations: applies each `Step` of a write to the tables.
+//! Write operations: applies each `WriteOp` of a write to the tables.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use redb::ReadableTable;
 
-use super::schema::{Failure, Head, SNAPSHOTS};
-use super::schema_hashes::{SNAPSHOT_SCHEMAS, Value};
+use super::schema::{DbError, RecordHeader, SNAPSHOTS};
+use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS};
 use super::skipped::SKIPPED;
-use super::writer::{Open, Tail, Writer};
-use crate::store::clock::present;
-use crate::store::{Outcome, Position, Step, snapshot_follower};
+use super::writer::{Tail, WriteTables, Writer};
+use crate::store::clock::wall_micros;
+use crate::store::{Outcome, Position, WriteOp, snapshot_follower};
 
 impl Writer {
     /// Applies all steps, or none if a precondition fails: the record was already handled, the
     /// shard epoch or entity version is stale, or the next record number is unexpected.
     pub(super) fn apply(
         &mut self,
-        open: &mut Open<'_>,
-        steps: &[Step],
-    ) -> Result<Outcome, Failure> {
-        for step in steps {
-            if let Step::Handled { key, time, number, is_first: true, .. } = step {
-                if open.position(key)?.is_some_and(|it| it.has((*time, *number))) {
-                    return Ok(Outcome::WasHandled);
+        tables: &mut WriteTables<'_>,
+        ops: &[WriteOp],
+    ) -> Result<Outcome, DbError> {
+        for op in ops {
+            if let WriteOp::SetPosition { key, time, number, is_first: true, .. } = op {
+                if tables.position(key)?.is_some_and(|position| position.contains((*time, *number)))
+                {
+                    return Ok(Outcome::AlreadyHandled);
                 }
             }
-            if let Some(refused) = open.check_stay(step)? {
-                return Ok(refused);
+            if let Some(refusal) = tables.check_epoch(op)? {
+                return Ok(refusal);
             }
-            if open.is_stale(step)? {
+            if tables.is_stale(op)? {
                 return Ok(Outcome::Stale);
             }
-            if let Step::Expect { journal, number } = step {
-                let highest = self.tail(open, journal)?.map_or(0, |tail| tail.last);
+            if let WriteOp::Expect { journal, number } = op {
+                let highest = self.tail(tables, journal)?.map_or(0, |tail| tail.last);
                 if highest + 1 != *number {
                     return Ok(Outcome::Refused { highest });
                 }
             }
         }
         let mut outcome = Outcome::Written(0);
-        for step in steps {
-            let done = self.apply_step(open, step)?;
-            outcome = if done == Outcome::Written(0) { outcome } else { done };
+        for op in ops {
+            let op_outcome = self.apply_op(tables, op)?;
+            outcome = if op_outcome == Outcome::Written(0) { outcome } else { op_outcome };
         }
         Ok(outcome)
     }
 
-    fn apply_step(&mut self, open: &mut Open<'_>, step: &Step) -> Result<Outcome, Failure> {
-        match step {
-            Step::Append { journal, format, message } => {
-                return self.append(open, journal, *format, message).map(Outcome::Written);
+    fn apply_op(&mut self, tables: &mut WriteTables<'_>, op: &WriteOp) -> Result<Outcome, DbError> {
+        match op {
+            WriteOp::Append { journal, format, message } => {
+                return self.append(tables, journal, *format, message).map(Outcome::Written);
             }
-            Step::Merge { journal, formats, passed } => {
-                return self.merge(open, journal, formats, passed);
+            WriteOp::Merge { journal, formats, deltas } => {
+                return self.merge(tables, journal, formats, deltas);
             }
-            Step::SetAside { journal, follower, record, why, after } => {
-                self.set_aside(open, (journal, follower), record, why)?;
-                let skip = |after| self.skip(open, (journal, follower), after..=record.number);
+            WriteOp::Park { journal, follower, record, reason, after } => {
+                self.park(tables, (journal, follower), record, reason)?;
+                let skip = |after| self.skip(tables, (journal, follower), after..=record.number);
                 after.map_or(Ok(()), skip)
             }
-            Step::TryAgain { journal, follower, numbers } => {
-                return self.try_again(open, (journal, follower), numbers).map(Outcome::Written);
+            WriteOp::Retry { journal, follower, numbers } => {
+                return self
+                    .queue_retry(tables, (journal, follower), numbers)
+                    .map(Outcome::Written);
             }
-            Step::Discard { journal, follower, numbers } => {
-                return self.discard(open, (journal, follower), numbers).map(Outcome::Written);
+            WriteOp::Discard { journal, follower, numbers } => {
+                return self.discard(tables, (journal, follower), numbers).map(Outcome::Written);
             }
-            Step::Done { journal, receiver, done, .. } => {
-                self.note_done(open, (journal, receiver), done.as_ref())
+            WriteOp::SaveProgress { journal, receiver, progress, .. } => {
+                self.write_acks(tables, (journal, receiver), progress.as_ref())
             }
-            Step::Expect { .. } | Step::Probe => Ok(()),
-            Step::Stay { .. } | Step::Entity { .. } => open.keep_entity(step),
-            Step::Confirm { journal, follower, number, .. } => {
-                self.confirm(open, journal, follower, *number)
+            WriteOp::Expect { .. } | WriteOp::Probe => Ok(()),
+            WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => tables.write_entity(op),
+            WriteOp::Confirm { journal, follower, number, .. } => {
+                self.confirm(tables, journal, follower, *number)
             }
-            Step::GoBack { journal, follower, number } => {
-                self.go_back(open, (journal, follower), *number)
+            WriteOp::Rewind { journal, follower, number } => {
+                self.rewind(tables, (journal, follower), *number)
             }
-            Step::Forget { journal, follower } => self.forget_follower(open, journal, follower),
-            Step::Handled { key, time, number, gaps, is_first, .. } => {
-                let more = Position { last: (*time, *number), gaps: gaps.clone() };
-                self.note_handled(open, key, &more, *is_first)
+            WriteOp::Forget { journal, follower } => {
+                self.remove_follower(tables, journal, follower)
             }
-            Step::Trim => self.trim_positions(open),
-            Step::Keep { journal, .. } => self.tidy_soon(open, journal),
-            Step::Split { journal, part, after, new } => {
-                self.split(open, journal, *part, *after, *new)
+            WriteOp::SetPosition { key, time, number, gaps, is_first, .. } => {
+                let update = Position { last: (*time, *number), gaps: gaps.clone() };
+                self.update_position(tables, key, &update, *is_first)
             }
-            Step::Snapshot { journal, name, number, format, state } => {
-                self.keep_snapshot(open, journal, name, (*number, format, state))
+            WriteOp::Trim => self.trim_positions(tables),
+            WriteOp::SetRetention { journal, .. } => self.schedule_retention(tables, journal),
+            WriteOp::Split { journal, part, after, new } => {
+                self.split(tables, journal, *part, *after, *new)
+            }
+            WriteOp::Snapshot { journal, name, number, format, state } => {
+                self.write_snapshot(tables, journal, name, (*number, format, state))
             }
         }?;
         Ok(Outcome::Written(0))
@@ -96,114 +101,121 @@ impl Writer {
 
     pub(super) fn confirm(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         follower: &str,
         number: u64,
-    ) -> Result<(), Failure> {
-        if let Some(tail) = self.tail(open, journal)? {
-            open.confirmed.insert((tail.journal, follower), number)?;
+    ) -> Result<(), DbError> {
+        if let Some(tail) = self.tail(tables, journal)? {
+            tables.confirmed.insert((tail.journal, follower), number)?;
         }
         Ok(())
     }
 
-    fn forget_follower(
+    fn remove_follower(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         follower: &str,
-    ) -> Result<(), Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
-        open.confirmed.remove((tail.journal, follower))?;
-        open.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
-        self.discard(open, (journal, follower), &(0..=u64::MAX))?;
-        self.note_done(open, (journal, follower), None)
+    ) -> Result<(), DbError> {
+        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
+        tables.confirmed.remove((tail.journal, follower))?;
+        tables.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
+        self.discard(tables, (journal, follower), &(0..=u64::MAX))?;
+        self.write_acks(tables, (journal, follower), None)
     }
 
-    /// Merges `more` into the stored position of a local actor.
-    fn note_handled(
+    /// Merges `update` into the stored position of a local actor.
+    fn update_position(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         key: &str,
-        more: &Position,
-        by_transaction: bool,
-    ) -> Result<(), Failure> {
-        let known = open.position(key)?;
-        if known.is_none() {
-            self.make_room_for_term(open, key)?;
-            self.forgotten.remove(key);
+        update: &Position,
+        in_transaction: bool,
+    ) -> Result<(), DbError> {
+        let stored = tables.position(key)?;
+        if stored.is_none() {
+            self.evict_oldest_term(tables, key)?;
+            self.evicted_positions.remove(key);
         }
-        let mut position = known.clone().unwrap_or_default();
-        position.join(more);
-        if known.as_ref().is_none_or(|known| known.last != position.last) {
-            open.handled.insert(key, position.last)?;
-            open.note_exact(key, by_transaction)?;
+        let mut position = stored.clone().unwrap_or_default();
+        position.merge(update);
+        if stored.as_ref().is_none_or(|stored| stored.last != position.last) {
+            tables.handled.insert(key, position.last)?;
+            tables.update_exactness(key, in_transaction)?;
         }
-        if known.unwrap_or_default().gaps != position.gaps {
-            open.gaps()?.insert(key, position.gaps)?;
+        if stored.unwrap_or_default().gaps != position.gaps {
+            tables.gaps_table()?.insert(key, position.gaps)?;
         }
         Ok(())
     }
 
     /// Schedules a retention check of the journal in the current commit.
-    fn tidy_soon(&mut self, open: &Open<'_>, journal: &Arc<str>) -> Result<(), Failure> {
-        self.tail(open, journal)?;
-        self.journals.get_mut(journal).into_iter().for_each(|tail| tail.tidied = None);
+    fn schedule_retention(
+        &mut self,
+        tables: &WriteTables<'_>,
+        journal: &Arc<str>,
+    ) -> Result<(), DbError> {
+        self.tail(tables, journal)?;
+        self.journals.get_mut(journal).into_iter().for_each(|tail| tail.retention_checked = None);
         Ok(())
     }
 
-    fn keep_snapshot(
+    fn write_snapshot(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         name: &str,
         (number, format, state): (u64, &str, &[u8]),
-    ) -> Result<(), Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
-        let mut snapshots = open.transaction.open_table(SNAPSHOTS)?;
+    ) -> Result<(), DbError> {
+        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
+        let mut snapshots = tables.transaction.open_table(SNAPSHOTS)?;
         snapshots.insert((tail.journal, name), (number, state))?;
-        let value = Value { key: (journal, name), header: &number.to_le_bytes(), bytes: state };
-        value.annotate(open.transaction, SNAPSHOT_SCHEMAS, Some(format))?;
-        self.confirm(open, journal, &snapshot_follower(name), number)
+        let value =
+            AnnotatedValue { key: (journal, name), header: &number.to_le_bytes(), bytes: state };
+        value.annotate(tables.transaction, SNAPSHOT_SCHEMAS, Some(format))?;
+        self.confirm(tables, journal, &snapshot_follower(name), number)
     }
 
     fn append(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         name: (&'static str, &'static str),
         message: &[u8],
-    ) -> Result<u64, Failure> {
-        let format = self.format(open, name)?;
-        let tail = self.tail_or_new(open, journal)?;
-        Ok(self.push(open, journal, tail, (format, None), message)?.last)
+    ) -> Result<u64, DbError> {
+        let format = self.format_number(tables, name)?;
+        let tail = self.tail_or_new(tables, journal)?;
+        Ok(self.push(tables, journal, tail, (format, None), message)?.last)
     }
 
     /// Appends an encoded message and returns the new tail. For a record from another store,
-    /// `written` is the original timestamp.
+    /// `origin_time` is the original timestamp.
     pub(super) fn push(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         tail: Tail,
-        (format, written): (u16, Option<u64>),
+        (format, origin_time): (u16, Option<u64>),
         message: &[u8],
-    ) -> Result<Tail, Failure> {
-        if tail.last == tail.before {
-            self.begin_term(open, &tail)?;
+    ) -> Result<Tail, DbError> {
+        if tail.last == tail.initial_last {
+            self.begin_term(tables, &tail)?;
         }
         // Timestamps increase strictly, even if the clock was set back.
-        let present = present();
-        let time = present.max(tail.head.time + 1 + tail.lead);
-        let is_ahead = note_clock(journal, tail.head.time.saturating_sub(present), tail.is_ahead);
-        let (end, written) = (tail.head.end + message.len() as u64, written.unwrap_or(time));
-        let head = Head { time, end, format, written };
-        let tail = Tail { last: tail.last + 1, head, lead: 0, is_ahead, ..tail };
-        head.write(message, &mut self.value);
-        open.records.insert((tail.journal, tail.last), &*self.value)?;
+        let now = wall_micros();
+        let time = now.max(tail.header.time + 1 + tail.jitter);
+        let is_ahead =
+            warn_if_clock_behind(journal, tail.header.time.saturating_sub(now), tail.is_ahead);
+        let (end, origin_time) =
+            (tail.header.end + message.len() as u64, origin_time.unwrap_or(time));
+        let header = RecordHeader { time, end, format, origin_time };
+        let tail = Tail { last: tail.last + 1, header, jitter: 0, is_ahead, ..tail };
+        header.encode(message, &mut self.encode_buffer);
+        tables.records.insert((tail.journal, tail.last), &*self.encode_buffer)?;
         if tail.last == 1 {
-            let name = open.formats.get(format)?.map(|it| it.value().to_owned());
-            open.journals.insert(&**journal, (tail.journal, &*name.unwrap_or_default()))?;
+            let name = tables.formats.get(format)?.map(|entry| entry.value().to_owned());
+            tables.journals.insert(&**journal, (tail.journal, &*name.unwrap_or_default()))?;
         }
         self.journals.insert(Arc::clone(journal), tail);
         Ok(tail)
@@ -213,66 +225,76 @@ impl Writer {
     /// is created in the tables with its first record.
     pub(super) fn tail_or_new(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
-    ) -> Result<Tail, Failure> {
-        if let Some(tail) = self.tail(open, journal)? {
+    ) -> Result<Tail, DbError> {
+        if let Some(tail) = self.tail(tables, journal)? {
             return Ok(tail);
         }
-        if self.highest == 0 {
-            for other in open.journals.iter()? {
-                self.highest = self.highest.max(other?.1.value().0);
+        if self.highest_journal == 0 {
+            for other in tables.journals.iter()? {
+                self.highest_journal = self.highest_journal.max(other?.1.value().0);
             }
         }
-        self.highest += 1;
-        let number = self.highest;
-        let head = Head { time: 0, end: 0, format: 0, written: 0 };
+        self.highest_journal += 1;
+        let number = self.highest_journal;
+        let header = RecordHeader { time: 0, end: 0, format: 0, origin_time: 0 };
         Ok(Tail {
             journal: number,
             last: 0,
-            before: 0,
-            head,
-            lead: 0,
+            initial_last: 0,
+            header,
+            jitter: 0,
             is_ahead: false,
-            tidied: None,
+            retention_checked: None,
         })
     }
 
     /// Returns the tail of a journal, or `None` if the journal has no records.
     pub(super) fn tail(
         &mut self,
-        open: &Open<'_>,
+        tables: &WriteTables<'_>,
         journal: &Arc<str>,
-    ) -> Result<Option<Tail>, Failure> {
+    ) -> Result<Option<Tail>, DbError> {
         if let Some(tail) = self.journals.get(journal) {
             return Ok(Some(*tail));
         }
-        let Some(number) = open.journals.get(&**journal)?.map(|it| it.value().0) else {
+        let Some(number) = tables.journals.get(&**journal)?.map(|entry| entry.value().0) else {
             return Ok(None);
         };
-        let last = open.records.range((number, 0)..=(number, u64::MAX))?.next_back().transpose()?;
-        let last = last.and_then(|(key, value)| Some((key.value().1, Head::of(value.value())?.0)));
-        let Some((last, head)) = last else { return Ok(None) };
-        let behind = head.time.saturating_sub(present());
-        let is_ahead = note_clock(journal, behind, false);
+        let last =
+            tables.records.range((number, 0)..=(number, u64::MAX))?.next_back().transpose()?;
+        let last = last
+            .and_then(|(key, value)| Some((key.value().1, RecordHeader::decode(value.value())?.0)));
+        let Some((last, header)) = last else { return Ok(None) };
+        let clock_lag = header.time.saturating_sub(wall_micros());
+        let is_ahead = warn_if_clock_behind(journal, clock_lag, false);
         // Copies of a file are distinguished by their timestamps. While the clock is behind, all
         // copies would choose the same next timestamp, so add a random offset.
-        let lead = if behind > 0 { fastrand::u64(..LONGEST_LEAD) } else { 0 };
-        let tail = Tail { journal: number, last, before: last, head, lead, is_ahead, tidied: None };
+        let jitter = if clock_lag > 0 { fastrand::u64(..MAX_TIMESTAMP_JITTER_MICROS) } else { 0 };
+        let tail = Tail {
+            journal: number,
+            last,
+            initial_last: last,
+            header,
+            jitter,
+            is_ahead,
+            retention_checked: None,
+        };
         self.journals.insert(Arc::clone(journal), tail);
         Ok(Some(tail))
     }
 
     /// Returns the number of a format, assigning a number to a new format.
-    fn format(
+    fn format_number(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         name: (&'static str, &'static str),
-    ) -> Result<u16, Failure> {
+    ) -> Result<u16, DbError> {
         if let Some(number) = self.formats.get(&name) {
             return Ok(*number);
         }
-        let number = open.format_number(&wire_name(name))?;
+        let number = tables.format_number(&wire_name(name))?;
         self.formats.insert(name, number);
         Ok(number)
     }
@@ -282,17 +304,17 @@ fn wire_name((codec, manifest): (&str, &str)) -> String {
     format!("{codec}:{manifest}")
 }
 
-/// Logs a warning when the clock falls more than `SET_BACK` behind the last record. `behind` is in
+/// Logs a warning when the clock falls more than `CLOCK_SKEW_TOLERANCE_MICROS` behind the last record. `behind` is in
 /// microseconds.
 ///
 /// Returns the next value of `was_ahead`, which suppresses further warnings until the clock has
 /// caught up.
-fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
-    if behind > SET_BACK && !was_ahead {
-        let behind = Duration::from_micros(behind);
+fn warn_if_clock_behind(journal: &str, clock_lag: u64, was_ahead: bool) -> bool {
+    if clock_lag > CLOCK_SKEW_TOLERANCE_MICROS && !was_ahead {
+        let behind = Duration::from_micros(clock_lag);
         tracing::warn!(%journal, ?behind, "the clock is behind the last record, whose time goes on");
     }
-    behind > SET_BACK || was_ahead && behind > 0
+    clock_lag > CLOCK_SKEW_TOLERANCE_MICROS || was_ahead && clock_lag > 0
 }
 
 /// The upper bound, in microseconds, of the random offset added to the first timestamp of a run
@@ -300,7 +322,7 @@ fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
 ///
 /// Two copies of a file choose the same timestamp with a probability of one in a million. With a
 /// larger bound, each restart would push timestamps further ahead of the clock.
-const LONGEST_LEAD: u64 = 1_000_000;
+const MAX_TIMESTAMP_JITTER_MICROS: u64 = 1_000_000;
 /// The number of microseconds by which the clock may lag behind the last record before a warning is
 /// logged.
-pub(super) const SET_BACK: u64 = 60_000_000;
+pub(super) const CLOCK_SKEW_TOLERANCE_MICROS: u64 = 60_000_000;

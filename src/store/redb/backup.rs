@@ -8,32 +8,32 @@ use std::{fs, mem};
 
 use redb::{DatabaseError, ReadTransaction};
 
-use super::copy::{add, lacking};
-use super::io::disk::{Disk, keep_name, with_end};
+use super::copy::{next_batch, write_batch};
+use super::io::disk::{Disk, fsync_parent, with_suffix};
 use super::recovery::State;
-use super::schema::Tables;
-use crate::files::private;
+use super::schema::RedbBackend;
+use crate::files::private_options;
 use crate::store::StoreError;
 
-impl Tables {
-    /// Writes a backup to the new file `to`. Aborts with an error once `is_wanted` returns false.
+impl RedbBackend {
+    /// Writes a backup to the new file `destination`. Aborts with an error once `is_wanted` returns false.
     pub(super) fn write_backup(
         &self,
-        to: &Path,
+        destination: &Path,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), StoreError> {
-        let file = path::absolute(to).unwrap_or_else(|_| to.to_owned());
-        let unfinished = with_end(&file, ".unfinished");
-        let copy = Self::closed(Some(to.to_owned()), Box::new(unfinished.clone()));
+        let file = path::absolute(destination).unwrap_or_else(|_| destination.to_owned());
+        let unfinished = with_suffix(&file, ".unfinished");
+        let copy = Self::unopened(Some(destination.to_owned()), Box::new(unfinished.clone()));
         if fs::symlink_metadata(&file).is_ok() {
-            return Err(copy.error_of("there is a file already"));
+            return Err(copy.file_error("there is a file already"));
         }
-        make(&unfinished).map_err(|error| copy.error(error))?;
-        let written = copy.begin().and_then(|copy| {
+        create_empty(&unfinished).map_err(|error| copy.db_error(error))?;
+        let written = copy.start().and_then(|copy| {
             self.copy_to(&copy, is_wanted)?;
             copy.mark_as_backup()?;
             copy.finish()?;
-            name(&unfinished, &file).map_err(|error| copy.failed(&error))
+            publish(&unfinished, &file).map_err(|error| copy.io_error(&error))
         });
         written.inspect_err(|_| {
             // A partial backup would only waste disk space.
@@ -42,23 +42,23 @@ impl Tables {
     }
 
     fn copy_to(&self, copy: &Self, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        let mut reached = HashMap::new();
+        let mut last_copied = HashMap::new();
         let mut copy_all = || {
             // Read from a snapshot, so that concurrent appends cannot prolong the backup forever.
-            let old = self.read_checked()?;
+            let source = self.begin_verified_read()?;
             while is_wanted() {
-                if self.copy_part(&old, copy, &mut reached)? {
+                if self.copy_batch(&source, copy, &mut last_copied)? {
                     return Ok(());
                 }
             }
-            Err(copy.error_of("nobody waits for it any more"))
+            Err(copy.file_error("nobody waits for it any more"))
         };
-        let file = || self.with_file(|_, guard| Ok(Arc::downgrade(guard)));
-        for _ in 0..MOST_MOVES {
-            let before = file()?;
+        let current_file = || self.with_file(|_, guard| Ok(Arc::downgrade(guard)));
+        for _ in 0..MAX_RETRIES {
+            let before = current_file()?;
             match copy_all() {
                 // The store has moved to another file or reopened its file, so retry.
-                Err(_) if file().is_ok_and(|now| !now.ptr_eq(&before)) => {}
+                Err(_) if current_file().is_ok_and(|now| !now.ptr_eq(&before)) => {}
                 copied => return copied,
             }
         }
@@ -67,34 +67,35 @@ impl Tables {
 
     /// Copies the next batch of records, and all other tables along with the last batch. Returns
     /// whether the copy is complete.
-    fn copy_part(
+    fn copy_batch(
         &self,
-        old: &ReadTransaction,
+        source: &ReadTransaction,
         copy: &Self,
-        reached: &mut HashMap<u32, u64>,
+        last_copied: &mut HashMap<u32, u64>,
     ) -> Result<bool, StoreError> {
-        let (records, are_last) = lacking(old, reached).map_err(|error| self.error(error))?;
-        add(copy, &records, are_last.then_some(old))?;
-        reached.extend(records.into_iter().map(|(key, _)| key));
-        Ok(are_last)
+        let (records, is_last_batch) =
+            next_batch(source, last_copied).map_err(|error| self.db_error(error))?;
+        write_batch(copy, &records, is_last_batch.then_some(source))?;
+        last_copied.extend(records.into_iter().map(|(key, _)| key));
+        Ok(is_last_batch)
     }
 
     /// Closes the file, and verifies that all writes reached the disk.
     fn finish(&self) -> Result<(), StoreError> {
         let state = mem::replace(&mut *self.state.write(), State::Closed(None));
-        let State::Open(opened) = state else { return Err(self.error_of("its disk has failed")) };
+        let State::Open(opened) = state else { return Err(self.file_error("its disk has failed")) };
         let guard = Arc::clone(&opened.guard);
         drop(opened);
-        guard.failure().map_or(Ok(()), |error| Err(self.failed(error)))
+        guard.failure().map_or(Ok(()), |error| Err(self.io_error(error)))
     }
 }
 
 /// The maximum number of retries after the store has moved or reopened its file during a backup.
-const MOST_MOVES: usize = 16;
+const MAX_RETRIES: usize = 16;
 
 /// Creates an empty file, replacing a partial backup left by a crash. Fails if another backup is
 /// currently writing the file.
-fn make(unfinished: &PathBuf) -> Result<(), DatabaseError> {
+fn create_empty(unfinished: &PathBuf) -> Result<(), DatabaseError> {
     if let Err(DatabaseError::DatabaseAlreadyOpen) = unfinished.open() {
         return Err(DatabaseError::DatabaseAlreadyOpen);
     }
@@ -102,17 +103,19 @@ fn make(unfinished: &PathBuf) -> Result<(), DatabaseError> {
         ErrorKind::NotFound => Ok(()),
         _ => Err(error),
     })?;
-    private().create_new(true).open(unfinished)?;
+    private_options().create_new(true).open(unfinished)?;
     Ok(())
 }
 
 /// Durably gives the finished backup its final name. Fails if a file with the name already exists.
-fn name(unfinished: &Path, to: &Path) -> io::Result<()> {
-    match fs::hard_link(unfinished, to) {
+fn publish(unfinished: &Path, destination: &Path) -> io::Result<()> {
+    match fs::hard_link(unfinished, destination) {
         Ok(()) => fs::remove_file(unfinished)?,
         // Some file systems do not support hard links.
-        Err(_) if fs::symlink_metadata(to).is_err() => fs::rename(unfinished, to)?,
+        Err(_) if fs::symlink_metadata(destination).is_err() => {
+            fs::rename(unfinished, destination)?
+        }
         Err(error) => return Err(error),
     }
-    keep_name(to).inspect_err(|_| drop(fs::remove_file(to)))
+    fsync_parent(destination).inspect_err(|_| drop(fs::remove_file(destination)))
 }

@@ -12,129 +12,138 @@ use std::io::{self, ErrorKind};
 
 use redb::{AccessGuard, Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
 
-use super::copy::{add, lacking};
-use super::parked::{ASIDE, optional};
-use super::schema::{Failure, Head, JOURNALS, RECORDS, Tables};
-use super::writer::{SPARE, Writer};
+use super::copy::{next_batch, write_batch};
+use super::parked::{PARKED, open_optional};
+use super::schema::{DbError, JOURNALS, RECORDS, RecordHeader, RedbBackend};
+use super::writer::{RESERVE_BYTES, Writer};
 use crate::store::StoreError;
 
 /// The schedule and progress of compaction.
 #[derive(Default)]
-pub(super) struct Shrinking {
-    moving: Option<Moving>,
+pub(super) struct CompactionState {
+    running: Option<Compaction>,
     /// The value of `Writer::removed` at which to check again whether the file is mostly free
     /// space.
-    look_at: u64,
+    next_check: u64,
 }
 
 /// A compaction in progress.
-struct Moving {
-    to: Tables,
+struct Compaction {
+    target: RedbBackend,
     /// The last record number copied so far, by journal.
-    reached: HashMap<u32, u64>,
+    last_copied: HashMap<u32, u64>,
 }
 
 impl Writer {
     /// Performs the next step of a compaction, starting a compaction if the file is mostly free
     /// space. Returns whether more steps remain.
-    pub(super) fn shrink(&mut self, tables: &Tables) -> bool {
-        let moved = match self.shrinking.moving.take() {
-            Some(moving) => {
+    pub(super) fn compaction_step(&mut self, backend: &RedbBackend) -> bool {
+        let result = match self.compaction.running.take() {
+            Some(compaction) => {
                 // The step may switch to the new file, whose last commit then needs sealing.
-                let moved = moving.go_on(tables);
-                self.seal_soon(tables);
-                moved
+                let result = compaction.copy_batch(backend);
+                self.schedule_seal(backend);
+                result
             }
-            None if self.removed < self.shrinking.look_at => return false,
-            None => self.begin_to_shrink(tables),
+            None if self.deleted_records < self.compaction.next_check => return false,
+            None => self.start_compaction(backend),
         };
-        self.shrinking.moving = moved.unwrap_or_else(|error| {
-            tracing::debug!(store = %tables, %error, "its file does not become smaller");
-            tables.clear();
+        self.compaction.running = result.unwrap_or_else(|error| {
+            tracing::debug!(store = %backend, %error, "its file does not become smaller");
+            backend.remove_sibling();
             if !matches!(error, StoreError::Full { .. }) {
                 // Never try again: the cause may be permanent, such as a bind-mounted file.
-                self.shrinking.look_at = u64::MAX;
+                self.compaction.next_check = u64::MAX;
             }
             None
         });
-        self.shrinking.moving.is_some()
+        self.compaction.running.is_some()
     }
 
     /// Cancels a running compaction, and deletes the sibling file.
-    pub(super) fn stop_to_shrink(&mut self, tables: &Tables) {
-        if self.shrinking.moving.take().is_some() {
-            tables.clear();
+    pub(super) fn cancel_compaction(&mut self, backend: &RedbBackend) {
+        if self.compaction.running.take().is_some() {
+            backend.remove_sibling();
         }
     }
 
-    fn begin_to_shrink(&mut self, tables: &Tables) -> Result<Option<Moving>, StoreError> {
-        let (records, bytes) = tables.with(|database| kept(&database.begin_read()?))?;
-        self.shrinking.look_at = self.removed + (records / 2).max(LEAST);
+    fn start_compaction(
+        &mut self,
+        backend: &RedbBackend,
+    ) -> Result<Option<Compaction>, StoreError> {
+        let (records, bytes) =
+            backend.with_database(|database| retained_size(&database.begin_read()?))?;
+        self.compaction.next_check = self.deleted_records + (records / 2).max(MIN_DELETED_RECORDS);
         // On a full disk, compact even a small file.
-        let is_full = tables.set_aside(SPARE.start, 0)? < SPARE.start;
-        let small = if is_full { 0 } else { tables.disk.small() };
-        if tables.length()? < small.max(MOSTLY * (bytes + records * RECORD)) {
+        let is_full = backend.reserve_space(RESERVE_BYTES.start, 0)? < RESERVE_BYTES.start;
+        let min_bytes = if is_full { 0 } else { backend.disk.small_file_bytes() };
+        if backend.length()?
+            < min_bytes.max(COMPACTION_RATIO * (bytes + records * RECORD_OVERHEAD_BYTES))
+        {
             return Ok(None);
         }
-        tables.read_checked()?;
+        backend.begin_verified_read()?;
         // The new file may need the reserved space.
-        tables.release()?;
-        Ok(Some(Moving { to: tables.beside()?, reached: HashMap::new() }))
+        backend.release_reserve()?;
+        Ok(Some(Compaction { target: backend.create_sibling()?, last_copied: HashMap::new() }))
     }
 }
 
-impl Moving {
+impl Compaction {
     /// Copies the next batch of records. After the last batch, copies the other tables, switches
     /// the store to the new file and returns `None`.
-    fn go_on(mut self, from: &Tables) -> Result<Option<Self>, StoreError> {
+    fn copy_batch(mut self, source: &RedbBackend) -> Result<Option<Self>, StoreError> {
         let copy = |old: &Database| {
             let old = old.begin_read()?;
-            let (records, are_last) = lacking(&old, &self.reached)?;
-            add(&self.to, &records, are_last.then_some(&old)).map_err(|error| match error {
-                StoreError::Full { .. } => io::Error::from(ErrorKind::StorageFull),
-                error => io::Error::other(error),
-            })?;
-            Ok((records.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), are_last))
+            let (records, is_last_batch) = next_batch(&old, &self.last_copied)?;
+            write_batch(&self.target, &records, is_last_batch.then_some(&old)).map_err(
+                |error| match error {
+                    StoreError::Full { .. } => io::Error::from(ErrorKind::StorageFull),
+                    error => io::Error::other(error),
+                },
+            )?;
+            Ok((records.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), is_last_batch))
         };
-        let (copied, are_last) = from.with(copy)?;
-        self.reached.extend(copied);
-        if !are_last {
+        let (copied, is_last_batch) = source.with_database(copy)?;
+        self.last_copied.extend(copied);
+        if !is_last_batch {
             return Ok(Some(self));
         }
-        from.go_on_in(self.to)?;
+        source.switch_to(self.target)?;
         Ok(None)
     }
 }
 
 /// Returns the number of retained records, and the total size in bytes of their messages and of the
 /// parked records.
-fn kept(read: &ReadTransaction) -> Result<(u64, u64), Failure> {
-    let aside = optional(read, ASIDE)?.map(|aside| aside.stats()).transpose()?;
-    let (table, mut kept) =
-        (read.open_table(RECORDS)?, (0, aside.map_or(0, |it| it.stored_bytes())));
+fn retained_size(read: &ReadTransaction) -> Result<(u64, u64), DbError> {
+    let parked = open_optional(read, PARKED)?.map(|table| table.stats()).transpose()?;
+    let (table, mut totals) =
+        (read.open_table(RECORDS)?, (0, parked.map_or(0, |stats| stats.stored_bytes())));
     for journal in read.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
         let mut records = table.range((journal, 0)..=(journal, u64::MAX))?;
         let (first, last) = (records.next().transpose()?, records.next_back().transpose()?);
-        let Some((number, end, size)) = first.as_ref().and_then(place) else { continue };
-        let (last, last_end, _) = last.as_ref().and_then(place).unwrap_or((number, end, size));
-        kept = (kept.0 + last + 1 - number, kept.1 + last_end - end + size);
+        let Some((number, end, size)) = first.as_ref().and_then(record_extent) else { continue };
+        let (last, last_end, _) =
+            last.as_ref().and_then(record_extent).unwrap_or((number, end, size));
+        totals = (totals.0 + last + 1 - number, totals.1 + last_end - end + size);
     }
-    Ok(kept)
+    Ok(totals)
 }
 
-/// Returns a record's number, cumulative end offset (`Head::end`) and message size in bytes.
-fn place(
+/// Returns a record's number, cumulative end offset (`RecordHeader::end`) and message size in bytes.
+fn record_extent(
     (key, value): &(AccessGuard<'_, (u32, u64)>, AccessGuard<'_, &'static [u8]>),
 ) -> Option<(u64, u64, u64)> {
-    let (head, message) = Head::of(value.value())?;
-    Some((key.value().1, head.end, message.len() as u64))
+    let (header, message) = RecordHeader::decode(value.value())?;
+    Some((key.value().1, header.end, message.len() as u64))
 }
 
 /// The minimum number of records deleted between two checks for compaction.
-const LEAST: u64 = 16;
+const MIN_DELETED_RECORDS: u64 = 16;
 /// The ratio of file size to data size at which compaction starts. Even a new file can be three
 /// times as large as its data.
-const MOSTLY: u64 = 8;
+const COMPACTION_RATIO: u64 = 8;
 /// The approximate storage overhead per record, in bytes.
-const RECORD: u64 = 64;
+const RECORD_OVERHEAD_BYTES: u64 = 64;

@@ -10,13 +10,14 @@ use std::collections::HashMap;
 
 use redb::{Key, ReadTransaction, ReadableTable, TableDefinition, Value, WriteTransaction};
 
-use super::ages::{LOOKS, SEEN};
-use super::entities::{ENTITIES, STAYS};
+use super::ages::{AGE_MARKS, CLOCK_SAMPLES};
+use super::entities::{ENTITIES, EPOCHS};
 use super::exact::EXACT;
 use super::gaps::GAPS;
-use super::parked::{ASIDE, ASKED, DONE, optional};
+use super::parked::{ACKS, PARKED, RETRIES, open_optional};
 use super::schema::{
-    ABOUT, CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, SNAPSHOTS, Tables, check_next,
+    ABOUT, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend, SNAPSHOTS,
+    check_contiguous,
 };
 use super::schema_hashes::{SNAPSHOT_SCHEMAS, STATE_SCHEMAS};
 use super::skipped::SKIPPED;
@@ -25,25 +26,25 @@ use super::version_vector::{PARTS, RUNS};
 use crate::store::StoreError;
 
 /// A batch of raw records, keyed by journal and record number.
-type Copied = Vec<((u32, u64), Vec<u8>)>;
+type RecordBatch = Vec<((u32, u64), Vec<u8>)>;
 
-/// Returns the next batch of records after the numbers in `reached`, and whether the batch is the
+/// Returns the next batch of records after the numbers in `last_copied`, and whether the batch is the
 /// last.
-pub(super) fn lacking(
+pub(super) fn next_batch(
     old: &ReadTransaction,
-    reached: &HashMap<u32, u64>,
-) -> Result<(Copied, bool), Failure> {
-    let (table, mut records, mut bytes) = (old.open_table(RECORDS)?, Copied::new(), 0);
+    last_copied: &HashMap<u32, u64>,
+) -> Result<(RecordBatch, bool), DbError> {
+    let (table, mut records, mut bytes) = (old.open_table(RECORDS)?, RecordBatch::new(), 0);
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
-        let mut before = reached.get(&journal).copied().unwrap_or(0);
-        for record in table.range((journal, before + 1)..=(journal, u64::MAX))? {
-            if bytes >= PART {
+        let mut previous = last_copied.get(&journal).copied().unwrap_or(0);
+        for record in table.range((journal, previous + 1)..=(journal, u64::MAX))? {
+            if bytes >= BATCH_BYTES {
                 return Ok((records, false));
             }
             let (key, value) = record?;
-            check_next(&table, (journal, before), key.value().1)?;
-            before = key.value().1;
+            check_contiguous(&table, (journal, previous), key.value().1)?;
+            previous = key.value().1;
             bytes += value.value().len();
             records.push((key.value(), value.value().to_vec()));
         }
@@ -53,22 +54,22 @@ pub(super) fn lacking(
 
 /// Commits a batch of records to the copy. For the last batch, `rest` is the transaction from which
 /// to copy the other tables.
-pub(super) fn add(
-    to: &Tables,
-    records: &Copied,
+pub(super) fn write_batch(
+    target: &RedbBackend,
+    records: &RecordBatch,
     rest: Option<&ReadTransaction>,
 ) -> Result<(), StoreError> {
-    to.write(|new| {
+    target.write(|new| {
         let new = new.begin_write()?;
-        insert(&new, records)?;
+        insert_records(&new, records)?;
         if let Some(old) = rest {
-            copy_rest(old, &new)?;
+            copy_other_tables(old, &new)?;
         }
         Ok(new.commit()?)
     })
 }
 
-fn insert(new: &WriteTransaction, records: &Copied) -> Result<(), Failure> {
+fn insert_records(new: &WriteTransaction, records: &RecordBatch) -> Result<(), DbError> {
     let mut table = new.open_table(RECORDS)?;
     for (key, value) in records {
         table.insert(key, &**value)?;
@@ -78,33 +79,35 @@ fn insert(new: &WriteTransaction, records: &Copied) -> Result<(), Failure> {
 
 /// Copies all tables except the records, and removes records that retention has deleted since they
 /// were copied.
-fn copy_rest(old: &ReadTransaction, new: &WriteTransaction) -> Result<(), Failure> {
-    copy(old, new, ABOUT)?;
-    copy(old, new, JOURNALS)?;
-    copy(old, new, FORMATS)?;
-    copy(old, new, CONFIRMED)?;
-    copy(old, new, HANDLED)?;
-    copy(old, new, EXACT)?;
-    copy(old, new, GAPS)?;
-    copy(old, new, SNAPSHOTS)?;
-    copy(old, new, SNAPSHOT_SCHEMAS)?;
-    copy(old, new, STATE_SCHEMAS)?;
-    copy(old, new, PARTS)?;
-    copy(old, new, RUNS)?;
-    copy(old, new, ASIDE)?;
-    copy(old, new, ASKED)?;
-    copy(old, new, DONE)?;
-    copy(old, new, SKIPPED)?;
-    copy(old, new, SEEN)?;
-    copy(old, new, LOOKS)?;
-    copy(old, new, TERMS)?;
-    copy(old, new, STAYS)?;
-    copy(old, new, ENTITIES)?;
+fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<(), DbError> {
+    copy_table(old, new, ABOUT)?;
+    copy_table(old, new, JOURNALS)?;
+    copy_table(old, new, FORMATS)?;
+    copy_table(old, new, CONFIRMED)?;
+    copy_table(old, new, HANDLED)?;
+    copy_table(old, new, EXACT)?;
+    copy_table(old, new, GAPS)?;
+    copy_table(old, new, SNAPSHOTS)?;
+    copy_table(old, new, SNAPSHOT_SCHEMAS)?;
+    copy_table(old, new, STATE_SCHEMAS)?;
+    copy_table(old, new, PARTS)?;
+    copy_table(old, new, RUNS)?;
+    copy_table(old, new, PARKED)?;
+    copy_table(old, new, RETRIES)?;
+    copy_table(old, new, ACKS)?;
+    copy_table(old, new, SKIPPED)?;
+    copy_table(old, new, AGE_MARKS)?;
+    copy_table(old, new, CLOCK_SAMPLES)?;
+    copy_table(old, new, TERMS)?;
+    copy_table(old, new, EPOCHS)?;
+    copy_table(old, new, ENTITIES)?;
     let (table, mut copied) = (old.open_table(RECORDS)?, new.open_table(RECORDS)?);
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
-        if let (Some(gone), Some(kept)) = (first(&copied, journal)?, first(&table, journal)?) {
-            for number in gone..kept {
+        if let (Some(first_copied), Some(first_retained)) =
+            (first_number(&copied, journal)?, first_number(&table, journal)?)
+        {
+            for number in first_copied..first_retained {
                 copied.remove((journal, number))?;
             }
         }
@@ -113,20 +116,20 @@ fn copy_rest(old: &ReadTransaction, new: &WriteTransaction) -> Result<(), Failur
 }
 
 /// Returns the number of the first record of a journal.
-fn first(
+fn first_number(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
     journal: u32,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, DbError> {
     let first = records.range((journal, 0)..=(journal, u64::MAX))?.next().transpose()?;
     Ok(first.map(|(key, _)| key.value().1))
 }
 
-fn copy<K: Key + 'static, V: Value + 'static>(
+fn copy_table<K: Key + 'static, V: Value + 'static>(
     old: &ReadTransaction,
     new: &WriteTransaction,
     table: TableDefinition<'static, K, V>,
-) -> Result<(), Failure> {
-    let Some(old) = optional(old, table)? else { return Ok(()) };
+) -> Result<(), DbError> {
+    let Some(old) = open_optional(old, table)? else { return Ok(()) };
     new.delete_table(table)?;
     let mut copied = new.open_table(table)?;
     for entry in old.iter()? {
@@ -137,4 +140,4 @@ fn copy<K: Key + 'static, V: Value + 'static>(
 }
 
 /// The size of a batch of records, in bytes.
-const PART: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;

@@ -14,29 +14,29 @@ use std::collections::{BinaryHeap, HashMap};
 
 use redb::Range;
 
-use super::schema::{Failure, Head, check_next, corrupted};
-use super::version_vector::{Run, View};
+use super::schema::{DbError, RecordHeader, check_contiguous, corrupted};
+use super::version_vector::{JournalView, Run};
 use crate::codec::Bytes;
-use crate::store::delta::{PassedRecord, RecordId};
-use crate::store::{Passed, Progress};
+use crate::store::delta::{DeltaRecord, RecordId};
+use crate::store::{PartDelta, VersionEntry};
 
-/// The range of records to send: for each part, the records after `behind`, up to and including
+/// The range of records to send: for each part, the records after `after`, up to and including
 /// `until`.
 #[derive(Clone, Copy)]
-pub(super) struct Wanted<'a> {
-    pub(super) behind: &'a HashMap<u128, u64>,
+pub(super) struct DeltaRange<'a> {
+    pub(super) after: &'a HashMap<u128, u64>,
     pub(super) until: &'a HashMap<u128, u64>,
 }
 
 /// An iterator over the wanted records in journal order. Stops at the first record beyond
-/// `Wanted::until`.
-struct Records<'a> {
-    view: &'a View,
-    wanted: Wanted<'a>,
+/// `DeltaRange::until`.
+struct DeltaRecords<'a> {
+    view: &'a JournalView,
+    range: DeltaRange<'a>,
     /// A cursor for each part, ordered so that the earliest position in the journal is read first.
-    next: BinaryHeap<Reverse<PartCursor>>,
+    cursors: BinaryHeap<Reverse<PartCursor>>,
     /// The run currently being read.
-    reading: Option<(PartCursor, RecordRange)>,
+    current: Option<(PartCursor, RecordRange)>,
 }
 
 /// A range of the `records` table, keyed by journal and record number.
@@ -47,90 +47,108 @@ type RecordRange = Range<'static, (u32, u64), &'static [u8]>;
 struct PartCursor {
     /// The journal number of the next record. Must be the first field, because the derived ordering
     /// sorts cursors by position.
-    at: u64,
+    position: u64,
     index: u32,
     part: u128,
     run: Run,
     /// The last record that the other store already has or is about to receive.
-    reached: RecordId,
+    last_sent: RecordId,
 }
 
-impl View {
-    pub(super) fn lacking(&self, wanted: Wanted<'_>, most: usize) -> Result<Vec<Passed>, Failure> {
+impl JournalView {
+    pub(super) fn missing_records(
+        &self,
+        range: DeltaRange<'_>,
+        max_bytes: usize,
+    ) -> Result<Vec<PartDelta>, DbError> {
         // If a part was split after the range was determined, the missing records are unknown, as
         // are the records of other writers that depend on them.
-        if self.progress().any(|(_, it)| wanted.has(it.part, it.last + 1)) {
+        if self.progress().any(|(_, progress)| range.includes(progress.part, progress.last + 1)) {
             return Ok(Vec::new());
         }
-        let (mut passed, mut bytes) = (Vec::<Passed>::new(), 0);
-        for record in self.records_behind(wanted)? {
+        let (mut deltas, mut bytes) = (Vec::<PartDelta>::new(), 0);
+        for record in self.records_in(range)? {
             let (part, before, record) = record?;
-            bytes += record.message.0.len() + RECORD;
-            if !passed.is_empty() && bytes > most {
+            bytes += record.message.0.len() + RECORD_OVERHEAD_BYTES;
+            if !deltas.is_empty() && bytes > max_bytes {
                 break;
             }
-            match passed.last_mut().filter(|last| last.part == part) {
+            match deltas.last_mut().filter(|last| last.part == part) {
                 Some(last) => last.records.push(record),
-                None => passed.push(Passed { part, before, records: vec![record] }),
+                None => deltas.push(PartDelta { part, before, records: vec![record] }),
             }
         }
-        Ok(passed)
+        Ok(deltas)
     }
 
-    fn records_behind<'a>(&'a self, wanted: Wanted<'a>) -> Result<Records<'a>, Failure> {
-        let mut next = BinaryHeap::new();
-        for (index, Progress { part, last, .. }) in self.progress() {
-            let after = wanted.behind.get(&part).copied().unwrap_or(0);
-            if after >= last || !wanted.has(part, after + 1) {
+    fn records_in<'a>(&'a self, range: DeltaRange<'a>) -> Result<DeltaRecords<'a>, DbError> {
+        let mut cursors = BinaryHeap::new();
+        for (index, VersionEntry { part, last, .. }) in self.progress() {
+            let after = range.after.get(&part).copied().unwrap_or(0);
+            if after >= last || !range.includes(part, after + 1) {
                 continue;
             }
-            let reached = RecordId { number: after, time: self.time_of(index, after)? };
-            if let Some(run) = self.run(index, after + 1)?.and_then(|run| run.behind(after)) {
-                next.push(Reverse(PartCursor { at: run.at, index, part, run, reached }));
+            let last_sent = RecordId { number: after, time: self.time_of(index, after)? };
+            if let Some(run) = self.run(index, after + 1)?.and_then(|run| run.after(after)) {
+                cursors.push(Reverse(PartCursor {
+                    position: run.position,
+                    index,
+                    part,
+                    run,
+                    last_sent,
+                }));
             }
         }
-        Ok(Records { view: self, wanted, next, reading: None })
+        Ok(DeltaRecords { view: self, range, cursors, current: None })
     }
 }
 
-impl Wanted<'_> {
-    fn has(&self, part: u128, number: u64) -> bool {
+impl DeltaRange<'_> {
+    fn includes(&self, part: u128, number: u64) -> bool {
         self.until.get(&part).is_some_and(|until| number <= *until)
     }
 }
 
-impl Records<'_> {
+impl DeltaRecords<'_> {
     /// Returns the next record, together with its part and the ID of the preceding record in the
     /// part.
-    fn read(&mut self) -> Result<Option<(u128, RecordId, PassedRecord)>, Failure> {
+    fn read(&mut self) -> Result<Option<(u128, RecordId, DeltaRecord)>, DbError> {
         loop {
-            if let Some((part, records)) = &mut self.reading {
-                let last = (self.view.journal, part.at.saturating_sub(1));
+            if let Some((cursor, records)) = &mut self.current {
+                let last = (self.view.journal, cursor.position.saturating_sub(1));
                 if let Some(record) = records.next() {
                     let (key, value) = record?;
-                    let (at, before) = (key.value().1, part.reached);
-                    check_next(&self.view.records, last, at)?;
-                    part.at = at + 1;
-                    if !self.wanted.has(part.part, part.run.number(at)) {
+                    let (position, before) = (key.value().1, cursor.last_sent);
+                    check_contiguous(&self.view.records, last, position)?;
+                    cursor.position = position + 1;
+                    if !self.range.includes(cursor.part, cursor.run.number(position)) {
                         return Ok(None);
                     }
-                    return Ok(Some((part.part, before, part.pass(at, value.value())?)));
+                    return Ok(Some((
+                        cursor.part,
+                        before,
+                        cursor.advance(position, value.value())?,
+                    )));
                 }
-                check_next(&self.view.records, last, part.run.end() + 1)?;
-                if let Some(run) = self.view.run(part.index, part.run.last + 1)? {
-                    self.next.push(Reverse(PartCursor { at: run.at, run, ..*part }));
+                check_contiguous(&self.view.records, last, cursor.run.end() + 1)?;
+                if let Some(run) = self.view.run(cursor.index, cursor.run.last + 1)? {
+                    self.cursors.push(Reverse(PartCursor {
+                        position: run.position,
+                        run,
+                        ..*cursor
+                    }));
                 }
             }
-            let Some(Reverse(part)) = self.next.pop() else { return Ok(None) };
+            let Some(Reverse(cursor)) = self.cursors.pop() else { return Ok(None) };
             let journal = self.view.journal;
-            let run = (journal, part.at)..=(journal, part.run.end());
-            self.reading = Some((part, self.view.records.range(run)?));
+            let run = (journal, cursor.position)..=(journal, cursor.run.end());
+            self.current = Some((cursor, self.view.records.range(run)?));
         }
     }
 }
 
-impl Iterator for Records<'_> {
-    type Item = Result<(u128, RecordId, PassedRecord), Failure>;
+impl Iterator for DeltaRecords<'_> {
+    type Item = Result<(u128, RecordId, DeltaRecord), DbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read().transpose()
@@ -138,21 +156,26 @@ impl Iterator for Records<'_> {
 }
 
 impl PartCursor {
-    /// Advances the cursor to the record with journal number `at`, and returns the record in its
+    /// Advances the cursor to the record with journal number `position`, and returns the record in its
     /// sync representation.
-    fn pass(&mut self, at: u64, value: &[u8]) -> Result<PassedRecord, Failure> {
-        let Some((head, message)) = Head::of(value) else {
-            return Err(corrupted(format!("record {at} is too short")));
+    fn advance(&mut self, position: u64, value: &[u8]) -> Result<DeltaRecord, DbError> {
+        let Some((header, message)) = RecordHeader::decode(value) else {
+            return Err(corrupted(format!("record {position} is too short")));
         };
-        let (number, before) = (self.run.number(at), self.reached);
-        let Some(skipped) = number.checked_sub(before.number + 1) else {
-            return Err(corrupted(format!("record {at} is in two parts")));
+        let (number, previous) = (self.run.number(position), self.last_sent);
+        let Some(skipped) = number.checked_sub(previous.number + 1) else {
+            return Err(corrupted(format!("record {position} is in two parts")));
         };
-        self.reached = RecordId { number, time: head.written };
-        let later = head.written.wrapping_sub(before.time);
-        Ok(PassedRecord { skipped, later, format: head.format, message: Bytes(message.to_vec()) })
+        self.last_sent = RecordId { number, time: header.origin_time };
+        let time_delta = header.origin_time.wrapping_sub(previous.time);
+        Ok(DeltaRecord {
+            skipped,
+            later: time_delta,
+            format: header.format,
+            message: Bytes(message.to_vec()),
+        })
     }
 }
 
 /// The approximate overhead per transferred record, in bytes.
-const RECORD: usize = 8;
+const RECORD_OVERHEAD_BYTES: usize = 8;

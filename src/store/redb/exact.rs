@@ -16,46 +16,54 @@ use std::sync::Arc;
 
 use redb::{Database, ReadableTable, Table, TableDefinition};
 
-use super::cache::Contents;
-use super::schema::{ABOUT, Failure, HANDLED, Tables};
-use super::writer::Open;
+use super::cache::Metadata;
+use super::schema::{ABOUT, DbError, HANDLED, RedbBackend};
+use super::writer::WriteTables;
 use crate::store::StoreError;
 
 pub(super) const EXACT: TableDefinition<'_, &str, bool> = TableDefinition::new("exact");
 
-impl Tables {
+impl RedbBackend {
     /// Marks the store as a backup, so that the next `open` detects the restore.
     pub(super) fn mark_as_backup(&self) -> Result<(), StoreError> {
         self.write(|database| {
             let write = database.begin_write()?;
-            write.open_table(ABOUT)?.insert(BACKUP, &[1][..])?;
+            write.open_table(ABOUT)?.insert(BACKUP_KEY, &[1][..])?;
             Ok(write.commit()?)
         })
     }
 }
 
-impl Contents {
+impl Metadata {
     /// Updates the cached exactness after an actor's position has changed.
-    pub(super) fn note_exact(&mut self, key: &Arc<str>, by_transaction: bool) {
-        let known = self.exact.get(key).copied();
-        if let Some(exact) = next(known, by_transaction).filter(|next| known != Some(*next)) {
+    pub(super) fn update_exactness(&mut self, key: &Arc<str>, in_transaction: bool) {
+        let previous = self.exact.get(key).copied();
+        if let Some(exact) =
+            next_exactness(previous, in_transaction).filter(|next| previous != Some(*next))
+        {
             self.exact.insert(Arc::clone(key), exact);
         }
     }
 }
 
-impl<'a> Open<'a> {
+impl<'a> WriteTables<'a> {
     /// Updates the stored exactness after an actor's position has changed.
-    pub(super) fn note_exact(&mut self, key: &str, by_transaction: bool) -> Result<(), Failure> {
-        let table = self.exact()?;
-        let known = table.get(key)?.map(|it| it.value());
-        if let Some(exact) = next(known, by_transaction).filter(|next| known != Some(*next)) {
+    pub(super) fn update_exactness(
+        &mut self,
+        key: &str,
+        in_transaction: bool,
+    ) -> Result<(), DbError> {
+        let table = self.exact_table()?;
+        let previous = table.get(key)?.map(|entry| entry.value());
+        if let Some(exact) =
+            next_exactness(previous, in_transaction).filter(|next| previous != Some(*next))
+        {
             table.insert(key, exact)?;
         }
         Ok(())
     }
 
-    pub(super) fn exact(&mut self) -> Result<&mut Table<'a, &'static str, bool>, Failure> {
+    pub(super) fn exact_table(&mut self) -> Result<&mut Table<'a, &'static str, bool>, DbError> {
         let table = match self.exact.take() {
             Some(table) => table,
             None => self.transaction.open_table(EXACT)?,
@@ -66,13 +74,13 @@ impl<'a> Open<'a> {
 
 /// Marks all positions as exact when a restored backup is opened for the first time. Returns
 /// whether the store is such a backup.
-pub(super) fn enter_backup(database: &Database) -> Result<bool, Failure> {
-    if database.begin_read()?.open_table(ABOUT)?.get(BACKUP)?.is_none() {
+pub(super) fn finish_restore(database: &Database) -> Result<bool, DbError> {
+    if database.begin_read()?.open_table(ABOUT)?.get(BACKUP_KEY)?.is_none() {
         return Ok(false);
     }
     let write = database.begin_write()?;
     {
-        write.open_table(ABOUT)?.remove(BACKUP)?;
+        write.open_table(ABOUT)?.remove(BACKUP_KEY)?;
         let (handled, mut exact) = (write.open_table(HANDLED)?, write.open_table(EXACT)?);
         for position in handled.iter()? {
             exact.insert(position?.0.value(), true)?;
@@ -86,53 +94,54 @@ pub(super) fn enter_backup(database: &Database) -> Result<bool, Failure> {
 ///
 /// Once an actor that uses transactions handles a record outside a transaction, the position is
 /// never exact again.
-fn next(known: Option<bool>, by_transaction: bool) -> Option<bool> {
-    match known {
-        Some(is_exact) => Some(is_exact && by_transaction),
-        None => by_transaction.then_some(true),
+fn next_exactness(previous: Option<bool>, in_transaction: bool) -> Option<bool> {
+    match previous {
+        Some(is_exact) => Some(is_exact && in_transaction),
+        None => in_transaction.then_some(true),
     }
 }
 
 /// The key in `about` that marks a backup until the first `open`.
-const BACKUP: &str = "backup";
+const BACKUP_KEY: &str = "backup";
 
 #[cfg(test)]
 mod tests {
-    use super::super::copy::add;
+    use super::super::copy::write_batch;
     use super::super::writer::Writer;
     use super::*;
     use crate::store::backend::OffsetStorage;
-    use crate::store::{Step, Write};
+    use crate::store::{Write, WriteOp};
 
     #[test]
     fn a_position_is_exact_as_long_as_all_are_noted_by_transactions() {
-        let (tables, mut writer) = (Tables::in_memory(), Writer::default());
-        let mut note = |term: u8, number: u64, is_first: bool| {
+        let (tables, mut writer) = (RedbBackend::in_memory(), Writer::default());
+        let mut save_position = |term: u8, number: u64, is_first: bool| {
             let key = format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into();
-            let steps = vec![Step::Handled {
+            let ops = vec![WriteOp::SetPosition {
                 key,
                 time: 10 * number,
                 number,
                 gaps: Vec::new(),
                 is_first,
-                behind: 0,
+                previous_committed: 0,
             }];
-            writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+            writer.write_all(&tables, &mut vec![Write { ops, done: None }]);
             // The file must match the cache, even after being copied to a new file.
-            let copy = tables.beside().unwrap();
-            let old = tables.with(|database| Ok(database.begin_read()?)).unwrap();
-            add(&copy, &Vec::new(), Some(&old)).unwrap();
-            let copied = copy.with(|database| Contents::read(&database.begin_read()?)).unwrap();
-            assert_eq!(copied.exact, tables.known.contents().exact);
-            tables.exact().into_values().next()
+            let copy = tables.create_sibling().unwrap();
+            let old = tables.with_database(|database| Ok(database.begin_read()?)).unwrap();
+            write_batch(&copy, &Vec::new(), Some(&old)).unwrap();
+            let copied =
+                copy.with_database(|database| Metadata::read(&database.begin_read()?)).unwrap();
+            assert_eq!(copied.exact, tables.cache.read().exact);
+            tables.exact_positions().into_values().next()
         };
-        assert_eq!(note(2, 1, false), None);
-        assert_eq!(note(2, 2, true), Some(2));
+        assert_eq!(save_position(2, 1, false), None);
+        assert_eq!(save_position(2, 2, true), Some(2));
         // The same position is saved again after the handler returns.
-        assert_eq!(note(2, 2, false), Some(2));
-        assert_eq!(note(2, 3, false), None);
-        assert_eq!(note(2, 4, true), None);
-        assert_eq!(note(1, 5, true), Some(5), "the journal goes on in another term");
-        assert_eq!(note(3, 6, false), None);
+        assert_eq!(save_position(2, 2, false), Some(2));
+        assert_eq!(save_position(2, 3, false), None);
+        assert_eq!(save_position(2, 4, true), None);
+        assert_eq!(save_position(1, 5, true), Some(5), "the journal goes on in another term");
+        assert_eq!(save_position(3, 6, false), None);
     }
 }

@@ -10,22 +10,22 @@ use std::sync::Arc;
 
 use redb::{ReadableTable, Table, TableDefinition};
 
-use super::cache::Contents;
-use super::schema::Failure;
-use super::writer::Open;
+use super::cache::Metadata;
+use super::schema::DbError;
+use super::writer::WriteTables;
 use crate::store::{Gaps, Position};
 
 pub(super) const GAPS: TableDefinition<'_, &str, Gaps> = TableDefinition::new("gaps");
 
-impl<'a> Open<'a> {
+impl<'a> WriteTables<'a> {
     /// Returns the position of an actor, or `None` if the actor has handled no records.
-    pub(super) fn position(&mut self, key: &str) -> Result<Option<Position>, Failure> {
-        let Some(last) = self.handled.get(key)?.map(|it| it.value()) else { return Ok(None) };
-        let gaps = self.gaps()?.get(key)?.map(|it| it.value()).unwrap_or_default();
+    pub(super) fn position(&mut self, key: &str) -> Result<Option<Position>, DbError> {
+        let Some(last) = self.handled.get(key)?.map(|entry| entry.value()) else { return Ok(None) };
+        let gaps = self.gaps_table()?.get(key)?.map(|entry| entry.value()).unwrap_or_default();
         Ok(Some(Position { last, gaps }))
     }
 
-    pub(super) fn gaps(&mut self) -> Result<&mut Table<'a, &'static str, Gaps>, Failure> {
+    pub(super) fn gaps_table(&mut self) -> Result<&mut Table<'a, &'static str, Gaps>, DbError> {
         let table = match self.gaps.take() {
             Some(table) => table,
             None => self.transaction.open_table(GAPS)?,
@@ -34,14 +34,19 @@ impl<'a> Open<'a> {
     }
 }
 
-impl Contents {
-    /// Merges `more` into the cached position of an actor.
-    pub(super) fn note_handled(&mut self, key: &Arc<str>, more: &Position, by_transaction: bool) {
-        let position = self.handled.entry(Arc::clone(key)).or_default();
+impl Metadata {
+    /// Merges `update` into the cached position of an actor.
+    pub(super) fn update_position(
+        &mut self,
+        key: &Arc<str>,
+        update: &Position,
+        in_transaction: bool,
+    ) {
+        let position = self.positions.entry(Arc::clone(key)).or_default();
         let before = position.last;
-        position.join(more);
+        position.merge(update);
         if position.last != before {
-            self.note_exact(key, by_transaction);
+            self.update_exactness(key, in_transaction);
         }
     }
 }

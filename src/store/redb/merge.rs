@@ -31,19 +31,19 @@ use std::sync::Arc;
 
 use redb::{ReadableTable, Table, WriteTransaction};
 
-use super::schema::Failure;
-use super::version_vector::{OWN, PARTS, Part, RUNS, Run, parts, time_of};
-use super::writer::{Open, Tail, Writer};
-use crate::store::delta::{MOST_NUMBER, RecordId};
-use crate::store::{Outcome, Passed, begin_of, part_of};
+use super::schema::DbError;
+use super::version_vector::{LOCAL_PART, PARTS, Part, RUNS, Run, read_parts, time_of};
+use super::writer::{Tail, WriteTables, Writer};
+use crate::store::delta::{MAX_RECORD_NUMBER, RecordId};
+use crate::store::{Outcome, PartDelta, fork_part_id, fork_start};
 
 /// The parts of a journal, opened for modification.
-struct Parts<'a> {
+struct JournalParts<'a> {
     journal: u32,
     by_index: BTreeMap<u32, Part>,
     indices: HashMap<u128, u32>,
     /// The first record numbers of the parts created by forks.
-    begins: HashSet<u64>,
+    fork_starts: HashSet<u64>,
     changed: BTreeSet<u32>,
     parts: Table<'a, (u32, u32), (u128, u64, u64, u64)>,
     runs: Table<'a, (u32, u32, u64), (u64, u64, u64)>,
@@ -55,80 +55,80 @@ struct Merge<'a> {
     /// The local format numbers, indexed by the format field of the incoming records.
     formats: &'a [u16],
     tail: Tail,
-    new: u64,
+    appended: u64,
     /// Whether an incoming record did not continue the local history.
-    differs: bool,
+    diverged: bool,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> JournalParts<'a> {
     /// Loads the parts, and stores the trailing local records as an explicit run, because the next
     /// record may belong to another writer.
-    fn open(transaction: &'a WriteTransaction, tail: &Tail, store: u128) -> Result<Self, Failure> {
+    fn open(transaction: &'a WriteTransaction, tail: &Tail, store: u128) -> Result<Self, DbError> {
         let (table, runs) = (transaction.open_table(PARTS)?, transaction.open_table(RUNS)?);
-        let by_index = parts(&table, tail.journal, store)?;
+        let by_index = read_parts(&table, tail.journal, store)?;
         let indices = by_index.iter().map(|(index, part)| (part.id, *index)).collect();
-        let begins = by_index.values().map(|part| begin_of(part.id)).collect();
+        let fork_starts = by_index.values().map(|part| fork_start(part.id)).collect();
         let (journal, changed, parts) = (tail.journal, BTreeSet::new(), table);
-        let mut parts = Self { journal, by_index, indices, begins, changed, parts, runs };
-        let own = parts.by_index.get(&OWN).copied();
-        if let Some((own, run)) =
-            own.and_then(|it| Some((it, it.tail(tail.last, tail.head.written)?)))
+        let mut parts = Self { journal, by_index, indices, fork_starts, changed, parts, runs };
+        let local = parts.by_index.get(&LOCAL_PART).copied();
+        if let Some((local, run)) =
+            local.and_then(|part| Some((part, part.tail(tail.last, tail.header.origin_time)?)))
         {
-            parts.add(OWN, run)?;
-            parts.set(OWN, Part { last: run.last_id(), covered: tail.last, ..own });
+            parts.add_run(LOCAL_PART, run)?;
+            parts.set(LOCAL_PART, Part { last: run.last_id(), covered: tail.last, ..local });
             // Save the part together with the run, even if the caller saves nothing later.
             parts.save()?;
         }
         Ok(parts)
     }
 
-    /// Extends `run` with the record `id`, whose journal number is `at`. If the record is not
+    /// Extends `run` with the record `id`, whose journal number is `position`. If the record is not
     /// consecutive, stores `run` and returns a new run.
-    fn go_on(
+    fn extend_run(
         &mut self,
         part: u32,
         run: Option<Run>,
         id: RecordId,
-        at: u64,
-    ) -> Result<Run, Failure> {
+        position: u64,
+    ) -> Result<Run, DbError> {
         match run {
             Some(run) if run.last + 1 == id.number => {
                 Ok(Run { last: id.number, time: id.time, ..run })
             }
-            before => {
-                before.map_or(Ok(()), |run| self.add(part, run))?;
-                Ok(Run { first: id.number, last: id.number, at, time: id.time })
+            previous => {
+                previous.map_or(Ok(()), |run| self.add_run(part, run))?;
+                Ok(Run { first: id.number, last: id.number, position, time: id.time })
             }
         }
     }
 
     /// Stores a run, merging the run with the part's previous run if both are adjacent in the
     /// journal.
-    fn add(&mut self, part: u32, run: Run) -> Result<(), Failure> {
-        let mut whole = run;
-        let before = self.runs.remove((self.journal, part, run.first - 1))?;
-        if let Some(before) = before.map(|it| Run::of(run.first - 1, it.value())) {
-            if before.at + (run.first - before.first) == run.at {
-                whole = Run { first: before.first, at: before.at, ..run };
+    fn add_run(&mut self, part: u32, run: Run) -> Result<(), DbError> {
+        let mut merged = run;
+        let previous = self.runs.remove((self.journal, part, run.first - 1))?;
+        if let Some(previous) = previous.map(|entry| Run::from_row(run.first - 1, entry.value())) {
+            if previous.position + (run.first - previous.first) == run.position {
+                merged = Run { first: previous.first, position: previous.position, ..run };
             } else {
-                self.insert(part, before)?;
+                self.insert_run(part, previous)?;
             }
         }
-        self.insert(part, whole)
+        self.insert_run(part, merged)
     }
 
-    fn insert(&mut self, part: u32, run: Run) -> Result<(), Failure> {
-        self.runs.insert((self.journal, part, run.last), (run.first, run.at, run.time))?;
+    fn insert_run(&mut self, part: u32, run: Run) -> Result<(), DbError> {
+        self.runs.insert((self.journal, part, run.last), (run.first, run.position, run.time))?;
         Ok(())
     }
 
     /// Returns the index and state of a part, assigning an index to a new part.
-    fn find(&mut self, id: u128) -> (u32, Part) {
+    fn find_or_create(&mut self, id: u128) -> (u32, Part) {
         let known = self.indices.get(&id).and_then(|index| self.by_index.get_key_value(index));
         if let Some((index, part)) = known {
             return (*index, *part);
         }
-        let index = self.by_index.keys().next_back().map_or(OWN, |last| *last) + 1;
+        let index = self.by_index.keys().next_back().map_or(LOCAL_PART, |last| *last) + 1;
         let part = Part { id, last: RecordId::NONE, covered: 0 };
         self.set(index, part);
         // A new part is saved only once the part has records.
@@ -139,30 +139,31 @@ impl<'a> Parts<'a> {
     fn set(&mut self, index: u32, part: Part) {
         self.by_index.insert(index, part);
         self.indices.insert(part.id, index);
-        self.begins.insert(begin_of(part.id));
+        self.fork_starts.insert(fork_start(part.id));
         self.changed.insert(index);
     }
 
     /// Replaces the part at `index`, including its runs.
-    fn put(
+    fn replace(
         &mut self,
         index: u32,
         (id, last): (u128, RecordId),
         runs: impl IntoIterator<Item = Run>,
-    ) -> Result<(), Failure> {
-        self.take(index)?;
-        runs.into_iter().try_for_each(|run| self.insert(index, run))?;
+    ) -> Result<(), DbError> {
+        self.take_runs(index)?;
+        runs.into_iter().try_for_each(|run| self.insert_run(index, run))?;
         // `covered` belongs to the local part, whose index never changes.
-        let covered = self.by_index.get(&index).map_or(0, |before| before.covered);
+        let covered = self.by_index.get(&index).map_or(0, |previous| previous.covered);
         self.set(index, Part { id, last, covered });
         Ok(())
     }
 
     /// Removes and returns the runs of a part.
-    fn take(&mut self, part: u32) -> Result<Vec<Run>, Failure> {
+    fn take_runs(&mut self, part: u32) -> Result<Vec<Run>, DbError> {
         let range = (self.journal, part, 0)..=(self.journal, part, u64::MAX);
         let runs = self.runs.range(range)?;
-        let runs = runs.map(|run| run.map(|(key, value)| Run::of(key.value().2, value.value())));
+        let runs =
+            runs.map(|run| run.map(|(key, value)| Run::from_row(key.value().2, value.value())));
         let taken = runs.collect::<Result<Vec<_>, _>>()?;
         for run in &taken {
             self.runs.remove((self.journal, part, run.last))?;
@@ -172,49 +173,55 @@ impl<'a> Parts<'a> {
 
     /// Returns whether the part's record with the same number has the same timestamp. A deleted
     /// record has the timestamp 0, which matches any timestamp.
-    fn has(&self, open: &Open<'_>, index: u32, record: RecordId) -> Result<bool, Failure> {
-        let here = match self.by_index.get(&index) {
+    fn matches(
+        &self,
+        tables: &WriteTables<'_>,
+        index: u32,
+        record: RecordId,
+    ) -> Result<bool, DbError> {
+        let local_time = match self.by_index.get(&index) {
             Some(part) if part.last.number == record.number => part.last.time,
-            _ => self.time_of(open, index, record.number)?,
+            _ => self.time_of(tables, index, record.number)?,
         };
-        Ok(record.time == 0 || here == 0 || record.time == here)
+        Ok(record.time == 0 || local_time == 0 || record.time == local_time)
     }
 
     /// Returns the timestamp of a record in a part, or 0 if the record was deleted.
-    fn time_of(&self, open: &Open<'_>, index: u32, number: u64) -> Result<u64, Failure> {
-        time_of(&self.runs, &open.records, (self.journal, index), number)
+    fn time_of(&self, tables: &WriteTables<'_>, index: u32, number: u64) -> Result<u64, DbError> {
+        time_of(&self.runs, &tables.records, (self.journal, index), number)
     }
 
     /// Returns whether an incoming record for `part` already exists in a different part. Such a
     /// duplicate occurs when another sync has already detected a fork.
-    fn has_elsewhere(
+    fn is_in_other_part(
         &self,
-        open: &Open<'_>,
+        tables: &WriteTables<'_>,
         part: u32,
         RecordId { number, time }: RecordId,
-    ) -> Result<bool, Failure> {
-        if !self.begins.contains(&number) {
+    ) -> Result<bool, DbError> {
+        if !self.fork_starts.contains(&number) {
             return Ok(false);
         }
         let others = || self.by_index.iter().filter(|(index, _)| **index != part);
-        let begins = others().any(|(_, other)| {
+        let starts_other_part = others().any(|(_, other)| {
             other.last.number > 0
-                && begin_of(other.id) == number
-                && other.id == part_of(number, time)
+                && fork_start(other.id) == number
+                && other.id == fork_part_id(number, time)
         });
-        let is_begin = self.by_index.get(&part).is_some_and(|it| begin_of(it.id) == number);
-        if begins || !is_begin {
-            return Ok(begins);
+        let starts_this_part =
+            self.by_index.get(&part).is_some_and(|current| fork_start(current.id) == number);
+        if starts_other_part || !starts_this_part {
+            return Ok(starts_other_part);
         }
         for (index, _) in others().filter(|(_, other)| other.last.number >= number) {
-            if self.time_of(open, *index, number)? == time {
+            if self.time_of(tables, *index, number)? == time {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn save(&mut self) -> Result<(), Failure> {
+    fn save(&mut self) -> Result<(), DbError> {
         for index in std::mem::take(&mut self.changed) {
             if let Some(Part { id, last, covered }) = self.by_index.get(&index) {
                 let part = (*id, last.number, last.time, *covered);
@@ -230,65 +237,66 @@ impl Writer {
     /// continue the local history.
     pub(super) fn merge(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         formats: &[String],
-        passed: &[Passed],
-    ) -> Result<Outcome, Failure> {
-        let numbers = formats.iter().map(|name| open.format_number(name));
+        deltas: &[PartDelta],
+    ) -> Result<Outcome, DbError> {
+        let numbers = formats.iter().map(|name| tables.format_number(name));
         let numbers = numbers.collect::<Result<Vec<_>, _>>()?;
-        let tail = self.tail_or_new(open, journal)?;
-        let mut parts = Parts::open(open.transaction, &tail, self.store)?;
-        let mut merge = Merge { journal, formats: &numbers, tail, new: 0, differs: false };
-        for passed in passed {
-            self.merge_part(open, &mut parts, &mut merge, passed)?;
-            if merge.differs {
+        let tail = self.tail_or_new(tables, journal)?;
+        let mut parts = JournalParts::open(tables.transaction, &tail, self.store)?;
+        let mut merge = Merge { journal, formats: &numbers, tail, appended: 0, diverged: false };
+        for delta in deltas {
+            self.merge_part(tables, &mut parts, &mut merge, delta)?;
+            if merge.diverged {
                 // The remaining records may causally depend on the omitted records.
                 break;
             }
         }
-        let Merge { tail, new, differs, .. } = merge;
-        if let Some(own) = parts.by_index.get(&OWN).copied() {
-            parts.set(OWN, Part { covered: tail.last, ..own });
+        let Merge { tail, appended, diverged, .. } = merge;
+        if let Some(local) = parts.by_index.get(&LOCAL_PART).copied() {
+            parts.set(LOCAL_PART, Part { covered: tail.last, ..local });
         }
         if tail.last > 0 {
             parts.save()?;
         }
-        Ok(Outcome::Merged { new, differs })
+        Ok(Outcome::Merged { new: appended, has_conflict: diverged })
     }
 
     /// Appends the records of a single writer, stopping at the first record that does not continue
     /// the local history.
     fn merge_part(
         &mut self,
-        open: &mut Open<'_>,
-        parts: &mut Parts<'_>,
+        tables: &mut WriteTables<'_>,
+        parts: &mut JournalParts<'_>,
         merge: &mut Merge<'_>,
-        passed: &Passed,
-    ) -> Result<(), Failure> {
-        let (index, mut part) = parts.find(passed.part);
-        let (mut id, mut run) = (passed.before, None);
-        merge.differs = part.last.number < id.number || !parts.has(open, index, id)?;
-        for record in &passed.records {
+        delta: &PartDelta,
+    ) -> Result<(), DbError> {
+        let (index, mut part) = parts.find_or_create(delta.part);
+        let (mut id, mut run) = (delta.before, None);
+        merge.diverged = part.last.number < id.number || !parts.matches(tables, index, id)?;
+        for record in &delta.records {
             id = id.next(record);
             let format = merge.formats.get(usize::from(record.format));
-            let Some(format) = format.filter(|_| !merge.differs && id.number < MOST_NUMBER) else {
+            let Some(format) = format.filter(|_| !merge.diverged && id.number < MAX_RECORD_NUMBER)
+            else {
                 break;
             };
             if id.number <= part.last.number {
-                merge.differs = !parts.has(open, index, id)?;
+                merge.diverged = !parts.matches(tables, index, id)?;
                 continue;
             }
-            if parts.has_elsewhere(open, index, id)? {
-                merge.differs = true;
+            if parts.is_in_other_part(tables, index, id)? {
+                merge.diverged = true;
                 break;
             }
             let format = (*format, Some(id.time));
-            merge.tail = self.push(open, merge.journal, merge.tail, format, &record.message.0)?;
-            (part.last, merge.new) = (id, merge.new + 1);
-            run = Some(parts.go_on(index, run, id, merge.tail.last)?);
+            merge.tail = self.push(tables, merge.journal, merge.tail, format, &record.message.0)?;
+            (part.last, merge.appended) = (id, merge.appended + 1);
+            run = Some(parts.extend_run(index, run, id, merge.tail.last)?);
         }
-        run.map_or(Ok(()), |run| parts.add(index, run))?;
+        run.map_or(Ok(()), |run| parts.add_run(index, run))?;
         if part.last.number > 0 {
             parts.set(index, part);
         }
@@ -296,65 +304,66 @@ impl Writer {
     }
 
     /// Resolves a fork by moving the records of `part` after the number `after` to the new part
-    /// `new`.
+    /// `new_part`.
     ///
     /// The moved records are the later of two branches written by copies of the same file. If this
     /// store wrote the records, the store appends to the new part from now on.
     pub(super) fn split(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         part: u128,
         after: u64,
-        new: u128,
-    ) -> Result<(), Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
-        let mut parts = Parts::open(open.transaction, &tail, self.store)?;
-        let ((index, old), (new_index, known)) = (parts.find(part), parts.find(new));
+        new_part: u128,
+    ) -> Result<(), DbError> {
+        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
+        let mut parts = JournalParts::open(tables.transaction, &tail, self.store)?;
+        let ((index, old), (new_index, existing)) =
+            (parts.find_or_create(part), parts.find_or_create(new_part));
         if old.last.number <= after || index == new_index {
             return Ok(());
         }
         // Since the fork was detected, the part may have been split and received different records.
-        if new != part_of(after + 1, parts.time_of(open, index, after + 1)?) {
+        if new_part != fork_part_id(after + 1, parts.time_of(tables, index, after + 1)?) {
             return Ok(());
         }
-        let last = RecordId { number: after, time: parts.time_of(open, index, after)? };
-        let runs = parts.take(index)?;
-        let kept = runs.iter().filter_map(|run| run.up_to(last));
-        let moved = runs.iter().filter_map(|run| run.behind(after));
-        if index == OWN {
-            parts.put(new_index, (part, last), kept)?;
-            parts.put(OWN, (new, old.last), moved)?;
+        let last = RecordId { number: after, time: parts.time_of(tables, index, after)? };
+        let runs = parts.take_runs(index)?;
+        let retained = runs.iter().filter_map(|run| run.up_to(last));
+        let moved = runs.iter().filter_map(|run| run.after(after));
+        if index == LOCAL_PART {
+            parts.replace(new_index, (part, last), retained)?;
+            parts.replace(LOCAL_PART, (new_part, old.last), moved)?;
         } else {
-            parts.put(index, (part, last), kept)?;
+            parts.replace(index, (part, last), retained)?;
             // The new part may already have arrived from a store that knew of the fork. Keep only a
             // single copy of the records in this case.
-            if known.last.number == 0 {
-                parts.put(new_index, (new, old.last), moved)?;
+            if existing.last.number == 0 {
+                parts.replace(new_index, (new_part, old.last), moved)?;
             }
         }
         parts.save()
     }
 
-    /// Removes the runs that end before `first_kept`, after retention has deleted their records.
-    pub(super) fn forget_runs(
-        open: &Open<'_>,
+    /// Removes the runs that end before `first_retained`, after retention has deleted their records.
+    pub(super) fn remove_runs(
+        tables: &WriteTables<'_>,
         tail: &Tail,
-        first_kept: u64,
-    ) -> Result<(), Failure> {
-        let mut runs = open.transaction.open_table(RUNS)?;
+        first_retained: u64,
+    ) -> Result<(), DbError> {
+        let mut runs = tables.transaction.open_table(RUNS)?;
         let parts: Vec<u32> = {
-            let parts = open.transaction.open_table(PARTS)?;
+            let parts = tables.transaction.open_table(PARTS)?;
             let parts = parts.range((tail.journal, 0)..=(tail.journal, u32::MAX))?;
-            parts.map(|part| Ok(part?.0.value().1)).collect::<Result<_, Failure>>()?
+            parts.map(|part| Ok(part?.0.value().1)).collect::<Result<_, DbError>>()?
         };
         for part in parts {
             loop {
                 let range = (tail.journal, part, 0)..=(tail.journal, part, u64::MAX);
                 let first = runs.range(range)?.next().transpose()?;
-                let first = first.map(|(key, value)| Run::of(key.value().2, value.value()));
-                let gone = first.filter(|run| run.end() < first_kept);
-                let Some(run) = gone else { break };
+                let first = first.map(|(key, value)| Run::from_row(key.value().2, value.value()));
+                let obsolete = first.filter(|run| run.end() < first_retained);
+                let Some(run) = obsolete else { break };
                 runs.remove((tail.journal, part, run.last))?;
             }
         }

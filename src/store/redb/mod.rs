@@ -34,8 +34,8 @@ mod watchdog;
 mod writer;
 
 #[cfg(test)]
-pub(crate) use self::positions::tests::too_many;
-pub(crate) use self::schema::Tables;
+pub(crate) use self::positions::tests::excess_positions;
+pub(crate) use self::schema::RedbBackend;
 pub(super) use self::writer::run as run_writer;
 
 #[cfg(all(test, feature = "testkit", feature = "tcp"))]

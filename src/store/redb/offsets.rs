@@ -6,94 +6,104 @@ use std::sync::atomic::Ordering;
 
 use redb::{Key, ReadOnlyTable, TableDefinition, Value};
 
-use super::parked::{ASIDE, ASKED, DONE, optional};
-use super::schema::{Failure, Tables, number_of};
+use super::parked::{ACKS, PARKED, RETRIES, open_optional};
+use super::schema::{DbError, RedbBackend, journal_number};
 use super::skipped::SKIPPED;
 use crate::codec::Bytes;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
-use crate::store::{Aside, Behind, Position, Record, StoreError, of_any_term};
+use crate::store::{LaggingFollower, ParkedEntry, Position, Record, StoreError, key_without_term};
 
-impl OffsetStorage for Tables {
-    fn handled(&self) -> HashMap<Arc<str>, Position> {
-        self.known.contents().handled.clone()
+impl OffsetStorage for RedbBackend {
+    fn positions(&self) -> HashMap<Arc<str>, Position> {
+        self.cache.read().positions.clone()
     }
 
-    fn exact(&self) -> HashMap<String, u64> {
-        let contents = self.known.contents();
+    fn exact_positions(&self) -> HashMap<String, u64> {
+        let metadata = self.cache.read();
         let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::new();
-        for (key, Position { last: (time, number), .. }) in &contents.handled {
-            let Some(place) = of_any_term(key) else { continue };
-            let last = latest.entry(place).or_insert((*time, key, *number));
+        for (key, Position { last: (time, number), .. }) in &metadata.positions {
+            let Some(base_key) = key_without_term(key) else { continue };
+            let last = latest.entry(base_key).or_insert((*time, key, *number));
             *last = (*last).max((*time, key, *number));
         }
-        let is_exact = |key: &Arc<str>| contents.exact.get(key) == Some(&true);
+        let is_exact = |key: &Arc<str>| metadata.exact.get(key) == Some(&true);
         let exact = latest.into_iter().filter(|(_, (_, key, _))| is_exact(key));
-        exact.map(|(place, (_, _, number))| (place, number)).collect()
+        exact.map(|(base_key, (_, _, number))| (base_key, number)).collect()
     }
 
-    fn asked_times(&self) -> u64 {
-        self.asked_times.load(Ordering::Acquire)
+    fn retry_generation(&self) -> u64 {
+        self.retry_generation.load(Ordering::Acquire)
     }
 
-    fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
+    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
         self.with_table(journal, SKIPPED, |journal, table| {
-            Ok(table.get((journal, follower))?.map(|it| it.value()).unwrap_or_default())
+            Ok(table.get((journal, follower))?.map(|entry| entry.value()).unwrap_or_default())
         })
     }
 
-    fn aside(
+    fn parked(
         &self,
         journal: &str,
         follower: Option<&str>,
-        most: (usize, usize),
-    ) -> Result<Vec<Aside>, StoreError> {
-        let all: Vec<Aside> = self.with_table(journal, ASIDE, |journal, table| {
-            let (mut all, mut bytes) = (Vec::new(), 0);
+        limits: (usize, usize),
+    ) -> Result<Vec<ParkedEntry>, StoreError> {
+        let parked: Vec<ParkedEntry> = self.with_table(journal, PARKED, |journal, table| {
+            let (mut parked, mut bytes) = (Vec::new(), 0);
             let first = (journal, follower.unwrap_or_default(), 0);
             for entry in table.range(first..(journal + 1, "", 0))? {
-                let (place, value) = entry?;
-                let ((_, whose, number), (at, why, format, time, message)) =
-                    (place.value(), value.value());
+                let (key, value) = entry?;
+                let ((_, owner, number), (parked_at, reason, format, time, message)) =
+                    (key.value(), value.value());
                 bytes += message.len();
-                let is_others = follower.is_some_and(|it| it != whose);
-                if is_others || all.len() >= most.0 || (!all.is_empty() && bytes > most.1) {
+                let is_other_follower = follower.is_some_and(|follower| follower != owner);
+                if is_other_follower
+                    || parked.len() >= limits.0
+                    || (!parked.is_empty() && bytes > limits.1)
+                {
                     break;
                 }
                 let record = Record { number, time, format, message: Bytes(message.to_vec()) };
-                let (follower, why) = (whose.to_owned(), why.to_owned());
-                all.push(Aside { follower, at, why, record });
+                let (follower, reason) = (owner.to_owned(), reason.to_owned());
+                parked.push(ParkedEntry { follower, parked_at, reason, record });
             }
-            Ok(all)
+            Ok(parked)
         })?;
         // Fill the cache, because the caller looks up formats in a context that must not block.
-        all.iter().for_each(|aside| drop(self.format(aside.record.format)));
-        Ok(all)
+        parked.iter().for_each(|entry| drop(self.format(entry.record.format)));
+        Ok(parked)
     }
 
     #[cfg(feature = "admin")]
-    fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError> {
-        self.with_table(journal, ASIDE, |journal, table| {
-            let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
-            Ok(table.range(places)?.take(most).count())
-        })
-    }
-
-    fn asked(
+    fn count_parked(
         &self,
         journal: &str,
         follower: &str,
-        but: &[u64],
+        limit: usize,
+    ) -> Result<usize, StoreError> {
+        self.with_table(journal, PARKED, |journal, table| {
+            let keys = (journal, follower, 0)..=(journal, follower, u64::MAX);
+            Ok(table.range(keys)?.take(limit).count())
+        })
+    }
+
+    fn next_retry(
+        &self,
+        journal: &str,
+        follower: &str,
+        excluded: &[u64],
     ) -> Result<Option<Record>, StoreError> {
-        let record = self.with(|database| {
+        let record = self.with_database(|database| {
             let read = database.begin_read()?;
-            let Some(journal) = number_of(&read, journal)? else { return Ok(None) };
-            let (aside, asked) = (optional(&read, ASIDE)?, optional(&read, ASKED)?);
-            let Some((aside, asked)) = aside.zip(asked) else { return Ok(None) };
-            let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
-            let mut numbers = asked.range(places)?.map(|place| place.map(|it| it.0.value().2));
-            let next = numbers.find(|number| !number.as_ref().is_ok_and(|it| but.contains(it)));
+            let Some(journal) = journal_number(&read, journal)? else { return Ok(None) };
+            let (parked, retries) = (open_optional(&read, PARKED)?, open_optional(&read, RETRIES)?);
+            let Some((parked, retries)) = parked.zip(retries) else { return Ok(None) };
+            let keys = (journal, follower, 0)..=(journal, follower, u64::MAX);
+            let mut numbers =
+                retries.range(keys)?.map(|entry| entry.map(|entry| entry.0.value().2));
+            let next = numbers
+                .find(|number| !number.as_ref().is_ok_and(|number| excluded.contains(number)));
             let Some(number) = next.transpose()? else { return Ok(None) };
-            Ok(aside.get((journal, follower, number))?.map(|value| {
+            Ok(parked.get((journal, follower, number))?.map(|value| {
                 let (_, _, format, time, message) = value.value();
                 Record { number, time, format, message: Bytes(message.to_vec()) }
             }))
@@ -103,45 +113,50 @@ impl OffsetStorage for Tables {
         Ok(record)
     }
 
-    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        self.with_table(journal, ASKED, |journal, table| {
+    fn count_retries(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
+        self.with_table(journal, RETRIES, |journal, table| {
             Ok(table.range((journal, follower, 0)..=(journal, follower, u64::MAX))?.count() as u64)
         })
     }
 
-    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {
-        let mut behind = Vec::new();
+    fn lagging(&self, journals: &[Arc<str>]) -> Result<Vec<LaggingFollower>, StoreError> {
+        let mut followers = Vec::new();
         for journal in journals {
             let Some(info) = self.journal(journal) else { continue };
             let lagging = info.confirmed.iter().filter(|(_, confirmed)| **confirmed < info.last);
-            behind.extend(lagging.map(|(follower, confirmed)| Behind {
+            followers.extend(lagging.map(|(follower, confirmed)| LaggingFollower {
                 journal: Arc::clone(journal),
                 follower: Arc::clone(follower),
                 confirmed: *confirmed,
             }));
         }
-        Ok(behind)
+        Ok(followers)
     }
 
-    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
-        self.with_table(journal, DONE, |journal, table| {
-            Ok(table.get((journal, receiver))?.map(|done| done.value()).unwrap_or_default())
+    fn receiver_progress(
+        &self,
+        journal: &str,
+        receiver: &str,
+    ) -> Result<(u64, Vec<u64>), StoreError> {
+        self.with_table(journal, ACKS, |journal, table| {
+            Ok(table.get((journal, receiver))?.map(|entry| entry.value()).unwrap_or_default())
         })
     }
 }
 
-impl Tables {
+impl RedbBackend {
     /// Passes the number of a journal and an optional table to `read`. Returns the default if the
     /// journal has no records or the table does not exist.
     fn with_table<K: Key + 'static, V: Value + 'static, T: Default>(
         &self,
         journal: &str,
         table: TableDefinition<'_, K, V>,
-        read: impl Fn(u32, ReadOnlyTable<K, V>) -> Result<T, Failure>,
+        read: impl Fn(u32, ReadOnlyTable<K, V>) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
-        self.with(|database| {
+        self.with_database(|database| {
             let transaction = database.begin_read()?;
-            let found = number_of(&transaction, journal)?.zip(optional(&transaction, table)?);
+            let found =
+                journal_number(&transaction, journal)?.zip(open_optional(&transaction, table)?);
             found.map_or_else(|| Ok(T::default()), |(journal, table)| read(journal, table))
         })
     }

@@ -12,47 +12,47 @@ use std::collections::HashMap;
 
 use redb::ReadableTable;
 
-use super::schema::Failure;
-use super::writer::{Open, Writer};
-use crate::store::clock::present;
-use crate::store::position::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
+use super::schema::DbError;
+use super::writer::{WriteTables, Writer};
+use crate::store::clock::wall_micros;
+use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
 
 impl Writer {
     /// Evicts the oldest positions of each actor that exceeds its limit.
-    pub(super) fn trim_positions(&mut self, open: &mut Open<'_>) -> Result<(), Failure> {
-        let mut all = Vec::new();
-        for position in open.handled.iter()? {
+    pub(super) fn trim_positions(&mut self, tables: &mut WriteTables<'_>) -> Result<(), DbError> {
+        let mut positions = Vec::new();
+        for position in tables.handled.iter()? {
             let (key, last) = position?;
-            all.push((key.value().to_owned(), last.value().0));
+            positions.push((key.value().to_owned(), last.value().0));
         }
         // Evict future timestamps first, or such positions would never be evicted.
-        let present = present();
-        all.sort_by_key(|(_, time)| (*time > present, Reverse(*time)));
-        let (mut taken, mut count) = (HashMap::<_, usize>::new(), 0);
-        for (key, _) in &all {
-            if open.exact()?.get(&**key)?.is_some() {
+        let now = wall_micros();
+        positions.sort_by_key(|(_, time)| (*time > now, Reverse(*time)));
+        let (mut used_bytes, mut count) = (HashMap::<_, usize>::new(), 0);
+        for (key, _) in &positions {
+            if tables.exact_table()?.get(&**key)?.is_some() {
                 continue;
             }
-            let taken = taken.entry(key.rsplit('\0').next()).or_default();
-            *taken += key.len() + BESIDE_KEY;
-            if *taken > ROOM_OF_ACTOR {
-                self.forget_position(open, key)?;
+            let used_bytes = used_bytes.entry(key.rsplit('\0').next()).or_default();
+            *used_bytes += key.len() + POSITION_OVERHEAD_BYTES;
+            if *used_bytes > MAX_POSITION_BYTES_PER_ACTOR {
+                self.evict_position(tables, key)?;
                 count += 1;
             }
         }
-        warn_of_forgotten(count);
+        warn_evicted(count);
         Ok(())
     }
 
-    pub(super) fn forget_position(
+    pub(super) fn evict_position(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         key: &str,
-    ) -> Result<(), Failure> {
-        open.handled.remove(key)?;
-        open.exact()?.remove(key)?;
-        open.gaps()?.remove(key)?;
-        self.forgotten.insert(key.to_owned());
+    ) -> Result<(), DbError> {
+        tables.handled.remove(key)?;
+        tables.exact_table()?.remove(key)?;
+        tables.gaps_table()?.remove(key)?;
+        self.evicted_positions.insert(key.to_owned());
         Ok(())
     }
 }
@@ -61,48 +61,50 @@ impl Writer {
 pub(super) mod tests {
     use std::sync::Arc;
 
-    use super::super::cache::Contents;
-    use super::super::schema::Tables;
+    use super::super::cache::Metadata;
+    use super::super::schema::RedbBackend;
     use super::*;
     use crate::store::backend::OffsetStorage;
-    use crate::store::{Step, Write};
+    use crate::store::{Write, WriteOp};
 
-    /// The number of positions by which [`too_many`] exceeds the actor's limit.
-    const BEYOND: usize = 3;
+    /// The number of positions by which [`excess_positions`] exceeds the actor's limit.
+    const EXCESS: usize = 3;
 
-    /// Returns steps that write too many positions, and the keys expected to be evicted. `end` is
+    /// Returns steps that write too many positions, and the keys expected to be evicted. `suffix` is
     /// appended to each actor path.
-    pub(crate) fn too_many(end: &str) -> (Vec<Step>, Vec<Arc<str>>) {
+    pub(crate) fn excess_positions(suffix: &str) -> (Vec<WriteOp>, Vec<Arc<str>>) {
         let key = |number: usize, actor: &str| -> Arc<str> {
-            format!("{number:016x}{:016x}\0{number:01000}\0/user/{actor}{end}", 0).into()
+            format!("{number:016x}{:016x}\0{number:01000}\0/user/{actor}{suffix}", 0).into()
         };
-        let note = |key: &Arc<str>, time: u64, is_first: bool| {
+        let set_position = |key: &Arc<str>, time: u64, is_first: bool| {
             let (key, gaps) = (Arc::clone(key), Vec::new());
-            Step::Handled { key, time, number: 1, gaps, is_first, behind: 0 }
+            WriteOp::SetPosition { key, time, number: 1, gaps, is_first, previous_committed: 0 }
         };
-        let fitting = ROOM_OF_ACTOR / (key(0, "open").len() + BESIDE_KEY);
-        let keys = Vec::from_iter((0..fitting + BEYOND).map(|number| key(number, "open")));
-        let mut steps = vec![note(&keys[0], present() + 3_600_000_000, false)];
-        steps.extend(keys.iter().zip(10..).skip(1).map(|(key, time)| note(key, time, false)));
+        let capacity =
+            MAX_POSITION_BYTES_PER_ACTOR / (key(0, "open").len() + POSITION_OVERHEAD_BYTES);
+        let keys = Vec::from_iter((0..capacity + EXCESS).map(|number| key(number, "open")));
+        let mut ops = vec![set_position(&keys[0], wall_micros() + 3_600_000_000, false)];
+        ops.extend(keys.iter().zip(10..).skip(1).map(|(key, time)| set_position(key, time, false)));
         // The two oldest positions must survive: the first belongs to another actor, and the second
         // to a transaction.
-        steps.push(note(&key(0, "closed"), 1, false));
-        steps.push(note(&key(keys.len(), "open"), 1, true));
-        (steps, keys[..BEYOND].to_vec())
+        ops.push(set_position(&key(0, "closed"), 1, false));
+        ops.push(set_position(&key(keys.len(), "open"), 1, true));
+        (ops, keys[..EXCESS].to_vec())
     }
 
     #[test]
     fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none() {
-        let (tables, mut writer) = (Tables::in_memory(), Writer::default());
-        let (steps, surplus) = too_many("");
-        let count = steps.len();
-        for steps in [steps, vec![Step::Trim]] {
-            writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+        let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
+        let (ops, surplus) = excess_positions("");
+        let count = ops.len();
+        for ops in [ops, vec![WriteOp::Trim]] {
+            writer.write_all(&backend, &mut vec![Write { ops, done: None }]);
         }
-        let in_file = tables.with(|database| Contents::read(&database.begin_read()?)).unwrap();
-        for kept in [in_file.handled, tables.handled()] {
-            assert_eq!(kept.len(), count - BEYOND);
-            assert!(!surplus.iter().any(|key| kept.contains_key(key)));
+        let in_file =
+            backend.with_database(|database| Metadata::read(&database.begin_read()?)).unwrap();
+        for retained in [in_file.positions, backend.positions()] {
+            assert_eq!(retained.len(), count - EXCESS);
+            assert!(!surplus.iter().any(|key| retained.contains_key(key)));
         }
     }
 }

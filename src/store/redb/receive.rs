@@ -10,28 +10,28 @@ use tokio::sync::mpsc;
 /// A waker that unparks a thread.
 struct Unpark(Thread);
 
-/// Waits for writes, and moves up to `most` of them into `gathered`. Returns early without writes
-/// at the deadline `until`.
+/// Waits for writes, and moves up to `limit` of them into `batch`. Returns early without writes
+/// at the deadline `deadline`.
 ///
 /// Returns false once the channel is closed and empty.
 pub(super) fn receive<T>(
     writes: &mut mpsc::Receiver<T>,
-    gathered: &mut Vec<T>,
-    most: usize,
-    until: Option<Instant>,
+    batch: &mut Vec<T>,
+    limit: usize,
+    deadline: Option<Instant>,
 ) -> bool {
-    let Some(until) = until else { return writes.blocking_recv_many(gathered, most) > 0 };
+    let Some(deadline) = deadline else { return writes.blocking_recv_many(batch, limit) > 0 };
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
     loop {
-        if let Poll::Ready(count) = writes.poll_recv_many(&mut context, gathered, most) {
+        if let Poll::Ready(count) = writes.poll_recv_many(&mut context, batch, limit) {
             return count > 0;
         }
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return true;
         }
-        thread::park_timeout(left);
+        thread::park_timeout(remaining);
     }
 }
 

@@ -23,24 +23,25 @@ use parking_lot::RwLock;
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, ReadableTable, StorageBackend};
 
-use super::cache::{Contents, Known};
-use super::entities::enter_slots;
-use super::exact::enter_backup;
-use super::integrity::{ALTERED, Image, falls_back};
-use super::io::disk::{Disk, PAGE, keep_name, with_end};
-use super::io::guard::{Guard, Guarded};
+use super::cache::{Metadata, MetadataCache};
+use super::entities::migrate_to_slots;
+use super::exact::finish_restore;
+use super::integrity::{CHECKSUM_MISMATCH, FileImage, is_falling_back};
+use super::io::disk::{Disk, PAGE_SIZE, fsync_parent, with_suffix};
+use super::io::guard::{Guard, GuardedFile};
 use super::io::mount::Mount;
 use super::schema::{
-    ABOUT, CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, SNAPSHOTS, Tables, VERSION,
+    ABOUT, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend,
+    SNAPSHOTS,
 };
 use super::version_vector::{PARTS, RUNS};
-use crate::files::private;
+use crate::files::private_options;
 use crate::store::StoreError;
 
 /// The state of a store's file.
 #[derive(Debug)]
 pub(super) enum State {
-    Open(Opened),
+    Open(OpenFile),
     /// The file is closed. After a failed attempt to reopen the file, holds the error and the end
     /// of the backoff.
     Closed(Option<(StoreError, Instant)>),
@@ -48,66 +49,67 @@ pub(super) enum State {
 }
 
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenFile {
     /// `None` only during `drop`.
     database: Option<Database>,
     pub(super) guard: Arc<Guard>,
     /// Held exclusively by the first write, which shows whether the file is intact. Readers must
     /// not see the changes of the first write before the changes are on disk.
-    proof: RwLock<()>,
+    first_write_lock: RwLock<()>,
 }
 
 /// The `Disk` of an in-memory store.
 #[derive(Debug)]
-struct Memory;
+struct MemoryDisk;
 
-impl Tables {
+impl RedbBackend {
     /// Opens the file of a store, creating the file if necessary.
     pub(in crate::store) fn open(path: &Path) -> Result<Self, StoreError> {
         // The program may change its working directory later.
-        let place = path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let tables = Self::closed(Some(path.to_owned()), Box::new(place));
+        let absolute = path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let backend = Self::unopened(Some(path.to_owned()), Box::new(absolute));
         let is_new = fs::metadata(path).map_or(true, |file| file.len() == 0);
-        if !tables.is_there(path)? {
-            tables.make(path)?;
+        if !backend.file_exists(path)? {
+            backend.create_file(path)?;
         }
-        let tables = tables.begin()?;
+        let backend = backend.start()?;
         if is_new {
-            tracing::info!("a new store begins at {tables}");
+            tracing::info!("a new store begins at {backend}");
         }
-        Ok(tables)
+        Ok(backend)
     }
 
     pub(in crate::store) fn in_memory() -> Self {
-        let closed = || Self::closed(None, Box::new(Memory));
+        let unopened = || Self::unopened(None, Box::new(MemoryDisk));
         // Opening memory cannot fail. If opening failed anyway, each call would report the error.
-        closed().begin().unwrap_or_else(|_| closed())
+        unopened().start().unwrap_or_else(|_| unopened())
     }
 
-    pub(super) fn closed(path: Option<PathBuf>, disk: Box<dyn Disk>) -> Self {
-        let (state, known) = (RwLock::new(State::Closed(None)), Known::default());
-        let (unsynced, health, has_outgrown, asked_times) = Default::default();
-        Self { path, disk, state, unsynced, known, health, has_outgrown, asked_times, id: 0 }
+    pub(super) fn unopened(path: Option<PathBuf>, disk: Box<dyn Disk>) -> Self {
+        let (state, cache) = (RwLock::new(State::Closed(None)), MetadataCache::default());
+        let (unsynced, health, hit_size_limit, retry_generation) = Default::default();
+        Self { path, disk, state, unsynced, cache, health, hit_size_limit, retry_generation, id: 0 }
     }
 
     /// Opens the file for the first time.
-    pub(super) fn begin(mut self) -> Result<Self, StoreError> {
-        let (opened, id) = self.start()?;
+    pub(super) fn start(mut self) -> Result<Self, StoreError> {
+        let (opened, id) = self.load()?;
         // Remove any sibling file left by a crash.
-        self.disk.clear();
+        self.disk.remove_sibling();
         (self.state, self.id) = (RwLock::new(State::Open(opened)), id);
         Ok(self)
     }
 
     /// Returns whether the file exists. A dangling symbolic link is an error, because the target
     /// may be on a disk that is not mounted yet.
-    fn is_there(&self, path: &Path) -> Result<bool, StoreError> {
+    fn file_exists(&self, path: &Path) -> Result<bool, StoreError> {
         match (fs::metadata(path), fs::read_link(path)) {
             (Ok(_), _) => Ok(true),
-            (Err(error), _) if error.kind() != ErrorKind::NotFound => Err(self.failed(&error)),
-            (_, Ok(to)) => {
-                let why = format!("it is a link to {}, where there is no file", to.display());
-                Err(self.error_of(&why))
+            (Err(error), _) if error.kind() != ErrorKind::NotFound => Err(self.io_error(&error)),
+            (_, Ok(target)) => {
+                let reason =
+                    format!("it is a link to {}, where there is no file", target.display());
+                Err(self.file_error(&reason))
             }
             _ => Ok(false),
         }
@@ -115,135 +117,147 @@ impl Tables {
 
     /// Creates the file under a temporary name and then renames the file, so that a crash or a full
     /// disk cannot leave a partial store.
-    fn make(&self, path: &Path) -> Result<(), StoreError> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        if folder.is_some_and(|folder| !folder.exists()) {
-            return Err(self.error_of("its folder does not exist"));
+    fn create_file(&self, path: &Path) -> Result<(), StoreError> {
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        if parent.is_some_and(|parent| !parent.exists()) {
+            return Err(self.file_error("its folder does not exist"));
         }
         // The suffix is unlikely to collide with a user's file.
-        let new = with_end(path, ".unfinished");
-        let make = || {
-            let file = private().create(true).truncate(false).open(&new);
-            file.map_err(|error| self.failed(&error))?;
-            Self::closed(self.path.clone(), Box::new(new.clone())).begin()
+        let temporary = with_suffix(path, ".unfinished");
+        let create = || {
+            let file = private_options().create(true).truncate(false).open(&temporary);
+            file.map_err(|error| self.io_error(&error))?;
+            Self::unopened(self.path.clone(), Box::new(temporary.clone())).start()
         };
-        let made = make().or_else(|error| match error {
+        let created = create().or_else(|error| match error {
             StoreError::InUse { .. } => Err(error),
             // The temporary file is left over from an interrupted attempt.
-            _ => fs::remove_file(&new).map_or(Err(error), |()| make()),
+            _ => fs::remove_file(&temporary).map_or(Err(error), |()| create()),
         })?;
         // While the temporary file is open here, no other process can create the store.
-        let is_there = self.is_there(path)?;
-        let kept = if is_there { fs::remove_file(&new) } else { fs::rename(&new, path) };
+        let exists = self.file_exists(path)?;
+        let renamed =
+            if exists { fs::remove_file(&temporary) } else { fs::rename(&temporary, path) };
         // A faster process may already have renamed the same temporary file.
-        let kept = kept.or_else(|error| if path.exists() { Ok(()) } else { Err(error) });
-        kept.and_then(|()| keep_name(path)).map_err(|error| self.failed(&error))?;
-        drop(made);
+        let renamed = renamed.or_else(|error| if path.exists() { Ok(()) } else { Err(error) });
+        renamed.and_then(|()| fsync_parent(path)).map_err(|error| self.io_error(&error))?;
+        drop(created);
         Ok(())
     }
 
     /// Opens the file, and returns the database and the store ID. If the page cache may hold data
     /// that the disk lacks, the store first moves into a copy.
-    fn start(&self) -> Result<(Opened, u128), StoreError> {
-        let guard = Guard::open(&*self.disk).map_err(|error| self.error(error))?;
-        self.note_unsynced(&guard);
-        if self.is_unsynced(&guard) { self.renew(&guard) } else { self.start_in(guard) }
+    fn load(&self) -> Result<(OpenFile, u128), StoreError> {
+        let guard = Guard::open(&*self.disk).map_err(|error| self.db_error(error))?;
+        self.update_unsynced(&guard);
+        if self.is_unsynced(&guard) {
+            self.recover_into_copy(&guard)
+        } else {
+            self.load_from(guard)
+        }
     }
 
     /// Remembers the unsynced state of a file that is being opened or closed.
-    fn note_unsynced(&self, guard: &Guard) {
+    fn update_unsynced(&self, guard: &Guard) {
         let mut unsynced = self.unsynced.lock();
         // If both the store and the file know of a failure, the later mount takes precedence.
-        let is_over = |since: Mount| since.is_over(guard.mount());
-        *unsynced = unsynced.filter(|since| !is_over(*since)).or(guard.unsynced()).or(*unsynced);
+        let was_remounted = |mount: Mount| mount.was_remounted(guard.mount());
+        *unsynced =
+            unsynced.filter(|mount| !was_remounted(*mount)).or(guard.unsynced()).or(*unsynced);
     }
 
     /// Returns whether the page cache may hold data that the disk lacks.
     fn is_unsynced(&self, guard: &Guard) -> bool {
-        self.unsynced.lock().is_some_and(|since| !since.is_over(guard.mount()))
+        self.unsynced.lock().is_some_and(|mount| !mount.was_remounted(guard.mount()))
     }
 
     /// Opens the store in the given file: either the original, or a copy made after a failed write.
-    pub(super) fn start_in(&self, guard: Guard) -> Result<(Opened, u128), StoreError> {
+    pub(super) fn load_from(&self, guard: Guard) -> Result<(OpenFile, u128), StoreError> {
         let guard = Arc::new(guard);
         // A file written by another program can make redb panic.
-        let started = catch_unwind(AssertUnwindSafe(|| self.start_with(&guard)));
-        let started = started.unwrap_or_else(|_| Err(self.damaged("it cannot be read")));
-        started.map_err(|error| {
-            self.note_unsynced(&guard);
+        let loaded = catch_unwind(AssertUnwindSafe(|| self.open_database(&guard)));
+        let loaded = loaded.unwrap_or_else(|_| Err(self.damaged("it cannot be read")));
+        loaded.map_err(|error| {
+            self.update_unsynced(&guard);
             // Prefer the original I/O error to redb's interpretation of the failure.
             match guard.failure() {
-                Some(failure) => self.failed(failure),
+                Some(failure) => self.io_error(failure),
                 None if matches!(error, StoreError::Damaged { .. }) => {
-                    guard.cut_off().map_or(error, |failure| self.failed(&failure))
+                    guard.truncation_error().map_or(error, |failure| self.io_error(&failure))
                 }
                 None => error,
             }
         })
     }
 
-    fn start_with(&self, guard: &Arc<Guard>) -> Result<(Opened, u128), StoreError> {
-        let file = Guarded(Arc::clone(guard));
-        let length = file.len().map_err(|error| self.failed(&error))?;
+    fn open_database(&self, guard: &Arc<Guard>) -> Result<(OpenFile, u128), StoreError> {
+        let file = GuardedFile(Arc::clone(guard));
+        let length = file.len().map_err(|error| self.io_error(&error))?;
         if length == 0 && self.id != 0 {
-            return Err(self.error_of("it is empty"));
+            return Err(self.file_error("it is empty"));
         }
         // Verify the header first, because redb rewrites the header with a valid checksum over any
         // corrupt contents.
-        let image = (length >= PAGE as u64).then(|| Image::of(guard)).transpose();
-        let image = image.map_err(|error| self.failed(&error))?;
-        let has_whole_head = image.as_ref().is_none_or(Image::has_whole_head);
-        if !has_whole_head && !image.as_ref().is_some_and(Image::was_in_use) {
-            return Err(self.damaged(ALTERED));
+        let image = (length >= PAGE_SIZE as u64).then(|| FileImage::capture(guard)).transpose();
+        let image = image.map_err(|error| self.io_error(&error))?;
+        let is_header_intact = image.as_ref().is_none_or(FileImage::verify_header);
+        if !is_header_intact && !image.as_ref().is_some_and(FileImage::needs_recovery) {
+            return Err(self.damaged(CHECKSUM_MISMATCH));
         }
         let [is_repaired, has_fallen_back] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let (repaired, fallen_back) = (Arc::clone(&is_repaired), Arc::clone(&has_fallen_back));
         let mut builder = Database::builder();
         // Later versions of redb read file format 3.
-        builder.create_with_file_format_v3(true).set_cache_size(CACHE);
+        builder.create_with_file_format_v3(true).set_cache_size(CACHE_BYTES);
         builder.set_repair_callback(move |repair| {
             repaired.store(true, Ordering::Relaxed);
-            fallen_back.fetch_or(falls_back(repair), Ordering::Relaxed);
+            fallen_back.fetch_or(is_falling_back(repair), Ordering::Relaxed);
         });
-        let mut database = builder.create_with_backend(file).map_err(|error| self.error(error))?;
+        let mut database =
+            builder.create_with_backend(file).map_err(|error| self.db_error(error))?;
         // During a repair, redb has already verified the whole file.
-        let is_whole = length == 0 || is_repaired.load(Ordering::Relaxed);
-        let was_tried = guard.was_tried().map_err(|error| self.failed(&error))?;
+        let is_intact = length == 0 || is_repaired.load(Ordering::Relaxed);
+        let first_write_crashed =
+            guard.first_write_crashed().map_err(|error| self.io_error(&error))?;
         let has_failed = self.unsynced.lock().is_some();
         // If the file is not a copy, the file is the original and the page cache matches the disk.
         let is_copy = self.is_unsynced(guard);
-        let is_checked = is_whole || has_failed || length <= self.disk.small() || was_tried;
-        let is_whole = match (is_whole, is_checked) {
+        let is_fully_checked = is_intact
+            || has_failed
+            || length <= self.disk.small_file_bytes()
+            || first_write_crashed;
+        let is_intact = match (is_intact, is_fully_checked) {
             (true, _) => Ok(true),
-            (_, true) => database.check_integrity().map_err(Failure::from),
+            (_, true) => database.check_integrity().map_err(DbError::from),
             // Verify only the checksums, which needs a single pass over the file.
-            _ => image.map_or(Ok(false), Image::has_whole_pages),
+            _ => image.map_or(Ok(false), FileImage::verify_pages),
         };
-        if !is_whole.map_err(|error| self.error(error))? {
-            return Err(self.damaged(ALTERED));
+        if !is_intact.map_err(|error| self.db_error(error))? {
+            return Err(self.damaged(CHECKSUM_MISMATCH));
         }
-        let (guard, proof) = (Arc::clone(guard), RwLock::default());
-        let opened = Opened { database: Some(database), guard, proof };
+        let (guard, first_write_lock) = (Arc::clone(guard), RwLock::default());
+        let opened = OpenFile { database: Some(database), guard, first_write_lock };
         let (id, is_changed) = self.identify(&opened)?;
-        let contents = opened.with(|database| Contents::read(&database.begin_read()?));
-        let contents = contents.map_err(|error| self.error(error))?;
-        let has_all =
-            |it: &Database| contents.has_all_of(&self.known.contents(), &it.begin_read()?);
-        if !opened.with(has_all).map_err(|error| self.error(error))? {
-            return Err(self.error_of("a copy without the last writes lies in its place"));
+        let metadata = opened.with_database(|database| Metadata::read(&database.begin_read()?));
+        let metadata = metadata.map_err(|error| self.db_error(error))?;
+        let contains_all = |database: &Database| {
+            metadata.contains_all(&self.cache.read(), &database.begin_read()?)
+        };
+        if !opened.with_database(contains_all).map_err(|error| self.db_error(error))? {
+            return Err(self.file_error("a copy without the last writes lies in its place"));
         }
-        if is_checked || is_changed {
-            let _trial = opened.guard.begin_trial();
-            opened.guard.settle().map_err(|error| self.failed(&error))?;
+        if is_fully_checked || is_changed {
+            let _first_write = opened.guard.begin_first_write();
+            opened.guard.flush().map_err(|error| self.io_error(&error))?;
         }
-        let proved = match has_failed {
+        let synced = match has_failed {
             true if is_copy => opened.guard.replace(&*self.disk),
-            true => opened.guard.prove(),
+            true => opened.guard.clear_unsynced(),
             false => Ok(()),
         };
-        proved.map_err(|error| self.failed(&error))?;
+        synced.map_err(|error| self.io_error(&error))?;
         *self.unsynced.lock() = None;
-        if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !has_whole_head) {
+        if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !is_header_intact) {
             tracing::warn!(
                 store = %self,
                 "the last write before a crash is not whole, and is left out: it was cut short \
@@ -251,7 +265,7 @@ impl Tables {
             );
         }
         // Update the cache last, so that no record becomes visible before the record is durable.
-        *self.known.contents_mut() = contents;
+        *self.cache.write() = metadata;
         Ok((opened, id))
     }
 
@@ -260,53 +274,53 @@ impl Tables {
     ///
     /// A new store receives an ID, a store in an earlier format is upgraded, and a backup is marked
     /// as restored.
-    fn identify(&self, opened: &Opened) -> Result<(u128, bool), StoreError> {
-        let said = |error: Failure| self.error(error);
-        let is_new =
-            opened.with(|database| Ok(database.begin_read()?.list_tables()?.next().is_none()));
-        let is_new = self.id == 0 && is_new.map_err(said)?;
+    fn identify(&self, opened: &OpenFile) -> Result<(u128, bool), StoreError> {
+        let to_store_error = |error: DbError| self.db_error(error);
+        let is_new = opened
+            .with_database(|database| Ok(database.begin_read()?.list_tables()?.next().is_none()));
+        let is_new = self.id == 0 && is_new.map_err(to_store_error)?;
         if is_new {
-            opened.with(furnish).map_err(said)?;
+            opened.with_database(initialize).map_err(to_store_error)?;
         }
-        match opened.with(about).map_err(said)? {
+        match opened.with_database(read_version_and_id).map_err(to_store_error)? {
             (None, _) => Err(self.damaged("it does not say its version")),
-            (Some(version), _) if version > VERSION => {
+            (Some(version), _) if version > FORMAT_VERSION => {
                 Err(StoreError::Newer { path: self.path(), version })
             }
             (_, id) if self.id != 0 && id != self.id => {
-                Err(self.error_of("another store lies in its place"))
+                Err(self.file_error("another store lies in its place"))
             }
-            (Some(VERSION), id) if id != 0 => {
-                let is_backup = opened.with(enter_backup).map_err(said)?;
-                let is_renewed = opened.with(enter_slots).map_err(said)?;
-                Ok((id, is_new || is_backup || is_renewed))
+            (Some(FORMAT_VERSION), id) if id != 0 => {
+                let is_backup = opened.with_database(finish_restore).map_err(to_store_error)?;
+                let is_migrated = opened.with_database(migrate_to_slots).map_err(to_store_error)?;
+                Ok((id, is_new || is_backup || is_migrated))
             }
             _ => {
-                opened.with(furnish).map_err(said)?;
-                Ok((opened.with(about).map_err(said)?.1, true))
+                opened.with_database(initialize).map_err(to_store_error)?;
+                Ok((opened.with_database(read_version_and_id).map_err(to_store_error)?.1, true))
             }
         }
     }
 
     /// Runs a read, retrying once after a disk failure.
-    pub(super) fn with<T>(
+    pub(super) fn with_database<T>(
         &self,
-        read: impl Fn(&Database) -> Result<T, Failure>,
+        read: impl Fn(&Database) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
         self.with_file(|database, _| read(database))
     }
 
-    /// Runs a read like `with`, and also passes the file to the closure.
+    /// Runs a read like `with_database`, and also passes the file to the closure.
     pub(super) fn with_file<T>(
         &self,
-        read: impl Fn(&Database, &Arc<Guard>) -> Result<T, Failure>,
+        read: impl Fn(&Database, &Arc<Guard>) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
-        let read = |opened: &Opened| {
-            let _proof = opened.proof.read();
-            opened.with(|database| read(database, &opened.guard))
+        let read = |opened: &OpenFile| {
+            let _first_write = opened.first_write_lock.read();
+            opened.with_database(|database| read(database, &opened.guard))
         };
-        self.once(read).or_else(|(error, is_closed)| match is_closed {
-            true => self.once(read).map_err(|(error, _)| error),
+        self.attempt(read).or_else(|(error, is_closed)| match is_closed {
+            true => self.attempt(read).map_err(|(error, _)| error),
             false => Err(error),
         })
     }
@@ -314,65 +328,67 @@ impl Tables {
     /// Runs a write. If an error is returned, the changes may nevertheless have been committed.
     pub(super) fn write<T>(
         &self,
-        write: impl FnOnce(&Database) -> Result<T, Failure>,
+        write: impl FnOnce(&Database) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
-        let write = |opened: &Opened| {
-            let proof = || opened.proof.write();
-            let _proof = opened.guard.is_draft().then(|| (proof(), opened.guard.begin_trial()));
+        let write = |opened: &OpenFile| {
+            let lock = || opened.first_write_lock.write();
+            let _first_write =
+                opened.guard.is_buffering().then(|| (lock(), opened.guard.begin_first_write()));
             opened.guard.check_length()?;
-            let written = opened.with(write)?;
-            opened.guard.settle()?;
-            opened.guard.check_place(&*self.disk)?;
+            let written = opened.with_database(write)?;
+            opened.guard.flush()?;
+            opened.guard.check_identity(&*self.disk)?;
             Ok(written)
         };
-        self.once(write).map_err(|(error, _)| error)
+        self.attempt(write).map_err(|(error, _)| error)
     }
 
     /// Grows the disk space reserve to `bytes`, or as far as possible, and returns the size of the
-    /// reserve. The next commit may use all but `kept` bytes of the reserve.
-    pub(super) fn set_aside(&self, bytes: u64, kept: u64) -> Result<u64, StoreError> {
-        self.once(|opened| Ok(opened.guard.set_aside(bytes, kept))).map_err(|(error, _)| error)
+    /// reserve. The next commit may use all but `min_bytes` bytes of the reserve.
+    pub(super) fn reserve_space(&self, bytes: u64, min_bytes: u64) -> Result<u64, StoreError> {
+        self.attempt(|opened| Ok(opened.guard.reserve_space(bytes, min_bytes)))
+            .map_err(|(error, _)| error)
     }
 
     /// Releases the disk space reserve.
-    pub(super) fn release(&self) -> Result<(), StoreError> {
-        let release = |opened: &Opened| {
-            opened.guard.release();
+    pub(super) fn release_reserve(&self) -> Result<(), StoreError> {
+        let release = |opened: &OpenFile| {
+            opened.guard.release_reserve();
             Ok(())
         };
-        self.once(release).map_err(|(error, _)| error)
+        self.attempt(release).map_err(|(error, _)| error)
     }
 
     /// Returns the length of the file in bytes.
     pub(super) fn length(&self) -> Result<u64, StoreError> {
-        let length = |opened: &Opened| Ok(Guarded(Arc::clone(&opened.guard)).len()?);
-        self.once(length).map_err(|(error, _)| error)
+        let length = |opened: &OpenFile| Ok(GuardedFile(Arc::clone(&opened.guard)).len()?);
+        self.attempt(length).map_err(|(error, _)| error)
     }
 
     /// Runs an operation without retrying, reopening the file first if necessary.
     ///
     /// The flag returned with an error is true if a disk failure has closed the file.
-    fn once<T>(
+    fn attempt<T>(
         &self,
-        act: impl FnOnce(&Opened) -> Result<T, Failure>,
+        operation: impl FnOnce(&OpenFile) -> Result<T, DbError>,
     ) -> Result<T, (StoreError, bool)> {
         self.reopen().map_err(|error| (error, false))?;
         let state = self.state.read();
         let State::Open(opened) = &*state else {
-            return Err((self.error_of("its disk has failed"), true));
+            return Err((self.file_error("its disk has failed"), true));
         };
-        let done = catch_unwind(AssertUnwindSafe(|| act(opened)));
-        let error = match (done, opened.guard.failure()) {
-            (Ok(Ok(done)), _) => return Ok(done),
-            (_, Some(failure)) => self.failed(failure),
-            (Ok(Err(error)), None) => self.error(error),
+        let result = catch_unwind(AssertUnwindSafe(|| operation(opened)));
+        let error = match (result, opened.guard.failure()) {
+            (Ok(Ok(value)), _) => return Ok(value),
+            (_, Some(failure)) => self.io_error(failure),
+            (Ok(Err(error)), None) => self.db_error(error),
             (Err(_), None) => self.damaged("some of it makes no sense"),
         };
         let is_damaged = matches!(error, StoreError::Damaged { .. });
         if is_damaged {
-            opened.guard.stop();
+            opened.guard.poison();
             // Report the corruption even if a read discovered it.
-            self.health.note(Some(error.clone()));
+            self.health.record(Some(error.clone()));
         } else if opened.guard.failure().is_none() {
             return Err((error, false));
         }
@@ -387,14 +403,16 @@ impl Tables {
             return Ok(());
         }
         let mut state = self.state.write();
-        let began = Instant::now();
+        let started = Instant::now();
         match &*state {
             State::Open(_) => return Ok(()),
             State::Damaged(error) => return Err(error.clone()),
-            State::Closed(Some((error, until))) if began < *until => return Err(error.clone()),
+            State::Closed(Some((error, retry_at))) if started < *retry_at => {
+                return Err(error.clone());
+            }
             State::Closed(_) => {}
         }
-        match self.start() {
+        match self.load() {
             Ok((opened, _)) => {
                 *state = State::Open(opened);
                 Ok(())
@@ -402,9 +420,9 @@ impl Tables {
             Err(error) => {
                 // Back off, because each attempt can be slow, and a copy takes disk space that
                 // other programs may need.
-                let times = if self.unsynced.lock().is_some() { REST } else { 1 };
-                let until = Instant::now() + began.elapsed() * times;
-                *state = State::Closed(Some((error.clone(), until)));
+                let factor = if self.unsynced.lock().is_some() { BACKOFF_FACTOR } else { 1 };
+                let retry_at = Instant::now() + started.elapsed() * factor;
+                *state = State::Closed(Some((error.clone(), retry_at)));
                 Err(error)
             }
         }
@@ -415,23 +433,23 @@ impl Tables {
         let mut state = self.state.write();
         if let State::Open(opened) = &*state {
             if opened.guard.failure().is_some() {
-                self.note_unsynced(&opened.guard);
+                self.update_unsynced(&opened.guard);
                 *state = next;
             }
         }
     }
 }
 
-impl Opened {
-    pub(super) fn with<T>(
+impl OpenFile {
+    pub(super) fn with_database<T>(
         &self,
-        act: impl FnOnce(&Database) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        self.database.as_ref().map_or_else(|| Err(redb::Error::PreviousIo.into()), act)
+        operation: impl FnOnce(&Database) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        self.database.as_ref().map_or_else(|| Err(redb::Error::PreviousIo.into()), operation)
     }
 }
 
-impl Drop for Opened {
+impl Drop for OpenFile {
     fn drop(&mut self) {
         let database = self.database.take();
         // A database that has panicked may panic again when dropped.
@@ -439,16 +457,16 @@ impl Drop for Opened {
     }
 }
 
-impl Disk for Memory {
+impl Disk for MemoryDisk {
     fn open(&self) -> Result<Box<dyn StorageBackend>, DatabaseError> {
         Ok(Box::new(InMemoryBackend::new()))
     }
 
-    fn nameless(&self) -> io::Result<Box<dyn StorageBackend>> {
+    fn anonymous_file(&self) -> io::Result<Box<dyn StorageBackend>> {
         Err(ErrorKind::Unsupported.into())
     }
 
-    fn beside(&self) -> io::Result<Box<dyn Disk>> {
+    fn create_sibling(&self) -> io::Result<Box<dyn Disk>> {
         Ok(Box::new(Self))
     }
 
@@ -456,25 +474,25 @@ impl Disk for Memory {
         Ok(())
     }
 
-    fn clear(&self) {}
+    fn remove_sibling(&self) {}
 }
 
 /// Returns the format version and the ID of a store. The ID is 0 if missing.
-fn about(database: &Database) -> Result<(Option<u32>, u128), Failure> {
+fn read_version_and_id(database: &Database) -> Result<(Option<u32>, u128), DbError> {
     // Another program's database does not have this table.
     let about = database.begin_read()?.open_table(ABOUT)?;
     let (version, id) = (about.get("version")?, about.get("id")?);
-    let version = version.and_then(|it| it.value().try_into().ok()).map(u32::from_le_bytes);
-    let id = id.and_then(|it| it.value().try_into().ok()).map_or(0, u128::from_le_bytes);
+    let version = version.and_then(|entry| entry.value().try_into().ok()).map(u32::from_le_bytes);
+    let id = id.and_then(|entry| entry.value().try_into().ok()).map_or(0, u128::from_le_bytes);
     Ok((version, id))
 }
 
 /// Initializes a new store, or upgrades a store in an earlier format by adding the missing tables.
-fn furnish(database: &Database) -> Result<(), Failure> {
+fn initialize(database: &Database) -> Result<(), DbError> {
     let write = database.begin_write()?;
     {
         let mut about = write.open_table(ABOUT)?;
-        about.insert("version", &VERSION.to_le_bytes()[..])?;
+        about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
         let has_id = about.get("id")?.is_some_and(|id| id.value().iter().any(|byte| *byte != 0));
         if !has_id {
             // The ID distinguishes stores, so use the operating system's random source.
@@ -495,6 +513,6 @@ fn furnish(database: &Database) -> Result<(), Failure> {
 }
 
 /// The backoff after a failed move into a copy, as a multiple of the duration of the attempt.
-const REST: u32 = 9;
+const BACKOFF_FACTOR: u32 = 9;
 /// The size of redb's cache in bytes. The operating system's page cache applies in addition.
-const CACHE: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;

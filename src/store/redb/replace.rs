@@ -9,70 +9,80 @@
 //! The current file stays unchanged until the rename, so an interrupted move simply starts over.
 
 use super::io::guard::Guard;
-use super::recovery::{Opened, State};
-use super::schema::Tables;
+use super::recovery::{OpenFile, State};
+use super::schema::RedbBackend;
 use crate::store::StoreError;
 
-impl Tables {
+impl RedbBackend {
     /// Creates an empty store in a sibling file, which can later replace this store's file.
-    pub(super) fn beside(&self) -> Result<Self, StoreError> {
+    pub(super) fn create_sibling(&self) -> Result<Self, StoreError> {
         // Hold the lock so that recovery cannot create a sibling file concurrently.
         let _state = self.state.read();
-        let place = self.disk.beside().map_err(|error| self.failed(&error))?;
-        Self::closed(self.path.clone(), place).begin()
+        let disk = self.disk.create_sibling().map_err(|error| self.io_error(&error))?;
+        Self::unopened(self.path.clone(), disk).start()
     }
 
     /// Removes the sibling file.
-    pub(super) fn clear(&self) {
+    pub(super) fn remove_sibling(&self) {
         let _state = self.state.read();
-        self.disk.clear();
+        self.disk.remove_sibling();
     }
 
     /// Switches the store to the sibling file, which must have the same contents.
-    pub(super) fn go_on_in(&self, beside: Self) -> Result<(), StoreError> {
-        let State::Open(beside) = beside.state.into_inner() else {
-            return Err(self.error_of("its disk has failed"));
+    pub(super) fn switch_to(&self, sibling: Self) -> Result<(), StoreError> {
+        let State::Open(sibling) = sibling.state.into_inner() else {
+            return Err(self.file_error("its disk has failed"));
         };
         let mut state = self.state.write();
-        if let State::Open(former) = &*state {
+        if let State::Open(previous) = &*state {
             // Never overwrite a different file that has been put at the path.
-            let is_there = former.guard.check_place(&*self.disk);
-            is_there.map_err(|error| self.failed(&error))?;
+            let checked = previous.guard.check_identity(&*self.disk);
+            checked.map_err(|error| self.io_error(&error))?;
         }
-        let replaced = beside.guard.replace(&*self.disk);
-        if let (Ok(()), State::Open(former)) = (&replaced, &*state) {
-            former.guard.retire();
+        let replaced = sibling.guard.replace(&*self.disk);
+        if let (Ok(()), State::Open(previous)) = (&replaced, &*state) {
+            previous.guard.retire();
         }
         // After an error, the next access opens whichever file is at the path.
-        *state = if replaced.is_ok() { State::Open(beside) } else { State::Closed(None) };
-        replaced.map_err(|error| self.failed(&error))
+        *state = if replaced.is_ok() { State::Open(sibling) } else { State::Closed(None) };
+        replaced.map_err(|error| self.io_error(&error))
     }
 
     /// Moves the store into a copy of its file, because the disk may lack part of the original.
-    pub(super) fn renew(&self, former: &Guard) -> Result<(Opened, u128), StoreError> {
-        let mut bytes = 0;
-        self.start_in_copy(former, &mut bytes).map_err(|error| {
-            self.disk.clear();
-            let why = match error {
+    pub(super) fn recover_into_copy(
+        &self,
+        previous: &Guard,
+    ) -> Result<(OpenFile, u128), StoreError> {
+        let mut required_bytes = 0;
+        self.load_from_copy(previous, &mut required_bytes).map_err(|error| {
+            self.disk.remove_sibling();
+            let reason = match error {
                 StoreError::Full { .. } => {
-                    format!("{} bytes must be free on that disk, and an inode", bytes + ROOM)
+                    format!(
+                        "{} bytes must be free on that disk, and an inode",
+                        required_bytes + HEADROOM_BYTES
+                    )
                 }
-                StoreError::File { why, .. } => why,
+                StoreError::File { why: reason, .. } => reason,
                 error => return error,
             };
-            self.error_of(&format!("{FAILED}: {why}; or {}", former.mount().way_out()))
+            self.file_error(&format!("{COPY_REQUIRED}: {reason}; or {}", previous.mount().remedy()))
         })
     }
 
-    fn start_in_copy(&self, former: &Guard, bytes: &mut u64) -> Result<(Opened, u128), StoreError> {
-        let beside = self.disk.beside().map_err(|error| self.failed(&error))?;
-        let mut copy = Guard::open(&*beside).map_err(|error| self.error(error))?;
-        copy.copy(former, bytes).map_err(|error| self.failed(&error))?;
-        self.start_in(copy)
+    fn load_from_copy(
+        &self,
+        previous: &Guard,
+        required_bytes: &mut u64,
+    ) -> Result<(OpenFile, u128), StoreError> {
+        let sibling = self.disk.create_sibling().map_err(|error| self.io_error(&error))?;
+        let mut copy = Guard::open(&*sibling).map_err(|error| self.db_error(error))?;
+        copy.copy_from(previous, required_bytes).map_err(|error| self.io_error(&error))?;
+        self.load_from(copy)
     }
 }
 
 /// The error prefix explaining why the store must move into a copy of its file.
-const FAILED: &str = "its disk has failed to write, so it has to move into a new file";
+const COPY_REQUIRED: &str = "its disk has failed to write, so it has to move into a new file";
 /// The additional disk space, in bytes, allowed for the first changes to a copy.
-const ROOM: u64 = 1 << 20;
+const HEADROOM_BYTES: u64 = 1 << 20;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use redb::ReadableTable;
 
-use super::schema::{Failure, Head};
-use super::writer::{Open, Tail, Writer};
-use crate::store::{Keep, Step, Write, clock};
+use super::schema::{DbError, RecordHeader};
+use super::writer::{Tail, WriteTables, Writer};
+use crate::store::{Keep, Write, WriteOp, clock};
 
 impl Writer {
     /// Applies the retention policies as part of a commit.
@@ -17,21 +17,31 @@ impl Writer {
     /// To keep commits short, each pass deletes at most twice as many records as were appended
     /// since the previous pass, plus a constant. A journal with few new records is deferred to the
     /// next timed check, which handles the accumulated records together.
-    pub(super) fn tidy(&mut self, open: &mut Open<'_>, writes: &[Write]) -> Result<(), Failure> {
+    pub(super) fn apply_retention(
+        &mut self,
+        tables: &mut WriteTables<'_>,
+        writes: &[Write],
+    ) -> Result<(), DbError> {
         let now = clock::now();
-        let is_due = self.look.take_if(|look| *look <= now).is_some();
-        for (journal, keep) in self.policies_to_apply(writes, now, is_due) {
-            let Some(tail) = self.tail(open, &journal)? else { continue };
-            let (last, end) = tail.tidied.unwrap_or((tail.last, tail.head.end));
-            let (records, bytes) = (tail.last - last, tail.head.end - end);
-            let is_little = records < TIDY_EVERY.0 && bytes < TIDY_EVERY.1;
-            if tail.tidied.is_some() && is_little && !is_due {
-                self.look_after(now, keep.pause());
+        let is_due = self.next_retention_check.take_if(|check_at| *check_at <= now).is_some();
+        for (journal, policy) in self.policies_to_apply(writes, now, is_due) {
+            let Some(tail) = self.tail(tables, &journal)? else { continue };
+            let (last, end) = tail.retention_checked.unwrap_or((tail.last, tail.header.end));
+            let (records, bytes) = (tail.last - last, tail.header.end - end);
+            let is_below_threshold =
+                records < RETENTION_THRESHOLD.0 && bytes < RETENTION_THRESHOLD.1;
+            if tail.retention_checked.is_some() && is_below_threshold && !is_due {
+                self.schedule_retention_check(now, policy.check_interval());
                 continue;
             }
-            let pause = self.remove(open, (&journal, &tail), keep, 2 * records + TIDY_EVERY.0)?;
-            pause.into_iter().for_each(|pause| self.look_after(now, pause));
-            let tail = Tail { tidied: Some((tail.last, tail.head.end)), ..tail };
+            let delay = self.delete_expired(
+                tables,
+                (&journal, &tail),
+                policy,
+                2 * records + RETENTION_THRESHOLD.0,
+            )?;
+            delay.into_iter().for_each(|delay| self.schedule_retention_check(now, delay));
+            let tail = Tail { retention_checked: Some((tail.last, tail.header.end)), ..tail };
             self.journals.insert(journal, tail);
         }
         Ok(())
@@ -45,105 +55,117 @@ impl Writer {
         now: Instant,
         is_due: bool,
     ) -> Vec<(Arc<str>, Keep)> {
-        let owned = |(journal, keep): (&Arc<str>, &Keep)| (Arc::clone(journal), *keep);
-        if mem::take(&mut self.tidies_all) || is_due || self.keeps.is_empty() {
-            return self.keeps.iter().map(owned).collect();
+        let owned = |(journal, policy): (&Arc<str>, &Keep)| (Arc::clone(journal), *policy);
+        if mem::take(&mut self.applies_all_policies) || is_due || self.policies.is_empty() {
+            return self.policies.iter().map(owned).collect();
         }
         // Any other write, such as a confirmation, may have made records removable.
-        self.look_after(now, PAUSE);
+        self.schedule_retention_check(now, RETENTION_INTERVAL);
         let mut written = HashSet::new();
-        for step in writes.iter().flat_map(|write| &write.steps) {
-            if let Step::Append { journal, .. }
-            | Step::Merge { journal, .. }
-            | Step::Keep { journal, .. } = step
+        for op in writes.iter().flat_map(|write| &write.ops) {
+            if let WriteOp::Append { journal, .. }
+            | WriteOp::Merge { journal, .. }
+            | WriteOp::SetRetention { journal, .. } = op
             {
                 written.insert(journal);
             }
         }
         written
             .into_iter()
-            .filter_map(|journal| self.keeps.get_key_value(journal))
+            .filter_map(|journal| self.policies.get_key_value(journal))
             .map(owned)
             .collect()
     }
 
-    /// Deletes up to `most` expired records. Returns the delay until the next check, or `None` if
+    /// Deletes up to `limit` expired records. Returns the delay until the next check, or `None` if
     /// only a write can expire more records.
-    fn remove(
+    fn delete_expired(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         (journal, tail): (&Arc<str>, &Tail),
-        keep: Keep,
-        most: u64,
-    ) -> Result<Option<Duration>, Failure> {
-        let first = open.records.range((tail.journal, 0)..=(tail.journal, tail.last))?.next();
+        policy: Keep,
+        limit: u64,
+    ) -> Result<Option<Duration>, DbError> {
+        let first = tables.records.range((tail.journal, 0)..=(tail.journal, tail.last))?.next();
         let first = first.transpose()?.map_or(tail.last, |(key, _)| key.value().1);
-        let kept = match keep {
-            Keep::For(time) => self.first_young(open, tail, time, first)?,
-            Keep::UntilConfirmed if self.has_new_follower(open, journal, tail)? => first,
-            _ => Self::first_kept(open, tail, keep, first)?,
+        let first_retained = match policy {
+            Keep::For(retention) => self.first_unexpired(tables, tail, retention, first)?,
+            Keep::UntilConfirmed if self.has_new_follower(tables, journal, tail)? => first,
+            _ => Self::first_retained(tables, tail, policy, first)?,
         };
-        let until = kept.min(first + most);
+        let until = first_retained.min(first + limit);
         if until > first {
             // Delete records individually. A range deletion would allocate new pages for each
             // record until the whole range is deleted.
             for number in first..until {
-                open.records.remove((tail.journal, number))?;
+                tables.records.remove((tail.journal, number))?;
             }
-            Self::forget_runs(open, tail, until)?;
-            Self::forget_terms(open, tail, until)?;
-            if let Keep::For(_) = keep {
-                Self::forget_marks(open, tail, until)?;
+            Self::remove_runs(tables, tail, until)?;
+            Self::remove_terms(tables, tail, until)?;
+            if let Keep::For(_) = policy {
+                Self::remove_age_marks(tables, tail, until)?;
             }
-            self.removed += until - first;
-            self.firsts.insert(Arc::clone(journal), until);
+            self.deleted_records += until - first;
+            self.first_records.insert(Arc::clone(journal), until);
         }
-        Ok(match keep {
-            _ if until < kept => Some(Duration::ZERO),
-            Keep::For(_) if kept < tail.last => Some(keep.pause()),
+        Ok(match policy {
+            _ if until < first_retained => Some(Duration::ZERO),
+            Keep::For(_) if first_retained < tail.last => Some(policy.check_interval()),
             _ => None,
         })
     }
 
     /// Returns whether the journal has a follower whose offset is not in the tables yet.
-    fn has_new_follower(&self, open: &Open<'_>, name: &str, tail: &Tail) -> Result<bool, Failure> {
-        for follower in self.used.holders(name) {
-            if open.confirmed.get((tail.journal, &*follower))?.is_none() {
+    fn has_new_follower(
+        &self,
+        tables: &WriteTables<'_>,
+        name: &str,
+        tail: &Tail,
+    ) -> Result<bool, DbError> {
+        for follower in self.registry.holders(name) {
+            if tables.confirmed.get((tail.journal, &*follower))?.is_none() {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    pub(super) fn look_after(&mut self, now: Instant, wait: Duration) {
-        let look = now + wait;
-        self.look = Some(self.look.map_or(look, |other| other.min(look)));
+    pub(super) fn schedule_retention_check(&mut self, now: Instant, delay: Duration) {
+        let check_at = now + delay;
+        self.next_retention_check =
+            Some(self.next_retention_check.map_or(check_at, |other| other.min(check_at)));
     }
 
     /// Returns the number of the first record to retain. The last record is always retained.
-    fn first_kept(open: &Open<'_>, tail: &Tail, keep: Keep, first: u64) -> Result<u64, Failure> {
-        let is_kept: Box<dyn Fn(Head) -> bool> = match keep {
+    fn first_retained(
+        tables: &WriteTables<'_>,
+        tail: &Tail,
+        policy: Keep,
+        first: u64,
+    ) -> Result<u64, DbError> {
+        let is_retained: Box<dyn Fn(RecordHeader) -> bool> = match policy {
             Keep::All | Keep::For(_) => return Ok(first),
             Keep::UntilConfirmed => {
-                let followers = open.confirmed.range((tail.journal, "")..(tail.journal + 1, ""))?;
-                let mut least = None;
+                let followers =
+                    tables.confirmed.range((tail.journal, "")..(tail.journal + 1, ""))?;
+                let mut lowest = None;
                 for follower in followers {
                     let confirmed = follower?.1.value();
-                    least = Some(least.map_or(confirmed, |least: u64| least.min(confirmed)));
+                    lowest = Some(lowest.map_or(confirmed, |lowest: u64| lowest.min(confirmed)));
                 }
-                return Ok(least.map_or(first, |confirmed| (confirmed + 1).min(tail.last)));
+                return Ok(lowest.map_or(first, |confirmed| (confirmed + 1).min(tail.last)));
             }
             Keep::Bytes(bytes) => {
-                let from = tail.head.end.saturating_sub(bytes);
-                Box::new(move |head| head.end > from)
+                let from = tail.header.end.saturating_sub(bytes);
+                Box::new(move |header| header.end > from)
             }
         };
         let (mut low, mut high) = (first, tail.last);
         while low < high {
             let middle = low + (high - low) / 2;
-            let record = open.records.get((tail.journal, middle))?;
-            let head = record.and_then(|it| Some(Head::of(it.value())?.0));
-            if head.is_none_or(&is_kept) { high = middle } else { low = middle + 1 }
+            let record = tables.records.get((tail.journal, middle))?;
+            let header = record.and_then(|record| Some(RecordHeader::decode(record.value())?.0));
+            if header.is_none_or(&is_retained) { high = middle } else { low = middle + 1 }
         }
         Ok(low)
     }
@@ -152,143 +174,153 @@ impl Writer {
 impl Keep {
     /// Returns the maximum delay before expired records are deleted. The delay lets each check
     /// delete a larger batch.
-    fn pause(self) -> Duration {
+    fn check_interval(self) -> Duration {
         match self {
-            Self::For(time) => time.clamp(SHORTEST_PAUSE, PAUSE),
-            _ => PAUSE,
+            Self::For(retention) => retention.clamp(MIN_RETENTION_INTERVAL, RETENTION_INTERVAL),
+            _ => RETENTION_INTERVAL,
         }
     }
 }
 
 /// The delay between a write and the retention check, if few records are written.
-pub(super) const PAUSE: Duration = Duration::from_secs(60);
+pub(super) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum delay between retention checks, for journals with a short retention period.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const MIN_RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of appended records, or of appended bytes, that triggers an immediate retention
 /// check.
-const TIDY_EVERY: (u64, u64) = (1_024, 1 << 20);
+const RETENTION_THRESHOLD: (u64, u64) = (1_024, 1 << 20);
 
 #[cfg(test)]
 mod tests {
-    use super::super::schema::Tables;
+    use super::super::schema::RedbBackend;
     use super::*;
     use crate::store::backend::LogStorage;
 
     #[test]
     fn a_quiet_journal_loses_what_is_no_longer_kept() {
         let journal: Arc<str> = "numbers".into();
-        for keep in [Keep::For(Duration::ZERO), Keep::Bytes(1), Keep::UntilConfirmed] {
-            let (tables, mut writer) = (Tables::in_memory(), Writer::default());
-            let mut write = |steps: Vec<Vec<Step>>| {
-                let write = |steps| Write { steps, done: None };
-                writer.write_all(&tables, &mut steps.into_iter().map(write).collect());
-                writer.look
+        for policy in [Keep::For(Duration::ZERO), Keep::Bytes(1), Keep::UntilConfirmed] {
+            let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
+            let mut write = |ops: Vec<Vec<WriteOp>>| {
+                let write = |ops| Write { ops, done: None };
+                writer.write_all(&backend, &mut ops.into_iter().map(write).collect());
+                writer.next_retention_check
             };
             let append = || {
                 let (journal, format) = (Arc::clone(&journal), ("bincode", "test.v1.Number"));
-                vec![Step::Append { journal, format, message: vec![7] }]
+                vec![WriteOp::Append { journal, format, message: vec![7] }]
             };
-            write(vec![vec![Step::Keep { journal: Arc::clone(&journal), keep }], append()]);
+            write(vec![
+                vec![WriteOp::SetRetention { journal: Arc::clone(&journal), retention: policy }],
+                append(),
+            ]);
             let (confirmed, follower) = (Arc::clone(&journal), "somebody".into());
-            let confirm = Step::Confirm { journal: confirmed, follower, number: 3, time: 0 };
-            let look = write(vec![append(), append(), vec![confirm]]);
+            let confirm = WriteOp::Confirm { journal: confirmed, follower, number: 3, time: 0 };
+            let next_check = write(vec![append(), append(), vec![confirm]]);
             let numbers = || {
-                let records = tables.read(&journal, 0, (9, 99)).unwrap();
+                let records = backend.read(&journal, 0, (9, 99)).unwrap();
                 records.into_iter().map(|record| record.number).collect::<Vec<_>>()
             };
-            assert_eq!(numbers(), [1, 2, 3], "{keep:?}: it is not looked each time");
-            assert!(look.is_some_and(|at| at <= Instant::now() + PAUSE), "{keep:?}");
+            assert_eq!(numbers(), [1, 2, 3], "{policy:?}: it is not looked each time");
+            assert!(
+                next_check.is_some_and(|check_at| check_at <= Instant::now() + RETENTION_INTERVAL),
+                "{policy:?}"
+            );
 
-            writer.look = Some(Instant::now());
-            writer.write_all(&tables, &mut Vec::new());
-            assert_eq!(writer.look, None, "{keep:?}");
-            assert_eq!(numbers(), [3], "{keep:?}");
+            writer.next_retention_check = Some(Instant::now());
+            writer.write_all(&backend, &mut Vec::new());
+            assert_eq!(writer.next_retention_check, None, "{policy:?}");
+            assert_eq!(numbers(), [3], "{policy:?}");
         }
     }
 
     /// A journal with a retention period of an hour, and the true append time of each record.
-    struct Hour {
-        tables: Tables,
+    struct HourJournal {
+        backend: RedbBackend,
         writer: Writer,
         appended: Vec<Duration>,
-        passed: Duration,
+        elapsed: Duration,
     }
 
-    impl Hour {
-        const KEPT: Duration = Duration::from_secs(3_600);
+    impl HourJournal {
+        const RETENTION: Duration = Duration::from_secs(3_600);
         const TEN_YEARS: i64 = 10 * 365 * 86_400;
 
         fn new() -> Self {
-            let tables = Tables::in_memory();
-            let (appended, passed) = (Vec::new(), Duration::ZERO);
-            let mut hour = Self { tables, writer: Writer::default(), appended, passed };
-            hour.restart();
-            hour.append();
-            hour
+            let backend = RedbBackend::in_memory();
+            let (appended, elapsed) = (Vec::new(), Duration::ZERO);
+            let mut journal = Self { backend, writer: Writer::default(), appended, elapsed };
+            journal.restart();
+            journal.append();
+            journal
         }
 
         /// Simulates a restart of the process with the same store.
         fn restart(&mut self) {
             self.writer = Writer::default();
-            let keep = Keep::For(Self::KEPT);
-            self.write(vec![Step::Keep { journal: "hour".into(), keep }]);
+            let policy = Keep::For(Self::RETENTION);
+            self.write(vec![WriteOp::SetRetention { journal: "hour".into(), retention: policy }]);
         }
 
-        fn write(&mut self, steps: Vec<Step>) {
-            self.writer.write_all(&self.tables, &mut vec![Write { steps, done: None }]);
+        fn write(&mut self, ops: Vec<WriteOp>) {
+            self.writer.write_all(&self.backend, &mut vec![Write { ops, done: None }]);
         }
 
         fn append(&mut self) {
             let (journal, format) = ("hour".into(), ("bincode", "test.v1.Number"));
-            self.write(vec![Step::Append { journal, format, message: vec![7] }]);
-            self.appended.push(self.passed);
+            self.write(vec![WriteOp::Append { journal, format, message: vec![7] }]);
+            self.appended.push(self.elapsed);
         }
 
-        fn pass(&mut self, time: Duration) {
-            self.passed += time;
-            clock::testing::pass(time);
-            if self.writer.look.is_some_and(|look| look <= clock::now()) {
-                self.writer.write_all(&self.tables, &mut Vec::new());
+        fn advance(&mut self, duration: Duration) {
+            self.elapsed += duration;
+            clock::testing::advance(duration);
+            if self.writer.next_retention_check.is_some_and(|check_at| check_at <= clock::now()) {
+                self.writer.write_all(&self.backend, &mut Vec::new());
             }
         }
 
         /// Asserts that no young record was deleted, and that no old record remains except the
         /// last.
         fn check(&self) {
-            let first = self.tables.read("hour", 0, (1, 1)).unwrap()[0].number;
+            let first = self.backend.read("hour", 0, (1, 1)).unwrap()[0].number;
             let age =
-                |number: u64| self.passed - self.appended[usize::try_from(number).unwrap() - 1];
-            assert!(first == 1 || age(first - 1) >= Self::KEPT, "{:?} old: gone", age(first - 1));
+                |number: u64| self.elapsed - self.appended[usize::try_from(number).unwrap() - 1];
+            assert!(
+                first == 1 || age(first - 1) >= Self::RETENTION,
+                "{:?} old: gone",
+                age(first - 1)
+            );
             let is_last = first == self.appended.len() as u64;
-            assert!(is_last || age(first) <= 2 * Self::KEPT, "{:?} old: there", age(first));
+            assert!(is_last || age(first) <= 2 * Self::RETENTION, "{:?} old: there", age(first));
         }
     }
 
     #[test]
     fn one_wrong_time_neither_removes_a_young_record_nor_keeps_an_old_one() {
-        for (ahead, wrong_for) in [(1, 0), (-1, 0), (1, 3), (-1, 3), (1, 300)] {
+        for (direction, wrong_for) in [(1, 0), (-1, 0), (1, 3), (-1, 3), (1, 300)] {
             for restarts in [false, true] {
-                let mut hour = Hour::new();
+                let mut journal = HourJournal::new();
                 for minute in 1..=3_000 {
-                    hour.pass(Duration::from_secs(60));
+                    journal.advance(Duration::from_secs(60));
                     if minute % 7 == 0 {
-                        hour.append();
+                        journal.append();
                     }
                     if minute == 1_000 {
-                        clock::testing::set_ahead(ahead * Hour::TEN_YEARS);
-                        hour.append();
-                        hour.pass(Duration::from_secs(wrong_for));
-                        hour.append();
-                        hour.check();
+                        clock::testing::set_ahead(direction * HourJournal::TEN_YEARS);
+                        journal.append();
+                        journal.advance(Duration::from_secs(wrong_for));
+                        journal.append();
+                        journal.check();
                         clock::testing::set_ahead(0);
                     }
                     // After a restart, a record appended while the clock was behind counts as being
                     // as old as the previous record.
-                    let is_behind = ahead < 0 && (1_000..1_100).contains(&minute);
+                    let is_behind = direction < 0 && (1_000..1_100).contains(&minute);
                     if restarts && minute % 50 == 0 && !is_behind {
-                        hour.restart();
+                        journal.restart();
                     }
-                    hour.check();
+                    journal.check();
                 }
             }
         }
@@ -297,26 +329,26 @@ mod tests {
     #[test]
     fn a_clock_that_is_ahead_when_a_program_starts_makes_nothing_old() {
         for is_new_boot in [false, true] {
-            let mut hour = Hour::new();
-            hour.pass(Duration::from_secs(60));
-            hour.append();
-            clock::testing::set_ahead(Hour::TEN_YEARS);
+            let mut journal = HourJournal::new();
+            journal.advance(Duration::from_secs(60));
+            journal.append();
+            clock::testing::set_ahead(HourJournal::TEN_YEARS);
             if is_new_boot {
                 clock::testing::reboot();
             }
             // Each process sees only the clock that is ahead, as on a freshly booted machine before
             // the clock is corrected.
             for _ in 0..4 {
-                hour.restart();
-                hour.append();
-                hour.pass(Duration::from_secs(60));
-                hour.check();
+                journal.restart();
+                journal.append();
+                journal.advance(Duration::from_secs(60));
+                journal.check();
             }
             clock::testing::set_ahead(0);
             for _ in 0..120 {
-                hour.pass(Duration::from_secs(60));
-                hour.append();
-                hour.check();
+                journal.advance(Duration::from_secs(60));
+                journal.append();
+                journal.check();
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `about` | `version`, `id`, `changes` | the format version, the random store ID, and the [change counter](CHANGES) |
+//! | `about` | `version`, `id`, `changes` | the format version, the random store ID, and the [change counter](CHANGES_KEY) |
 //! | `journals` | name | the journal number, and the format of the first record |
 //! | `formats` | number | `codec:manifest` |
 //! | `records` | journal, number | timestamp, cumulative message size, format, encoded message |
@@ -10,7 +10,7 @@
 //! | `handled` | position key of a local actor | the timestamp and number of the last record handled |
 //! | `snapshots` | journal, name | the last record included in a fold's state, and the encoded state |
 //! | `parts`, `runs` | | the writer of each record: [`version_vector`](super::version_vector) |
-//! | `aside`, `asked`, `done` | | parked records and out-of-order acknowledgements: [`aside`](super::aside) |
+//! | `aside`, `asked`, `done` | | parked records and out-of-order acknowledgements: [`aside`](super::parked) |
 //! | `skipped` | | the parked records that a follower skipped last: [`skipped`](super::skipped) |
 //! | `exact` | | whether a position in `handled` is exact: [`exact`](super::exact) |
 //! | `gaps` | | the records that local actors skipped: `gaps` |
@@ -34,8 +34,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use redb::{ReadTransaction, ReadableTable, TableDefinition};
 
-use super::cache::Known;
-use super::io::disk::{Disk, is_full};
+use super::cache::MetadataCache;
+use super::io::disk::{Disk, is_disk_full};
 use super::io::mount::Mount;
 use super::recovery::State;
 use crate::store::StoreError;
@@ -43,7 +43,7 @@ use crate::store::backend::Backend;
 use crate::store::health::Health;
 
 /// The tables of an open store.
-pub(crate) struct Tables {
+pub(crate) struct RedbBackend {
     /// `None` for an in-memory store.
     pub(super) path: Option<PathBuf>,
     pub(super) disk: Box<dyn Disk>,
@@ -51,30 +51,30 @@ pub(crate) struct Tables {
     /// The mount during which a write failed to reach the disk. Cleared when the file is reopened
     /// successfully.
     pub(super) unsynced: Mutex<Option<Mount>>,
-    pub(super) known: Known,
+    pub(super) cache: MetadataCache,
     pub(crate) health: Arc<Health>,
     /// Whether the file hit a file size limit, which can happen even if the disk has free space.
-    pub(super) has_outgrown: AtomicBool,
+    pub(super) hit_size_limit: AtomicBool,
     /// The number of writes that have queued parked records for a retry.
-    pub(super) asked_times: AtomicU64,
+    pub(super) retry_generation: AtomicU64,
     /// The random store ID, generated when the store was created.
     pub(crate) id: u128,
 }
 
 /// A boxed redb error.
 #[derive(Debug)]
-pub(super) struct Failure(Box<redb::Error>);
+pub(super) struct DbError(Box<redb::Error>);
 
 /// The header of a stored record, which precedes the encoded message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct RecordHeader {
     pub(super) time: u64,
     /// The cumulative size in bytes of all messages up to and including this record, counting
     /// deleted records too.
     pub(super) end: u64,
     pub(super) format: u16,
     /// The timestamp assigned by the record's original writer, which may be another store.
-    pub(super) written: u64,
+    pub(super) origin_time: u64,
 }
 
 pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
@@ -82,7 +82,7 @@ pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new(
 /// records](crate::store::Write::is_counted).
 ///
 /// Only a running store compares the counter, so earlier releases need not maintain the value.
-pub(super) const CHANGES: &str = "changes";
+pub(super) const CHANGES_KEY: &str = "changes";
 pub(super) const JOURNALS: TableDefinition<'_, &str, (u32, &str)> =
     TableDefinition::new("journals");
 pub(super) const FORMATS: TableDefinition<'_, u16, &str> = TableDefinition::new("formats");
@@ -93,37 +93,37 @@ pub(super) const HANDLED: TableDefinition<'_, &str, (u64, u64)> = TableDefinitio
 pub(super) const SNAPSHOTS: TableDefinition<'_, (u32, &str), (u64, &[u8])> =
     TableDefinition::new("snapshots");
 
-impl Tables {
+impl RedbBackend {
     /// Converts a redb error into a `StoreError`.
-    pub(super) fn error(&self, error: impl Into<Failure>) -> StoreError {
+    pub(super) fn db_error(&self, error: impl Into<DbError>) -> StoreError {
         match *error.into().0 {
             redb::Error::DatabaseAlreadyOpen => StoreError::InUse { path: self.path() },
-            redb::Error::Io(error) => self.failed(&error),
+            redb::Error::Io(error) => self.io_error(&error),
             error @ (redb::Error::PreviousIo | redb::Error::ValueTooLarge(_)) => {
-                self.error_of(&error.to_string())
+                self.file_error(&error.to_string())
             }
             error => self.damaged(&error.to_string()),
         }
     }
 
     /// Converts an I/O error into a `StoreError`.
-    pub(super) fn failed(&self, error: &io::Error) -> StoreError {
+    pub(super) fn io_error(&self, error: &io::Error) -> StoreError {
         if error.kind() == ErrorKind::FileTooLarge {
-            self.has_outgrown.store(true, Ordering::Relaxed);
+            self.hit_size_limit.store(true, Ordering::Relaxed);
         }
         match error.kind() {
-            _ if is_full(error) => StoreError::Full { path: self.path() },
+            _ if is_disk_full(error) => StoreError::Full { path: self.path() },
             ErrorKind::InvalidData | ErrorKind::UnexpectedEof => self.damaged(&error.to_string()),
-            _ => self.error_of(&error.to_string()),
+            _ => self.file_error(&error.to_string()),
         }
     }
 
-    pub(super) fn damaged(&self, why: &str) -> StoreError {
-        StoreError::Damaged { path: self.path(), why: why.to_owned() }
+    pub(super) fn damaged(&self, reason: &str) -> StoreError {
+        StoreError::Damaged { path: self.path(), why: reason.to_owned() }
     }
 
-    pub(super) fn error_of(&self, why: &str) -> StoreError {
-        StoreError::File { path: self.path(), why: why.to_owned() }
+    pub(super) fn file_error(&self, reason: &str) -> StoreError {
+        StoreError::File { path: self.path(), why: reason.to_owned() }
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -131,7 +131,7 @@ impl Tables {
     }
 }
 
-impl Backend for Tables {
+impl Backend for RedbBackend {
     fn id(&self) -> u128 {
         self.id
     }
@@ -140,91 +140,96 @@ impl Backend for Tables {
         &self.health
     }
 
-    fn error_of(&self, why: &str) -> StoreError {
-        Tables::error_of(self, why)
+    fn store_error(&self, reason: &str) -> StoreError {
+        RedbBackend::file_error(self, reason)
     }
 
-    fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        self.write_backup(to, is_wanted)
+    fn back_up(&self, destination: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        self.write_backup(destination, is_wanted)
     }
 
-    fn local(&self) -> Option<&Tables> {
+    fn local(&self) -> Option<&RedbBackend> {
         Some(self)
     }
 }
 
-impl<E: Into<redb::Error>> From<E> for Failure {
+impl<E: Into<redb::Error>> From<E> for DbError {
     fn from(error: E) -> Self {
         Self(Box::new(error.into()))
     }
 }
 
-impl Head {
-    const LENGTH: usize = 18;
+impl RecordHeader {
+    const ENCODED_LEN: usize = 18;
     /// The bit in the format number indicating that the original writer's timestamp follows.
-    const FOREIGN: u16 = 1 << 15;
-    pub(super) const MOST_FORMATS: u16 = Self::FOREIGN;
+    const FOREIGN_FLAG: u16 = 1 << 15;
+    pub(super) const MAX_FORMATS: u16 = Self::FOREIGN_FLAG;
 
     /// Splits a stored value into the header and the message. Returns `None` if the value is too
     /// short.
-    pub(super) fn of(value: &[u8]) -> Option<(Self, &[u8])> {
+    pub(super) fn decode(value: &[u8]) -> Option<(Self, &[u8])> {
         let (time, rest) = value.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
         let (format, message) = rest.split_first_chunk()?;
         let (time, end) = (u64::from_le_bytes(*time), u64::from_le_bytes(*end));
         let format = u16::from_le_bytes(*format);
-        if format & Self::FOREIGN == 0 {
-            return Some((Self { time, end, format, written: time }, message));
+        if format & Self::FOREIGN_FLAG == 0 {
+            return Some((Self { time, end, format, origin_time: time }, message));
         }
-        let (written, message) = message.split_first_chunk()?;
-        let written = u64::from_le_bytes(*written);
-        Some((Self { time, end, format: format & !Self::FOREIGN, written }, message))
+        let (origin_time, message) = message.split_first_chunk()?;
+        let origin_time = u64::from_le_bytes(*origin_time);
+        Some((Self { time, end, format: format & !Self::FOREIGN_FLAG, origin_time }, message))
     }
 
     /// Encodes the header and the message into `value`, replacing the previous contents.
-    pub(super) fn write(self, message: &[u8], value: &mut Vec<u8>) {
+    pub(super) fn encode(self, message: &[u8], value: &mut Vec<u8>) {
         value.clear();
-        value.reserve(Self::LENGTH + message.len());
+        value.reserve(Self::ENCODED_LEN + message.len());
         value.extend(self.time.to_le_bytes());
         value.extend(self.end.to_le_bytes());
-        let is_foreign = self.written != self.time;
-        value.extend((self.format | if is_foreign { Self::FOREIGN } else { 0 }).to_le_bytes());
+        let is_foreign = self.origin_time != self.time;
+        value.extend((self.format | if is_foreign { Self::FOREIGN_FLAG } else { 0 }).to_le_bytes());
         if is_foreign {
-            value.extend(self.written.to_le_bytes());
+            value.extend(self.origin_time.to_le_bytes());
         }
         value.extend(message);
     }
 }
 
-pub(super) fn corrupted(why: String) -> Failure {
-    redb::Error::Corrupted(why).into()
+pub(super) fn corrupted(reason: String) -> DbError {
+    redb::Error::Corrupted(reason).into()
 }
 
-/// Fails if records are missing between `before` and `next`. Retention deletes only from the start
+/// Fails if records are missing between `previous` and `next`. Retention deletes only from the start
 /// of a journal, so any other gap is corruption.
-pub(super) fn check_next(
+pub(super) fn check_contiguous(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
-    (journal, before): (u32, u64),
+    (journal, previous): (u32, u64),
     next: u64,
-) -> Result<(), Failure> {
-    let is_in_order = match next.checked_sub(before) {
+) -> Result<(), DbError> {
+    let is_in_order = match next.checked_sub(previous) {
         Some(1) => true,
-        Some(2..) => records.range((journal, 0)..=(journal, before))?.next().transpose()?.is_none(),
+        Some(2..) => {
+            records.range((journal, 0)..=(journal, previous))?.next().transpose()?.is_none()
+        }
         _ => false,
     };
-    if is_in_order { Ok(()) } else { Err(missing(before)) }
+    if is_in_order { Ok(()) } else { Err(missing_record(previous)) }
 }
 
-pub(super) fn missing(before: u64) -> Failure {
-    corrupted(format!("the record behind {before} is missing"))
+pub(super) fn missing_record(previous: u64) -> DbError {
+    corrupted(format!("the record behind {previous} is missing"))
 }
 
 /// Returns the number of a journal, or `None` if the journal has no records.
-pub(super) fn number_of(read: &ReadTransaction, journal: &str) -> Result<Option<u32>, Failure> {
-    Ok(read.open_table(JOURNALS)?.get(journal)?.map(|it| it.value().0))
+pub(super) fn journal_number(
+    read: &ReadTransaction,
+    journal: &str,
+) -> Result<Option<u32>, DbError> {
+    Ok(read.open_table(JOURNALS)?.get(journal)?.map(|entry| entry.value().0))
 }
 
-impl fmt::Display for Tables {
+impl fmt::Display for RedbBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.path {
             Some(path) => path.display().fmt(f),
@@ -234,4 +239,4 @@ impl fmt::Display for Tables {
 }
 
 /// The current store format version.
-pub(super) const VERSION: u32 = 2;
+pub(super) const FORMAT_VERSION: u32 = 2;

@@ -15,9 +15,9 @@ use std::io;
 
 use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
-use super::parked::optional;
-use super::schema::{ABOUT, FORMATS, Failure, Head};
-use super::writer::Open;
+use super::parked::open_optional;
+use super::schema::{ABOUT, DbError, FORMATS, RecordHeader};
+use super::writer::WriteTables;
 use crate::format;
 use crate::hash;
 
@@ -29,14 +29,14 @@ pub(super) const SNAPSHOT_SCHEMAS: Annotations = TableDefinition::new("snapshot 
 
 /// Identifies one version of a value.
 #[derive(Clone, Copy)]
-pub(super) struct Value<'a> {
+pub(super) struct AnnotatedValue<'a> {
     pub(super) key: (&'a str, &'a str),
     /// The contents of the row other than `bytes`.
     pub(super) header: &'a [u8],
     pub(super) bytes: &'a [u8],
 }
 
-impl Value<'_> {
+impl AnnotatedValue<'_> {
     /// Stores the annotation of this version, or removes the previous annotation if `annotation` is
     /// `None`.
     pub(super) fn annotate(
@@ -44,7 +44,7 @@ impl Value<'_> {
         write: &WriteTransaction,
         table: Annotations,
         annotation: Option<&str>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DbError> {
         let mut table = write.open_table(table)?;
         match annotation {
             Some(annotation) => table.insert(self.key, (self.digest(), annotation))?,
@@ -58,8 +58,8 @@ impl Value<'_> {
         self,
         read: &ReadTransaction,
         table: Annotations,
-    ) -> Result<Option<String>, Failure> {
-        let Some(table) = optional(read, table)? else { return Ok(None) };
+    ) -> Result<Option<String>, DbError> {
+        let Some(table) = open_optional(read, table)? else { return Ok(None) };
         let entry = table.get(self.key)?.filter(|entry| entry.value().0 == self.digest());
         Ok(entry.map(|entry| entry.value().1.to_owned()))
     }
@@ -69,9 +69,9 @@ impl Value<'_> {
     }
 }
 
-impl Open<'_> {
+impl WriteTables<'_> {
     /// Returns the number of a record format, assigning a number to a new format.
-    pub(super) fn format_number(&mut self, format: &str) -> Result<u16, Failure> {
+    pub(super) fn format_number(&mut self, format: &str) -> Result<u16, DbError> {
         let (wire_name, hashes) = format::split(format);
         if hashes.is_some() {
             // Earlier releases write with the lowest number of a wire name, so the lowest number
@@ -79,28 +79,28 @@ impl Open<'_> {
             self.format_number(wire_name)?;
         }
         let mut about = self.transaction.open_table(ABOUT)?;
-        let mut new = 0;
+        let mut new_number = 0;
         for entry in self.formats.iter()? {
             let (number, name) = entry?;
             let number = number.value();
             if name.value() == wire_name && hashes_of(&about, number)?.as_deref() == hashes {
                 return Ok(number);
             }
-            new = number + 1;
+            new_number = number + 1;
         }
-        if new >= Head::MOST_FORMATS {
+        if new_number >= RecordHeader::MAX_FORMATS {
             return Err(io::Error::other("it has too many formats").into());
         }
-        self.formats.insert(new, wire_name)?;
+        self.formats.insert(new_number, wire_name)?;
         if let Some(hashes) = hashes {
-            about.insert(&*key_of(new), hashes.as_bytes())?;
+            about.insert(&*schema_key(new_number), hashes.as_bytes())?;
         }
-        Ok(new)
+        Ok(new_number)
     }
 }
 
 /// Returns a record format with its hashes.
-pub(super) fn read_format(read: &ReadTransaction, number: u16) -> Result<Option<String>, Failure> {
+pub(super) fn read_format(read: &ReadTransaction, number: u16) -> Result<Option<String>, DbError> {
     let hashes = hashes_of(&read.open_table(ABOUT)?, number)?;
     let wire_name = read.open_table(FORMATS)?.get(number)?;
     Ok(wire_name.map(|wire_name| format::join(wire_name.value(), hashes.as_deref())))
@@ -109,11 +109,11 @@ pub(super) fn read_format(read: &ReadTransaction, number: u16) -> Result<Option<
 fn hashes_of(
     about: &impl ReadableTable<&'static str, &'static [u8]>,
     number: u16,
-) -> Result<Option<String>, Failure> {
-    let hashes = about.get(&*key_of(number))?;
+) -> Result<Option<String>, DbError> {
+    let hashes = about.get(&*schema_key(number))?;
     Ok(hashes.map(|hashes| String::from_utf8_lossy(hashes.value()).into_owned()))
 }
 
-fn key_of(number: u16) -> String {
+fn schema_key(number: u16) -> String {
     format!("schema {number}")
 }

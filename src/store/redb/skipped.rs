@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use redb::{ReadableTable, TableDefinition};
 
-use super::schema::Failure;
-use super::writer::{Open, Writer};
+use super::schema::DbError;
+use super::writer::{WriteTables, Writer};
 
 pub(super) const SKIPPED: TableDefinition<'_, (u32, &str), (u64, u64)> =
     TableDefinition::new("skipped");
@@ -24,14 +24,14 @@ impl Writer {
     /// record being handled.
     pub(super) fn skip(
         &mut self,
-        open: &Open<'_>,
+        tables: &WriteTables<'_>,
         (journal, follower): (&Arc<str>, &str),
         numbers: RangeInclusive<u64>,
-    ) -> Result<(), Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
-        let mut skipped = open.transaction.open_table(SKIPPED)?;
-        let before = skipped.get((tail.journal, follower))?.map(|it| it.value());
-        let row = before.filter(|(_, last)| last == numbers.start());
+    ) -> Result<(), DbError> {
+        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
+        let mut skipped = tables.transaction.open_table(SKIPPED)?;
+        let stored = skipped.get((tail.journal, follower))?.map(|entry| entry.value());
+        let row = stored.filter(|(_, last)| last == numbers.start());
         let from = row.map_or(*numbers.start(), |(from, _)| from);
         skipped.insert((tail.journal, follower), (from, *numbers.end()))?;
         Ok(())
@@ -41,18 +41,18 @@ impl Writer {
     ///
     /// Later parked records are unparked and redelivered with the other records, if the journal
     /// still retains them.
-    pub(super) fn go_back(
+    pub(super) fn rewind(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         (journal, follower): (&Arc<str>, &str),
         number: u64,
-    ) -> Result<(), Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
-        self.confirm(open, journal, follower, number)?;
-        open.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
-        let behind = (tail.journal, number + 1)..=(tail.journal, u64::MAX);
-        let next = open.records.range(behind)?.next().transpose()?;
+    ) -> Result<(), DbError> {
+        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
+        self.confirm(tables, journal, follower, number)?;
+        tables.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
+        let later = (tail.journal, number + 1)..=(tail.journal, u64::MAX);
+        let next = tables.records.range(later)?.next().transpose()?;
         let next = next.map_or(u64::MAX, |(key, _)| key.value().1);
-        self.discard(open, (journal, follower), &(next..=u64::MAX)).map(drop)
+        self.discard(tables, (journal, follower), &(next..=u64::MAX)).map(drop)
     }
 }

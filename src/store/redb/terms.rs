@@ -14,65 +14,70 @@ use std::io;
 
 use redb::{ReadableTable, TableDefinition};
 
-use super::schema::Failure;
-use super::writer::{Open, Tail, Writer};
+use super::schema::DbError;
+use super::writer::{Tail, WriteTables, Writer};
 
 pub(super) const TERMS: TableDefinition<'_, (u32, u64), u128> = TableDefinition::new("terms");
 
 impl Writer {
     /// Starts this run's term in a journal, beginning with the next record.
-    pub(super) fn begin_term(&mut self, open: &Open<'_>, tail: &Tail) -> Result<(), Failure> {
+    pub(super) fn begin_term(
+        &mut self,
+        tables: &WriteTables<'_>,
+        tail: &Tail,
+    ) -> Result<(), DbError> {
         if self.term == 0 {
             let mut random = [0; 8];
             getrandom::fill(&mut random).map_err(io::Error::other)?;
-            self.term = self.store & OF_STORE | u128::from(u64::from_le_bytes(random));
+            self.term = self.store & STORE_ID_MASK | u128::from(u64::from_le_bytes(random));
         }
-        let mut terms = open.transaction.open_table(TERMS)?;
+        let mut terms = tables.transaction.open_table(TERMS)?;
         terms.insert((tail.journal, tail.last + 1), self.term)?;
         Ok(())
     }
 
     /// Removes the terms whose records have all been deleted.
-    pub(super) fn forget_terms(
-        open: &Open<'_>,
+    pub(super) fn remove_terms(
+        tables: &WriteTables<'_>,
         tail: &Tail,
-        first_kept: u64,
-    ) -> Result<(), Failure> {
-        let mut terms = open.transaction.open_table(TERMS)?;
-        let kept = terms.range((tail.journal, 0)..=(tail.journal, first_kept))?.next_back();
-        let kept = kept.transpose()?.map_or(0, |(key, _)| key.value().1);
-        terms.retain_in((tail.journal, 0)..(tail.journal, kept), |_, _| false)?;
+        first_retained: u64,
+    ) -> Result<(), DbError> {
+        let mut terms = tables.transaction.open_table(TERMS)?;
+        let retained_term =
+            terms.range((tail.journal, 0)..=(tail.journal, first_retained))?.next_back();
+        let retained_term = retained_term.transpose()?.map_or(0, |(key, _)| key.value().1);
+        terms.retain_in((tail.journal, 0)..(tail.journal, retained_term), |_, _| false)?;
         Ok(())
     }
 
-    /// Evicts an actor's oldest position in a journal if the actor already has `MOST_TERMS`
+    /// Evicts an actor's oldest position in a journal if the actor already has `MAX_TERMS`
     /// positions there. Called before adding a position for a new term.
-    pub(super) fn make_room_for_term(
+    pub(super) fn evict_oldest_term(
         &mut self,
-        open: &mut Open<'_>,
+        tables: &mut WriteTables<'_>,
         key: &str,
-    ) -> Result<(), Failure> {
-        let (Some(store), Some(place)) = (key.get(..16), key.get(32..)) else { return Ok(()) };
+    ) -> Result<(), DbError> {
+        let (Some(store), Some(suffix)) = (key.get(..16), key.get(32..)) else { return Ok(()) };
         let (mut count, mut oldest) = (0, None::<(u64, String)>);
         // All hexadecimal digits sort before `g`.
-        for position in open.handled.range(store..&*format!("{store}g"))? {
+        for position in tables.handled.range(store..&*format!("{store}g"))? {
             let (other, value) = position?;
-            if other.value().get(32..) == Some(place) {
+            if other.value().get(32..) == Some(suffix) {
                 let time = value.value().0;
                 count += 1;
-                if oldest.as_ref().is_none_or(|(least, _)| time < *least) {
+                if oldest.as_ref().is_none_or(|(oldest_time, _)| time < *oldest_time) {
                     oldest = Some((time, other.value().to_owned()));
                 }
             }
         }
-        if let Some((_, oldest)) = oldest.filter(|_| count >= MOST_TERMS) {
-            self.forget_position(open, &oldest)?;
+        if let Some((_, oldest)) = oldest.filter(|_| count >= MAX_TERMS) {
+            self.evict_position(tables, &oldest)?;
         }
         Ok(())
     }
 }
 
 /// The bits of a term ID that identify the store.
-const OF_STORE: u128 = !0 << 64;
+const STORE_ID_MASK: u128 = !0 << 64;
 /// The maximum number of terms per journal for which an actor's position is stored.
-const MOST_TERMS: usize = 10_000;
+const MAX_TERMS: usize = 10_000;

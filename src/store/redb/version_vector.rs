@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, HashMap};
 
 use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
 
-use super::delta::Wanted;
-use super::schema::{Failure, Head, RECORDS, Tables, number_of};
+use super::delta::DeltaRange;
+use super::schema::{DbError, RECORDS, RecordHeader, RedbBackend, journal_number};
 use crate::store::backend::SyncStorage;
 use crate::store::delta::RecordId;
-use crate::store::{Passed, Progress, StoreError};
+use crate::store::{PartDelta, StoreError, VersionEntry};
 
 /// A row of the `parts` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub(super) struct Run {
     pub(super) first: u64,
     pub(super) last: u64,
     /// The journal number of the first record.
-    pub(super) at: u64,
+    pub(super) position: u64,
     /// The timestamp of the last record.
     pub(super) time: u64,
 }
 
 /// A consistent view of a journal within a read transaction.
-pub(super) struct View {
+pub(super) struct JournalView {
     pub(super) journal: u32,
     parts: BTreeMap<u32, Part>,
     /// The trailing local records, which are not stored in `runs`.
@@ -58,81 +58,92 @@ pub(super) const PARTS: TableDefinition<'_, (u32, u32), (u128, u64, u64, u64)> =
 pub(super) const RUNS: TableDefinition<'_, (u32, u32, u64), (u64, u64, u64)> =
     TableDefinition::new("runs");
 
-impl SyncStorage for Tables {
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
-        self.view(journal, Vec::new(), |view| {
+impl SyncStorage for RedbBackend {
+    fn version_vector(&self, journal: &str) -> Result<Vec<VersionEntry>, StoreError> {
+        self.with_view(journal, Vec::new(), |view| {
             Ok(view.progress().map(|(_, progress)| progress).collect())
         })
     }
 
-    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
-        self.view(journal, 0, |view| Ok(view.parts.len()))
+    fn writer_count(&self, journal: &str) -> Result<usize, StoreError> {
+        self.with_view(journal, 0, |view| Ok(view.parts.len()))
     }
 
-    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError> {
-        self.view(journal, 0, |view| {
-            let index = view.parts.iter().find(|(_, it)| it.id == part).map(|(index, _)| *index);
+    fn record_time(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError> {
+        self.with_view(journal, 0, |view| {
+            let index = view
+                .parts
+                .iter()
+                .find(|(_, candidate)| candidate.id == part)
+                .map(|(index, _)| *index);
             index.map_or(Ok(0), |index| view.time_of(index, number))
         })
     }
 
-    fn lacking(
+    fn deltas(
         &self,
         journal: &str,
-        behind: &HashMap<u128, u64>,
+        after: &HashMap<u128, u64>,
         until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError> {
-        self.view(journal, Vec::new(), |view| view.lacking(Wanted { behind, until }, most))
+        max_bytes: usize,
+    ) -> Result<Vec<PartDelta>, StoreError> {
+        self.with_view(journal, Vec::new(), |view| {
+            view.missing_records(DeltaRange { after, until }, max_bytes)
+        })
     }
 }
 
-impl Tables {
-    fn view<T>(
+impl RedbBackend {
+    fn with_view<T>(
         &self,
         journal: &str,
-        without: T,
-        act: impl Fn(&View) -> Result<T, Failure>,
+        default: T,
+        read: impl Fn(&JournalView) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
         let view = |database: &Database| {
-            View::of(database, journal, self.id)?.map(|view| act(&view)).transpose()
+            JournalView::open(database, journal, self.id)?.map(|view| read(&view)).transpose()
         };
-        Ok(self.with(view)?.unwrap_or(without))
+        Ok(self.with_database(view)?.unwrap_or(default))
     }
 }
 
-impl View {
+impl JournalView {
     /// Opens a view, or returns `None` if the journal has no records.
-    fn of(database: &Database, journal: &str, store: u128) -> Result<Option<Self>, Failure> {
+    fn open(database: &Database, journal: &str, store: u128) -> Result<Option<Self>, DbError> {
         let read = database.begin_read()?;
-        let Some(journal) = number_of(&read, journal)? else { return Ok(None) };
-        let parts = parts(&read.open_table(PARTS)?, journal, store)?;
+        let Some(journal) = journal_number(&read, journal)? else { return Ok(None) };
+        let parts = read_parts(&read.open_table(PARTS)?, journal, store)?;
         let (runs, records) = (read.open_table(RUNS)?, read.open_table(RECORDS)?);
         let last = records.range((journal, 0)..=(journal, u64::MAX))?.next_back().transpose()?;
-        let last = last.and_then(|(key, value)| Some((key.value().1, Head::of(value.value())?.0)));
-        let tail = last.and_then(|(last, head)| parts.get(&OWN)?.tail(last, head.written));
+        let last = last
+            .and_then(|(key, value)| Some((key.value().1, RecordHeader::decode(value.value())?.0)));
+        let tail =
+            last.and_then(|(last, header)| parts.get(&LOCAL_PART)?.tail(last, header.origin_time));
         Ok(Some(Self { journal, parts, tail, runs, records }))
     }
 
-    pub(super) fn progress(&self) -> impl Iterator<Item = (u32, Progress)> {
+    pub(super) fn progress(&self) -> impl Iterator<Item = (u32, VersionEntry)> {
         let progress = |(index, part): (&u32, &Part)| {
-            let end = self.tail.filter(|_| *index == OWN).map(|tail| tail.last_id());
+            let end = self.tail.filter(|_| *index == LOCAL_PART).map(|tail| tail.last_id());
             let RecordId { number, time } = end.unwrap_or(part.last);
-            (*index, Progress { part: part.id, last: number, time })
+            (*index, VersionEntry { part: part.id, last: number, time })
         };
         self.parts.iter().map(progress).filter(|(_, progress)| progress.last > 0)
     }
 
     /// Returns the run containing record `number` of a part, or else the part's next run.
-    pub(super) fn run(&self, part: u32, number: u64) -> Result<Option<Run>, Failure> {
+    pub(super) fn run(&self, part: u32, number: u64) -> Result<Option<Run>, DbError> {
         let runs = (self.journal, part, number)..=(self.journal, part, u64::MAX);
         let run = self.runs.range(runs)?.next().transpose()?;
-        let run = run.map(|(key, value)| Run::of(key.value().2, value.value()));
-        Ok(run.or(self.tail.filter(|tail| part == OWN && tail.last >= number)))
+        let run = run.map(|(key, value)| Run::from_row(key.value().2, value.value()));
+        Ok(run.or(self.tail.filter(|tail| part == LOCAL_PART && tail.last >= number)))
     }
 
-    pub(super) fn time_of(&self, part: u32, number: u64) -> Result<u64, Failure> {
-        match self.tail.filter(|tail| part == OWN && tail.first <= number && number <= tail.last) {
+    pub(super) fn time_of(&self, part: u32, number: u64) -> Result<u64, DbError> {
+        match self
+            .tail
+            .filter(|tail| part == LOCAL_PART && tail.first <= number && number <= tail.last)
+        {
             Some(tail) => tail.time_of(&self.records, self.journal, number),
             None => time_of(&self.runs, &self.records, (self.journal, part), number),
         }
@@ -143,15 +154,15 @@ impl Part {
     /// Returns the implicit run of trailing local records, given the number and timestamp of the
     /// journal's last record.
     pub(super) fn tail(&self, last: u64, time: u64) -> Option<Run> {
-        let own = last.checked_sub(self.covered).filter(|own| *own > 0)?;
-        let before = self.last.number;
-        Some(Run { first: before + 1, last: before + own, at: self.covered + 1, time })
+        let count = last.checked_sub(self.covered).filter(|count| *count > 0)?;
+        let previous = self.last.number;
+        Some(Run { first: previous + 1, last: previous + count, position: self.covered + 1, time })
     }
 }
 
 impl Run {
-    pub(super) fn of(last: u64, (first, at, time): (u64, u64, u64)) -> Self {
-        Self { first, last, at, time }
+    pub(super) fn from_row(last: u64, (first, position, time): (u64, u64, u64)) -> Self {
+        Self { first, last, position, time }
     }
 
     pub(super) fn last_id(&self) -> RecordId {
@@ -169,20 +180,20 @@ impl Run {
 
     /// Returns the suffix of the run after `number`, or `None` if the run ends at or before
     /// `number`.
-    pub(super) fn behind(&self, number: u64) -> Option<Self> {
+    pub(super) fn after(&self, number: u64) -> Option<Self> {
         let first = self.first.max(number.saturating_add(1));
-        let rest = || Self { first, at: self.at + (first - self.first), ..*self };
+        let rest = || Self { first, position: self.position + (first - self.first), ..*self };
         (first <= self.last).then(rest)
     }
 
     /// Returns the journal number of the last record.
     pub(super) fn end(&self) -> u64 {
-        self.at + (self.last - self.first)
+        self.position + (self.last - self.first)
     }
 
     /// Converts a journal number into the record's number within its part.
-    pub(super) fn number(&self, at: u64) -> u64 {
-        self.first + (at - self.at)
+    pub(super) fn number(&self, position: u64) -> u64 {
+        self.first + (position - self.position)
     }
 
     /// Returns the timestamp of a record in the run, or 0 if the record was deleted.
@@ -191,12 +202,14 @@ impl Run {
         records: &impl ReadableTable<(u32, u64), &'static [u8]>,
         journal: u32,
         number: u64,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, DbError> {
         if self.last == number {
             return Ok(self.time);
         }
-        let record = records.get((journal, self.at + (number - self.first)))?;
-        Ok(record.and_then(|it| Some(Head::of(it.value())?.0.written)).unwrap_or(0))
+        let record = records.get((journal, self.position + (number - self.first)))?;
+        Ok(record
+            .and_then(|record| Some(RecordHeader::decode(record.value())?.0.origin_time))
+            .unwrap_or(0))
     }
 }
 
@@ -206,10 +219,10 @@ pub(super) fn time_of(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
     (journal, part): (u32, u32),
     number: u64,
-) -> Result<u64, Failure> {
+) -> Result<u64, DbError> {
     let run =
         runs.range((journal, part, number)..=(journal, part, u64::MAX))?.next().transpose()?;
-    let run = run.map(|(key, value)| Run::of(key.value().2, value.value()));
+    let run = run.map(|(key, value)| Run::from_row(key.value().2, value.value()));
     match run.filter(|run| run.first <= number) {
         Some(run) => run.time_of(records, journal, number),
         None => Ok(0),
@@ -217,12 +230,13 @@ pub(super) fn time_of(
 }
 
 /// Reads the parts of a journal. The local part is always included, even if not stored yet.
-pub(super) fn parts(
+pub(super) fn read_parts(
     table: &impl ReadableTable<(u32, u32), (u128, u64, u64, u64)>,
     journal: u32,
     store: u128,
-) -> Result<BTreeMap<u32, Part>, Failure> {
-    let mut parts = BTreeMap::from([(OWN, Part { id: store, last: RecordId::NONE, covered: 0 })]);
+) -> Result<BTreeMap<u32, Part>, DbError> {
+    let mut parts =
+        BTreeMap::from([(LOCAL_PART, Part { id: store, last: RecordId::NONE, covered: 0 })]);
     for part in table.range((journal, 0)..=(journal, u32::MAX))? {
         let (key, value) = part?;
         let (id, number, time, covered) = value.value();
@@ -232,7 +246,7 @@ pub(super) fn parts(
 }
 
 /// The index of the local part, to which this store appends.
-pub(super) const OWN: u32 = 0;
+pub(super) const LOCAL_PART: u32 = 0;
 
 #[cfg(test)]
 mod tests {
@@ -240,13 +254,13 @@ mod tests {
 
     #[test]
     fn a_run_can_be_cut_behind_any_record() {
-        let whole = Run { first: 3, last: 5, at: 10, time: 9 };
-        let cut = |number| (whole.up_to(RecordId { number, time: 7 }), whole.behind(number));
-        let kept = Run { first: 3, last: 4, at: 10, time: 7 };
-        let rest = Run { first: 5, last: 5, at: 12, time: 9 };
-        assert_eq!(cut(2), (None, Some(whole)));
-        assert_eq!(cut(4), (Some(kept), Some(rest)));
-        assert_eq!(cut(5), (Some(whole), None));
-        assert_eq!(cut(u64::MAX), (Some(whole), None));
+        let whole = Run { first: 3, last: 5, position: 10, time: 9 };
+        let split = |number| (whole.up_to(RecordId { number, time: 7 }), whole.after(number));
+        let prefix = Run { first: 3, last: 4, position: 10, time: 7 };
+        let suffix = Run { first: 5, last: 5, position: 12, time: 9 };
+        assert_eq!(split(2), (None, Some(whole)));
+        assert_eq!(split(4), (Some(prefix), Some(suffix)));
+        assert_eq!(split(5), (Some(whole), None));
+        assert_eq!(split(u64::MAX), (Some(whole), None));
     }
 }

@@ -11,16 +11,17 @@ use std::{mem, slice, thread};
 use redb::{Database, Table, WriteTransaction};
 use tokio::sync::{mpsc, watch};
 
-use super::ages::{Ages, Day};
-use super::compaction::Shrinking;
+use super::ages::{Ages, WallClockBounds};
+use super::compaction::CompactionState;
 use super::receive::receive;
-use super::retention::PAUSE;
+use super::retention::RETENTION_INTERVAL;
 use super::schema::{
-    ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
+    ABOUT, CHANGES_KEY, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RecordHeader,
+    RedbBackend,
 };
-use super::watchdog::Stall;
+use super::watchdog::StallWatchdog;
 use crate::store::clock::now;
-use crate::store::{Journals, Keep, Outcome, Step, StoreError, Write};
+use crate::store::{Journals, Keep, Outcome, StoreError, Write, WriteOp};
 
 /// The state of the writer thread, including data cached from the tables.
 #[derive(Default)]
@@ -32,54 +33,54 @@ pub(super) struct Writer {
     pub(super) journals: HashMap<Arc<str>, Tail>,
     /// The highest journal number assigned, or 0 until this writer creates a journal. Cached to
     /// avoid a table scan for each new journal, since every entity may have a journal.
-    pub(super) highest: u32,
+    pub(super) highest_journal: u32,
     pub(super) formats: HashMap<(&'static str, &'static str), u16>,
     /// The retention policies other than [`Keep::All`].
-    pub(super) keeps: HashMap<Arc<str>, Keep>,
+    pub(super) policies: HashMap<Arc<str>, Keep>,
     /// Whether the next commit applies all retention policies, instead of only the policies of the
     /// written journals.
-    pub(super) tidies_all: bool,
+    pub(super) applies_all_policies: bool,
     /// The time of the next retention check, which runs even without writes. `None` if no records
     /// can expire before the next write.
-    pub(super) look: Option<Instant>,
+    pub(super) next_retention_check: Option<Instant>,
     /// The journals and followers in use in this process.
-    pub(super) used: Arc<Journals>,
+    pub(super) registry: Arc<Journals>,
     /// The time of the sealing commit, an extra commit made unless another commit happens first.
     ///
     /// After a crash, redb treats corruption in the last commit as a torn write and falls back to
     /// the previous commit. Sealing ensures that the previous commit also contains all acknowledged
     /// writes.
-    seal: Option<Instant>,
+    seal_at: Option<Instant>,
     /// A reusable buffer for encoding a record.
-    pub(super) value: Vec<u8>,
+    pub(super) encode_buffer: Vec<u8>,
     /// Failed background writes to retry with the next commit. Only the latest step per follower or
     /// position is kept.
-    later: HashMap<(Arc<str>, Option<Arc<str>>), Step>,
+    deferred: HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
     /// The total number of records deleted.
-    pub(super) removed: u64,
+    pub(super) deleted_records: u64,
     /// The new first record number of each journal from which the current commit deletes records.
-    pub(super) firsts: HashMap<Arc<str>, u64>,
+    pub(super) first_records: HashMap<Arc<str>, u64>,
     /// The keys of the positions that the current commit removes.
-    pub(super) forgotten: HashSet<String>,
+    pub(super) evicted_positions: HashSet<String>,
     /// The number of commits still needed before the pages of deleted records can be reused.
-    unripe: u8,
+    commits_until_reuse: u8,
     /// The reserve size requested by the smallest commit that used the reserve or failed on a full
     /// disk.
     ///
     /// Until records are deleted, the file has no free pages for commits of this size, so the disk
     /// must provide the space.
-    too_much: Option<u64>,
+    min_full_bytes: Option<u64>,
     /// The reserve size requested by the smallest commit that hit the file size limit.
     ///
     /// Until records are deleted, the success of a smaller commit does not show that the limit has
     /// been lifted.
-    outgrown: Option<u64>,
-    pub(super) shrinking: Shrinking,
-    pub(super) day: Day,
+    min_oversize_bytes: Option<u64>,
+    pub(super) compaction: CompactionState,
+    pub(super) wall_clock: WallClockBounds,
     /// The record ages, by journal number.
     pub(super) ages: HashMap<u32, Ages>,
     /// The total number of age marks and clock samples written.
-    pub(super) marks: u64,
+    pub(super) marks_written: u64,
     /// A counter of completed writes. Incremented before callers receive their results, so that the
     /// counter already reflects every acknowledged write.
     commits: watch::Sender<u64>,
@@ -91,19 +92,19 @@ pub(super) struct Tail {
     pub(super) journal: u32,
     pub(super) last: u64,
     /// The last record number from before this process started writing.
-    pub(super) before: u64,
-    pub(super) head: Head,
-    /// An extra offset for the next record's timestamp, in microseconds. See `LONGEST_LEAD`.
-    pub(super) lead: u64,
+    pub(super) initial_last: u64,
+    pub(super) header: RecordHeader,
+    /// An extra offset for the next record's timestamp, in microseconds. See `MAX_TIMESTAMP_JITTER_MICROS`.
+    pub(super) jitter: u64,
     /// Whether a warning has been logged that the timestamps are ahead of the clock.
     pub(super) is_ahead: bool,
-    /// The last record's number and `Head::end` at the previous retention check, or `None` if a
+    /// The last record's number and `RecordHeader::end` at the previous retention check, or `None` if a
     /// check is due.
-    pub(super) tidied: Option<(u64, u64)>,
+    pub(super) retention_checked: Option<(u64, u64)>,
 }
 
 /// The open tables of a write transaction.
-pub(super) struct Open<'a> {
+pub(super) struct WriteTables<'a> {
     pub(super) transaction: &'a WriteTransaction,
     pub(super) journals: Table<'a, &'static str, (u32, &'static str)>,
     pub(super) formats: Table<'a, u16, &'static str>,
@@ -118,69 +119,71 @@ pub(super) struct Open<'a> {
 
 /// Runs the writer loop until all senders are dropped.
 pub(in crate::store) fn run(
-    tables: &Tables,
-    used: Arc<Journals>,
+    backend: &RedbBackend,
+    registry: Arc<Journals>,
     mut writes: mpsc::Receiver<Write>,
     commits: watch::Sender<u64>,
 ) {
-    let mut writer = Writer { store: tables.id, used, commits, ..Writer::default() };
-    let mut gathered = Vec::new();
-    let mut before = 0;
-    let slow = "a write has taken more than 10 s: its disk does not answer, or is very slow";
-    Stall::watch(&tables.health, tables.error_of(slow), |stall| {
-        while !gathered.is_empty()
-            || receive(&mut writes, &mut gathered, MOST_TOGETHER, writer.due())
+    let mut writer = Writer { store: backend.id, registry, commits, ..Writer::default() };
+    let mut batch = Vec::new();
+    let mut previous_len = 0;
+    let stall_reason =
+        "a write has taken more than 10 s: its disk does not answer, or is very slow";
+    StallWatchdog::watch(&backend.health, backend.file_error(stall_reason), |watchdog| {
+        while !batch.is_empty()
+            || receive(&mut writes, &mut batch, MAX_BATCH_WRITES, writer.next_deadline())
         {
-            gather(&mut writes, &mut gathered, before);
-            before = gathered.len();
-            stall.during(|| writer.write_all(tables, &mut gathered));
+            gather(&mut writes, &mut batch, previous_len);
+            previous_len = batch.len();
+            watchdog.monitor(|| writer.write_all(backend, &mut batch));
             // Run at least one compaction step, and continue while no writes are waiting.
-            while stall.during(|| writer.shrink(tables))
-                && gathered.is_empty()
+            while watchdog.monitor(|| writer.compaction_step(backend))
+                && batch.is_empty()
                 && !writes.is_closed()
             {
-                gathered.extend(writes.try_recv());
+                batch.extend(writes.try_recv());
             }
         }
     });
-    writer.stop_to_shrink(tables);
-    if !writer.later.is_empty() {
+    writer.cancel_compaction(backend);
+    if !writer.deferred.is_empty() {
         // Ignore errors, because lost background writes can be reconstructed.
-        drop(writer.try_all(tables, &[]));
+        drop(writer.try_commit(backend, &[]));
     }
 }
 
 /// Waits briefly for as many writes as the previous commit had, because the callers of the previous
 /// commit are likely to write again.
-fn gather(writes: &mut mpsc::Receiver<Write>, gathered: &mut Vec<Write>, before: usize) {
-    for _ in 0..MOMENTS {
-        if gathered.len() >= before {
+fn gather(writes: &mut mpsc::Receiver<Write>, batch: &mut Vec<Write>, previous_len: usize) {
+    for _ in 0..GATHER_ROUNDS {
+        if batch.len() >= previous_len {
             return;
         }
-        thread::sleep(MOMENT);
-        while gathered.len() < MOST_TOGETHER {
+        thread::sleep(GATHER_INTERVAL);
+        while batch.len() < MAX_BATCH_WRITES {
             let Ok(write) = writes.try_recv() else { break };
-            gathered.push(write);
+            batch.push(write);
         }
     }
 }
 
 impl Writer {
     /// Schedules the sealing commit.
-    pub(super) fn seal_soon(&mut self, tables: &Tables) {
-        self.seal = tables.disk.until_sealed().map(|wait| now() + wait);
+    pub(super) fn schedule_seal(&mut self, backend: &RedbBackend) {
+        self.seal_at = backend.disk.seal_delay().map(|delay| now() + delay);
     }
 
     /// Returns the deadline of the next retention check or sealing commit.
-    fn due(&self) -> Option<Instant> {
-        self.look.into_iter().chain(self.seal).min()
+    fn next_deadline(&self) -> Option<Instant> {
+        self.next_retention_check.into_iter().chain(self.seal_at).min()
     }
 
     /// Discards cached state that may reflect a failed commit, and schedules a new retention check.
-    fn forget(&mut self) {
-        (self.journals, self.formats, self.look, self.ages) = Default::default();
-        (self.day.kept, self.highest, self.tidies_all) = (None, 0, true);
-        self.look_after(now(), PAUSE);
+    fn reset_cache(&mut self) {
+        (self.journals, self.formats, self.next_retention_check, self.ages) = Default::default();
+        (self.wall_clock.persisted_boot_time, self.highest_journal, self.applies_all_policies) =
+            (None, 0, true);
+        self.schedule_retention_check(now(), RETENTION_INTERVAL);
     }
 
     /// Commits all writes together, and sends the results to the callers.
@@ -188,151 +191,166 @@ impl Writer {
     /// On a full disk, the writes are retried in order of priority: first writes that need no
     /// space, then writes that park records and thereby unblock followers, and finally the other
     /// writes once retention has freed space.
-    pub(super) fn write_all(&mut self, tables: &Tables, writes: &mut Vec<Write>) {
-        for step in writes.iter().flat_map(|write| &write.steps) {
-            if let Step::Keep { journal, keep } = step {
-                match keep {
-                    Keep::All => self.keeps.remove(journal),
-                    _ => self.keeps.insert(Arc::clone(journal), *keep),
+    pub(super) fn write_all(&mut self, backend: &RedbBackend, writes: &mut Vec<Write>) {
+        for op in writes.iter().flat_map(|write| &write.ops) {
+            if let WriteOp::SetRetention { journal, retention: policy } = op {
+                match policy {
+                    Keep::All => self.policies.remove(journal),
+                    _ => self.policies.insert(Arc::clone(journal), *policy),
                 };
             }
         }
-        let mut written = self.try_all(tables, writes);
+        let mut written = self.try_commit(backend, writes);
         if !is_full(&written) {
-            self.note(tables, &written);
-            return self.answer(writes.drain(..), &written);
+            self.update_health(backend, &written);
+            return self.send_results(writes.drain(..), &written);
         }
-        let (growing, small): (Vec<_>, Vec<_>) = writes.drain(..).partition(Write::grows);
-        let (aside, mut growing): (Vec<_>, Vec<_>) =
-            growing.into_iter().partition(Write::sets_aside);
-        self.journals.values_mut().for_each(|tail| tail.tidied = None);
-        self.tidies_all = true;
-        let small_ones = self.try_all(tables, &small);
-        self.answer(small, &small_ones);
-        if !aside.is_empty() {
-            let set_aside = self.try_all(tables, &aside);
-            match is_full(&set_aside) {
-                true => growing.extend(aside),
-                false => self.answer(aside, &set_aside),
+        let (growing, small): (Vec<_>, Vec<_>) = writes.drain(..).partition(Write::adds_data);
+        let (parking, mut growing): (Vec<_>, Vec<_>) =
+            growing.into_iter().partition(Write::is_park_only);
+        self.journals.values_mut().for_each(|tail| tail.retention_checked = None);
+        self.applies_all_policies = true;
+        let small_result = self.try_commit(backend, &small);
+        self.send_results(small, &small_result);
+        if !parking.is_empty() {
+            let parking_result = self.try_commit(backend, &parking);
+            match is_full(&parking_result) {
+                true => growing.extend(parking),
+                false => self.send_results(parking, &parking_result),
             }
         }
-        while is_full(&written) && self.ripen(tables) {
-            written = self.try_all(tables, &growing);
+        while is_full(&written) && self.reclaim_pages(backend) {
+            written = self.try_commit(backend, &growing);
         }
-        self.note(tables, &written);
-        self.answer(growing, &written);
+        self.update_health(backend, &written);
+        self.send_results(growing, &written);
     }
 
     /// Updates the store's health with the result of a commit. While an error persists, schedules a
     /// retry that runs even without writes.
-    fn note(&mut self, tables: &Tables, written: &Result<Vec<Outcome>, StoreError>) {
-        let mut trouble = written.as_ref().err().cloned();
-        if trouble.is_none() {
+    fn update_health(&mut self, backend: &RedbBackend, written: &Result<Vec<Outcome>, StoreError>) {
+        let mut current_error = written.as_ref().err().cloned();
+        if current_error.is_none() {
             // A small write can succeed while larger writes still fail.
-            trouble = tables.health.trouble().filter(|before| match before {
-                StoreError::Full { .. } => !self.has_room(tables),
-                _ => self.outgrown.is_some(),
+            current_error = backend.health.error().filter(|previous| match previous {
+                StoreError::Full { .. } => !self.has_space(backend),
+                _ => self.min_oversize_bytes.is_some(),
             });
         }
-        if let Some(error) = &trouble {
-            self.look = Some(now() + TRY_EVERY);
+        if let Some(error) = &current_error {
+            self.next_retention_check = Some(now() + RETRY_INTERVAL);
             if !matches!(error, StoreError::Full { .. }) {
                 // Force a commit, because only a commit shows whether the disk works again.
-                self.unripe = self.unripe.max(1);
+                self.commits_until_reuse = self.commits_until_reuse.max(1);
             }
         }
-        tables.health.note(trouble);
+        backend.health.record(current_error);
     }
 
     /// Returns whether the disk now has space for the smallest commit that previously lacked space.
-    fn has_room(&self, tables: &Tables) -> bool {
-        let is_there = |least| tables.set_aside(least, 0).is_ok_and(|aside| aside >= least);
-        self.too_much.is_none_or(is_there)
+    fn has_space(&self, backend: &RedbBackend) -> bool {
+        let can_reserve = |min_bytes| {
+            backend.reserve_space(min_bytes, 0).is_ok_and(|reserved| reserved >= min_bytes)
+        };
+        self.min_full_bytes.is_none_or(can_reserve)
     }
 
     /// Makes empty commits until the pages of deleted records can be reused. Returns false if no
     /// commits were needed, or if a commit failed.
-    fn ripen(&mut self, tables: &Tables) -> bool {
-        let is_unripe = self.unripe > 0;
-        while self.unripe > 0 {
-            if self.try_all(tables, &[]).is_err() {
+    fn reclaim_pages(&mut self, backend: &RedbBackend) -> bool {
+        let needs_commits = self.commits_until_reuse > 0;
+        while self.commits_until_reuse > 0 {
+            if self.try_commit(backend, &[]).is_err() {
                 return false;
             }
         }
-        is_unripe
+        needs_commits
     }
 
     /// Commits the writes atomically in a single transaction.
-    fn try_all(&mut self, tables: &Tables, writes: &[Write]) -> Result<Vec<Outcome>, StoreError> {
+    fn try_commit(
+        &mut self,
+        backend: &RedbBackend,
+        writes: &[Write],
+    ) -> Result<Vec<Outcome>, StoreError> {
         // Reserve space first. If the disk filled up during the commit, the database would have to
         // be reopened and checked.
-        let bytes: usize = writes.iter().flat_map(|write| &write.steps).map(Step::size).sum();
-        let wanted = SPARE.end.min(SPARE.start + 2 * bytes as u64);
+        let bytes: usize = writes.iter().flat_map(|write| &write.ops).map(WriteOp::size).sum();
+        let wanted = RESERVE_BYTES.end.min(RESERVE_BYTES.start + 2 * bytes as u64);
         // Keep part of the reserve for commits that delete records, however often the disk has been
         // full.
-        let sets_aside = !writes.is_empty() && writes.iter().all(Write::sets_aside);
-        let grows = !sets_aside && writes.iter().any(Write::grows);
-        let kept = match (grows, sets_aside) {
-            (true, _) => SPARE.start / 2,
-            (_, true) => SPARE.start / 4,
+        let only_parks = !writes.is_empty() && writes.iter().all(Write::is_park_only);
+        let grows = !only_parks && writes.iter().any(Write::adds_data);
+        let min_reserve = match (grows, only_parks) {
+            (true, _) => RESERVE_BYTES.start / 2,
+            (_, true) => RESERVE_BYTES.start / 4,
             _ => 0,
         };
         // Cancel the sealing commit on failure, because reopening the file also commits.
-        let aside = tables.set_aside(wanted, kept).inspect_err(|_| self.seal = None)?;
-        if grows && aside < wanted && self.too_much.is_some_and(|least| wanted >= least) {
-            return Err(StoreError::Full { path: tables.path() });
+        let reserved =
+            backend.reserve_space(wanted, min_reserve).inspect_err(|_| self.seal_at = None)?;
+        if grows
+            && reserved < wanted
+            && self.min_full_bytes.is_some_and(|min_bytes| wanted >= min_bytes)
+        {
+            return Err(StoreError::Full { path: backend.path() });
         }
-        let seals = self.seal.take_if(|seal| *seal <= now()).is_some();
-        let (later, removed) = (mem::take(&mut self.later), self.removed);
-        tables.has_outgrown.store(false, Ordering::Relaxed);
+        let seals = self.seal_at.take_if(|seal_at| *seal_at <= now()).is_some();
+        let (deferred, deleted_before) = (mem::take(&mut self.deferred), self.deleted_records);
+        backend.hit_size_limit.store(false, Ordering::Relaxed);
         let written =
-            tables.write(|database| self.commit((tables, database), writes, &later, seals));
+            backend.write(|database| self.commit((backend, database), writes, &deferred, seals));
         let Ok(outcomes) = &written else {
-            self.forget();
-            self.firsts.clear();
-            self.forgotten.clear();
-            self.later = later;
+            self.reset_cache();
+            self.first_records.clear();
+            self.evicted_positions.clear();
+            self.deferred = deferred;
             if is_full(&written) {
-                lower(&mut self.too_much, wanted);
+                lower_to(&mut self.min_full_bytes, wanted);
             }
-            if tables.has_outgrown.load(Ordering::Relaxed) {
-                lower(&mut self.outgrown, wanted);
+            if backend.hit_size_limit.load(Ordering::Relaxed) {
+                lower_to(&mut self.min_oversize_bytes, wanted);
             }
             return written;
         };
-        self.outgrown.take_if(|least| grows && wanted >= *least);
-        if self.removed > removed {
-            (self.unripe, self.too_much, self.outgrown) = (RIPE_AFTER, None, None);
+        self.min_oversize_bytes.take_if(|min_bytes| grows && wanted >= *min_bytes);
+        if self.deleted_records > deleted_before {
+            (self.commits_until_reuse, self.min_full_bytes, self.min_oversize_bytes) =
+                (REUSE_AFTER_COMMITS, None, None);
         } else {
-            self.unripe = self.unripe.saturating_sub(1);
-            if tables.set_aside(0, 0).is_ok_and(|left| left < aside) {
-                lower(&mut self.too_much, wanted);
+            self.commits_until_reuse = self.commits_until_reuse.saturating_sub(1);
+            if backend.reserve_space(0, 0).is_ok_and(|remaining| remaining < reserved) {
+                lower_to(&mut self.min_full_bytes, wanted);
             }
         }
-        tables.known.contents_mut().changes += u64::from(writes.iter().any(Write::is_counted));
-        self.tell(tables, writes.iter().zip(outcomes), &later);
+        backend.cache.write().changes += u64::from(writes.iter().any(Write::bumps_change_counter));
+        self.update_cache(backend, writes.iter().zip(outcomes), &deferred);
         written
     }
 
     /// Updates the metadata cache with the committed writes.
-    fn tell<'a>(
+    fn update_cache<'a>(
         &mut self,
-        tables: &Tables,
+        backend: &RedbBackend,
         writes: impl Iterator<Item = (&'a Write, &'a Outcome)>,
-        later: &HashMap<(Arc<str>, Option<Arc<str>>), Step>,
+        deferred: &HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
     ) {
-        tables.note_first(self.firsts.drain());
-        let last = |journal: &str| self.journals.get(journal).map(|it| (it.last, it.head.time));
-        later.values().for_each(|step| tables.note(slice::from_ref(step), last));
+        backend.cache_first_records(self.first_records.drain());
+        let last =
+            |journal: &str| self.journals.get(journal).map(|tail| (tail.last, tail.header.time));
+        deferred.values().for_each(|op| backend.update_cache(slice::from_ref(op), last));
         for (write, outcome) in writes {
-            if !matches!(outcome, Outcome::WasHandled | Outcome::Refused { .. } | Outcome::Stale) {
-                tables.note(&write.steps, last);
+            if !matches!(
+                outcome,
+                Outcome::AlreadyHandled | Outcome::Refused { .. } | Outcome::Stale
+            ) {
+                backend.update_cache(&write.ops, last);
             }
         }
-        tables.note_forgotten(self.forgotten.drain());
+        backend.evict_cached_positions(self.evicted_positions.drain());
     }
 
-    fn answer(
+    fn send_results(
         &mut self,
         writes: impl IntoIterator<Item = Write>,
         written: &Result<Vec<Outcome>, StoreError>,
@@ -343,15 +361,15 @@ impl Writer {
                 Ok(outcomes) => Ok(outcomes[index]),
                 // Retention policies are not stored in the file, so the failure does not affect
                 // them.
-                Err(_) if write.is_to_keep() => Ok(Outcome::Written(0)),
+                Err(_) if write.is_retention_only() => Ok(Outcome::Written(0)),
                 Err(error) => Err(error.clone()),
             };
             match write.done {
                 // The caller may have stopped waiting.
                 Some(done) => drop(done.send(outcome)),
                 None if outcome.is_err() => {
-                    let steps = write.steps.into_iter();
-                    self.later.extend(steps.filter_map(|step| Some((step.about()?, step))));
+                    let ops = write.ops.into_iter();
+                    self.deferred.extend(ops.filter_map(|op| Some((op.coalescing_key()?, op))));
                 }
                 None => {}
             }
@@ -360,14 +378,15 @@ impl Writer {
 
     fn commit(
         &mut self,
-        (tables, database): (&Tables, &Database),
+        (backend, database): (&RedbBackend, &Database),
         writes: &[Write],
-        later: &HashMap<(Arc<str>, Option<Arc<str>>), Step>,
+        deferred: &HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
         seals: bool,
-    ) -> Result<Vec<Outcome>, Failure> {
-        let (transaction, changed) = (database.begin_write()?, self.removed + self.marks);
+    ) -> Result<Vec<Outcome>, DbError> {
+        let (transaction, changes_before) =
+            (database.begin_write()?, self.deleted_records + self.marks_written);
         let outcomes = {
-            let mut open = Open {
+            let mut tables = WriteTables {
                 transaction: &transaction,
                 journals: transaction.open_table(JOURNALS)?,
                 formats: transaction.open_table(FORMATS)?,
@@ -377,36 +396,37 @@ impl Writer {
                 exact: None,
                 gaps: None,
             };
-            for step in later.values() {
-                self.apply(&mut open, slice::from_ref(step))?;
+            for op in deferred.values() {
+                self.apply(&mut tables, slice::from_ref(op))?;
             }
-            let outcomes = writes.iter().map(|write| self.apply(&mut open, &write.steps));
+            let outcomes = writes.iter().map(|write| self.apply(&mut tables, &write.ops));
             let outcomes = outcomes.collect::<Result<_, _>>()?;
-            if self.day.kept.is_none() && !writes.is_empty() {
-                self.keep_look(&open)?;
+            if self.wall_clock.persisted_boot_time.is_none() && !writes.is_empty() {
+                self.persist_clock_sample(&tables)?;
             }
-            self.tidy(&mut open, writes)?;
+            self.apply_retention(&mut tables, writes)?;
             outcomes
         };
-        if writes.iter().any(Write::is_counted) {
-            let changes = tables.known.contents().changes + 1;
-            transaction.open_table(ABOUT)?.insert(CHANGES, &changes.to_le_bytes()[..])?;
+        if writes.iter().any(Write::bumps_change_counter) {
+            let changes = backend.cache.read().changes + 1;
+            transaction.open_table(ABOUT)?.insert(CHANGES_KEY, &changes.to_le_bytes()[..])?;
         }
-        let is_empty =
-            writes.is_empty() && later.is_empty() && self.removed + self.marks == changed;
-        if !is_empty || self.unripe > 0 || seals {
+        let is_empty = writes.is_empty()
+            && deferred.is_empty()
+            && self.deleted_records + self.marks_written == changes_before;
+        if !is_empty || self.commits_until_reuse > 0 || seals {
             transaction.commit()?;
         }
         if !is_empty {
-            self.seal_soon(tables);
+            self.schedule_seal(backend);
         }
         Ok(outcomes)
     }
 }
 
-/// Lowers `least` to `refused`, or sets `least` if unset.
-fn lower(least: &mut Option<u64>, refused: u64) {
-    *least = Some(least.map_or(refused, |least| least.min(refused)));
+/// Lowers `min_bytes` to `bytes`, or sets `min_bytes` if unset.
+fn lower_to(min_bytes: &mut Option<u64>, bytes: u64) {
+    *min_bytes = Some(min_bytes.map_or(bytes, |min_bytes| min_bytes.min(bytes)));
 }
 
 fn is_full<T>(written: &Result<T, StoreError>) -> bool {
@@ -414,15 +434,15 @@ fn is_full<T>(written: &Result<T, StoreError>) -> bool {
 }
 
 /// The polling interval while gathering writes, a small fraction of the duration of a commit.
-const MOMENT: Duration = Duration::from_micros(20);
-const MOMENTS: u32 = 3;
+const GATHER_INTERVAL: Duration = Duration::from_micros(20);
+const GATHER_ROUNDS: u32 = 3;
 /// The maximum number of writes in a group commit.
-const MOST_TOGETHER: usize = 4_096;
+const MAX_BATCH_WRITES: usize = 4_096;
 /// The number of commits before deleted pages are reusable: the next commit frees the pages, and
 /// the following commit can use them.
-const RIPE_AFTER: u8 = 2;
+const REUSE_AFTER_COMMITS: u8 = 2;
 /// The size range in bytes of the disk space reserve, for a commit that finds the disk full. The
 /// reserve is the minimum plus the space that the commit's records may need, up to the maximum.
-pub(super) const SPARE: Range<u64> = 1 << 20..16 << 20;
+pub(super) const RESERVE_BYTES: Range<u64> = 1 << 20..16 << 20;
 /// The retry interval while the store cannot be written.
-const TRY_EVERY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);

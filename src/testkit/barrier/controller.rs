@@ -18,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::error::BarrierError;
 use super::lines::{LineError, LineReader};
 use super::protocol::{Command, NumberedLine, Reply, Request, is_value, is_word};
-use super::state::{Arrivals, Meeting, RoundOutcome};
+use super::state::{Arrivals, BarrierState, RoundOutcome};
 
 /// The listen address and resource limits of a controller.
 #[derive(Debug, Clone)]
@@ -91,13 +91,13 @@ impl Default for ControllerSettings {
 pub struct Controller {
     shared: Arc<ControllerState>,
     address: SocketAddr,
-    end: DropGuard,
+    shutdown: DropGuard,
 }
 
 #[derive(Debug)]
 struct ControllerState {
     settings: ControllerSettings,
-    meeting: watch::Sender<Meeting>,
+    state: watch::Sender<BarrierState>,
     /// The command queue of each joined node.
     commands: Mutex<BTreeMap<String, mpsc::Sender<Command>>>,
 }
@@ -134,13 +134,13 @@ impl Controller {
         }
         let listener = TcpListener::bind(settings.listen).await?;
         let address = listener.local_addr()?;
-        let meeting = Meeting::new(distinct, settings.max_labels, settings.max_values);
-        let meeting = watch::Sender::new(meeting);
-        let shared = Arc::new(ControllerState { settings, meeting, commands: Mutex::default() });
-        let end = CancellationToken::new();
+        let state = BarrierState::new(distinct, settings.max_labels, settings.max_values);
+        let state = watch::Sender::new(state);
+        let shared = Arc::new(ControllerState { settings, state, commands: Mutex::default() });
+        let shutdown = CancellationToken::new();
         let serving = accept(listener, Arc::clone(&shared));
-        tokio::spawn(end.clone().run_until_cancelled_owned(serving));
-        Ok(Self { shared, address, end: end.drop_guard() })
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
+        Ok(Self { shared, address, shutdown: shutdown.drop_guard() })
     }
 
     /// Returns the address to which nodes connect.
@@ -152,7 +152,7 @@ impl Controller {
     /// Returns the names of the nodes that have joined.
     #[must_use]
     pub fn present(&self) -> BTreeSet<String> {
-        self.shared.meeting.borrow().here()
+        self.shared.state.borrow().joined()
     }
 
     /// Waits until every expected node has joined.
@@ -161,13 +161,13 @@ impl Controller {
     /// Returns [`BarrierError::TimedOut`] with the names of the missing nodes if `limit` elapses.
     /// You can call the method again afterwards.
     pub async fn joined(&self, limit: Duration) -> Result<(), BarrierError> {
-        let mut meeting = self.shared.meeting.subscribe();
-        let all = meeting.wait_for(|meeting| meeting.away().is_empty());
-        if let Ok(Ok(_)) = tokio::time::timeout(limit, all).await {
+        let mut state = self.shared.state.subscribe();
+        let all_joined = state.wait_for(|state| state.absent().is_empty());
+        if let Ok(Ok(_)) = tokio::time::timeout(limit, all_joined).await {
             return Ok(());
         }
-        let meeting = self.shared.meeting.borrow();
-        let arrivals = Arrivals { round: 0, arrived: meeting.here(), missing: meeting.away() };
+        let state = self.shared.state.borrow();
+        let arrivals = Arrivals { round: 0, arrived: state.joined(), missing: state.absent() };
         Err(BarrierError::TimedOut { label: "join".to_owned(), arrivals })
     }
 
@@ -199,18 +199,18 @@ impl Controller {
     /// Returns [`BarrierError::BadText`] if the key or value is invalid or too long, and
     /// [`BarrierError::Refused`] if there are too many values.
     pub fn put(&self, key: &str, value: &str) -> Result<(), BarrierError> {
-        let fits = value.len() + HEADROOM <= self.shared.settings.max_line;
+        let fits = value.len() + LINE_OVERHEAD_BYTES <= self.shared.settings.max_line;
         if !is_word(key) || !is_value(value) || !fits {
             return Err(BarrierError::BadText { text: format!("{key} {value}") });
         }
-        let put = self.shared.change(|meeting| meeting.put(key, value.to_owned()));
+        let put = self.shared.update(|state| state.put(key, value.to_owned()));
         put.map_err(|reason| BarrierError::Refused { reason })
     }
 
     /// Waits until a key has a value, and returns the value. Returns `None` if `limit` elapses
     /// first.
     pub async fn get(&self, key: &str, limit: Duration) -> Option<String> {
-        self.shared.value(key, limit).await
+        self.shared.wait_for_value(key, limit).await
     }
 
     /// Stops expecting a node, as if the node had left. Use this method after killing a node
@@ -219,9 +219,9 @@ impl Controller {
     /// # Errors
     /// Returns [`BarrierError::NotThere`] if the node was not expected.
     pub fn remove(&self, name: &str) -> Result<(), BarrierError> {
-        let was_expected = self.shared.change(|meeting| meeting.leave(name));
-        let not_there = || BarrierError::NotThere { name: name.to_owned() };
-        if was_expected { Ok(()) } else { Err(not_there()) }
+        let was_expected = self.shared.update(|state| state.leave(name));
+        let not_joined = || BarrierError::NotThere { name: name.to_owned() };
+        if was_expected { Ok(()) } else { Err(not_joined()) }
     }
 
     /// Sends a command to a node, without waiting for execution. The node does not acknowledge the
@@ -238,14 +238,14 @@ impl Controller {
 
     /// Shuts down the controller. Pending requests of the nodes fail immediately.
     pub fn shutdown(self) {
-        drop(self.end);
+        drop(self.shutdown);
     }
 }
 
 impl ControllerState {
-    fn change<T>(&self, change: impl FnOnce(&mut Meeting) -> T) -> T {
+    fn update<T>(&self, modify: impl FnOnce(&mut BarrierState) -> T) -> T {
         let mut result = None;
-        self.meeting.send_modify(|meeting| result = Some(change(meeting)));
+        self.state.send_modify(|state| result = Some(modify(state)));
         match result {
             Some(result) => result,
             None => unreachable!("the change is made before `send_modify` returns"),
@@ -255,24 +255,24 @@ impl ControllerState {
     /// Waits for a round of a barrier to end. If `name` is given, first registers the node's
     /// arrival.
     async fn barrier(&self, label: String, name: Option<&str>, wait: Duration) -> Reply {
-        let round = self.change(|meeting| match name {
-            Some(name) => meeting.arrive(&label, name),
-            None => meeting.unseen(&label),
+        let round = self.update(|state| match name {
+            Some(name) => state.arrive(&label, name),
+            None => state.first_unobserved_round(&label),
         });
         let round = match round {
             Ok(round) => round,
             Err(reason) => return Reply::Refused(reason),
         };
-        let mut meeting = self.meeting.subscribe();
-        let ended = meeting.wait_for(|meeting| meeting.outcome(&label, round).is_some());
+        let mut state = self.state.subscribe();
+        let ended = state.wait_for(|state| state.outcome(&label, round).is_some());
         if tokio::time::timeout(wait, ended).await.is_err() {
-            self.change(|meeting| meeting.fail(&label, round));
+            self.update(|state| state.fail(&label, round));
         }
-        let outcome = self.meeting.borrow().outcome(&label, round);
+        let outcome = self.state.borrow().outcome(&label, round);
         match outcome {
             Some(RoundOutcome::Opened(arrivals)) => {
                 if name.is_none() {
-                    self.change(|meeting| meeting.see(&label));
+                    self.update(|state| state.mark_observed(&label));
                 }
                 Reply::Ok { label, arrivals }
             }
@@ -281,9 +281,9 @@ impl ControllerState {
         }
     }
 
-    async fn value(&self, key: &str, wait: Duration) -> Option<String> {
-        let mut meeting = self.meeting.subscribe();
-        let put = meeting.wait_for(|meeting| meeting.get(key).is_some());
+    async fn wait_for_value(&self, key: &str, wait: Duration) -> Option<String> {
+        let mut state = self.state.subscribe();
+        let put = state.wait_for(|state| state.get(key).is_some());
         let put = tokio::time::timeout(wait, put).await.ok()?.ok()?;
         put.get(key).map(str::to_owned)
     }
@@ -291,21 +291,21 @@ impl ControllerState {
 
 /// Accepts and serves connections. Dropping the future closes all connections.
 async fn accept(listener: TcpListener, shared: Arc<ControllerState>) {
-    let places = Arc::new(Semaphore::new(shared.settings.max_links));
-    let (mut served, mut last) = (JoinSet::new(), 0);
+    let permits = Arc::new(Semaphore::new(shared.settings.max_links));
+    let (mut sessions, mut last_link) = (JoinSet::new(), 0);
     loop {
-        while served.try_join_next().is_some() {}
+        while sessions.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else {
             // The usual cause is a lack of file descriptors. Back off to avoid a busy loop.
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
-        last += 1;
-        let (shared, number) = (Arc::clone(&shared), last);
-        served.spawn(async move {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
+        last_link += 1;
+        let (shared, number) = (Arc::clone(&shared), last_link);
+        sessions.spawn(async move {
             serve(stream, shared, number).await;
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -322,7 +322,7 @@ struct Session {
 /// The next event for a session to handle.
 enum SessionInput {
     Line(Result<Option<String>, LineError>),
-    Answer(NumberedLine<Reply>),
+    Reply(NumberedLine<Reply>),
     Command(Command),
 }
 
@@ -335,23 +335,23 @@ async fn serve(stream: TcpStream, shared: Arc<ControllerState>, link: u64) {
     let joining = tokio::time::timeout(shared.settings.join_timeout, lines.next());
     let line = joining.await.unwrap_or(Ok(None));
     let (number, name) = match parse(line) {
-        Ok(Some(NumberedLine { number, what: Request::Join { name } })) => (number, name),
-        Ok(Some(_)) => return notify(&mut writer, "join first").await,
+        Ok(Some(NumberedLine { number, body: Request::Join { name } })) => (number, name),
+        Ok(Some(_)) => return send_malformed(&mut writer, "join first").await,
         Ok(None) => return,
-        Err(reason) => return notify(&mut writer, &reason).await,
+        Err(reason) => return send_malformed(&mut writer, &reason).await,
     };
-    if let Err(reason) = shared.change(|meeting| meeting.join(&name, link)) {
-        return write(&mut writer, NumberedLine { number, what: Reply::Refused(reason) }).await;
+    if let Err(reason) = shared.update(|state| state.join(&name, link)) {
+        return write(&mut writer, NumberedLine { number, body: Reply::Refused(reason) }).await;
     }
-    let (commands, mut commanded) = mpsc::channel(COMMANDS);
+    let (commands, mut command_queue) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
     shared.commands.lock().insert(name.clone(), commands);
     // Use a guard, because the session can also end by being dropped.
-    let _absence = PresenceGuard { shared: Arc::clone(&shared), name: name.clone(), link };
-    write(&mut writer, NumberedLine { number, what: Reply::Joined }).await;
+    let _presence = PresenceGuard { shared: Arc::clone(&shared), name: name.clone(), link };
+    write(&mut writer, NumberedLine { number, body: Reply::Joined }).await;
     let mut session = Session { shared, name, writer, waiting: JoinSet::new() };
     loop {
-        let next = session.next(&mut lines, &mut commanded).await;
-        if session.take(next).await.is_none() {
+        let input = session.next(&mut lines, &mut command_queue).await;
+        if session.handle(input).await.is_none() {
             return;
         }
     }
@@ -362,27 +362,27 @@ impl Session {
     async fn next(
         &mut self,
         lines: &mut LineReader<tokio::net::tcp::OwnedReadHalf>,
-        commanded: &mut mpsc::Receiver<Command>,
+        command_queue: &mut mpsc::Receiver<Command>,
     ) -> SessionInput {
         tokio::select! { biased;
-            Some(Ok(answer)) = self.waiting.join_next() => SessionInput::Answer(answer),
-            Some(command) = commanded.recv() => SessionInput::Command(command),
+            Some(Ok(reply)) = self.waiting.join_next() => SessionInput::Reply(reply),
+            Some(command) = command_queue.recv() => SessionInput::Command(command),
             line = lines.next() => SessionInput::Line(line),
         }
     }
 
     /// Handles an input. Returns `None` when the session has ended.
-    async fn take(&mut self, next: SessionInput) -> Option<()> {
-        match next {
-            SessionInput::Answer(answer) => write(&mut self.writer, answer).await,
+    async fn handle(&mut self, input: SessionInput) -> Option<()> {
+        match input {
+            SessionInput::Reply(reply) => write(&mut self.writer, reply).await,
             SessionInput::Command(command) => {
-                write(&mut self.writer, NumberedLine { number: 0, what: Reply::Do(command) }).await;
+                write(&mut self.writer, NumberedLine { number: 0, body: Reply::Do(command) }).await;
             }
             SessionInput::Line(line) => match parse(line) {
-                Ok(Some(request)) => return self.answer(request).await,
+                Ok(Some(request)) => return self.handle_request(request).await,
                 Ok(None) => return None,
                 Err(reason) => {
-                    notify(&mut self.writer, &reason).await;
+                    send_malformed(&mut self.writer, &reason).await;
                     return None;
                 }
             },
@@ -390,42 +390,45 @@ impl Session {
         Some(())
     }
 
-    async fn answer(&mut self, request: NumberedLine<Request>) -> Option<()> {
-        let NumberedLine { number, what } = request;
+    async fn handle_request(&mut self, request: NumberedLine<Request>) -> Option<()> {
+        let NumberedLine { number, body } = request;
         let (is_leave, full) =
-            (what == Request::Leave, self.waiting.len() >= self.shared.settings.max_waiting);
-        let reply = match what {
+            (body == Request::Leave, self.waiting.len() >= self.shared.settings.max_waiting);
+        let reply = match body {
             Request::Join { .. } => Reply::Refused("this link has joined".to_owned()),
             Request::Put { key, value } => {
-                match self.shared.change(|meeting| meeting.put(&key, value)) {
+                match self.shared.update(|state| state.put(&key, value)) {
                     Ok(()) => Reply::Stored,
                     Err(reason) => Reply::Refused(reason),
                 }
             }
             Request::Leave => {
-                self.shared.change(|meeting| meeting.leave(&self.name));
+                self.shared.update(|state| state.leave(&self.name));
                 Reply::Left
             }
             _ if full => Reply::Refused("too many requests wait".to_owned()),
             Request::Barrier { label, wait } => {
                 let (shared, name) = (Arc::clone(&self.shared), self.name.clone());
-                self.wait(number, async move { shared.barrier(label, Some(&name), wait).await });
+                self.spawn_reply(
+                    number,
+                    async move { shared.barrier(label, Some(&name), wait).await },
+                );
                 return Some(());
             }
             Request::Get { key, wait } => {
                 let shared = Arc::clone(&self.shared);
-                self.wait(number, async move {
-                    shared.value(&key, wait).await.map_or(Reply::None, Reply::Value)
+                self.spawn_reply(number, async move {
+                    shared.wait_for_value(&key, wait).await.map_or(Reply::None, Reply::Value)
                 });
                 return Some(());
             }
         };
-        write(&mut self.writer, NumberedLine { number, what: reply }).await;
+        write(&mut self.writer, NumberedLine { number, body: reply }).await;
         (!is_leave).then_some(())
     }
 
-    fn wait(&mut self, number: u64, reply: impl Future<Output = Reply> + Send + 'static) {
-        self.waiting.spawn(async move { NumberedLine { number, what: reply.await } });
+    fn spawn_reply(&mut self, number: u64, reply: impl Future<Output = Reply> + Send + 'static) {
+        self.waiting.spawn(async move { NumberedLine { number, body: reply.await } });
     }
 }
 
@@ -439,7 +442,7 @@ struct PresenceGuard {
 impl Drop for PresenceGuard {
     fn drop(&mut self) {
         self.shared.commands.lock().remove(&self.name);
-        self.shared.change(|meeting| meeting.die(&self.name, self.link));
+        self.shared.update(|state| state.disconnect(&self.name, self.link));
     }
 }
 
@@ -454,9 +457,9 @@ fn parse(line: Result<Option<String>, LineError>) -> Result<Option<NumberedLine<
     }
 }
 
-async fn notify(writer: &mut OwnedWriteHalf, reason: &str) {
-    let what = Reply::Malformed(reason.to_owned());
-    write(writer, NumberedLine { number: 0, what }).await;
+async fn send_malformed(writer: &mut OwnedWriteHalf, reason: &str) {
+    let body = Reply::Malformed(reason.to_owned());
+    write(writer, NumberedLine { number: 0, body }).await;
 }
 
 /// Writes a line. Errors are only logged, because the reading side detects a dead connection.
@@ -469,9 +472,9 @@ async fn write(writer: &mut OwnedWriteHalf, reply: NumberedLine<Reply>) {
 }
 
 /// The capacity of each node's command queue.
-const COMMANDS: usize = 16;
+const COMMAND_QUEUE_CAPACITY: usize = 16;
 /// The number of bytes reserved in a line for the fields other than the value.
-const HEADROOM: usize = 64;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
+const LINE_OVERHEAD_BYTES: usize = 64;
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(5);
 /// The timeout for writing a line to a node.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);

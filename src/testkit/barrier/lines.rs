@@ -18,7 +18,7 @@ pub(super) enum LineError {
     #[error("a line is longer than {0} bytes")]
     TooLong(usize),
     #[error("a line is not UTF-8")]
-    NotText(Vec<u8>),
+    NotUtf8(Vec<u8>),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -37,37 +37,39 @@ impl<R: AsyncRead + Unpin> LineReader<R> {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 let mut line: Vec<u8> = self.buffer.drain(..=end).collect();
                 line.pop();
-                self.check(line.len())?;
+                self.check_length(line.len())?;
                 let text = String::from_utf8(line);
-                return Ok(Some(text.map_err(|error| LineError::NotText(error.into_bytes()))?));
+                return Ok(Some(text.map_err(|error| LineError::NotUtf8(error.into_bytes()))?));
             }
-            self.check(self.buffer.len())?;
-            self.buffer.reserve(READ);
-            if (&mut self.reader).take(READ as u64).read_buf(&mut self.buffer).await? == 0 {
+            self.check_length(self.buffer.len())?;
+            self.buffer.reserve(READ_CHUNK_BYTES);
+            if (&mut self.reader).take(READ_CHUNK_BYTES as u64).read_buf(&mut self.buffer).await?
+                == 0
+            {
                 return Ok(None);
             }
         }
     }
 
-    fn check(&self, length: usize) -> Result<(), LineError> {
+    fn check_length(&self, length: usize) -> Result<(), LineError> {
         if length > self.max_line { Err(LineError::TooLong(self.max_line)) } else { Ok(()) }
     }
 }
 
 /// The maximum number of bytes per read.
-const READ: usize = 4 * 1024;
+const READ_CHUNK_BYTES: usize = 4 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn all(stream: &[u8], max_line: usize) -> (Vec<String>, Option<String>) {
-        let (mut lines, mut got) = (LineReader::new(stream, max_line), Vec::new());
+    async fn read_all(stream: &[u8], max_line: usize) -> (Vec<String>, Option<String>) {
+        let (mut lines, mut received) = (LineReader::new(stream, max_line), Vec::new());
         loop {
             match lines.next().await {
-                Ok(Some(line)) => got.push(line),
-                Ok(None) => return (got, None),
-                Err(error) => return (got, Some(error.to_string())),
+                Ok(Some(line)) => received.push(line),
+                Ok(None) => return (received, None),
+                Err(error) => return (received, Some(error.to_string())),
             }
         }
     }
@@ -75,12 +77,15 @@ mod tests {
     #[tokio::test]
     async fn lines_end_at_line_feeds_and_are_bounded() {
         assert_eq!(
-            all(b"a b\n\nc\nhalf", 8).await,
+            read_all(b"a b\n\nc\nhalf", 8).await,
             (vec!["a b".into(), "".into(), "c".into()], None)
         );
-        let (got, error) = all(b"ok\n123456789", 8).await;
-        assert_eq!((got, error), (vec!["ok".into()], Some("a line is longer than 8 bytes".into())));
-        assert!(all(b"123456789\n", 8).await.1.is_some());
-        assert_eq!(all(b"\xff\n", 8).await.1, Some("a line is not UTF-8".into()));
+        let (received, error) = read_all(b"ok\n123456789", 8).await;
+        assert_eq!(
+            (received, error),
+            (vec!["ok".into()], Some("a line is longer than 8 bytes".into()))
+        );
+        assert!(read_all(b"123456789\n", 8).await.1.is_some());
+        assert_eq!(read_all(b"\xff\n", 8).await.1, Some("a line is not UTF-8".into()));
     }
 }

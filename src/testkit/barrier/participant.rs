@@ -24,8 +24,8 @@ pub struct Participant {
     writer: OwnedWriteHalf,
     replies: mpsc::Receiver<Result<NumberedLine<Reply>, BarrierError>>,
     commands: Option<Commands>,
-    last: u64,
-    reading: AbortHandle,
+    last_request: u64,
+    reader_task: AbortHandle,
 }
 
 /// The stream of commands from the controller to a node.
@@ -40,17 +40,17 @@ impl Participant {
     /// if the name is unknown or taken, and [`BarrierError::BadText`] if the name is invalid.
     pub async fn join(controller: SocketAddr, name: &str) -> Result<Self, BarrierError> {
         let name = word(name)?;
-        let connecting = tokio::time::timeout(PATIENCE, TcpStream::connect(controller));
-        let stream = connecting.await.map_err(|_| BarrierError::ControllerSilent(PATIENCE))?;
+        let connecting = tokio::time::timeout(REPLY_TIMEOUT, TcpStream::connect(controller));
+        let stream = connecting.await.map_err(|_| BarrierError::ControllerSilent(REPLY_TIMEOUT))?;
         let stream = stream.map_err(|_| BarrierError::ControllerDown)?;
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
-        let (to_replies, replies) = mpsc::channel(QUEUE);
-        let (to_commands, commands) = mpsc::channel(QUEUE);
-        let reading = tokio::spawn(read(reader, to_replies, to_commands)).abort_handle();
+        let (to_replies, replies) = mpsc::channel(QUEUE_CAPACITY);
+        let (to_commands, commands) = mpsc::channel(QUEUE_CAPACITY);
+        let reader_task = tokio::spawn(read(reader, to_replies, to_commands)).abort_handle();
         let commands = Some(Commands(commands));
-        let mut joined = Self { writer, replies, commands, last: 0, reading };
-        match joined.ask(Request::Join { name }, Duration::ZERO).await? {
+        let mut joined = Self { writer, replies, commands, last_request: 0, reader_task };
+        match joined.request(Request::Join { name }, Duration::ZERO).await? {
             Reply::Joined => Ok(joined),
             other => Err(unexpected(other)),
         }
@@ -69,11 +69,11 @@ impl Participant {
         label: &str,
         limit: Duration,
     ) -> Result<Arrivals, BarrierError> {
-        let asked = word(label)?;
-        match self.ask(Request::Barrier { label: asked, wait: limit }, limit).await? {
-            Reply::Ok { label: of, arrivals } if of == label => Ok(arrivals),
-            Reply::Timeout { label: of, arrivals } if of == label => {
-                Err(BarrierError::TimedOut { label: of, arrivals })
+        let requested = word(label)?;
+        match self.request(Request::Barrier { label: requested, wait: limit }, limit).await? {
+            Reply::Ok { label: replied, arrivals } if replied == label => Ok(arrivals),
+            Reply::Timeout { label: replied, arrivals } if replied == label => {
+                Err(BarrierError::TimedOut { label: replied, arrivals })
             }
             other => Err(unexpected(other)),
         }
@@ -90,7 +90,7 @@ impl Participant {
             return Err(BarrierError::BadText { text: value.to_owned() });
         }
         let request = Request::Put { key: word(key)?, value: value.to_owned() };
-        match self.ask(request, Duration::ZERO).await? {
+        match self.request(request, Duration::ZERO).await? {
             Reply::Stored => Ok(()),
             other => Err(unexpected(other)),
         }
@@ -106,7 +106,7 @@ impl Participant {
         key: &str,
         limit: Duration,
     ) -> Result<Option<String>, BarrierError> {
-        match self.ask(Request::Get { key: word(key)?, wait: limit }, limit).await? {
+        match self.request(Request::Get { key: word(key)?, wait: limit }, limit).await? {
             Reply::Value(value) => Ok(Some(value)),
             Reply::None => Ok(None),
             other => Err(unexpected(other)),
@@ -118,7 +118,7 @@ impl Participant {
     /// # Errors
     /// Returns the same errors as [`barrier`](Self::barrier), except for `BarrierError::TimedOut`.
     pub async fn leave(mut self) -> Result<(), BarrierError> {
-        match self.ask(Request::Leave, Duration::ZERO).await? {
+        match self.request(Request::Leave, Duration::ZERO).await? {
             Reply::Left => Ok(()),
             other => Err(unexpected(other)),
         }
@@ -129,14 +129,14 @@ impl Participant {
         self.commands.take()
     }
 
-    async fn ask(&mut self, what: Request, wait: Duration) -> Result<Reply, BarrierError> {
-        self.last += 1;
-        let number = self.last;
-        let line = NumberedLine { number, what }.to_string();
+    async fn request(&mut self, body: Request, wait: Duration) -> Result<Reply, BarrierError> {
+        self.last_request += 1;
+        let number = self.last_request;
+        let line = NumberedLine { number, body }.to_string();
         let written = self.writer.write_all(line.as_bytes()).await;
-        let patience = wait.saturating_add(PATIENCE);
-        let reply = tokio::time::timeout(patience, self.reply(number)).await;
-        let reply = reply.map_err(|_| BarrierError::ControllerSilent(patience))??;
+        let timeout = wait.saturating_add(REPLY_TIMEOUT);
+        let reply = tokio::time::timeout(timeout, self.reply(number)).await;
+        let reply = reply.map_err(|_| BarrierError::ControllerSilent(timeout))??;
         written?;
         match reply {
             Reply::Refused(reason) => Err(BarrierError::Refused { reason }),
@@ -145,15 +145,15 @@ impl Participant {
     }
 
     /// Waits for the reply to a request, skipping replies to earlier, cancelled requests.
-    async fn reply(&mut self, wanted: u64) -> Result<Reply, BarrierError> {
+    async fn reply(&mut self, expected: u64) -> Result<Reply, BarrierError> {
         loop {
             let reply = self.replies.recv().await.ok_or(BarrierError::ControllerDown)??;
-            match (reply.number, reply.what) {
+            match (reply.number, reply.body) {
                 (0, Reply::Malformed(reason)) => {
                     return Err(BarrierError::NotUnderstood { reason });
                 }
-                (number, what) if number == wanted => return Ok(what),
-                (number, what) if number == 0 || number > wanted => return Err(unexpected(what)),
+                (number, body) if number == expected => return Ok(body),
+                (number, body) if number == 0 || number > expected => return Err(unexpected(body)),
                 _ => {}
             }
         }
@@ -162,7 +162,7 @@ impl Participant {
 
 impl Drop for Participant {
     fn drop(&mut self) {
-        self.reading.abort();
+        self.reader_task.abort();
     }
 }
 
@@ -200,17 +200,17 @@ async fn read(
             Ok(Some(line)) => line.parse().map_err(|_| malformed(&line)),
             Ok(None) | Err(LineError::Io(_)) => return,
             Err(LineError::TooLong(limit)) => Err(malformed(&format!("longer than {limit} bytes"))),
-            Err(LineError::NotText(bytes)) => Err(malformed(&String::from_utf8_lossy(&bytes))),
+            Err(LineError::NotUtf8(bytes)) => Err(malformed(&String::from_utf8_lossy(&bytes))),
         };
-        if let Ok(NumberedLine { number: 0, what: Reply::Do(command) }) = reply {
+        if let Ok(NumberedLine { number: 0, body: Reply::Do(command) }) = reply {
             // Never wait for capacity: a node that ignores commands must still receive replies.
             if commands.try_send(command).is_err() {
                 tracing::debug!(command = command.word(), "nobody takes the command");
             }
             continue;
         }
-        let is_over = reply.is_err();
-        if replies.send(reply).await.is_err() || is_over {
+        let is_fatal = reply.is_err();
+        if replies.send(reply).await.is_err() || is_fatal {
             return;
         }
     }
@@ -222,7 +222,7 @@ fn word(text: &str) -> Result<String, BarrierError> {
 }
 
 fn malformed(line: &str) -> BarrierError {
-    BarrierError::Malformed { line: line.chars().take(EXCERPT).collect() }
+    BarrierError::Malformed { line: line.chars().take(MAX_EXCERPT_CHARS).collect() }
 }
 
 fn unexpected(reply: Reply) -> BarrierError {
@@ -230,11 +230,11 @@ fn unexpected(reply: Reply) -> BarrierError {
 }
 
 /// The timeout for the controller's reply, in addition to the waiting time of the request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length in bytes of a line from the controller, large enough for the names of all
 /// nodes.
 const MAX_LINE: usize = 64 * 1024;
 /// The capacity of the reply queue and of the command queue.
-const QUEUE: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 /// The maximum number of characters of a malformed line to include in an error.
-const EXCERPT: usize = 256;
+const MAX_EXCERPT_CHARS: usize = 256;

@@ -56,7 +56,7 @@ pub(super) enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NumberedLine<T> {
     pub(super) number: u64,
-    pub(super) what: T,
+    pub(super) body: T,
 }
 
 /// The error for a line that violates the grammar.
@@ -65,8 +65,8 @@ pub(super) struct Malformed;
 
 /// Returns whether `text` is a valid name, label or key.
 pub(super) fn is_word(text: &str) -> bool {
-    let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"._/:-".contains(&byte);
-    (1..=64).contains(&text.len()) && text.bytes().all(is_fine)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/:-".contains(&byte);
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 /// Returns whether `text` is a valid value.
@@ -165,7 +165,7 @@ impl FromStr for Reply {
 
 impl<T: fmt::Display> fmt::Display for NumberedLine<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{} {}", self.number, self.what)
+        writeln!(f, "{} {}", self.number, self.body)
     }
 }
 
@@ -173,8 +173,8 @@ impl<T: FromStr<Err = Malformed>> FromStr for NumberedLine<T> {
     type Err = Malformed;
 
     fn from_str(line: &str) -> Result<Self, Malformed> {
-        let (number, what) = split(line);
-        Ok(Self { number: decimal(number)?, what: what.parse()? })
+        let (number, body) = split(line);
+        Ok(Self { number: decimal(number)?, body: body.parse()? })
     }
 }
 
@@ -257,30 +257,30 @@ mod tests {
 
     #[test]
     fn what_is_spelled_is_read_again() {
-        for what in replies() {
-            let line = NumberedLine { number: 7, what: what.clone() }.to_string();
+        for body in replies() {
+            let line = NumberedLine { number: 7, body: body.clone() }.to_string();
             let line = line.strip_suffix('\n').unwrap();
-            assert_eq!(line.parse(), Ok(NumberedLine { number: 7, what }), "{line:?}");
+            assert_eq!(line.parse(), Ok(NumberedLine { number: 7, body }), "{line:?}");
         }
         let wait = Duration::from_millis(1500);
-        for what in [
+        for body in [
             Request::Join { name: "ada".into() },
             Request::Barrier { label: "up".into(), wait },
             Request::Put { key: "port".into(), value: "2551 and more".into() },
             Request::Get { key: "port".into(), wait },
             Request::Leave,
         ] {
-            let line = NumberedLine { number: u64::MAX, what: what.clone() }.to_string();
+            let line = NumberedLine { number: u64::MAX, body: body.clone() }.to_string();
             let line = line.strip_suffix('\n').unwrap();
-            assert_eq!(line.parse(), Ok(NumberedLine { number: u64::MAX, what }), "{line:?}");
+            assert_eq!(line.parse(), Ok(NumberedLine { number: u64::MAX, body }), "{line:?}");
         }
     }
 
     #[test]
     fn the_lines_of_the_grammar_are_frozen() {
-        let spelled: Vec<String> = replies().iter().map(ToString::to_string).collect();
+        let formatted: Vec<String> = replies().iter().map(ToString::to_string).collect();
         assert_eq!(
-            spelled,
+            formatted,
             [
                 "joined",
                 "ok start/1 3 ada,bob",

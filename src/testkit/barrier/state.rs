@@ -39,7 +39,7 @@ fn list(names: &BTreeSet<String>) -> String {
 
 /// The nodes, barriers and values of a controller.
 #[derive(Debug)]
-pub(super) struct Meeting {
+pub(super) struct BarrierState {
     nodes: BTreeMap<String, Presence>,
     barriers: BTreeMap<String, Barrier>,
     values: BTreeMap<String, String>,
@@ -50,9 +50,9 @@ pub(super) struct Meeting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     /// The node has not joined yet, or has disconnected.
-    Away,
+    Absent,
     /// The node has joined over the connection with the given number.
-    Here(u64),
+    Joined(u64),
     /// The node is no longer expected.
     Left,
 }
@@ -63,10 +63,10 @@ struct Barrier {
     round: u64,
     arrived: BTreeSet<String>,
     /// The nodes that arrived in the previous round.
-    last: BTreeSet<String>,
+    last_arrived: BTreeSet<String>,
     failed: Option<Arrivals>,
     /// The number of completed rounds that the test has observed.
-    seen: u64,
+    observed_rounds: u64,
 }
 
 /// The outcome of a barrier round.
@@ -76,9 +76,9 @@ pub(super) enum RoundOutcome {
     Failed(Arrivals),
 }
 
-impl Meeting {
+impl BarrierState {
     pub(super) fn new(names: BTreeSet<String>, max_labels: usize, max_values: usize) -> Self {
-        let nodes = names.into_iter().map(|name| (name, Presence::Away)).collect();
+        let nodes = names.into_iter().map(|name| (name, Presence::Absent)).collect();
         let (barriers, values) = (BTreeMap::new(), BTreeMap::new());
         Self { nodes, barriers, values, max_labels, max_values }
     }
@@ -87,9 +87,9 @@ impl Meeting {
     pub(super) fn join(&mut self, name: &str, link: u64) -> Result<(), String> {
         match self.nodes.get_mut(name) {
             None => Err(format!("no node {name} is expected")),
-            Some(Presence::Here(_)) => Err(format!("node {name} has joined already")),
+            Some(Presence::Joined(_)) => Err(format!("node {name} has joined already")),
             Some(presence) => {
-                *presence = Presence::Here(link);
+                *presence = Presence::Joined(link);
                 Ok(())
             }
         }
@@ -97,10 +97,10 @@ impl Meeting {
 
     /// Marks a node as disconnected. The node's arrivals are withdrawn, and barriers keep waiting
     /// for the node.
-    pub(super) fn die(&mut self, name: &str, link: u64) {
+    pub(super) fn disconnect(&mut self, name: &str, link: u64) {
         let presence = self.nodes.get_mut(name);
-        if let Some(presence) = presence.filter(|presence| **presence == Presence::Here(link)) {
-            *presence = Presence::Away;
+        if let Some(presence) = presence.filter(|presence| **presence == Presence::Joined(link)) {
+            *presence = Presence::Absent;
             self.withdraw(name);
         }
     }
@@ -110,21 +110,21 @@ impl Meeting {
         let Some(presence) = self.nodes.get_mut(name) else { return false };
         let was_expected = std::mem::replace(presence, Presence::Left) != Presence::Left;
         self.withdraw(name);
-        self.open_what_is_complete();
+        self.open_complete_barriers();
         was_expected
     }
 
     /// Returns the first round whose completion the test has not observed, or the reason for
     /// refusing the label.
-    pub(super) fn unseen(&mut self, label: &str) -> Result<u64, String> {
+    pub(super) fn first_unobserved_round(&mut self, label: &str) -> Result<u64, String> {
         self.round(label)?;
-        Ok(self.barriers.get(label).map_or(0, |barrier| barrier.seen))
+        Ok(self.barriers.get(label).map_or(0, |barrier| barrier.observed_rounds))
     }
 
     /// Marks all completed rounds as observed by the test.
-    pub(super) fn see(&mut self, label: &str) {
+    pub(super) fn mark_observed(&mut self, label: &str) {
         if let Some(barrier) = self.barriers.get_mut(label) {
-            barrier.seen = barrier.round;
+            barrier.observed_rounds = barrier.round;
         }
     }
 
@@ -134,7 +134,7 @@ impl Meeting {
         if let Some(barrier) = self.barriers.get_mut(label) {
             barrier.arrived.insert(name.to_owned());
         }
-        self.open_what_is_complete();
+        self.open_complete_barriers();
         Ok(round)
     }
 
@@ -156,7 +156,7 @@ impl Meeting {
         let barrier = self.barriers.get(label)?;
         if barrier.round > round {
             let (round, missing) = (barrier.round - 1, BTreeSet::new());
-            let arrived = barrier.last.clone();
+            let arrived = barrier.last_arrived.clone();
             return Some(RoundOutcome::Opened(Arrivals { round, arrived, missing }));
         }
         barrier.failed.clone().map(RoundOutcome::Failed)
@@ -190,22 +190,22 @@ impl Meeting {
     }
 
     /// Returns the nodes that are expected and have not joined.
-    pub(super) fn away(&self) -> BTreeSet<String> {
-        self.named(|presence| presence == Presence::Away)
+    pub(super) fn absent(&self) -> BTreeSet<String> {
+        self.names_where(|presence| presence == Presence::Absent)
     }
 
     /// Returns the nodes that have joined.
-    pub(super) fn here(&self) -> BTreeSet<String> {
-        self.named(|presence| matches!(presence, Presence::Here(_)))
+    pub(super) fn joined(&self) -> BTreeSet<String> {
+        self.names_where(|presence| matches!(presence, Presence::Joined(_)))
     }
 
     fn expected(&self) -> BTreeSet<String> {
-        self.named(|presence| presence != Presence::Left)
+        self.names_where(|presence| presence != Presence::Left)
     }
 
-    fn named(&self, is_meant: impl Fn(Presence) -> bool) -> BTreeSet<String> {
-        let meant = self.nodes.iter().filter(|(_, presence)| is_meant(**presence));
-        meant.map(|(name, _)| name.clone()).collect()
+    fn names_where(&self, predicate: impl Fn(Presence) -> bool) -> BTreeSet<String> {
+        let matching = self.nodes.iter().filter(|(_, presence)| predicate(**presence));
+        matching.map(|(name, _)| name.clone()).collect()
     }
 
     fn withdraw(&mut self, name: &str) {
@@ -214,12 +214,12 @@ impl Meeting {
         }
     }
 
-    fn open_what_is_complete(&mut self) {
+    fn open_complete_barriers(&mut self) {
         let expected = self.expected();
         for barrier in self.barriers.values_mut() {
-            let is_waited_for = barrier.failed.is_none() && !barrier.arrived.is_empty();
-            if is_waited_for && expected.is_subset(&barrier.arrived) {
-                barrier.last = std::mem::take(&mut barrier.arrived);
+            let has_waiters = barrier.failed.is_none() && !barrier.arrived.is_empty();
+            if has_waiters && expected.is_subset(&barrier.arrived) {
+                barrier.last_arrived = std::mem::take(&mut barrier.arrived);
                 barrier.round += 1;
             }
         }
@@ -234,104 +234,104 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// Returns a `Meeting` with three nodes, joined over connections 1, 2 and 3.
-    fn three() -> Meeting {
-        let mut meeting = Meeting::new(set(&["a", "b", "c"]), 2, 1);
+    /// Returns a `BarrierState` with three nodes, joined over connections 1, 2 and 3.
+    fn three_joined_nodes() -> BarrierState {
+        let mut state = BarrierState::new(set(&["a", "b", "c"]), 2, 1);
         for (name, link) in [("a", 1), ("b", 2), ("c", 3)] {
-            meeting.join(name, link).unwrap();
+            state.join(name, link).unwrap();
         }
-        meeting
+        state
     }
 
-    fn opened(meeting: &Meeting, round: u64) -> bool {
-        matches!(meeting.outcome("x", round), Some(RoundOutcome::Opened(_)))
+    fn opened(state: &BarrierState, round: u64) -> bool {
+        matches!(state.outcome("x", round), Some(RoundOutcome::Opened(_)))
     }
 
     #[test]
     fn a_label_opens_when_all_are_there_and_begins_anew() {
-        let mut meeting = three();
+        let mut state = three_joined_nodes();
         for round in 0..3 {
             for name in ["a", "b", "b", "a", "b"] {
-                assert_eq!(meeting.arrive("x", name), Ok(round), "twice counts once");
+                assert_eq!(state.arrive("x", name), Ok(round), "twice counts once");
             }
-            assert_eq!(meeting.outcome("x", round), None);
-            assert_eq!(meeting.arrive("x", "c"), Ok(round));
+            assert_eq!(state.outcome("x", round), None);
+            assert_eq!(state.arrive("x", "c"), Ok(round));
             let arrivals =
                 Arrivals { round, arrived: set(&["a", "b", "c"]), missing: BTreeSet::new() };
-            assert_eq!(meeting.outcome("x", round), Some(RoundOutcome::Opened(arrivals)));
+            assert_eq!(state.outcome("x", round), Some(RoundOutcome::Opened(arrivals)));
         }
     }
 
     #[test]
     fn the_dead_count_no_more_and_are_waited_for() {
-        let mut meeting = three();
-        meeting.arrive("x", "a").unwrap();
-        meeting.arrive("x", "b").unwrap();
-        meeting.die("b", 9);
-        assert_eq!(meeting.away(), set(&[]), "an older link of the node says nothing");
-        meeting.die("b", 2);
-        meeting.arrive("x", "c").unwrap();
-        assert_eq!(meeting.outcome("x", 0), None);
-        assert_eq!(meeting.away(), set(&["b"]));
-        meeting.join("b", 4).unwrap();
-        meeting.arrive("x", "b").unwrap();
-        assert!(opened(&meeting, 0));
+        let mut state = three_joined_nodes();
+        state.arrive("x", "a").unwrap();
+        state.arrive("x", "b").unwrap();
+        state.disconnect("b", 9);
+        assert_eq!(state.absent(), set(&[]), "an older link of the node says nothing");
+        state.disconnect("b", 2);
+        state.arrive("x", "c").unwrap();
+        assert_eq!(state.outcome("x", 0), None);
+        assert_eq!(state.absent(), set(&["b"]));
+        state.join("b", 4).unwrap();
+        state.arrive("x", "b").unwrap();
+        assert!(opened(&state, 0));
     }
 
     #[test]
     fn who_leaves_is_not_waited_for() {
-        let mut meeting = three();
-        meeting.arrive("x", "a").unwrap();
-        meeting.arrive("x", "c").unwrap();
-        assert!(meeting.leave("b") && !meeting.leave("b") && !meeting.leave("z"));
-        assert!(opened(&meeting, 0));
-        meeting.arrive("x", "a").unwrap();
-        assert!(!opened(&meeting, 1), "c is still expected");
-        meeting.join("b", 5).unwrap();
-        meeting.arrive("x", "c").unwrap();
-        assert!(!opened(&meeting, 1), "whoever joins again is expected again");
+        let mut state = three_joined_nodes();
+        state.arrive("x", "a").unwrap();
+        state.arrive("x", "c").unwrap();
+        assert!(state.leave("b") && !state.leave("b") && !state.leave("z"));
+        assert!(opened(&state, 0));
+        state.arrive("x", "a").unwrap();
+        assert!(!opened(&state, 1), "c is still expected");
+        state.join("b", 5).unwrap();
+        state.arrive("x", "c").unwrap();
+        assert!(!opened(&state, 1), "whoever joins again is expected again");
     }
 
     #[test]
     fn a_failed_label_stays_failed_for_late_comers() {
-        let mut meeting = three();
-        meeting.arrive("x", "a").unwrap();
-        meeting.fail("x", 0);
+        let mut state = three_joined_nodes();
+        state.arrive("x", "a").unwrap();
+        state.fail("x", 0);
         let failed = Arrivals { round: 0, arrived: set(&["a"]), missing: set(&["b", "c"]) };
         for late in ["b", "c", "a"] {
-            assert_eq!(meeting.arrive("x", late), Ok(0));
-            assert_eq!(meeting.outcome("x", 0), Some(RoundOutcome::Failed(failed.clone())));
+            assert_eq!(state.arrive("x", late), Ok(0));
+            assert_eq!(state.outcome("x", 0), Some(RoundOutcome::Failed(failed.clone())));
         }
-        let mut meeting = three();
+        let mut state = three_joined_nodes();
         for name in ["a", "b", "c"] {
-            meeting.arrive("x", name).unwrap();
+            state.arrive("x", name).unwrap();
         }
-        meeting.fail("x", 0);
-        assert!(opened(&meeting, 0), "a round that is over cannot fail");
+        state.fail("x", 0);
+        assert!(opened(&state, 0), "a round that is over cannot fail");
     }
 
     #[test]
     fn the_driver_sees_what_opened_before_it_looked() {
-        let mut meeting = three();
-        assert_eq!(meeting.unseen("x"), Ok(0));
+        let mut state = three_joined_nodes();
+        assert_eq!(state.first_unobserved_round("x"), Ok(0));
         for name in ["a", "b", "c", "a", "b", "c"] {
-            meeting.arrive("x", name).unwrap();
+            state.arrive("x", name).unwrap();
         }
-        assert!(opened(&meeting, meeting.barriers["x"].seen));
-        meeting.see("x");
-        assert_eq!((meeting.unseen("x"), opened(&meeting, 2)), (Ok(2), false));
+        assert!(opened(&state, state.barriers["x"].observed_rounds));
+        state.mark_observed("x");
+        assert_eq!((state.first_unobserved_round("x"), opened(&state, 2)), (Ok(2), false));
     }
 
     #[test]
     fn names_labels_and_values_are_bounded() {
-        let mut meeting = three();
-        assert!(meeting.join("z", 9).is_err() && meeting.join("a", 9).is_err());
-        meeting.arrive("x", "a").unwrap();
-        meeting.arrive("y", "a").unwrap();
-        assert!(meeting.arrive("z", "a").is_err());
-        meeting.put("k", "1".into()).unwrap();
-        meeting.put("k", "2".into()).unwrap();
-        assert!(meeting.put("l", "1".into()).is_err());
-        assert_eq!((meeting.get("k"), meeting.get("l")), (Some("2"), None));
+        let mut state = three_joined_nodes();
+        assert!(state.join("z", 9).is_err() && state.join("a", 9).is_err());
+        state.arrive("x", "a").unwrap();
+        state.arrive("y", "a").unwrap();
+        assert!(state.arrive("z", "a").is_err());
+        state.put("k", "1".into()).unwrap();
+        state.put("k", "2".into()).unwrap();
+        assert!(state.put("l", "1".into()).is_err());
+        assert_eq!((state.get("k"), state.get("l")), (Some("2"), None));
     }
 }

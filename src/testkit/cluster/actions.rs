@@ -20,11 +20,11 @@ impl SimCluster {
     /// Panics if the membership settings are invalid.
     pub fn start(&mut self, node: u16, start: Start) {
         self.crash(node);
-        let own = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
-        self.disturb(format_args!("node {node} starts as {}", own.uid()));
+        let unique_address = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
+        self.record_action(format_args!("node {node} starts as {}", unique_address.uid()));
         let wall = RemovalTime::since_1970(start.wall_clock + self.elapsed());
         let setup = Setup {
-            own: own.clone(),
+            own: unique_address.clone(),
             profile: start.profile,
             settings: start.settings,
             strategy: start.strategy,
@@ -33,7 +33,7 @@ impl SimCluster {
         };
         let membership = Membership::new(setup).unwrap_or_else(|error| panic!("{error}"));
         self.stopped.remove(&node);
-        self.processes.insert(node, SimProcess::new(own, membership));
+        self.processes.insert(node, SimProcess::new(unique_address, membership));
         self.step(node);
     }
 
@@ -54,9 +54,9 @@ impl SimCluster {
     /// joined.
     #[doc(hidden)]
     pub fn try_join(&mut self, node: u16, seeds: &[u16]) -> Result<(), JoinError> {
-        self.disturb(format_args!("node {node} is asked to join through {seeds:?}"));
+        self.record_action(format_args!("node {node} is asked to join through {seeds:?}"));
         let (now, seeds) = (self.now, seeds.iter().map(|seed| address(*seed)).collect());
-        self.act(node, |membership| membership.handle_join(now, seeds)).unwrap_or(Ok(()))
+        self.handle_input(node, |membership| membership.handle_join(now, seeds)).unwrap_or(Ok(()))
     }
 
     /// Gives seeds to a running node, like `cluster().join`.
@@ -72,9 +72,10 @@ impl SimCluster {
         if self.membership(node).map(Membership::phase) != Some(Phase::Member) {
             return self.try_join(node, seeds);
         }
-        self.disturb(format_args!("member {node} is told of {seeds:?}"));
+        self.record_action(format_args!("member {node} is told of {seeds:?}"));
         let (now, seeds) = (self.now, seeds.iter().map(|seed| address(*seed)).collect());
-        self.act(node, |it| it.handle_join_as_member(now, seeds)).unwrap_or(Ok(()))
+        self.handle_input(node, |membership| membership.handle_join_as_member(now, seeds))
+            .unwrap_or(Ok(()))
     }
 
     /// Starts nodes with the default settings, and makes all of them join through the same seeds.
@@ -92,10 +93,11 @@ impl SimCluster {
     pub fn leave(&mut self, by: u16, node: u16) {
         let now = self.now;
         if let Some(process) = self.processes.get_mut(&node).filter(|_| by == node) {
-            process.stays_out = true;
+            process.never_rejoins = true;
         }
-        let asked = self.act(by, |membership| membership.handle_leave(now, &address(node)));
-        self.disturb(format_args!("node {by} is asked for node {node} to leave: {asked:?}"));
+        let result =
+            self.handle_input(by, |membership| membership.handle_leave(now, &address(node)));
+        self.record_action(format_args!("node {by} is asked for node {node} to leave: {result:?}"));
     }
 
     /// Asks the node `by` to down `node`. Has no effect if `by` does not know `node`.
@@ -103,16 +105,16 @@ impl SimCluster {
         let (now, target) = (self.now, address(node));
         if let Some(process) = self.processes.get(&by) {
             let known = process.membership.gossip().members_at(&target);
-            self.ordered_down.extend(known.map(|member| member.node().clone()));
+            self.manually_downed.extend(known.map(|member| member.node().clone()));
         }
-        let asked = self.act(by, |membership| membership.handle_down(now, &target));
-        self.disturb(format_args!("node {by} is told that node {node} is dead: {asked:?}"));
+        let result = self.handle_input(by, |membership| membership.handle_down(now, &target));
+        self.record_action(format_args!("node {by} is told that node {node} is dead: {result:?}"));
     }
 
     /// Stops a node abruptly, without notifying other nodes.
     pub fn crash(&mut self, node: u16) {
         if self.processes.remove(&node).or(self.retired.remove(&node)).is_some() {
-            self.disturb(format_args!("node {node} crashes"));
+            self.record_action(format_args!("node {node} crashes"));
         }
     }
 
@@ -125,27 +127,27 @@ impl SimCluster {
 
     /// Simulates a process pause: the node does nothing, and incoming PDUs are queued.
     pub fn pause(&mut self, node: u16) {
-        self.disturb(format_args!("node {node} is paused"));
+        self.record_action(format_args!("node {node} is paused"));
         if let Some(process) = self.processes.get_mut(&node) {
-            process.held.get_or_insert_default();
+            process.paused_queue.get_or_insert_default();
         }
     }
 
     /// Resumes a paused node. The timer fires either before or after the queued PDUs are processed,
     /// at random.
     pub fn resume(&mut self, node: u16) {
-        let held = self.processes.get_mut(&node).and_then(|process| process.held.take());
-        let Some(waiting) = held else { return };
-        self.disturb(format_args!("node {node} goes on with {} PDUs waiting", waiting.len()));
+        let queue = self.processes.get_mut(&node).and_then(|process| process.paused_queue.take());
+        let Some(queued) = queue else { return };
+        self.record_action(format_args!("node {node} goes on with {} PDUs waiting", queued.len()));
         let is_timer_first = self.rng.bool();
         if is_timer_first {
-            self.fire(node);
+            self.fire_timer(node);
         }
-        for in_flight in waiting {
+        for in_flight in queued {
             self.accept(in_flight);
         }
         if !is_timer_first {
-            self.fire(node);
+            self.fire_timer(node);
         }
     }
 
@@ -160,13 +162,13 @@ impl SimCluster {
     /// Delivers an encoded PDU to a node as if sent by `from`, immediately and without a handshake.
     #[doc(hidden)]
     pub fn inject_bytes(&mut self, from: &UniqueAddress, to: u16, bytes: Vec<u8>) {
-        self.hand(from, to, PduContent::Bytes(bytes));
+        self.dispatch(from, to, PduContent::Bytes(bytes));
     }
 
     /// Delivers a PDU to a node as if sent by `from`, immediately and without a handshake.
     #[doc(hidden)]
     pub fn inject(&mut self, from: &UniqueAddress, to: u16, pdu: MembershipPdu) {
-        self.hand(from, to, PduContent::Pdu(Box::new(pdu)));
+        self.dispatch(from, to, PduContent::Pdu(Box::new(pdu)));
     }
 }
 
@@ -177,13 +179,13 @@ impl SimCluster {
     ///
     /// Replaces any earlier partition. Cut links and isolated nodes are unaffected.
     pub fn split(&mut self, groups: &[&[u16]]) {
-        self.disturb(format_args!("the network is split into {groups:?}"));
+        self.record_action(format_args!("the network is split into {groups:?}"));
         self.network.split(groups);
     }
 
     /// Isolates a node from all other nodes.
     pub fn isolate(&mut self, node: u16) {
-        self.disturb(format_args!("node {node} is isolated"));
+        self.record_action(format_args!("node {node} is isolated"));
         self.network.isolate(node);
     }
 
@@ -195,20 +197,20 @@ impl SimCluster {
 
     /// Cuts the link from `from` to `to`, leaving the opposite direction intact.
     pub fn cut_one_way(&mut self, from: u16, to: u16) {
-        self.disturb(format_args!("the way from {from} to {to} is cut"));
+        self.record_action(format_args!("the way from {from} to {to} is cut"));
         self.network.cut_one_way(from, to);
     }
 
     /// Restores a cut link between two nodes in both directions.
     pub fn mend(&mut self, left: u16, right: u16) {
-        self.disturb(format_args!("the link between {left} and {right} is mended"));
-        self.network.mend(left, right);
+        self.record_action(format_args!("the link between {left} and {right} is mended"));
+        self.network.restore_link(left, right);
     }
 
     /// Heals all partitions, cut links and isolations.
     pub fn recover(&mut self) {
-        self.disturb(format_args!("the network recovers"));
-        self.network.recover();
+        self.record_action(format_args!("the network recovers"));
+        self.network.heal();
     }
 
     /// Changes the network settings for PDUs sent from now on.

@@ -62,11 +62,11 @@ impl fmt::Display for Failure {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Broken { invariant, node, why } => {
-                write!(f, "{invariant} does not hold after a step of node {node}: {why}")
+            Self::Broken { invariant, node, why: reason } => {
+                write!(f, "{invariant} does not hold after a step of node {node}: {reason}")
             }
-            Self::Missed { what, within, standing } => {
-                write!(f, "not within {within:?}: {what}; instead:\n{standing}")
+            Self::Missed { what: condition, within, standing: state } => {
+                write!(f, "not within {within:?}: {condition}; instead:\n{state}")
             }
             Self::Spinning { node } => write!(f, "node {node} takes steps without end"),
         }

@@ -67,7 +67,7 @@ pub use self::network::NetworkSettings;
 use self::network::SimNetwork;
 use self::process::{EventLog, SimProcess};
 pub use self::process::{Tamper, Traffic};
-use self::run::Planned;
+use self::run::SimEvent;
 pub use self::seeds::Seeds;
 pub use self::settings::{AfterEnd, Farewell, SimSettings, Start, Wire};
 use self::timeline::Timeline;
@@ -87,7 +87,7 @@ pub struct SimCluster {
     start: Instant,
     now: Instant,
     rng: Rng,
-    queue: Timeline<Planned>,
+    queue: Timeline<SimEvent>,
     network: SimNetwork,
     /// The running incarnation of each node.
     processes: BTreeMap<u16, SimProcess>,
@@ -99,15 +99,15 @@ pub struct SimCluster {
     logs: BTreeMap<u16, EventLog>,
     traffic: BTreeMap<u16, Traffic>,
     /// The incarnations that the test has downed manually.
-    ordered_down: Vec<UniqueAddress>,
+    manually_downed: Vec<UniqueAddress>,
     invariants: Vec<Box<dyn Invariant>>,
     trace: Trace,
     /// The first invariant violation or busy loop, after which the run cannot continue.
     failure: Option<Failure>,
     /// The time of the test's last action on the network or on a node.
-    disturbed: Instant,
+    last_action_at: Instant,
     /// The number of steps since virtual time last advanced.
-    steps_at_once: u32,
+    steps_at_instant: u32,
 }
 
 impl SimCluster {
@@ -125,7 +125,7 @@ impl SimCluster {
         Self {
             start,
             now: start,
-            disturbed: start,
+            last_action_at: start,
             rng: Rng::with_seed(settings.seed),
             queue: Timeline::new(),
             network: SimNetwork::new(settings.network.clone()),
@@ -134,11 +134,11 @@ impl SimCluster {
             stopped: BTreeMap::new(),
             logs: BTreeMap::new(),
             traffic: BTreeMap::new(),
-            ordered_down: Vec::new(),
+            manually_downed: Vec::new(),
             invariants,
             trace: Trace::new(settings.trace_lines),
             failure: None,
-            steps_at_once: 0,
+            steps_at_instant: 0,
             settings,
         }
     }
@@ -186,7 +186,7 @@ impl SimCluster {
     /// Returns whether the network currently delivers PDUs from `from` to `to`.
     #[must_use]
     pub fn carries(&self, from: u16, to: u16) -> bool {
-        self.network.carries(from, to)
+        self.network.can_reach(from, to)
     }
 
     /// Returns a node's membership state machine, or `None` if the node is not running.
@@ -205,7 +205,7 @@ impl SimCluster {
     /// running.
     #[must_use]
     pub fn own(&self, node: u16) -> Option<&UniqueAddress> {
-        self.processes.get(&node).map(|process| &process.own)
+        self.processes.get(&node).map(|process| &process.unique_address)
     }
 
     /// Returns a node's data centre, or `None` if the node does not consider itself a member.
@@ -241,34 +241,34 @@ impl SimCluster {
     /// Returns the virtual time since the test's last action on the network or on a node.
     #[must_use]
     pub fn undisturbed_for(&self) -> Duration {
-        self.now - self.disturbed
+        self.now - self.last_action_at
     }
 
     /// Returns whether the incarnation was downed manually by the test, as opposed to by a downing
     /// strategy.
     #[must_use]
     pub fn was_ordered_down(&self, node: &UniqueAddress) -> bool {
-        self.ordered_down.contains(node)
+        self.manually_downed.contains(node)
     }
 
-    /// Calls `look` with a node's view of the cluster. Returns `None` if the node is not a member
+    /// Calls `inspect` with a node's view of the cluster. Returns `None` if the node is not a member
     /// in its own view.
     #[doc(hidden)]
     pub fn with_perspective<R>(
         &self,
         node: u16,
-        look: impl FnOnce(&Perspective<'_>) -> R,
+        inspect: impl FnOnce(&Perspective<'_>) -> R,
     ) -> Option<R> {
         let process = self.processes.get(&node)?;
         let gossip = process.membership.gossip();
-        let member = gossip.member(&process.own)?;
+        let member = gossip.member(&process.unique_address)?;
         let perspective = Perspective {
             gossip,
-            own: &process.own,
+            own: &process.unique_address,
             data_centre: member.profile().data_centre(),
             exiting_confirmed: &BTreeSet::new(),
         };
-        Some(look(&perspective))
+        Some(inspect(&perspective))
     }
 }
 

@@ -55,7 +55,7 @@ impl NetworkSettings {
 pub(super) struct SimNetwork {
     pub(super) settings: NetworkSettings,
     /// The side of the partition for each node. A node without an entry can reach all sides.
-    parts: BTreeMap<u16, usize>,
+    sides: BTreeMap<u16, usize>,
     isolated: BTreeSet<u16>,
     /// The cut links, as `(from, to)` pairs.
     cut: BTreeSet<(u16, u16)>,
@@ -65,14 +65,14 @@ pub(super) struct SimNetwork {
 
 impl SimNetwork {
     pub(super) fn new(settings: NetworkSettings) -> Self {
-        let (parts, isolated) = (BTreeMap::new(), BTreeSet::new());
-        Self { settings, parts, isolated, cut: BTreeSet::new(), latest: BTreeMap::new() }
+        let (sides, isolated) = (BTreeMap::new(), BTreeSet::new());
+        Self { settings, sides, isolated, cut: BTreeSet::new(), latest: BTreeMap::new() }
     }
 
-    pub(super) fn split(&mut self, parts: &[&[u16]]) {
-        let numbered = parts.iter().enumerate();
-        let nodes = numbered.flat_map(|(part, nodes)| nodes.iter().map(move |node| (*node, part)));
-        self.parts = nodes.collect();
+    pub(super) fn split(&mut self, groups: &[&[u16]]) {
+        let numbered = groups.iter().enumerate();
+        let nodes = numbered.flat_map(|(side, nodes)| nodes.iter().map(move |node| (*node, side)));
+        self.sides = nodes.collect();
     }
 
     pub(super) fn isolate(&mut self, node: u16) {
@@ -83,23 +83,24 @@ impl SimNetwork {
         self.cut.insert((from, to));
     }
 
-    pub(super) fn mend(&mut self, left: u16, right: u16) {
+    pub(super) fn restore_link(&mut self, left: u16, right: u16) {
         self.cut.remove(&(left, right));
         self.cut.remove(&(right, left));
     }
 
-    pub(super) fn recover(&mut self) {
-        self.parts.clear();
+    pub(super) fn heal(&mut self) {
+        self.sides.clear();
         self.isolated.clear();
         self.cut.clear();
     }
 
     /// Returns whether PDUs from `from` can reach `to`.
-    pub(super) fn carries(&self, from: u16, to: u16) -> bool {
-        let parts = (self.parts.get(&from), self.parts.get(&to));
-        let is_parted = matches!(parts, (Some(here), Some(there)) if here != there);
+    pub(super) fn can_reach(&self, from: u16, to: u16) -> bool {
+        let sides = (self.sides.get(&from), self.sides.get(&to));
+        let is_partitioned =
+            matches!(sides, (Some(from_side), Some(to_side)) if from_side != to_side);
         let is_isolated = self.isolated.contains(&from) || self.isolated.contains(&to);
-        !is_parted && !is_isolated && !self.cut.contains(&(from, to))
+        !is_partitioned && !is_isolated && !self.cut.contains(&(from, to))
     }
 
     /// Returns the arrival times of a PDU sent at `now`: none if the PDU is lost, and two if the
@@ -108,14 +109,14 @@ impl SimNetwork {
         &mut self,
         rng: &mut Rng,
         now: Instant,
-        way: (u16, u16),
+        route: (u16, u16),
     ) -> impl Iterator<Item = Instant> + use<> {
-        let is_carried = self.carries(way.0, way.1);
+        let is_reachable = self.can_reach(route.0, route.1);
         let is_lost = happens(rng, self.settings.loss);
-        let is_doubled = happens(rng, self.settings.duplication);
-        let count = usize::from(is_carried && !is_lost) * (1 + usize::from(is_doubled));
+        let is_duplicated = happens(rng, self.settings.duplication);
+        let count = usize::from(is_reachable && !is_lost) * (1 + usize::from(is_duplicated));
         let arrivals =
-            [self.arrival(rng, now, way, count > 0), self.arrival(rng, now, way, count > 1)];
+            [self.arrival(rng, now, route, count > 0), self.arrival(rng, now, route, count > 1)];
         arrivals.into_iter().flatten()
     }
 
@@ -123,26 +124,26 @@ impl SimNetwork {
         &mut self,
         rng: &mut Rng,
         now: Instant,
-        way: (u16, u16),
+        route: (u16, u16),
         arrives: bool,
     ) -> Option<Instant> {
         if !arrives {
             return None;
         }
-        let sampled = now + self.settings.latency + up_to(rng, self.settings.jitter);
-        let latest = self.latest.entry(way).or_insert(sampled);
+        let sampled = now + self.settings.latency + random_duration(rng, self.settings.jitter);
+        let latest = self.latest.entry(route).or_insert(sampled);
         *latest = sampled.max(*latest);
         Some(*latest)
     }
 }
 
-fn happens(rng: &mut Rng, share: f64) -> bool {
-    share > 0.0 && rng.f64() < share
+fn happens(rng: &mut Rng, probability: f64) -> bool {
+    probability > 0.0 && rng.f64() < probability
 }
 
-/// Returns a random duration between zero and `most`.
-pub(super) fn up_to(rng: &mut Rng, most: Duration) -> Duration {
-    most.mul_f64(rng.f64())
+/// Returns a random duration between zero and `max`.
+pub(super) fn random_duration(rng: &mut Rng, max: Duration) -> Duration {
+    max.mul_f64(rng.f64())
 }
 
 #[cfg(test)]
@@ -188,14 +189,14 @@ mod tests {
         network.split(&[&[1, 2], &[3]]);
         network.isolate(4);
         network.cut_one_way(1, 2);
-        let open = |network: &SimNetwork, from| {
-            (1..6).filter(move |to| network.carries(from, *to)).collect::<Vec<u16>>()
+        let reachable = |network: &SimNetwork, from| {
+            (1..6).filter(move |to| network.can_reach(from, *to)).collect::<Vec<u16>>()
         };
-        assert_eq!(open(&network, 1), [1, 5]);
-        assert_eq!(open(&network, 2), [1, 2, 5]);
-        assert_eq!(open(&network, 4), [0; 0]);
-        network.recover();
-        assert_eq!(open(&network, 4), [1, 2, 3, 4, 5]);
+        assert_eq!(reachable(&network, 1), [1, 5]);
+        assert_eq!(reachable(&network, 2), [1, 2, 5]);
+        assert_eq!(reachable(&network, 4), [0; 0]);
+        network.heal();
+        assert_eq!(reachable(&network, 4), [1, 2, 3, 4, 5]);
     }
 
     #[test]
@@ -203,7 +204,7 @@ mod tests {
         let mut network = network();
         network.cut_one_way(1, 2);
         network.cut_one_way(2, 1);
-        network.mend(2, 1);
-        assert!(network.carries(1, 2) && network.carries(2, 1));
+        network.restore_link(2, 1);
+        assert!(network.can_reach(1, 2) && network.can_reach(2, 1));
     }
 }

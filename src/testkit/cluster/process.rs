@@ -16,12 +16,12 @@ pub type Tamper = Box<dyn FnMut(&mut MembershipPdu)>;
 /// A running membership state machine, together with the connection and lifecycle state of a real
 /// node.
 pub(super) struct SimProcess {
-    pub(super) own: UniqueAddress,
+    pub(super) unique_address: UniqueAddress,
     pub(super) membership: Membership,
     /// The PDUs received while paused, or `None` if the process is not paused.
-    pub(super) held: Option<Vec<PduInFlight>>,
+    pub(super) paused_queue: Option<Vec<PduInFlight>>,
     /// The deadline of the process's timer.
-    pub(super) armed: Option<Instant>,
+    pub(super) timer_deadline: Option<Instant>,
     /// For each peer, the incarnation from the latest handshake.
     pub(super) peers: BTreeMap<u16, UniqueAddress>,
     /// The quarantined incarnations. Their PDUs are refused, and the sender is notified.
@@ -29,7 +29,7 @@ pub(super) struct SimProcess {
     /// The incarnations that have been replaced by a newer incarnation.
     pub(super) fenced: BTreeSet<UniqueAddress>,
     /// Whether the node was asked to leave, and therefore never rejoins.
-    pub(super) stays_out: bool,
+    pub(super) never_rejoins: bool,
     /// Whether the exit tasks have started.
     pub(super) is_exiting: bool,
     /// Whether the membership has ended and the node has not rejoined yet.
@@ -40,16 +40,16 @@ pub(super) struct SimProcess {
 }
 
 impl SimProcess {
-    pub(super) fn new(own: UniqueAddress, membership: Membership) -> Self {
+    pub(super) fn new(unique_address: UniqueAddress, membership: Membership) -> Self {
         Self {
-            own,
+            unique_address,
             membership,
-            held: None,
-            armed: None,
+            paused_queue: None,
+            timer_deadline: None,
             peers: BTreeMap::new(),
             quarantined: BTreeSet::new(),
             fenced: BTreeSet::new(),
-            stays_out: false,
+            never_rejoins: false,
             is_exiting: false,
             has_ended: false,
             checked: None,
@@ -59,40 +59,40 @@ impl SimProcess {
 
     /// Resets the process to rejoin with a new UID. Quarantines are cleared, because a node removed
     /// from the former cluster may be a member of the next cluster.
-    pub(super) fn begin_anew(&mut self, own: UniqueAddress) {
-        self.own = own;
+    pub(super) fn reset_for_rejoin(&mut self, unique_address: UniqueAddress) {
+        self.unique_address = unique_address;
         self.quarantined.clear();
-        (self.armed, self.checked) = (None, None);
+        (self.timer_deadline, self.checked) = (None, None);
         (self.is_exiting, self.has_ended) = (false, false);
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.held.is_some()
+        self.paused_queue.is_some()
     }
 
     /// Returns whether the membership state has changed since the previous call.
-    pub(super) fn take_news(&mut self) -> bool {
+    pub(super) fn take_changed(&mut self) -> bool {
         let gossip = self.membership.gossip();
         let seen = gossip.seen().count();
-        let is_known = self
+        let is_unchanged = self
             .checked
             .as_ref()
-            .is_some_and(|(clock, marks)| *marks == seen && clock == gossip.clock());
-        if !is_known {
+            .is_some_and(|(clock, seen_count)| *seen_count == seen && clock == gossip.clock());
+        if !is_unchanged {
             self.checked = Some((gossip.clock().clone(), seen));
         }
-        !is_known
+        !is_unchanged
     }
 }
 
-debug_by!(SimProcess, |it| own: it.own);
+debug_by!(SimProcess, |process| unique_address: process.unique_address);
 
 /// A PDU in flight between two incarnations.
 #[derive(Debug, Clone)]
 pub(super) struct PduInFlight {
     pub(super) from: UniqueAddress,
     /// The numbers of the sending and receiving node.
-    pub(super) way: (u16, u16),
+    pub(super) route: (u16, u16),
     /// The receiver's incarnation at the time of sending. A later incarnation does not receive the
     /// PDU.
     pub(super) to: Uid,
@@ -127,7 +127,7 @@ pub(super) struct EventLog {
 
 impl EventLog {
     pub(super) fn push(&mut self, event: ClusterEvent) {
-        if self.events.len() == MOST_EVENTS {
+        if self.events.len() == MAX_EVENTS {
             self.events.pop_front();
         }
         self.events.push_back(event);
@@ -135,4 +135,4 @@ impl EventLog {
 }
 
 /// The maximum number of events retained per node. The oldest events are dropped first.
-const MOST_EVENTS: usize = 10_000;
+const MAX_EVENTS: usize = 10_000;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::failure::{Failure, Fault};
 use super::invariants::{Look, agreement};
-use super::network::up_to;
+use super::network::random_duration;
 use super::process::{PduContent, PduInFlight, SimProcess};
 use super::{AfterEnd, Farewell, SimCluster, Wire, address};
 use crate::address::{Uid, UniqueAddress};
@@ -18,7 +18,7 @@ use crate::membership::pdu::{self, MembershipPdu};
 
 /// A scheduled event.
 #[derive(Debug)]
-pub(super) enum Planned {
+pub(super) enum SimEvent {
     /// A node's timer fires, unless the deadline has changed from `due`.
     Timer { node: u16, uid: Uid, due: Instant },
     /// A PDU arrives.
@@ -26,7 +26,7 @@ pub(super) enum Planned {
     /// A node finishes its exit tasks.
     Exited { node: u16, uid: Uid },
     /// A node whose membership has ended rejoins.
-    Renewal { node: u16, uid: Uid },
+    Rejoin { node: u16, uid: Uid },
 }
 
 impl SimCluster {
@@ -35,29 +35,33 @@ impl SimCluster {
     /// # Errors
     /// Returns a [`Failure`] as soon as an invariant is violated. Every later call returns the same
     /// failure.
-    pub fn run_for(&mut self, time: Duration) -> Result<(), Failure> {
-        let end = self.now + time;
+    pub fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
+        let end = self.now + duration;
         while self.advance(end)? {}
         Ok(())
     }
 
-    /// Runs the cluster until `is_there` returns true. The condition is evaluated initially and
+    /// Runs the cluster until `condition` returns true. The condition is evaluated initially and
     /// after every event.
     ///
     /// # Errors
     /// Returns a [`Failure`] as soon as an invariant is violated, or if the timeout `within`
-    /// elapses. The timeout message includes the description `what`.
+    /// elapses. The timeout message includes the description `description`.
     pub fn run_until(
         &mut self,
-        what: &str,
+        description: &str,
         within: Duration,
-        mut is_there: impl FnMut(&Self) -> bool,
+        mut condition: impl FnMut(&Self) -> bool,
     ) -> Result<(), Failure> {
         let end = self.now + within;
-        while !is_there(self) {
+        while !condition(self) {
             if !self.advance(end)? {
-                let (what, standing) = (what.to_owned(), self.standing());
-                return Err(self.fail(Fault::Missed { what, within, standing }));
+                let (description, state) = (description.to_owned(), self.standing());
+                return Err(self.fail(Fault::Missed {
+                    what: description,
+                    within,
+                    standing: state,
+                }));
             }
         }
         Ok(())
@@ -71,21 +75,21 @@ impl SimCluster {
     /// time.
     pub fn settle(&mut self, within: Duration) -> Result<(), Failure> {
         self.end_faults();
-        let what = "the running nodes agree that they, and only they, are Up";
-        self.run_until(what, within, Self::agrees)
+        let description = "the running nodes agree that they, and only they, are Up";
+        self.run_until(description, within, Self::agrees)
     }
 
-    /// Asserts that a condition currently holds. `what` describes the condition in the failure
+    /// Asserts that a condition currently holds. `description` describes the condition in the failure
     /// report.
     ///
     /// # Errors
-    /// Returns a [`Failure`] if `is_so` is false.
-    pub fn require(&mut self, what: &str, is_so: bool) -> Result<(), Failure> {
-        if is_so {
+    /// Returns a [`Failure`] if `condition` is false.
+    pub fn require(&mut self, description: &str, condition: bool) -> Result<(), Failure> {
+        if condition {
             return Ok(());
         }
-        let (what, standing) = (what.to_owned(), self.standing());
-        Err(self.fail(Fault::Missed { what, within: Duration::ZERO, standing }))
+        let (description, state) = (description.to_owned(), self.standing());
+        Err(self.fail(Fault::Missed { what: description, within: Duration::ZERO, standing: state }))
     }
 
     /// Returns whether all running nodes agree that exactly the running nodes are Up.
@@ -99,8 +103,8 @@ impl SimCluster {
     #[must_use]
     pub fn standing(&self) -> String {
         let nodes = self.running().map(|node| agreement::describe(self, node) + "\n");
-        let obstacle = agreement::obstacle(self).unwrap_or_else(|| "all agree".to_owned());
-        nodes.collect::<String>() + &obstacle
+        let disagreement = agreement::obstacle(self).unwrap_or_else(|| "all agree".to_owned());
+        nodes.collect::<String>() + &disagreement
     }
 
     /// Processes the next event due by `end`, and returns true. If no event is due, advances time
@@ -109,20 +113,20 @@ impl SimCluster {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        let Some((at, happening)) = self.queue.pop_until(end) else {
+        let Some((at, event)) = self.queue.pop_until(end) else {
             self.now = self.now.max(end);
-            self.steps_at_once = 0;
+            self.steps_at_instant = 0;
             return Ok(false);
         };
         if at > self.now {
             self.now = at;
-            self.steps_at_once = 0;
+            self.steps_at_instant = 0;
         }
-        match happening {
-            Planned::Timer { node, uid, due } => self.handle_timer(node, uid, due),
-            Planned::Arrival(in_flight) => self.deliver(in_flight),
-            Planned::Exited { node, uid } => self.handle_exited(node, uid),
-            Planned::Renewal { node, uid } => self.renew(node, uid),
+        match event {
+            SimEvent::Timer { node, uid, due } => self.handle_timer(node, uid, due),
+            SimEvent::Arrival(in_flight) => self.deliver(in_flight),
+            SimEvent::Exited { node, uid } => self.handle_exited(node, uid),
+            SimEvent::Rejoin { node, uid } => self.rejoin(node, uid),
         }
         match &self.failure {
             Some(failure) => Err(failure.clone()),
@@ -132,15 +136,17 @@ impl SimCluster {
 
     fn handle_timer(&mut self, node: u16, uid: Uid, due: Instant) {
         let Some(process) = self.processes.get_mut(&node) else { return };
-        if process.own.uid() != uid || process.armed != Some(due) {
+        if process.unique_address.uid() != uid || process.timer_deadline != Some(due) {
             return;
         }
-        process.armed = None;
+        process.timer_deadline = None;
         if !process.is_paused() {
-            self.fire(node);
+            self.fire_timer(node);
         }
         // The expired deadline is still set, so a real node would wake up in a busy loop.
-        if due < self.now && self.processes.get(&node).is_some_and(|it| it.armed == Some(due)) {
+        if due < self.now
+            && self.processes.get(&node).is_some_and(|process| process.timer_deadline == Some(due))
+        {
             self.fail(Fault::Spinning { node });
         }
     }
@@ -150,22 +156,22 @@ impl SimCluster {
             return;
         }
         if self.is_paused(node) {
-            self.queue.push(self.now + RETRY, Planned::Exited { node, uid });
+            self.queue.push(self.now + PAUSED_RETRY_DELAY, SimEvent::Exited { node, uid });
             return;
         }
-        self.note(format_args!("node {node} has done its exit tasks"));
+        self.record(format_args!("node {node} has done its exit tasks"));
         let now = self.now;
-        self.act(node, |membership| membership.handle_exit_done(now));
+        self.handle_input(node, |membership| membership.handle_exit_done(now));
     }
 
     /// Fires a node's timer immediately.
-    pub(super) fn fire(&mut self, node: u16) {
+    pub(super) fn fire_timer(&mut self, node: u16) {
         let now = self.now;
-        self.act(node, |membership| membership.handle_timeout(now));
+        self.handle_input(node, |membership| membership.handle_timeout(now));
     }
 
     /// Passes an input to a node's state machine, and then processes the outputs.
-    pub(super) fn act<R>(
+    pub(super) fn handle_input<R>(
         &mut self,
         node: u16,
         input: impl FnOnce(&mut Membership) -> R,
@@ -181,15 +187,15 @@ impl SimCluster {
     /// Processes the outputs of a node's state machine, and checks the invariants.
     pub(super) fn step(&mut self, node: u16) {
         while self.take_output(node) {}
-        self.follow_phase(node);
-        self.check(node);
-        self.arm(node);
+        self.handle_phase(node);
+        self.check_invariants(node);
+        self.arm_timer(node);
     }
 
     fn take_output(&mut self, node: u16) -> bool {
         let Some(process) = self.processes.get_mut(&node) else { return false };
         if let Some(transmit) = process.membership.poll_transmit() {
-            self.post(node, transmit);
+            self.send(node, transmit);
         } else if let Some(event) = process.membership.poll_event() {
             self.handle_event(node, event);
         } else {
@@ -199,10 +205,10 @@ impl SimCluster {
     }
 
     fn handle_event(&mut self, node: u16, event: ClusterEvent) {
-        self.note(format_args!("node {node}: {}", brief(&event)));
+        self.record(format_args!("node {node}: {}", summarize(&event)));
         if let ClusterEvent::Removed { member, .. } = &event {
-            let is_kept = self.settings.farewell == Farewell::Quarantine;
-            if let Some(process) = self.processes.get_mut(&node).filter(|_| is_kept) {
+            let quarantines = self.settings.farewell == Farewell::Quarantine;
+            if let Some(process) = self.processes.get_mut(&node).filter(|_| quarantines) {
                 process.quarantined.insert(member.node().clone());
             }
         }
@@ -210,34 +216,36 @@ impl SimCluster {
     }
 
     /// Sends a PDU through the simulated network.
-    fn post(&mut self, node: u16, transmit: Transmit) {
+    fn send(&mut self, node: u16, transmit: Transmit) {
         let Transmit { to, pdu, .. } = transmit;
-        let Some(process) = self.answering(node) else { return };
+        let Some(process) = self.responding_process(node) else { return };
         let mut pdu = pdu;
         if let Some(tamper) = &mut process.tamper {
             tamper(&mut pdu);
         }
-        let (from, target) = (process.own.clone(), to.port());
-        self.note(format_args!("{node} -> {target} {}", kind(&pdu)));
-        let Some(content) = self.spell(node, pdu) else { return };
-        let there = self.answering(target).filter(|it| *it.own.address() == to);
-        let Some(uid) = there.map(|it| it.own.uid()) else { return };
-        let way = (node, target);
-        for arrival in self.network.send(&mut self.rng, self.now, way) {
+        let (from, target) = (process.unique_address.clone(), to.port());
+        self.record(format_args!("{node} -> {target} {}", kind(&pdu)));
+        let Some(content) = self.encode_pdu(node, pdu) else { return };
+        let receiver = self
+            .responding_process(target)
+            .filter(|process| *process.unique_address.address() == to);
+        let Some(uid) = receiver.map(|process| process.unique_address.uid()) else { return };
+        let route = (node, target);
+        for arrival in self.network.send(&mut self.rng, self.now, route) {
             let in_flight =
-                PduInFlight { from: from.clone(), way, to: uid, content: content.clone() };
-            self.queue.push(arrival, Planned::Arrival(in_flight));
+                PduInFlight { from: from.clone(), route, to: uid, content: content.clone() };
+            self.queue.push(arrival, SimEvent::Arrival(in_flight));
         }
     }
 
     /// Returns the process of a node, including a retired process that only answers.
-    fn answering(&mut self, node: u16) -> Option<&mut SimProcess> {
+    fn responding_process(&mut self, node: u16) -> Option<&mut SimProcess> {
         self.processes.get_mut(&node).or(self.retired.get_mut(&node))
     }
 
     /// Adds a PDU to the traffic metrics, and encodes the PDU if configured. A PDU that fails to
     /// encode is lost.
-    fn spell(&mut self, node: u16, pdu: MembershipPdu) -> Option<PduContent> {
+    fn encode_pdu(&mut self, node: u16, pdu: MembershipPdu) -> Option<PduContent> {
         let traffic = self.traffic.entry(node).or_default();
         traffic.pdus += 1;
         if self.settings.wire == Wire::Passed {
@@ -245,26 +253,27 @@ impl SimCluster {
         }
         let mut bytes = Vec::new();
         pdu::encode(&pdu, &mut bytes).ok()?;
-        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX).saturating_add(FRAME);
+        let length =
+            u64::try_from(bytes.len()).unwrap_or(u64::MAX).saturating_add(FRAME_HEADER_BYTES);
         traffic.bytes += length;
         if matches!(pdu, MembershipPdu::Heartbeat(_) | MembershipPdu::HeartbeatReply(_)) {
             traffic.heartbeat_bytes += length;
         }
-        let is_spelt = self.settings.wire == Wire::Spelt;
-        Some(if is_spelt { PduContent::Bytes(bytes) } else { PduContent::Pdu(Box::new(pdu)) })
+        let is_encoded = self.settings.wire == Wire::Spelt;
+        Some(if is_encoded { PduContent::Bytes(bytes) } else { PduContent::Pdu(Box::new(pdu)) })
     }
 
     /// Delivers a PDU, if the addressed incarnation is still running and reachable.
     pub(super) fn deliver(&mut self, in_flight: PduInFlight) {
-        let (from, to) = in_flight.way;
-        let is_open = self.network.carries(from, to);
+        let (from, to) = in_flight.route;
+        let is_open = self.network.can_reach(from, to);
         let is_retired = self.retired.contains_key(&to);
-        let Some(process) = self.answering(to).filter(|_| is_open) else { return };
-        if process.own.uid() != in_flight.to {
+        let Some(process) = self.responding_process(to).filter(|_| is_open) else { return };
+        if process.unique_address.uid() != in_flight.to {
             return;
         }
-        match &mut process.held {
-            Some(held) => held.push(in_flight),
+        match &mut process.paused_queue {
+            Some(queue) => queue.push(in_flight),
             None if is_retired => self.answer_retired(in_flight),
             None => self.accept(in_flight),
         }
@@ -272,22 +281,24 @@ impl SimCluster {
 
     /// Lets a node that is permanently out of the cluster answer a PDU.
     fn answer_retired(&mut self, in_flight: PduInFlight) {
-        let (now, (_, node)) = (self.now, in_flight.way);
-        let Some(pdu) = self.read(node, in_flight.content) else { return };
+        let (now, (_, node)) = (self.now, in_flight.route);
+        let Some(pdu) = self.decode_pdu(node, in_flight.content) else { return };
         let Some(process) = self.retired.get_mut(&node) else { return };
         process.membership.handle_pdu(now, &in_flight.from, pdu);
-        while let Some(answer) = self.answering(node).and_then(|it| it.membership.poll_transmit()) {
-            self.post(node, answer);
+        while let Some(answer) =
+            self.responding_process(node).and_then(|process| process.membership.poll_transmit())
+        {
+            self.send(node, answer);
         }
     }
 
     /// Passes a received PDU to a node, simulating the handshake first if necessary.
     pub(super) fn accept(&mut self, in_flight: PduInFlight) {
-        let (from, to) = in_flight.way;
+        let (from, to) = in_flight.route;
         let Some(process) = self.processes.get(&to) else { return };
-        let own = process.own.clone();
+        let receiver = process.unique_address.clone();
         if process.quarantined.contains(&in_flight.from) {
-            self.tell_quarantined(&in_flight.from, &own);
+            self.notify_quarantined(&in_flight.from, &receiver);
             return;
         }
         if process.fenced.contains(&in_flight.from) {
@@ -300,34 +311,36 @@ impl SimCluster {
             // dead.
             return;
         }
-        self.introduce(to, &in_flight.from);
+        self.complete_handshake(to, &in_flight.from);
         if is_alive && self.carries(to, from) {
-            self.introduce(from, &own);
+            self.complete_handshake(from, &receiver);
         }
-        self.hand(&in_flight.from, to, in_flight.content);
+        self.dispatch(&in_flight.from, to, in_flight.content);
     }
 
     /// Decodes a PDU and passes the PDU to a node's state machine. An undecodable PDU is dropped.
-    pub(super) fn hand(&mut self, from: &UniqueAddress, to: u16, content: PduContent) {
+    pub(super) fn dispatch(&mut self, from: &UniqueAddress, to: u16, content: PduContent) {
         let now = self.now;
-        self.note(format_args!("{} => {to} {content}", from.address().port()));
-        self.act(to, |membership| membership.handle_traffic(now, from));
-        let Some(pdu) = self.read(to, content) else { return };
-        self.act(to, |membership| membership.handle_pdu(now, from, pdu));
+        self.record(format_args!("{} => {to} {content}", from.address().port()));
+        self.handle_input(to, |membership| membership.handle_traffic(now, from));
+        let Some(pdu) = self.decode_pdu(to, content) else { return };
+        self.handle_input(to, |membership| membership.handle_pdu(now, from, pdu));
     }
 
-    fn read(&mut self, node: u16, content: PduContent) -> Option<MembershipPdu> {
+    fn decode_pdu(&mut self, node: u16, content: PduContent) -> Option<MembershipPdu> {
         match content {
             PduContent::Pdu(pdu) => Some(*pdu),
             PduContent::Bytes(bytes) => pdu::decode(&bytes)
-                .inspect_err(|error| self.note(format_args!("node {node} cannot read it: {error}")))
+                .inspect_err(|error| {
+                    self.record(format_args!("node {node} cannot read it: {error}"))
+                })
                 .ok(),
         }
     }
 
     /// Tells a node which incarnation runs at a peer's address, and fences any earlier incarnation
     /// at the address.
-    fn introduce(&mut self, node: u16, peer: &UniqueAddress) {
+    fn complete_handshake(&mut self, node: u16, peer: &UniqueAddress) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         if process.is_paused() {
             return;
@@ -335,39 +348,43 @@ impl SimCluster {
         let known = process.peers.insert(peer.address().port(), peer.clone());
         let Some(old) = known.filter(|old| old != peer) else { return };
         process.fenced.insert(old.clone());
-        self.note(format_args!("node {node} fences {old}"));
+        self.record(format_args!("node {node} fences {old}"));
         let now = self.now;
-        self.act(node, |membership| membership.handle_replaced(now, &old));
+        self.handle_input(node, |membership| membership.handle_replaced(now, &old));
     }
 
-    fn tell_quarantined(&mut self, node: &UniqueAddress, by: &UniqueAddress) {
-        let (told, telling) = (node.address().port(), by.address().port());
-        let hears =
-            self.own(told) == Some(node) && !self.is_paused(told) && self.carries(telling, told);
-        if hears {
-            self.note(format_args!("node {told} is told that node {telling} has quarantined it"));
+    fn notify_quarantined(&mut self, node: &UniqueAddress, by: &UniqueAddress) {
+        let (target, source) = (node.address().port(), by.address().port());
+        let is_delivered = self.own(target) == Some(node)
+            && !self.is_paused(target)
+            && self.carries(source, target);
+        if is_delivered {
+            self.record(format_args!(
+                "node {target} is told that node {source} has quarantined it"
+            ));
             let now = self.now;
-            self.act(told, |membership| membership.handle_quarantined_by(now, by));
+            self.handle_input(target, |membership| membership.handle_quarantined_by(now, by));
         }
     }
 
     /// Starts the exit tasks of a leaving node, and retires a stopped node or schedules its rejoin.
-    fn follow_phase(&mut self, node: u16) {
+    fn handle_phase(&mut self, node: u16) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         match process.membership.phase() {
             Phase::Exiting if !process.is_exiting => {
                 process.is_exiting = true;
-                let (at, uid) = (self.now + self.settings.exit_tasks, process.own.uid());
-                self.queue.push(at, Planned::Exited { node, uid });
+                let (at, uid) = (self.now + self.settings.exit_tasks, process.unique_address.uid());
+                self.queue.push(at, SimEvent::Exited { node, uid });
             }
             Phase::Stopped(cause) if !process.has_ended => {
                 process.has_ended = true;
-                let renewal = process.membership.poll_renewal().filter(|_| !process.stays_out);
-                let (uid, after_end) = (process.own.uid(), self.settings.after_end);
-                self.note(format_args!("node {node} stops: {cause}"));
+                let rejoin_at =
+                    process.membership.poll_renewal().filter(|_| !process.never_rejoins);
+                let (uid, after_end) = (process.unique_address.uid(), self.settings.after_end);
+                self.record(format_args!("node {node} stops: {cause}"));
                 self.stopped.insert(node, cause);
-                match renewal.filter(|_| after_end == AfterEnd::BeginAnew) {
-                    Some(at) => self.queue.push(at, Planned::Renewal { node, uid }),
+                match rejoin_at.filter(|_| after_end == AfterEnd::BeginAnew) {
+                    Some(at) => self.queue.push(at, SimEvent::Rejoin { node, uid }),
                     None => self.retire(node),
                 }
             }
@@ -382,55 +399,56 @@ impl SimCluster {
     }
 
     /// Makes a node rejoin with a new UID. PDUs in flight to the old incarnation are lost.
-    fn renew(&mut self, node: u16, uid: Uid) {
+    fn rejoin(&mut self, node: u16, uid: Uid) {
         if self.own(node).map(UniqueAddress::uid) != Some(uid) {
             return;
         }
         if self.is_paused(node) {
-            self.queue.push(self.now + RETRY, Planned::Renewal { node, uid });
+            self.queue.push(self.now + PAUSED_RETRY_DELAY, SimEvent::Rejoin { node, uid });
             return;
         }
-        if self.processes.get(&node).is_some_and(|process| process.stays_out) {
+        if self.processes.get(&node).is_some_and(|process| process.never_rejoins) {
             return self.retire(node);
         }
-        let own = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
-        self.note(format_args!("node {node} begins anew as {}", own.uid()));
+        let unique_address = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
+        self.record(format_args!("node {node} begins anew as {}", unique_address.uid()));
         let Some(process) = self.processes.get_mut(&node) else { return };
-        process.begin_anew(own.clone());
+        process.reset_for_rejoin(unique_address.clone());
         let now = self.now;
-        self.act(node, |membership| membership.handle_renewal(now, own));
+        self.handle_input(node, |membership| membership.handle_renewal(now, unique_address));
     }
 
     /// Schedules a node's timer for the deadline requested by the state machine, plus a random lag.
-    fn arm(&mut self, node: u16) {
+    fn arm_timer(&mut self, node: u16) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         let due = process.membership.poll_timeout();
-        if due == process.armed || process.is_paused() {
+        if due == process.timer_deadline || process.is_paused() {
             return;
         }
-        process.armed = due;
+        process.timer_deadline = due;
         if let Some(due) = due {
-            let uid = process.own.uid();
-            let at = due.max(self.now) + up_to(&mut self.rng, self.settings.timer_lag);
-            self.queue.push(at, Planned::Timer { node, uid, due });
+            let uid = process.unique_address.uid();
+            let at = due.max(self.now) + random_duration(&mut self.rng, self.settings.timer_lag);
+            self.queue.push(at, SimEvent::Timer { node, uid, due });
         }
     }
 
-    fn check(&mut self, node: u16) {
-        self.steps_at_once += 1;
-        if self.steps_at_once > MOST_STEPS_AT_ONCE {
+    fn check_invariants(&mut self, node: u16) {
+        self.steps_at_instant += 1;
+        if self.steps_at_instant > MAX_STEPS_PER_INSTANT {
             self.fail(Fault::Spinning { node });
         }
-        let has_news = self.processes.get_mut(&node).is_some_and(|process| process.take_news());
-        if !has_news || self.invariants.is_empty() {
+        let has_changed =
+            self.processes.get_mut(&node).is_some_and(|process| process.take_changed());
+        if !has_changed || self.invariants.is_empty() {
             return;
         }
         let mut invariants = mem::take(&mut self.invariants);
         for invariant in &mut invariants {
-            let Some(look) = Look::at(self, node) else { break };
-            if let Err(why) = invariant.check(&look) {
+            let Some(context) = Look::for_node(self, node) else { break };
+            if let Err(reason) = invariant.check(&context) {
                 let invariant = invariant.name();
-                self.fail(Fault::Broken { invariant, node, why });
+                self.fail(Fault::Broken { invariant, node, why: reason });
             }
         }
         self.invariants = invariants;
@@ -448,13 +466,13 @@ impl SimCluster {
     }
 
     /// Records an action of the test in the trace, and resets `undisturbed_for`.
-    pub(super) fn disturb(&mut self, what: fmt::Arguments<'_>) {
-        self.disturbed = self.now;
-        self.note(what);
+    pub(super) fn record_action(&mut self, description: fmt::Arguments<'_>) {
+        self.last_action_at = self.now;
+        self.record(description);
     }
 
-    pub(super) fn note(&mut self, what: fmt::Arguments<'_>) {
-        self.trace.note(self.now - self.start, what);
+    pub(super) fn record(&mut self, description: fmt::Arguments<'_>) {
+        self.trace.record(self.now - self.start, description);
     }
 }
 
@@ -489,27 +507,28 @@ fn kind(pdu: &MembershipPdu) -> &'static str {
 }
 
 /// Returns a short description of an event, for the trace.
-fn brief(event: &ClusterEvent) -> String {
-    let of = |member: &Member, what: &str| format!("{} {what}", member.node().address().port());
+fn summarize(event: &ClusterEvent) -> String {
+    let describe =
+        |member: &Member, change: &str| format!("{} {change}", member.node().address().port());
     match event {
-        ClusterEvent::Joined(member) => of(member, "joined"),
-        ClusterEvent::WeaklyUp(member) => of(member, "weakly up"),
-        ClusterEvent::Up(member) => of(member, "up"),
-        ClusterEvent::Leaving(member) => of(member, "leaving"),
-        ClusterEvent::Exited(member) => of(member, "exited"),
-        ClusterEvent::Downed(member) => of(member, "downed"),
+        ClusterEvent::Joined(member) => describe(member, "joined"),
+        ClusterEvent::WeaklyUp(member) => describe(member, "weakly up"),
+        ClusterEvent::Up(member) => describe(member, "up"),
+        ClusterEvent::Leaving(member) => describe(member, "leaving"),
+        ClusterEvent::Exited(member) => describe(member, "exited"),
+        ClusterEvent::Downed(member) => describe(member, "downed"),
         ClusterEvent::Removed { member, previous } => {
-            of(member, "removed, was ") + &previous.to_string()
+            describe(member, "removed, was ") + &previous.to_string()
         }
-        ClusterEvent::Unreachable(member) => of(member, "unreachable"),
-        ClusterEvent::Reachable(member) => of(member, "reachable"),
+        ClusterEvent::Unreachable(member) => describe(member, "unreachable"),
+        ClusterEvent::Reachable(member) => describe(member, "reachable"),
         ClusterEvent::DataCentreUnreachable(name) => format!("data centre {name} unreachable"),
         ClusterEvent::DataCentreReachable(name) => format!("data centre {name} reachable"),
         ClusterEvent::LeaderChanged(Some(leader)) => format!("{} leads", leader.address().port()),
         ClusterEvent::LeaderChanged(None) => "nobody leads".to_owned(),
-        ClusterEvent::JoinRefused { joiner, by, why } => {
+        ClusterEvent::JoinRefused { joiner, by, why: reason } => {
             let [joiner, by] = [joiner, by].map(|node| node.address().port());
-            format!("{by} refused {joiner}: {why}")
+            format!("{by} refused {joiner}: {reason}")
         }
         ClusterEvent::Island { cluster, member } => {
             format!("{} is in another cluster, {cluster}", member.address().port())
@@ -522,8 +541,8 @@ fn brief(event: &ClusterEvent) -> String {
 }
 
 /// The size in bytes of the frame header (length and kind) before each PDU.
-const FRAME: u64 = 5;
+const FRAME_HEADER_BYTES: u64 = 5;
 /// The delay before retrying an event for a paused node.
-const RETRY: Duration = Duration::from_millis(100);
+const PAUSED_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The maximum number of steps, across all nodes, without virtual time advancing.
-const MOST_STEPS_AT_ONCE: u32 = 100_000;
+const MAX_STEPS_PER_INSTANT: u32 = 100_000;

@@ -25,20 +25,20 @@ impl Seeds {
     /// Panics if a variable is not a valid number or range.
     #[must_use]
     pub fn from_environment(count: u64) -> Self {
-        let many = value("TELLWIRE_SEEDS").map(|text| range("TELLWIRE_SEEDS", &text));
-        Self::chosen(count, many, number("TELLWIRE_SEED"))
+        let seeds = env_value("TELLWIRE_SEEDS").map(|text| parse_range("TELLWIRE_SEEDS", &text));
+        Self::select(count, seeds, env_number("TELLWIRE_SEED"))
     }
 
     /// Returns the number of trace lines to show in a failure report.
     pub(super) fn trace_lines() -> usize {
-        let lines = number("TELLWIRE_TRACE").and_then(|lines| usize::try_from(lines).ok());
-        lines.unwrap_or(TRACE_LINES)
+        let lines = env_number("TELLWIRE_TRACE").and_then(|lines| usize::try_from(lines).ok());
+        lines.unwrap_or(DEFAULT_TRACE_LINES)
     }
 
-    fn chosen(count: u64, many: Option<Range<u64>>, one: Option<u64>) -> Self {
-        match one {
+    fn select(count: u64, seeds: Option<Range<u64>>, single_seed: Option<u64>) -> Self {
+        match single_seed {
             Some(seed) => Self(seed..seed.saturating_add(1)),
-            None => Self(many.unwrap_or(0..count)),
+            None => Self(seeds.unwrap_or(0..count)),
         }
     }
 
@@ -58,42 +58,42 @@ impl Seeds {
     }
 }
 
-fn number(variable: &str) -> Option<u64> {
-    value(variable).map(|text| parse(variable, &text))
+fn env_number(variable: &str) -> Option<u64> {
+    env_value(variable).map(|text| parse_number(variable, &text))
 }
 
 /// Returns the value of an environment variable. An empty variable counts as unset.
-fn value(variable: &str) -> Option<String> {
+fn env_value(variable: &str) -> Option<String> {
     env::var(variable).ok().filter(|text| !text.is_empty())
 }
 
-fn range(variable: &str, text: &str) -> Range<u64> {
+fn parse_range(variable: &str, text: &str) -> Range<u64> {
     match text.split_once("..") {
-        Some((first, end)) => parse(variable, first)..parse(variable, end),
-        None => 0..parse(variable, text),
+        Some((first, end)) => parse_number(variable, first)..parse_number(variable, end),
+        None => 0..parse_number(variable, text),
     }
 }
 
-fn parse(variable: &str, text: &str) -> u64 {
+fn parse_number(variable: &str, text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("{variable}: {text:?} is no number"))
 }
 
 /// The default number of trace lines in a failure report.
-const TRACE_LINES: usize = 60;
+const DEFAULT_TRACE_LINES: usize = 60;
 
 #[cfg(test)]
 mod tests {
-    use super::{Seeds, range};
+    use super::{Seeds, parse_range};
 
     #[test]
     fn one_seed_goes_before_many_and_many_before_the_default() {
-        assert_eq!(Seeds::chosen(3, None, None), Seeds(0..3));
-        assert_eq!(Seeds::chosen(3, Some(0..9), None), Seeds(0..9));
-        assert_eq!(Seeds::chosen(3, Some(0..9), Some(7)), Seeds(7..8));
+        assert_eq!(Seeds::select(3, None, None), Seeds(0..3));
+        assert_eq!(Seeds::select(3, Some(0..9), None), Seeds(0..9));
+        assert_eq!(Seeds::select(3, Some(0..9), Some(7)), Seeds(7..8));
     }
 
     #[test]
     fn many_seeds_are_a_number_or_a_range() {
-        assert_eq!(["9", "5..9"].map(|text| range("", text)), [0..9, 5..9]);
+        assert_eq!(["9", "5..9"].map(|text| parse_range("", text)), [0..9, 5..9]);
     }
 }

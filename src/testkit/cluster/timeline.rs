@@ -10,7 +10,7 @@ use std::time::Instant;
 pub(super) struct Timeline<T> {
     heap: BinaryHeap<TimelineEntry<T>>,
     /// The total number of items ever scheduled, used to order simultaneous items.
-    planned: u64,
+    scheduled: u64,
 }
 
 #[derive(Debug)]
@@ -22,13 +22,13 @@ struct TimelineEntry<T> {
 
 impl<T> Timeline<T> {
     pub(super) fn new() -> Self {
-        Self { heap: BinaryHeap::new(), planned: 0 }
+        Self { heap: BinaryHeap::new(), scheduled: 0 }
     }
 
     /// Schedules `item` for the time `at`.
     pub(super) fn push(&mut self, at: Instant, item: T) {
-        self.planned += 1;
-        self.heap.push(TimelineEntry { at, sequence: self.planned, item });
+        self.scheduled += 1;
+        self.heap.push(TimelineEntry { at, sequence: self.scheduled, item });
     }
 
     /// Removes and returns the earliest item, if the item is due at or before `limit`.

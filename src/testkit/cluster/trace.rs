@@ -20,14 +20,14 @@ impl Trace {
     }
 
     /// Adds a line, unless the capacity is 0.
-    pub(super) fn note(&mut self, now: Duration, what: fmt::Arguments<'_>) {
+    pub(super) fn record(&mut self, now: Duration, message: fmt::Arguments<'_>) {
         if self.capacity == 0 {
             return;
         }
         if self.lines.len() == self.capacity {
             self.lines.pop_front();
         }
-        let line = format!("{:>12.6} {what}", now.as_secs_f64());
+        let line = format!("{:>12.6} {message}", now.as_secs_f64());
         self.digest = hash::add(self.digest, line.as_bytes());
         self.lines.push_back(line);
     }
@@ -54,7 +54,7 @@ mod tests {
     fn the_digest_knows_lines_that_gave_way() {
         let digests = [["a", "c"], ["b", "c"]].map(|lines| {
             let mut trace = Trace::new(1);
-            lines.iter().for_each(|line| trace.note(Duration::ZERO, format_args!("{line}")));
+            lines.iter().for_each(|line| trace.record(Duration::ZERO, format_args!("{line}")));
             assert_eq!(trace.lines().collect::<Vec<_>>(), ["    0.000000 c"]);
             trace.digest()
         });

@@ -8,12 +8,12 @@ use crate::codec::{self, Codec, CodecEntry, CodecFault, Origin};
 
 /// Checks that a type's errors and panics become faults, and that a panic leaves the output buffer
 /// unchanged.
-pub(super) fn are_contained<C: SerdeCodec + 'static>() {
-    refusals_are_faults::<C>();
-    panics_are_faults::<C>();
+pub(super) fn check_fault_containment<C: SerdeCodec + 'static>() {
+    check_errors_become_faults::<C>();
+    check_panics_become_faults::<C>();
 }
 
-fn refusals_are_faults<C: SerdeCodec>() {
+fn check_errors_become_faults<C: SerdeCodec>() {
     let mut out = Vec::new();
     let encoded = <C as Codec<Refuses>>::encode(&Refuses, &mut out);
     assert!(matches!(encoded, Err(CodecFault::Encode(_))), "a refused message gave {encoded:?}");
@@ -21,7 +21,7 @@ fn refusals_are_faults<C: SerdeCodec>() {
     assert!(matches!(decoded, Err(CodecFault::Decode(_))), "a refused message gave {decoded:?}");
 }
 
-fn panics_are_faults<C: SerdeCodec + 'static>() {
+fn check_panics_become_faults<C: SerdeCodec + 'static>() {
     let mut out = b"before".to_vec();
     let encoded = codec::encode(&Panics::<C>(PhantomData), &mut out);
     let fault = encoded.err().map(|error| error.fault().clone());

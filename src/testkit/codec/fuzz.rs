@@ -37,73 +37,78 @@ impl Sample {
         (self.decode)(self.bytes.get(..length).unwrap_or_default())
     }
 
-    pub(super) fn decode_with(&self, tail: &[u8]) -> Result<(), CodecFault> {
+    pub(super) fn decode_with_suffix(&self, tail: &[u8]) -> Result<(), CodecFault> {
         (self.decode)(&[&self.bytes[..], tail].concat())
     }
 
     /// Returns whether a proper prefix of the message, or the message repeated twice, also decodes
     /// successfully.
-    pub(super) fn has_other_end(&self) -> bool {
-        let is_shorter = (0..self.bytes.len()).any(|length| self.decode_prefix(length).is_ok());
-        is_shorter || self.decode_with(&self.bytes).is_ok()
+    pub(super) fn has_ambiguous_end(&self) -> bool {
+        let prefix_decodes = (0..self.bytes.len()).any(|length| self.decode_prefix(length).is_ok());
+        prefix_decodes || self.decode_with_suffix(&self.bytes).is_ok()
     }
 }
 
 /// Decodes corrupted copies of the samples, both as the original type and as other types.
-pub(super) fn survives(samples: Vec<Sample>, meter: Meter) {
-    watched(meter, move |watch| {
+pub(super) fn check_corrupt_input(samples: Vec<Sample>, meter: Meter) {
+    run_with_watchdog(meter, move |watchdog| {
         for sample in &samples {
-            for (at, bytes) in mutations(&sample.bytes).enumerate() {
-                watch.decode(sample, &bytes);
+            for (index, bytes) in mutations(&sample.bytes).enumerate() {
+                watchdog.decode(sample, &bytes);
                 // Try only a single other type per mutation, in rotation, to keep the run short.
-                if let Some(other) = samples.get(at % samples.len()) {
-                    watch.decode(other, &bytes);
+                if let Some(other) = samples.get(index % samples.len()) {
+                    watchdog.decode(other, &bytes);
                 }
             }
             for other in &samples {
-                watch.decode(other, &sample.bytes);
+                watchdog.decode(other, &sample.bytes);
             }
-            foreign().for_each(|bytes| watch.decode(sample, &bytes));
+            foreign_inputs().for_each(|bytes| watchdog.decode(sample, &bytes));
         }
     });
 }
 
 /// Decodes each unmodified sample, checking the time and memory limits.
-pub(super) fn costs_little(samples: Vec<Sample>, meter: Meter) {
-    watched(meter, move |watch| {
-        samples.iter().for_each(|sample| watch.decode(sample, &sample.bytes));
+pub(super) fn check_resource_limits(samples: Vec<Sample>, meter: Meter) {
+    run_with_watchdog(meter, move |watchdog| {
+        samples.iter().for_each(|sample| watchdog.decode(sample, &sample.bytes));
     });
 }
 
 /// Checks that very deeply nested values are rejected, and that moderately nested values are
 /// accepted.
-pub(super) fn nests<C: SerdeCodec>(meter: Meter) {
-    nest::<C, NestedVariants>(meter);
-    nest::<C, NestedOptions>(meter);
-    nest::<C, NestedLists>(meter);
-    nest::<C, NestedMaps>(meter);
-    nest::<C, NestedFields>(meter);
+pub(super) fn check_nesting<C: SerdeCodec>(meter: Meter) {
+    check_depth_limit::<C, NestedVariants>(meter);
+    check_depth_limit::<C, NestedOptions>(meter);
+    check_depth_limit::<C, NestedLists>(meter);
+    check_depth_limit::<C, NestedMaps>(meter);
+    check_depth_limit::<C, NestedFields>(meter);
 }
 
 /// Checks that a deeply nested value in an unknown field is handled safely.
-pub(super) fn unknown_fields<C: SerdeCodec>(meter: Meter) {
+pub(super) fn check_unknown_fields<C: SerdeCodec>(meter: Meter) {
     let inner = NestedLists::levels(4);
     let (inner, outer) = (encoded::<C, _>(&inner), encoded::<C, _>(&More { kept: 7, more: inner }));
-    let Some(at) = outer.windows(inner.len()).rposition(|window| window == inner) else { return };
-    let Some(wrap) = Wrap::of::<C, NestedLists>() else { return };
-    let (head, tail) =
-        (outer.get(..at).unwrap_or_default(), outer.get(at + inner.len()..).unwrap_or_default());
-    let attacks = [wrap.repeated(), wrap.unfinished()].map(|deep| [head, &deep, tail].concat());
-    watched(meter, move |watch| {
+    let Some(offset) = outer.windows(inner.len()).rposition(|window| window == inner) else {
+        return;
+    };
+    let Some(nesting) = NestingBytes::derive::<C, NestedLists>() else { return };
+    let (head, tail) = (
+        outer.get(..offset).unwrap_or_default(),
+        outer.get(offset + inner.len()..).unwrap_or_default(),
+    );
+    let attacks =
+        [nesting.deeply_nested(), nesting.unterminated()].map(|deep| [head, &deep, tail].concat());
+    run_with_watchdog(meter, move |watchdog| {
         for bytes in attacks {
-            watch.decode(&Sample::new::<C, Less>(Vec::new()), &bytes);
-            watch.decode(&Sample::new::<C, More>(Vec::new()), &bytes);
+            watchdog.decode(&Sample::new::<C, Less>(Vec::new()), &bytes);
+            watchdog.decode(&Sample::new::<C, More>(Vec::new()), &bytes);
         }
     });
 }
 
 /// Checks that a claimed length larger than the input is handled safely.
-pub(super) fn claims<C: SerdeCodec>(meter: Meter) {
+pub(super) fn check_false_lengths<C: SerdeCodec>(meter: Meter) {
     for claimed in [1 << 20, u32::MAX as usize, 1 << 36, 1 << 48, usize::MAX] {
         let mut bytes = Vec::new();
         // A format may refuse to encode a length that the format could not decode.
@@ -112,13 +117,13 @@ pub(super) fn claims<C: SerdeCodec>(meter: Meter) {
         }
         for tail in [&[][..], &[1], &[1; 100]] {
             let bytes = [&bytes[..], tail].concat();
-            watched(meter, move |watch| {
-                watch.decode(&Sample::new::<C, Vec<u64>>(Vec::new()), &bytes);
-                watch.decode(&Sample::new::<C, Vec<String>>(Vec::new()), &bytes);
-                watch.decode(&Sample::new::<C, HashMap<u64, u64>>(Vec::new()), &bytes);
-                watch.decode(&Sample::new::<C, String>(Vec::new()), &bytes);
-                watch.decode(&Sample::new::<C, Vec<()>>(Vec::new()), &bytes);
-                watch.decode(&Sample::new::<C, HashMap<(), ()>>(Vec::new()), &bytes);
+            run_with_watchdog(meter, move |watchdog| {
+                watchdog.decode(&Sample::new::<C, Vec<u64>>(Vec::new()), &bytes);
+                watchdog.decode(&Sample::new::<C, Vec<String>>(Vec::new()), &bytes);
+                watchdog.decode(&Sample::new::<C, HashMap<u64, u64>>(Vec::new()), &bytes);
+                watchdog.decode(&Sample::new::<C, String>(Vec::new()), &bytes);
+                watchdog.decode(&Sample::new::<C, Vec<()>>(Vec::new()), &bytes);
+                watchdog.decode(&Sample::new::<C, HashMap<(), ()>>(Vec::new()), &bytes);
                 let count = <C as Codec<Vec<()>>>::decode(&bytes).map_or(0, |units| units.len());
                 assert!(count <= 1024 + 4 * bytes.len(), "{count} elements from {bytes:x?}");
             });
@@ -126,19 +131,20 @@ pub(super) fn claims<C: SerdeCodec>(meter: Meter) {
     }
 }
 
-fn nest<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
+fn check_depth_limit<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
     let name = type_name::<N>();
-    let shallow = <C as Codec<N>>::decode(&encoded::<C, N>(&N::levels(SHALLOW)));
-    assert!(shallow.is_ok(), "{SHALLOW} levels of {name} were refused: {:?}", shallow.err());
-    let Some(wrap) = Wrap::of::<C, N>() else { return };
-    for bytes in [wrap.repeated(), wrap.unfinished()] {
+    let shallow = <C as Codec<N>>::decode(&encoded::<C, N>(&N::levels(SHALLOW_DEPTH)));
+    assert!(shallow.is_ok(), "{SHALLOW_DEPTH} levels of {name} were refused: {:?}", shallow.err());
+    let Some(nesting) = NestingBytes::derive::<C, N>() else { return };
+    for bytes in [nesting.deeply_nested(), nesting.unterminated()] {
         let decode = move || {
             let mut fault = None;
             let decode = || fault = <C as Codec<N>>::decode(&bytes).err();
-            is_small(name, &bytes, measured(meter, decode));
+            assert_within_heap_limit(name, &bytes, peak_heap_bytes(meter, decode));
             fault
         };
-        let fault = thread::Builder::new().stack_size(STACK).spawn(decode).map(|run| run.join());
+        let fault =
+            thread::Builder::new().stack_size(STACK_BYTES).spawn(decode).map(|run| run.join());
         assert!(
             matches!(fault, Ok(Ok(Some(CodecFault::TooDeep { .. })))),
             "a nest of {name} gave {fault:?}"
@@ -147,39 +153,39 @@ fn nest<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
 }
 
 /// The bytes that a level of nesting adds before and after the inner value.
-struct Wrap {
-    before: Vec<u8>,
+struct NestingBytes {
+    prefix: Vec<u8>,
     innermost: Vec<u8>,
-    behind: Vec<u8>,
+    suffix: Vec<u8>,
 }
 
-impl Wrap {
+impl NestingBytes {
     /// Derives the bytes by comparing messages of consecutive depths. Returns `None` if a level
     /// adds no bytes, or if the added bytes vary by level.
-    fn of<C: Codec<N>, N: Nested>() -> Option<Self> {
+    fn derive<C: Codec<N>, N: Nested>() -> Option<Self> {
         let [four, five, six] = [4, 5, 6].map(|count| encoded::<C, N>(&N::levels(count)));
         let added = five.len().checked_sub(four.len()).filter(|added| *added > 0)?;
-        (0..=added).find_map(|before| {
-            let (head, rest) = five.split_at_checked(before)?;
-            let behind = rest.strip_prefix(&four[..])?;
-            let is_regular = six == [head, &five, behind].concat();
-            let wrap =
-                Self { before: head.to_vec(), innermost: four.clone(), behind: behind.to_vec() };
-            is_regular.then_some(wrap)
+        (0..=added).find_map(|prefix_len| {
+            let (head, rest) = five.split_at_checked(prefix_len)?;
+            let suffix = rest.strip_prefix(&four[..])?;
+            let is_regular = six == [head, &five, suffix].concat();
+            let nesting =
+                Self { prefix: head.to_vec(), innermost: four.clone(), suffix: suffix.to_vec() };
+            is_regular.then_some(nesting)
         })
     }
 
-    fn repeated(&self) -> Vec<u8> {
+    fn deeply_nested(&self) -> Vec<u8> {
         let levels = self.levels();
-        [self.before.repeat(levels), self.innermost.clone(), self.behind.repeat(levels)].concat()
+        [self.prefix.repeat(levels), self.innermost.clone(), self.suffix.repeat(levels)].concat()
     }
 
-    fn unfinished(&self) -> Vec<u8> {
-        self.before.repeat(self.levels())
+    fn unterminated(&self) -> Vec<u8> {
+        self.prefix.repeat(self.levels())
     }
 
     fn levels(&self) -> usize {
-        NEST_BYTES / (self.before.len() + self.behind.len()).max(1)
+        DEEP_VALUE_BYTES / (self.prefix.len() + self.suffix.len()).max(1)
     }
 }
 
@@ -194,34 +200,34 @@ fn encoded<C: Codec<M>, M>(message: &M) -> Vec<u8> {
 /// Returns mutations of a message: with a changed byte, truncated, or with a few random bytes. For
 /// a long message, only a sample of the positions is mutated.
 fn mutations(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
-    let places = (0..bytes.len()).step_by(1 + bytes.len() / PLACES);
-    let flips = places.clone().flat_map(move |at| {
+    let positions = (0..bytes.len()).step_by(1 + bytes.len() / MAX_MUTATED_POSITIONS);
+    let flips = positions.clone().flat_map(move |offset| {
         [0x00, 0x01, 0x7f, 0x80, 0xff].map(move |value| {
             let mut flipped = bytes.to_vec();
-            flipped[at] = if flipped[at] == value { !value } else { value };
+            flipped[offset] = if flipped[offset] == value { !value } else { value };
             flipped
         })
     });
-    let cuts = places.map(|length| bytes[..length].to_vec());
-    let mut noise = Noise(bytes.len() as u64);
-    let scattered = (0..200).map(move |_| noise.scattered_over(bytes));
-    flips.chain(cuts).chain(scattered)
+    let truncations = positions.map(|length| bytes[..length].to_vec());
+    let mut rng = Lcg(bytes.len() as u64);
+    let corrupted = (0..200).map(move |_| rng.corrupt(bytes));
+    flips.chain(truncations).chain(corrupted)
 }
 
 /// Returns headers that claim huge lengths in various formats, followed by random inputs.
-fn foreign() -> impl Iterator<Item = Vec<u8>> {
-    let headers = HEADERS.iter().flat_map(|header| {
+fn foreign_inputs() -> impl Iterator<Item = Vec<u8>> {
+    let headers = HUGE_LENGTH_HEADERS.iter().flat_map(|header| {
         [0, 1, 200]
             .map(|tail| [header, &vec![header.first().copied().unwrap_or(0); tail][..]].concat())
     });
-    let mut noise = Noise(1);
-    headers.chain((0..300).map(move |_| noise.bytes()))
+    let mut rng = Lcg(1);
+    headers.chain((0..300).map(move |_| rng.bytes()))
 }
 
 /// A deterministic linear congruential random number generator.
-struct Noise(u64);
+struct Lcg(u64);
 
-impl Noise {
+impl Lcg {
     fn next(&mut self) -> usize {
         let state = self.0.wrapping_mul(6_364_136_223_846_793_005);
         self.0 = state.wrapping_add(1_442_695_040_888_963_407);
@@ -236,12 +242,12 @@ impl Noise {
         (0..self.next() % 64).map(|_| self.byte()).collect()
     }
 
-    fn scattered_over(&mut self, bytes: &[u8]) -> Vec<u8> {
+    fn corrupt(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         for _ in 0..self.next() % 4 {
-            let at = self.next() % bytes.len().max(1);
+            let offset = self.next() % bytes.len().max(1);
             let value = self.byte();
-            if let Some(byte) = bytes.get_mut(at) {
+            if let Some(byte) = bytes.get_mut(offset) {
                 *byte = value;
             }
         }
@@ -250,17 +256,19 @@ impl Noise {
 }
 
 /// Runs `run` on a separate thread, so that the input can be reported if decoding hangs.
-fn watched(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static) {
+fn run_with_watchdog(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static) {
     let (progress, current) = channel();
-    let watch = Watchdog { progress, meter };
-    let worker = thread::Builder::new().stack_size(STACK).spawn(move || run(&watch));
+    let watchdog = Watchdog { progress, meter };
+    let worker = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || run(&watchdog));
     let worker = worker.unwrap_or_else(|error| panic!("no thread for the run: {error}"));
     let mut last = None;
     loop {
-        match current.recv_timeout(HANG) {
+        match current.recv_timeout(HANG_TIMEOUT) {
             Ok(input) => last = Some(input),
             Err(RecvTimeoutError::Disconnected) => break,
-            Err(RecvTimeoutError::Timeout) => panic!("{last:x?} was not decoded within {HANG:?}"),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("{last:x?} was not decoded within {HANG_TIMEOUT:?}")
+            }
         }
     }
     if let Err(panic) = worker.join() {
@@ -268,7 +276,7 @@ fn watched(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static) {
     }
 }
 
-/// The worker side of `watched`, which reports each input and then decodes the input within the
+/// The worker side of `run_with_watchdog`, which reports each input and then decodes the input within the
 /// time and memory limits.
 struct Watchdog {
     progress: Sender<(&'static str, Vec<u8>)>,
@@ -283,31 +291,36 @@ impl Watchdog {
         // Other load on the machine can slow down a single attempt, but is unlikely to affect all
         // three.
         let is_fast = (0..3).any(|_| {
-            let begun = worked();
+            let started = cpu_time();
             let decode = || drop((target.decode)(bytes));
-            let peak = catch_unwind(AssertUnwindSafe(|| measured(self.meter, decode)));
-            let took = worked().saturating_sub(begun);
+            let peak = catch_unwind(AssertUnwindSafe(|| peak_heap_bytes(self.meter, decode)));
+            let took = cpu_time().saturating_sub(started);
             match peak {
-                Ok(peak) => is_small(target.name, bytes, peak),
-                Err(_) => panic!("{} panicked on {:x?}", target.name, brief(bytes)),
+                Ok(peak) => assert_within_heap_limit(target.name, bytes, peak),
+                Err(_) => panic!("{} panicked on {:x?}", target.name, excerpt(bytes)),
             }
-            took <= PATIENCE
+            took <= DECODE_TIME_LIMIT
         });
-        assert!(is_fast, "{} took more than {PATIENCE:?} for {:x?}", target.name, brief(bytes));
+        assert!(
+            is_fast,
+            "{} took more than {DECODE_TIME_LIMIT:?} for {:x?}",
+            target.name,
+            excerpt(bytes)
+        );
     }
 }
 
 /// Returns this thread's CPU time, which excludes waiting for a busy processor. Falls back to
 /// elapsed time if the operating system does not report CPU time.
-fn worked() -> Duration {
-    static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
-    let nanos = told.and_then(|told| told.split(' ').next()?.parse().ok());
-    nanos.map_or_else(|| BEGUN.elapsed(), Duration::from_nanos)
+fn cpu_time() -> Duration {
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
+    let nanos = schedstat.and_then(|schedstat| schedstat.split(' ').next()?.parse().ok());
+    nanos.map_or_else(|| STARTED.elapsed(), Duration::from_nanos)
 }
 
 /// Returns the peak heap usage of `run`, in bytes.
-fn measured(meter: Meter, run: impl FnOnce()) -> usize {
+fn peak_heap_bytes(meter: Meter, run: impl FnOnce()) -> usize {
     let mut run = Some(run);
     meter(&mut || {
         if let Some(run) = run.take() {
@@ -317,41 +330,41 @@ fn measured(meter: Meter, run: impl FnOnce()) -> usize {
 }
 
 /// Asserts that the peak memory usage of decoding is within the limit for the input's length.
-fn is_small(name: &str, bytes: &[u8], peak: usize) {
+fn assert_within_heap_limit(name: &str, bytes: &[u8], peak: usize) {
     let limit = 4 * bytes.len() + HEAP_BYTES;
-    assert!(peak <= limit, "{name} held {peak} bytes, not {limit}, for {:x?}", brief(bytes));
+    assert!(peak <= limit, "{name} held {peak} bytes, not {limit}, for {:x?}", excerpt(bytes));
 }
 
-fn brief(bytes: &[u8]) -> &[u8] {
+fn excerpt(bytes: &[u8]) -> &[u8] {
     bytes.get(..400).unwrap_or(bytes)
 }
 
 /// The nesting depth that every codec must support, far below the default limit of 128.
-const SHALLOW: usize = 25;
+const SHALLOW_DEPTH: usize = 25;
 
-/// The size in bytes of a deeply nested value. Without a depth limit, formats overflow [`STACK`] at
+/// The size in bytes of a deeply nested value. Without a depth limit, formats overflow [`STACK_BYTES`] at
 /// about 10,000 levels.
-const NEST_BYTES: usize = 60_000;
+const DEEP_VALUE_BYTES: usize = 60_000;
 
 /// The standard library's default thread stack size, in bytes.
-const STACK: usize = 2 << 20;
+const STACK_BYTES: usize = 2 << 20;
 
 /// The heap allowance for decoding in bytes, in addition to four times the input length.
 const HEAP_BYTES: usize = 4 << 20;
 
 /// The maximum number of positions mutated per message.
-const PLACES: usize = 256;
+const MAX_MUTATED_POSITIONS: usize = 256;
 
 /// The time limit for decoding a small input. Unoptimized builds are much slower, and get a higher
 /// limit.
-const PATIENCE: Duration =
+const DECODE_TIME_LIMIT: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(2) } else { Duration::from_millis(50) };
 
 /// The timeout after which decoding is considered to hang.
-const HANG: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lengths of 2^31 and above, as encoded by existing formats.
-const HEADERS: &[&[u8]] = &[
+const HUGE_LENGTH_HEADERS: &[&[u8]] = &[
     b"\xfc\xff\xff\xff\xff",
     b"\xfd\xff\xff\xff\xff\xff\xff\xff\xff",
     b"\xfd\x00\x00\x00\x00\x10\x00\x00\x00",

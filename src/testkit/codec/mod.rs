@@ -22,7 +22,10 @@
 use std::any::type_name;
 use std::fmt::Debug;
 
-use self::fuzz::{Sample, claims, costs_little, nests, survives, unknown_fields};
+use self::fuzz::{
+    Sample, check_corrupt_input, check_false_lengths, check_nesting, check_resource_limits,
+    check_unknown_fields,
+};
 use self::odd::{Nested, NestedLists};
 use self::zoo::{
     Blob, Choices, Floats, Less, Maps, More, NestedChoices, Numbers, SelfDescribed, Shapes,
@@ -48,7 +51,7 @@ pub mod zoo;
 pub enum Gap {
     /// NaN and the infinities do not survive a round trip.
     NonFinite,
-    /// `Some(None)` and `Some(())` may be decoded as `None`.
+    /// `Accepted(None)` and `Accepted(())` may be decoded as `None`.
     NestedOptions,
     /// Map keys must be strings or numbers.
     StructuredKeys,
@@ -98,27 +101,27 @@ pub fn conforms<C: SerdeCodec + 'static>(gaps: &[Gap]) {
 /// Panics if a check fails. The panic message names the message type and the problem.
 pub fn conforms_within<C: SerdeCodec + 'static>(gaps: &[Gap], meter: Meter) {
     let mut samples = plain_samples::<C>();
-    let mut keep = |gap, sample: Result<Sample, String>| match (gaps.contains(&gap), sample) {
+    let mut check_gap = |gap, sample: Result<Sample, String>| match (gaps.contains(&gap), sample) {
         (false, Ok(sample)) => samples.push(sample),
         (false, Err(reason)) => panic!("{reason}; is it a gap, {gap:?}?"),
         (true, Err(_)) => {}
         (true, Ok(sample)) => panic!("{gap:?} is no gap: {} came back unchanged", sample.name),
     };
-    keep(Gap::NonFinite, round_trip::<C, _>(&Floats::non_finite()));
-    keep(Gap::NestedOptions, round_trip::<C, _>(&NestedChoices::some()));
-    keep(Gap::StructuredKeys, round_trip::<C, _>(&StructuredKeys::one()));
-    keep(Gap::SelfDescription, round_trip::<C, _>(&SelfDescribed::some()));
-    keep(Gap::SelfDescription, dropped_field::<C>());
-    costs_little(large_samples::<C>(), meter);
+    check_gap(Gap::NonFinite, round_trip::<C, _>(&Floats::non_finite()));
+    check_gap(Gap::NestedOptions, round_trip::<C, _>(&NestedChoices::some()));
+    check_gap(Gap::StructuredKeys, round_trip::<C, _>(&StructuredKeys::one()));
+    check_gap(Gap::SelfDescription, round_trip::<C, _>(&SelfDescribed::some()));
+    check_gap(Gap::SelfDescription, dropped_field::<C>());
+    check_resource_limits(large_samples::<C>(), meter);
     for sample in &samples {
-        is_framed(sample);
+        assert_framed(sample);
     }
-    invalid_text_is_refused::<C>();
-    faulty::are_contained::<C>();
-    nests::<C>(meter);
-    claims::<C>(meter);
-    unknown_fields::<C>(meter);
-    survives(samples, meter);
+    assert_rejects_invalid_utf8::<C>();
+    faulty::check_fault_containment::<C>();
+    check_nesting::<C>(meter);
+    check_false_lengths::<C>(meter);
+    check_unknown_fields::<C>(meter);
+    check_corrupt_input(samples, meter);
 }
 
 /// Runs the checks that do not need serde on your own messages. Memory usage is not measured.
@@ -139,14 +142,14 @@ pub fn message_conforms_within<C: Codec<M>, M: PartialEq + Debug>(
     gaps: &[Gap],
     meter: Meter,
 ) {
-    let samples: Vec<_> = messages.iter().map(kept::<C, M>).collect();
+    let samples: Vec<_> = messages.iter().map(checked_sample::<C, M>).collect();
     if gaps.contains(&Gap::Framing) {
-        let is_gap = samples.iter().any(Sample::has_other_end);
+        let is_gap = samples.iter().any(Sample::has_ambiguous_end);
         assert!(is_gap, "{:?} is no gap: only whole messages were accepted", Gap::Framing);
     } else {
-        samples.iter().for_each(is_framed);
+        samples.iter().for_each(assert_framed);
     }
-    survives(samples, meter);
+    check_corrupt_input(samples, meter);
 }
 
 /// A [`Meter`] that measures nothing.
@@ -157,19 +160,19 @@ fn unmeasured(run: &mut dyn FnMut()) -> usize {
 
 fn plain_samples<C: SerdeCodec>() -> Vec<Sample> {
     vec![
-        kept::<C, _>(&Numbers::limits()),
-        kept::<C, _>(&Floats::finite()),
-        kept::<C, _>(&Texts::many()),
-        kept::<C, _>(&Texts::none()),
-        kept::<C, _>(&Blob((0..=255).collect())),
-        kept::<C, _>(&Blob(Vec::new())),
-        kept::<C, _>(&Choices::some()),
-        kept::<C, _>(&Choices::default()),
-        kept::<C, _>(&Shapes::nested()),
-        kept::<C, _>(&Maps::many()),
-        kept::<C, _>(&Maps::default()),
-        kept::<C, _>(&vec![(); 200]),
-        kept::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }),
+        checked_sample::<C, _>(&Numbers::limits()),
+        checked_sample::<C, _>(&Floats::finite()),
+        checked_sample::<C, _>(&Texts::many()),
+        checked_sample::<C, _>(&Texts::none()),
+        checked_sample::<C, _>(&Blob((0..=255).collect())),
+        checked_sample::<C, _>(&Blob(Vec::new())),
+        checked_sample::<C, _>(&Choices::some()),
+        checked_sample::<C, _>(&Choices::default()),
+        checked_sample::<C, _>(&Shapes::nested()),
+        checked_sample::<C, _>(&Maps::many()),
+        checked_sample::<C, _>(&Maps::default()),
+        checked_sample::<C, _>(&vec![(); 200]),
+        checked_sample::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }),
     ]
 }
 
@@ -181,18 +184,18 @@ fn round_trip<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Result<Sample, 
     let bytes = out.strip_prefix(b"before").ok_or(format!("{name} overwrote what was there"))?;
     match C::decode(bytes) {
         Err(fault) => Err(format!("{name} was not decoded: {fault}")),
-        Ok(back) if back != *message => Err(format!("{name} came back different")),
+        Ok(decoded) if decoded != *message => Err(format!("{name} came back different")),
         Ok(_) => Ok(Sample::new::<C, M>(bytes.to_vec())),
     }
 }
 
-fn kept<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Sample {
+fn checked_sample<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Sample {
     round_trip::<C, M>(message).unwrap_or_else(|reason| panic!("{reason}"))
 }
 
 /// Decodes a message as a type that lacks a field of the message.
 fn dropped_field<C: SerdeCodec>() -> Result<Sample, String> {
-    let bytes = kept::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }).bytes;
+    let bytes = checked_sample::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }).bytes;
     match <C as Codec<Less>>::decode(&bytes) {
         Ok(less) if less.kept == 7 => Ok(Sample::new::<C, Less>(bytes)),
         Ok(_) => panic!("a missing field changed the value of another"),
@@ -204,36 +207,40 @@ fn dropped_field<C: SerdeCodec>() -> Result<Sample, String> {
 /// than necessary.
 fn large_samples<C: SerdeCodec>() -> Vec<Sample> {
     vec![
-        kept::<C, String>(&"ü".repeat(1 << 19)),
-        kept::<C, Blob>(&Blob(vec![0xa5; 1 << 20])),
-        kept::<C, Vec<u8>>(&vec![1; 200_000]),
-        kept::<C, Vec<u128>>(&vec![1; 50_000]),
-        kept::<C, Vec<String>>(&vec![String::new(); 50_000]),
+        checked_sample::<C, String>(&"ü".repeat(1 << 19)),
+        checked_sample::<C, Blob>(&Blob(vec![0xa5; 1 << 20])),
+        checked_sample::<C, Vec<u8>>(&vec![1; 200_000]),
+        checked_sample::<C, Vec<u128>>(&vec![1; 50_000]),
+        checked_sample::<C, Vec<String>>(&vec![String::new(); 50_000]),
     ]
 }
 
 /// Checks that a message is rejected if truncated or followed by extra bytes.
-fn is_framed(sample: &Sample) {
+fn assert_framed(sample: &Sample) {
     for length in 0..sample.bytes.len() {
         let outcome = sample.decode_prefix(length);
         assert!(outcome.is_err(), "{} was accepted after {length} bytes", sample.name);
     }
     for tail in [&[0_u8][..], &[0xff], &[0x7f, 0, 0]] {
-        let outcome = sample.decode_with(tail);
+        let outcome = sample.decode_with_suffix(tail);
         let expected = CodecFault::Trailing { extra: tail.len() };
         assert_eq!(outcome, Err(expected), "{} followed by {tail:x?}", sample.name);
     }
-    assert!(sample.decode_with(&sample.bytes).is_err(), "{} was accepted twice", sample.name);
+    assert!(
+        sample.decode_with_suffix(&sample.bytes).is_err(),
+        "{} was accepted twice",
+        sample.name
+    );
 }
 
-fn invalid_text_is_refused<C: SerdeCodec>() {
-    let text = kept::<C, String>(&"a".repeat(8)).bytes;
+fn assert_rejects_invalid_utf8<C: SerdeCodec>() {
+    let text = checked_sample::<C, String>(&"a".repeat(8)).bytes;
     let start = text.windows(8).position(|window| window == b"aaaaaaaa");
     let start = start.unwrap_or_else(|| panic!("text is not written as UTF-8"));
-    for wrong in [&b"\xff"[..], b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"\xc3"] {
+    for invalid in [&b"\xff"[..], b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"\xc3"] {
         let mut bytes = text.clone();
-        bytes.splice(start..start + wrong.len(), wrong.iter().copied());
+        bytes.splice(start..start + invalid.len(), invalid.iter().copied());
         let outcome = <C as Codec<String>>::decode(&bytes);
-        assert!(matches!(outcome, Err(CodecFault::Decode(_))), "{wrong:x?} gave {outcome:?}");
+        assert!(matches!(outcome, Err(CodecFault::Decode(_))), "{invalid:x?} gave {outcome:?}");
     }
 }

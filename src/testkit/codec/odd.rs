@@ -75,10 +75,10 @@ impl<'de, C> Deserialize<'de> for Panics<C> {
 /// A type that can be nested to any depth.
 pub(super) trait Nested: Sized {
     fn innermost() -> Self;
-    fn around(inner: Self) -> Self;
+    fn wrap(inner: Self) -> Self;
 
     fn levels(count: usize) -> Self {
-        (0..count).fold(Self::innermost(), |inner, _| Self::around(inner))
+        (0..count).fold(Self::innermost(), |inner, _| Self::wrap(inner))
     }
 }
 
@@ -119,7 +119,7 @@ macro_rules! nested {
                 $innermost
             }
 
-            fn around($inner: Self) -> Self {
+            fn wrap($inner: Self) -> Self {
                 $around
             }
         }

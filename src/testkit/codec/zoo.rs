@@ -26,13 +26,13 @@ pub struct Numbers {
 
 impl Numbers {
     pub(super) fn limits() -> Self {
-        let steps = (0..64).flat_map(|bit| [(1_u64 << bit) - 1, 1 << bit]).collect();
+        let boundaries = (0..64).flat_map(|bit| [(1_u64 << bit) - 1, 1 << bit]).collect();
         Self {
             truth: [false, true],
             unsigned: (u8::MAX, u16::MAX, u32::MAX, u64::MAX, u128::MAX),
             least: (i8::MIN, i16::MIN, i32::MIN, i64::MIN, i128::MIN),
             most: (i8::MAX, i16::MAX, i32::MAX, i64::MAX, i128::MAX),
-            steps,
+            steps: boundaries,
             falls: (0..63).flat_map(|bit| [-(1_i64 << bit), -(1 << bit) - 1]).collect(),
         }
     }

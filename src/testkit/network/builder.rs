@@ -159,29 +159,29 @@ impl NetworkBuilder {
             return Err(NetworkError::Size { nodes: self.nodes });
         }
         self.conditions.check()?;
-        let places: Result<Vec<_>, _> = (0..self.nodes).map(place).collect();
-        let places = places.map_err(StartError::from)?;
+        let addresses: Result<Vec<_>, _> = (0..self.nodes).map(node_address).collect();
+        let addresses = addresses.map_err(StartError::from)?;
         let seeds = self.seeds.iter().map(|node| {
             let unknown = NetworkError::NoSuchNode { node: *node, nodes: self.nodes };
-            places.get(*node).cloned().ok_or(unknown)
+            addresses.get(*node).cloned().ok_or(unknown)
         });
         let seeds = seeds.collect::<Result<_, _>>()?;
-        let rules = NetworkRules { usual: self.conditions, ..NetworkRules::default() };
+        let rules = NetworkRules { default_conditions: self.conditions, ..NetworkRules::default() };
         let (trace, checker) =
             (NetworkTrace::new(self.trace_lines), Checker::new(self.seed, self.invariants));
-        let fabric = Fabric::new(places, rules, trace, checker, self.seed);
+        let fabric = Fabric::new(addresses, rules, trace, checker, self.seed);
         let inner = NetworkState {
             fabric: Arc::new(fabric),
             nodes: Mutex::new(vec![None; self.nodes]),
             crashed: Mutex::new(Crashed::default()),
             clocks: (0..self.nodes)
-                .map(|_| TestClock::new(SystemTime::UNIX_EPOCH + BEGINNING))
+                .map(|_| TestClock::new(SystemTime::UNIX_EPOCH + START_TIME))
                 .collect(),
             customise: self.customise,
             seeds,
         };
         let network = Network { inner: Arc::new(inner) };
-        network.fabric().checker.begin(Arc::downgrade(&network.inner));
+        network.fabric().checker.attach(Arc::downgrade(&network.inner));
         for node in 0..self.nodes {
             network.start(node).await?;
         }
@@ -190,7 +190,7 @@ impl NetworkBuilder {
 }
 
 /// Returns the address of the node with the given index.
-fn place(node: usize) -> Result<Address, AddressError> {
+fn node_address(node: usize) -> Result<Address, AddressError> {
     Address::new(SCHEME, SYSTEM, &format!("node-{node}"), PORT)
 }
 
@@ -207,7 +207,7 @@ impl std::fmt::Debug for NetworkBuilder {
 /// The maximum number of nodes in a network.
 pub const MAX_NODES: usize = 1_024;
 /// The initial wall clock time of every node, since the Unix epoch: 2026-01-01 00:00:00 UTC.
-const BEGINNING: Duration = Duration::from_secs(1_767_225_600);
+const START_TIME: Duration = Duration::from_secs(1_767_225_600);
 /// The system name of every node.
 pub(super) const SYSTEM: &str = "Test";
 /// The port of every node. Nodes differ only in their host names.

@@ -5,7 +5,7 @@ use std::sync::{OnceLock, Weak};
 use parking_lot::Mutex;
 
 use super::NetworkState;
-use super::conditions::Way;
+use super::conditions::Direction;
 use super::invariants::{Broken, Invariant, Look, Step};
 use crate::node::Stats;
 
@@ -13,14 +13,14 @@ use crate::node::Stats;
 pub(super) struct Checker {
     seed: u64,
     invariants: Mutex<Vec<Box<dyn Invariant>>>,
-    is_idle: bool,
+    is_disabled: bool,
     network: OnceLock<Weak<NetworkState>>,
-    found: Mutex<Found>,
+    violation: Mutex<ViolationState>,
 }
 
 #[derive(Debug, Default)]
-struct Found {
-    broken: Option<Broken>,
+struct ViolationState {
+    first: Option<Broken>,
     /// Whether `verify` has returned the violation to the test.
     is_reported: bool,
 }
@@ -34,27 +34,27 @@ pub(crate) struct Crashed {
 
 impl Checker {
     pub(super) fn new(seed: u64, invariants: Vec<Box<dyn Invariant>>) -> Self {
-        let is_idle = invariants.is_empty();
-        let (network, found) = (OnceLock::new(), Mutex::default());
-        Self { seed, invariants: Mutex::new(invariants), is_idle, network, found }
+        let is_disabled = invariants.is_empty();
+        let (network, violation) = (OnceLock::new(), Mutex::default());
+        Self { seed, invariants: Mutex::new(invariants), is_disabled, network, violation }
     }
 
     /// Sets the network to check.
-    pub(super) fn begin(&self, network: Weak<NetworkState>) {
+    pub(super) fn attach(&self, network: Weak<NetworkState>) {
         // The network is set only once.
         self.network.set(network).ok();
     }
 
     /// Checks the invariants after bytes have reached a node.
-    pub(super) fn carried(&self, way: Way) {
-        self.step(Step::Carried { from: way.from, to: way.to });
+    pub(super) fn after_transfer(&self, direction: Direction) {
+        self.step(Step::Carried { from: direction.from, to: direction.to });
     }
 
     /// Checks the invariants after a step. Does nothing if a check is already running on any
     /// thread.
     pub(super) fn step(&self, step: Step) {
-        let is_over = self.is_idle || self.found.lock().broken.is_some();
-        if let (false, Some(mut invariants)) = (is_over, self.invariants.try_lock()) {
+        let should_skip = self.is_disabled || self.violation.lock().first.is_some();
+        if let (false, Some(mut invariants)) = (should_skip, self.invariants.try_lock()) {
             self.check(&mut invariants, step);
         }
     }
@@ -63,33 +63,33 @@ impl Checker {
     /// violation.
     pub(super) fn verify(&self) -> Result<(), Broken> {
         self.check(&mut self.invariants.lock(), Step::Fault);
-        let mut found = self.found.lock();
-        found.is_reported = found.broken.is_some();
-        found.broken.clone().map_or(Ok(()), Err)
+        let mut violation = self.violation.lock();
+        violation.is_reported = violation.first.is_some();
+        violation.first.clone().map_or(Ok(()), Err)
     }
 
     /// Checks the invariants that apply to a quiescent network. A violation is not recorded,
     /// because the network may still settle.
     pub(super) fn check_end(&self) -> Result<(), Broken> {
-        let end = |invariant: &mut dyn Invariant, look: &Look<'_>| invariant.check_end(look);
-        self.look(&mut self.invariants.lock(), Step::Fault, end).map_or(Ok(()), Err)
+        let end = |invariant: &mut dyn Invariant, view: &Look<'_>| invariant.check_end(view);
+        self.evaluate(&mut self.invariants.lock(), Step::Fault, end).map_or(Ok(()), Err)
     }
 
     /// Returns the first violation, unless `verify` has already returned the violation to the test.
     pub(super) fn unreported(&self) -> Option<Broken> {
-        let found = self.found.lock();
-        found.broken.clone().filter(|_| !found.is_reported)
+        let violation = self.violation.lock();
+        violation.first.clone().filter(|_| !violation.is_reported)
     }
 
     /// Checks the invariants and records the first violation.
     fn check(&self, invariants: &mut [Box<dyn Invariant>], step: Step) {
-        let check = |invariant: &mut dyn Invariant, look: &Look<'_>| invariant.check(look);
-        if let Some(broken) = self.look(invariants, step, check) {
-            self.found.lock().broken.get_or_insert(broken);
+        let check = |invariant: &mut dyn Invariant, view: &Look<'_>| invariant.check(view);
+        if let Some(broken) = self.evaluate(invariants, step, check) {
+            self.violation.lock().first.get_or_insert(broken);
         }
     }
 
-    fn look(
+    fn evaluate(
         &self,
         invariants: &mut [Box<dyn Invariant>],
         step: Step,
@@ -99,20 +99,20 @@ impl Checker {
         let (nodes, crashed) = (network.nodes.lock().clone(), network.crashed.lock().clone());
         let trace = &network.fabric.trace;
         let (elapsed, links) = (trace.elapsed(), network.fabric.held_links());
-        let look = Look { step, elapsed, nodes: &nodes, crashed: &crashed, links };
+        let view = Look { step, elapsed, nodes: &nodes, crashed: &crashed, links };
         invariants.iter_mut().find_map(|invariant| {
-            let why = check(invariant.as_mut(), &look).err()?;
-            let (invariant, trace) = (invariant.name().to_owned(), trace.tail(TAIL));
-            Some(Broken { seed: self.seed, at: elapsed, invariant, why, trace })
+            let reason = check(invariant.as_mut(), &view).err()?;
+            let (invariant, trace) = (invariant.name().to_owned(), trace.tail(TRACE_TAIL_LINES));
+            Some(Broken { seed: self.seed, at: elapsed, invariant, why: reason, trace })
         })
     }
 }
 
 impl std::fmt::Debug for Checker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Checker").field("found", &self.found).finish_non_exhaustive()
+        f.debug_struct("Checker").field("found", &self.violation).finish_non_exhaustive()
     }
 }
 
 /// The number of trace lines included in a violation report.
-const TAIL: usize = 40;
+const TRACE_TAIL_LINES: usize = 40;

@@ -38,29 +38,29 @@ pub struct Conditions {
 
 impl Conditions {
     pub(super) fn check(&self) -> Result<(), NetworkError> {
-        let is_chance = |chance: &f64| (0.0..=1.0).contains(chance);
-        ensure("latency", self.latency <= LONGEST)?;
-        ensure("jitter", self.jitter <= LONGEST)?;
-        ensure("frame_loss", self.frame_loss.values().all(is_chance))?;
-        ensure("link_loss", is_chance(&self.link_loss))?;
-        ensure("corruption", is_chance(&self.corruption))
+        let is_probability = |value: &f64| (0.0..=1.0).contains(value);
+        ensure("latency", self.latency <= MAX_DELAY)?;
+        ensure("jitter", self.jitter <= MAX_DELAY)?;
+        ensure("frame_loss", self.frame_loss.values().all(is_probability))?;
+        ensure("link_loss", is_probability(&self.link_loss))?;
+        ensure("corruption", is_probability(&self.corruption))
     }
 }
 
-fn ensure(what: &'static str, in_range: bool) -> Result<(), NetworkError> {
-    if in_range { Ok(()) } else { Err(NetworkError::OutOfRange { what }) }
+fn ensure(field: &'static str, in_range: bool) -> Result<(), NetworkError> {
+    if in_range { Ok(()) } else { Err(NetworkError::OutOfRange { what: field }) }
 }
 
 /// A direction from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Way {
+pub(super) struct Direction {
     pub(super) from: usize,
     pub(super) to: usize,
 }
 
-impl Way {
+impl Direction {
     /// Returns the opposite direction.
-    pub(super) fn back(self) -> Self {
+    pub(super) fn reverse(self) -> Self {
         Self { from: self.to, to: self.from }
     }
 
@@ -69,7 +69,7 @@ impl Way {
     }
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for Direction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}>{}", self.from, self.to)
     }
@@ -78,30 +78,30 @@ impl fmt::Display for Way {
 /// The current link conditions and cuts of a network.
 #[derive(Debug, Default)]
 pub(super) struct NetworkRules {
-    pub(super) usual: Conditions,
-    pub(super) special: BTreeMap<Way, Conditions>,
-    pub(super) cuts: BTreeSet<Way>,
+    pub(super) default_conditions: Conditions,
+    pub(super) overrides: BTreeMap<Direction, Conditions>,
+    pub(super) cuts: BTreeSet<Direction>,
     pub(super) ignored: BTreeSet<FrameKind>,
     /// Whether the network has been dropped.
     pub(super) is_closed: bool,
 }
 
 impl NetworkRules {
-    pub(super) fn conditions(&self, way: Way) -> &Conditions {
-        self.special.get(&way).unwrap_or(&self.usual)
+    pub(super) fn conditions(&self, direction: Direction) -> &Conditions {
+        self.overrides.get(&direction).unwrap_or(&self.default_conditions)
     }
 
-    pub(super) fn is_open(&self, way: Way) -> bool {
-        self.is_closed || !self.cuts.contains(&way)
+    pub(super) fn is_open(&self, direction: Direction) -> bool {
+        self.is_closed || !self.cuts.contains(&direction)
     }
 
     /// Returns the probability that a frame of this kind is lost.
-    pub(super) fn frame_loss(&self, way: Way, kind: FrameKind) -> f64 {
+    pub(super) fn frame_loss(&self, direction: Direction, kind: FrameKind) -> f64 {
         if self.ignored.contains(&kind) {
             return 1.0;
         }
-        self.conditions(way).frame_loss.get(&kind).copied().unwrap_or(0.0)
+        self.conditions(direction).frame_loss.get(&kind).copied().unwrap_or(0.0)
     }
 }
 
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_DELAY: Duration = Duration::from_secs(3600);

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::checker::Checker;
-use super::conditions::{NetworkRules, Way};
-use super::forward::{HalfLink, carry};
+use super::conditions::{Direction, NetworkRules};
+use super::forward::{HalfLink, forward};
 use super::invariants::HeldLink;
 use super::shared_rules::SharedRules;
 use super::trace::NetworkTrace;
@@ -25,7 +25,7 @@ use crate::transport::{Link, Listener, Privacy, Transport, TransportError};
 /// The shared state of a simulated network: listeners, links and fault rules.
 #[derive(Debug)]
 pub(super) struct Fabric {
-    pub(super) places: Vec<Address>,
+    pub(super) addresses: Vec<Address>,
     pub(super) rules: Arc<SharedRules>,
     pub(super) trace: Arc<NetworkTrace>,
     pub(super) checker: Arc<Checker>,
@@ -44,15 +44,15 @@ struct AcceptQueue {
 
 #[derive(Debug, Default)]
 struct Links {
-    last: u64,
+    last_id: u64,
     open: BTreeMap<u64, OpenLink>,
 }
 
 /// A link that has not ended yet.
 #[derive(Debug)]
 struct OpenLink {
-    way: Way,
-    since: Instant,
+    direction: Direction,
+    opened_at: Instant,
     broken: CancellationToken,
     /// Whether the dialer and the acceptor, in this order, still hold their ends of the link.
     held: [Weak<()>; 2],
@@ -60,14 +60,14 @@ struct OpenLink {
 
 impl Fabric {
     pub(super) fn new(
-        places: Vec<Address>,
+        addresses: Vec<Address>,
         rules: NetworkRules,
         trace: NetworkTrace,
         checker: Checker,
         seed: u64,
     ) -> Self {
         Self {
-            places,
+            addresses,
             rules: Arc::new(SharedRules::new(rules)),
             trace: Arc::new(trace),
             checker: Arc::new(checker),
@@ -78,7 +78,7 @@ impl Fabric {
     }
 
     /// Returns 64 random bits drawn from the network's seed.
-    pub(super) fn draw(&self) -> u64 {
+    pub(super) fn next_random(&self) -> u64 {
         self.rng.lock().u64(..)
     }
 
@@ -90,15 +90,15 @@ impl Fabric {
     /// Refuses new links to a node and breaks the node's existing links.
     pub(super) fn take_down(&self, node: usize) {
         self.listening.lock().remove(&node);
-        self.break_links(|way| way.touches(node));
+        self.break_links(|direction| direction.touches(node));
     }
 
-    /// Immediately breaks the links selected by `is_struck`. In-flight bytes are lost, and both
+    /// Immediately breaks the links selected by `predicate`. In-flight bytes are lost, and both
     /// sides see a connection reset.
-    pub(super) fn break_links(&self, is_struck: impl Fn(Way) -> bool) {
+    pub(super) fn break_links(&self, predicate: impl Fn(Direction) -> bool) {
         let links = self.links.lock();
-        let struck = links.open.values().filter(|open| is_struck(open.way));
-        let broken: Vec<_> = struck.map(|open| open.broken.clone()).collect();
+        let selected = links.open.values().filter(|open| predicate(open.direction));
+        let broken: Vec<_> = selected.map(|open| open.broken.clone()).collect();
         // Release the lock first, because an ending link locks the list to remove itself.
         drop(links);
         for link in broken {
@@ -111,81 +111,87 @@ impl Fabric {
         let links = self.links.lock();
         let open = links.open.iter().filter(|(_, open)| !open.broken.is_cancelled());
         let held = open.flat_map(|(link, open)| {
-            let (link, age) = (*link, open.since.elapsed());
-            let ways = [open.way, open.way.back()].into_iter().zip(&open.held);
-            let held = ways.filter(|(_, end)| end.strong_count() > 0);
-            held.map(move |(way, _)| HeldLink { node: way.from, peer: way.to, link, age })
+            let (link, age) = (*link, open.opened_at.elapsed());
+            let directions = [open.direction, open.direction.reverse()].into_iter().zip(&open.held);
+            let held = directions.filter(|(_, end)| end.strong_count() > 0);
+            held.map(move |(direction, _)| HeldLink {
+                node: direction.from,
+                peer: direction.to,
+                link,
+                age,
+            })
         });
         held.collect()
     }
 
-    fn place(&self, endpoint: &Endpoint) -> Option<usize> {
-        self.places.iter().position(|place| place.endpoint() == *endpoint)
+    fn node_at(&self, endpoint: &Endpoint) -> Option<usize> {
+        self.addresses.iter().position(|address| address.endpoint() == *endpoint)
     }
 
     /// Simulates a round trip: for each direction, waits until the direction is open and then for
     /// its latency.
-    async fn round_trip(&self, way: Way) {
-        for way in [way, way.back()] {
-            self.rules.opens(way).await;
-            let latency = self.rules.read().conditions(way).latency;
+    async fn round_trip(&self, direction: Direction) {
+        for direction in [direction, direction.reverse()] {
+            self.rules.wait_until_open(direction).await;
+            let latency = self.rules.read().conditions(direction).latency;
             tokio::time::sleep(latency).await;
         }
     }
 
     /// Creates a link and puts its remote end into the accept queue of the dialed node.
-    fn connect(self: &Arc<Self>, way: Way) -> Result<Link, &'static str> {
+    fn connect(self: &Arc<Self>, direction: Direction) -> Result<Link, &'static str> {
         if self.rules.read().is_closed {
             return Err("the network is gone");
         }
         let listening = self.listening.lock();
-        let queue = listening.get(&way.to).ok_or("nobody listens there")?;
+        let queue = listening.get(&direction.to).ok_or("nobody listens there")?;
         let permit = queue.links.try_reserve().map_err(|_| "it takes no more links")?;
-        let (near, far) = self.link(way);
+        let (near, far) = self.link(direction);
         permit.send(far);
         Ok(near)
     }
 
-    fn link(self: &Arc<Self>, way: Way) -> (Link, Link) {
+    fn link(self: &Arc<Self>, direction: Direction) -> (Link, Link) {
         let broken = CancellationToken::new();
         let (near, far) = (Arc::new(()), Arc::new(()));
         let number = {
             let mut links = self.links.lock();
-            links.last += 1;
-            let number = links.last;
+            links.last_id += 1;
+            let number = links.last_id;
             let held = [&near, &far].map(Arc::downgrade);
-            let open = OpenLink { way, since: Instant::now(), broken: broken.clone(), held };
+            let open =
+                OpenLink { direction, opened_at: Instant::now(), broken: broken.clone(), held };
             links.open.insert(number, open);
             number
         };
-        self.trace.note(format_args!("{way} #{number} link"));
+        self.trace.record(format_args!("{direction} #{number} link"));
         let guard = Arc::new(LinkGuard { fabric: Arc::downgrade(self), number });
-        let pipe = |way: Way, [from, to]: [&Arc<()>; 2]| {
+        let pipe = |direction: Direction, [from, to]: [&Arc<()>; 2]| {
             let ((writer, input), (output, reader)) =
-                (tokio::io::duplex(PIPE), tokio::io::duplex(PIPE));
+                (tokio::io::duplex(PIPE_CAPACITY), tokio::io::duplex(PIPE_CAPACITY));
             let half = HalfLink {
-                way,
+                direction,
                 link: number,
                 rules: Arc::clone(&self.rules),
                 trace: Arc::clone(&self.trace),
                 checker: Arc::clone(&self.checker),
-                rng: fastrand::Rng::with_seed(self.draw()),
+                rng: fastrand::Rng::with_seed(self.next_random()),
                 broken: broken.clone(),
                 _guard: Arc::clone(&guard),
             };
-            tokio::spawn(carry(half, input, output));
+            tokio::spawn(forward(half, input, output));
             let end =
                 |stream, held| LinkEnd { stream, broken: broken.clone(), _held: Arc::clone(held) };
             (end(writer, from), end(reader, to))
         };
-        let (near_out, far_in) = pipe(way, [&near, &far]);
-        let (far_out, near_in) = pipe(way.back(), [&far, &near]);
-        let near = Link::new(near_in, near_out, self.name(way.to));
-        (near, Link::new(far_in, far_out, self.name(way.from)))
+        let (near_out, far_in) = pipe(direction, [&near, &far]);
+        let (far_out, near_in) = pipe(direction.reverse(), [&far, &near]);
+        let near = Link::new(near_in, near_out, self.name(direction.to));
+        (near, Link::new(far_in, far_out, self.name(direction.from)))
     }
 
     fn name(&self, node: usize) -> String {
-        self.places.get(node).map(ToString::to_string).unwrap_or_default()
+        self.addresses.get(node).map(ToString::to_string).unwrap_or_default()
     }
 }
 
@@ -220,22 +226,28 @@ impl Transport for NodeTransport {
         Privacy::Local
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
-        if self.fabric.place(at) != Some(self.node) {
-            let why = "a node of this network listens at its own place";
-            let source = io::Error::new(io::ErrorKind::AddrNotAvailable, why);
-            return Err(TransportError::Bind { endpoint: at.clone(), source });
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+        if self.fabric.node_at(endpoint) != Some(self.node) {
+            let reason = "a node of this network listens at its own place";
+            let source = io::Error::new(io::ErrorKind::AddrNotAvailable, reason);
+            return Err(TransportError::Bind { endpoint: endpoint.clone(), source });
         }
         let mut listening = self.fabric.listening.lock();
         if listening.get(&self.node).is_some_and(|queue| !queue.links.is_closed()) {
-            return Err(TransportError::AddressInUse { endpoint: at.clone() });
+            return Err(TransportError::AddressInUse { endpoint: endpoint.clone() });
         }
         let (links, incoming) = mpsc::channel(BACKLOG);
-        let run = self.fabric.draw();
+        let run = self.fabric.next_random();
         listening.insert(self.node, AcceptQueue { run, links });
-        let (fabric, endpoint) = (Arc::clone(&self.fabric), at.clone());
-        Ok(Box::new(NodeListener { fabric, node: self.node, run, endpoint, incoming }))
+        let (fabric, local_endpoint) = (Arc::clone(&self.fabric), endpoint.clone());
+        Ok(Box::new(NodeListener {
+            fabric,
+            node: self.node,
+            run,
+            endpoint: local_endpoint,
+            incoming,
+        }))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -245,11 +257,11 @@ impl Transport for NodeTransport {
             endpoint: endpoint.clone(),
             source: io::Error::new(io::ErrorKind::ConnectionRefused, reason),
         };
-        let place = self.fabric.place(&endpoint);
-        let to = place.ok_or_else(|| refused("the address is not in this network"))?;
-        let way = Way { from: self.node, to };
-        self.fabric.round_trip(way).await;
-        self.fabric.connect(way).map_err(refused)
+        let node = self.fabric.node_at(&endpoint);
+        let to = node.ok_or_else(|| refused("the address is not in this network"))?;
+        let direction = Direction { from: self.node, to };
+        self.fabric.round_trip(direction).await;
+        self.fabric.connect(direction).map_err(refused)
     }
 }
 
@@ -281,7 +293,7 @@ impl Drop for NodeListener {
     }
 }
 
-debug_by!(NodeListener, |it| endpoint: it.endpoint);
+debug_by!(NodeListener, |listener| endpoint: listener.endpoint);
 
 /// An end of one direction of a link. All I/O fails once the link is broken.
 #[derive(Debug)]
@@ -296,12 +308,12 @@ impl LinkEnd {
     /// Polls the stream, or returns an error if the link is broken.
     fn unless_broken<T>(
         &mut self,
-        ask: impl FnOnce(Pin<&mut DuplexStream>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(Pin<&mut DuplexStream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.broken.is_cancelled() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        ask(Pin::new(&mut self.stream))
+        poll(Pin::new(&mut self.stream))
     }
 }
 
@@ -335,6 +347,6 @@ impl AsyncWrite for LinkEnd {
 
 pub(super) const SCHEME: &str = "mem";
 /// The capacity of each of a direction's two pipes, in bytes.
-const PIPE: usize = 64 * 1024;
+const PIPE_CAPACITY: usize = 64 * 1024;
 /// The capacity of a node's accept queue.
 const BACKLOG: usize = 128;

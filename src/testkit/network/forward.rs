@@ -18,18 +18,18 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::checker::Checker;
-use super::conditions::Way;
+use super::conditions::Direction;
 use super::fabric::LinkGuard;
-use super::frame_splitter::FrameCutter;
+use super::frame_splitter::FrameSplitter;
 use super::shared_rules::SharedRules;
 use super::trace::{Digest, NetworkTrace};
-use crate::testkit::pace::{InFlight, Pace};
+use crate::testkit::pace::{InFlight, Pacer};
 use crate::wire::FrameKind;
 
 /// The state needed to forward one direction of a link.
 #[derive(Debug)]
 pub(super) struct HalfLink {
-    pub(super) way: Way,
+    pub(super) direction: Direction,
     /// The link's ID, shared by both directions.
     pub(super) link: u64,
     pub(super) rules: Arc<SharedRules>,
@@ -43,36 +43,36 @@ pub(super) struct HalfLink {
 }
 
 /// Forwards data in one direction until the stream ends or the link breaks.
-pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: DuplexStream) {
+pub(super) async fn forward(half: HalfLink, mut input: DuplexStream, mut output: DuplexStream) {
     let broken = half.broken.clone();
     let (rules, checker) = (Arc::clone(&half.rules), Arc::clone(&half.checker));
-    let way = half.way;
+    let direction = half.direction;
     let (mut faults, mut queue) = (FaultInjector::new(half), VecDeque::new());
-    let mut chunk = vec![0; CHUNK];
-    let (mut under_way, mut has_ended) = (0, false);
+    let mut chunk = vec![0; READ_BUFFER_BYTES];
+    let (mut bytes_in_flight, mut has_ended) = (0, false);
     loop {
         // Biased, so that no data passes a broken link and due bytes are written before more are
         // read.
         tokio::select! { biased;
             () = broken.cancelled() => return,
-            step = deliver(&rules, way, queue.front_mut(), &mut output) => match step {
+            step = deliver(&rules, direction, queue.front_mut(), &mut output) => match step {
                 Ok(Some(sent)) => {
-                    under_way -= sent;
-                    if queue.front().is_some_and(|first: &InFlight| first.rest().is_empty()) {
+                    bytes_in_flight -= sent;
+                    if queue.front().is_some_and(|first: &InFlight| first.remaining().is_empty()) {
                         queue.pop_front();
                     }
-                    checker.carried(way);
+                    checker.after_transfer(direction);
                 }
                 // The stream ended or the reader is gone. Returning closes the pipe, which notifies
                 // the writer.
                 Ok(None) | Err(_) => return,
             },
-            read = input.read(&mut chunk), if !has_ended && under_way < IN_FLIGHT => {
+            read = input.read(&mut chunk), if !has_ended && bytes_in_flight < MAX_IN_FLIGHT_BYTES => {
                 let bytes = chunk.get(..read.unwrap_or(0)).unwrap_or_default();
                 has_ended = bytes.is_empty();
-                let Ok(passed) = faults.take(bytes) else { return broken.cancel() };
-                under_way += passed.iter().map(|passed| passed.bytes.len()).sum::<usize>();
-                queue.extend(passed);
+                let Ok(chunks) = faults.apply(bytes) else { return broken.cancel() };
+                bytes_in_flight += chunks.iter().map(|chunk| chunk.bytes.len()).sum::<usize>();
+                queue.extend(chunks);
             }
         }
     }
@@ -84,13 +84,13 @@ pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: D
 /// Cancel safe: written bytes are recorded immediately.
 async fn deliver(
     rules: &SharedRules,
-    way: Way,
+    direction: Direction,
     in_flight: Option<&mut InFlight>,
     output: &mut DuplexStream,
 ) -> io::Result<Option<usize>> {
     let Some(in_flight) = in_flight else { return std::future::pending().await };
     loop {
-        rules.opens(way).await;
+        rules.wait_until_open(direction).await;
         if in_flight.due <= Instant::now() {
             break;
         }
@@ -101,7 +101,7 @@ async fn deliver(
         output.shutdown().await?;
         return Ok(None);
     }
-    let sent = output.write(in_flight.rest()).await?;
+    let sent = output.write(in_flight.remaining()).await?;
     in_flight.sent += sent;
     Ok(Some(sent))
 }
@@ -110,9 +110,9 @@ async fn deliver(
 #[derive(Debug)]
 struct FaultInjector {
     half: HalfLink,
-    cutter: FrameCutter,
+    splitter: FrameSplitter,
     frame: Option<Frame>,
-    pace: Pace,
+    pacer: Pacer,
 }
 
 /// The frame currently being forwarded.
@@ -120,22 +120,22 @@ struct FaultInjector {
 struct Frame {
     kind: FrameKind,
     size: usize,
-    passed: usize,
+    offset: usize,
     digest: Digest,
-    fate: Fate,
+    outcome: FrameOutcome,
 }
 
 /// Signals that an injected fault has broken the link.
 #[derive(Debug)]
-struct LinkBreaks;
+struct LinkBroken;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum FrameOutcome {
     Passes,
     IsLost,
-    /// The bit `bit` of the byte at offset `at` is flipped.
+    /// The bit `bit` of the byte at offset `offset` is flipped.
     IsCorrupted {
-        at: usize,
+        offset: usize,
         bit: u8,
     },
     BreaksTheLink,
@@ -143,28 +143,28 @@ enum Fate {
 
 impl FaultInjector {
     fn new(half: HalfLink) -> Self {
-        Self { half, cutter: FrameCutter::default(), frame: None, pace: Pace::new() }
+        Self { half, splitter: FrameSplitter::default(), frame: None, pacer: Pacer::new() }
     }
 
     /// Applies faults to the written bytes and returns the data to deliver. An empty `bytes` marks
     /// the end of the stream.
-    fn take(&mut self, mut bytes: &[u8]) -> Result<Vec<InFlight>, LinkBreaks> {
+    fn apply(&mut self, mut bytes: &[u8]) -> Result<Vec<InFlight>, LinkBroken> {
         if bytes.is_empty() {
             return Ok(self.end());
         }
         let mut out = Vec::with_capacity(bytes.len());
-        while let Some(piece) = self.cutter.cut(&mut bytes) {
-            if let Some((kind, size)) = piece.opens {
-                self.frame = Some(self.judge(kind, size));
+        while let Some(part) = self.splitter.next_part(&mut bytes) {
+            if let Some((kind, size)) = part.opens {
+                self.frame = Some(self.start_frame(kind, size));
             }
             match &mut self.frame {
-                Some(frame) => frame.pass(&piece.bytes, &mut out),
-                None => out.extend_from_slice(&piece.bytes),
+                Some(frame) => frame.forward(&part.bytes, &mut out),
+                None => out.extend_from_slice(&part.bytes),
             }
-            if let Some(frame) = self.frame.take_if(|_| piece.closes) {
-                self.note(&frame);
-                if frame.fate == Fate::BreaksTheLink {
-                    return Err(LinkBreaks);
+            if let Some(frame) = self.frame.take_if(|_| part.closes) {
+                self.record(&frame);
+                if frame.outcome == FrameOutcome::BreaksTheLink {
+                    return Err(LinkBroken);
                 }
             }
         }
@@ -173,71 +173,72 @@ impl FaultInjector {
 
     /// Returns any buffered bytes of an incomplete frame, followed by the end-of-stream marker.
     fn end(&mut self) -> Vec<InFlight> {
-        self.half.trace.note(format_args!("{} #{} end", self.half.way, self.half.link));
-        let rest = self.cutter.rest();
+        self.half.trace.record(format_args!("{} #{} end", self.half.direction, self.half.link));
+        let rest = self.splitter.take_buffered();
         let rest = (!rest.is_empty()).then(|| self.delayed(rest));
         rest.into_iter().chain([self.delayed(Vec::new())]).collect()
     }
 
-    fn judge(&mut self, kind: FrameKind, size: usize) -> Frame {
+    fn start_frame(&mut self, kind: FrameKind, size: usize) -> Frame {
         let rules = self.half.rules.read();
-        let conditions = rules.conditions(self.half.way);
+        let conditions = rules.conditions(self.half.direction);
         let rng = &mut self.half.rng;
         // Always draw every random number, so that changing one probability does not affect the
         // outcome of the other faults.
-        let (breaks, loses, corrupts) = (rng.f64(), rng.f64(), rng.f64());
-        let (at, bit) = (rng.usize(..size), rng.u8(..8));
-        let fate = if breaks < conditions.link_loss {
-            Fate::BreaksTheLink
-        } else if loses < rules.frame_loss(self.half.way, kind) {
-            Fate::IsLost
-        } else if corrupts < conditions.corruption {
-            Fate::IsCorrupted { at, bit }
+        let (break_roll, loss_roll, corruption_roll) = (rng.f64(), rng.f64(), rng.f64());
+        let (offset, bit) = (rng.usize(..size), rng.u8(..8));
+        let outcome = if break_roll < conditions.link_loss {
+            FrameOutcome::BreaksTheLink
+        } else if loss_roll < rules.frame_loss(self.half.direction, kind) {
+            FrameOutcome::IsLost
+        } else if corruption_roll < conditions.corruption {
+            FrameOutcome::IsCorrupted { offset, bit }
         } else {
-            Fate::Passes
+            FrameOutcome::Passes
         };
-        Frame { kind, size, passed: 0, digest: Digest::new(), fate }
+        Frame { kind, size, offset: 0, digest: Digest::new(), outcome }
     }
 
-    fn note(&self, frame: &Frame) {
-        let Frame { kind, size, digest, fate, .. } = frame;
-        let (way, link, kind) = (self.half.way, self.half.link, kind.0);
-        self.half
-            .trace
-            .note(format_args!("{way} #{link} kind {kind}, {size} bytes {digest} {fate:?}"));
+    fn record(&self, frame: &Frame) {
+        let Frame { kind, size, digest, outcome, .. } = frame;
+        let (direction, link, kind) = (self.half.direction, self.half.link, kind.0);
+        self.half.trace.record(format_args!(
+            "{direction} #{link} kind {kind}, {size} bytes {digest} {outcome:?}"
+        ));
     }
 
     /// Assigns an arrival time to `bytes`. An empty `bytes` marks the end of the stream.
     fn delayed(&mut self, bytes: Vec<u8>) -> InFlight {
         let rules = self.half.rules.read();
-        let conditions = rules.conditions(self.half.way);
+        let conditions = rules.conditions(self.half.direction);
         let jitter = conditions.jitter.mul_f64(self.half.rng.f64());
-        let due = self.pace.due(bytes.len(), conditions.latency + jitter, conditions.bandwidth);
+        let due = self.pacer.due(bytes.len(), conditions.latency + jitter, conditions.bandwidth);
         InFlight::new(due, bytes)
     }
 }
 
 impl Frame {
     /// Appends the next bytes of the frame to `out`, unless the frame is lost.
-    fn pass(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let (from, start) = (self.passed, out.len());
-        self.passed += bytes.len();
-        match self.fate {
-            Fate::Passes | Fate::IsCorrupted { .. } => out.extend_from_slice(bytes),
-            Fate::IsLost | Fate::BreaksTheLink => return self.digest.add(bytes),
+    fn forward(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        let (from, start) = (self.offset, out.len());
+        self.offset += bytes.len();
+        match self.outcome {
+            FrameOutcome::Passes | FrameOutcome::IsCorrupted { .. } => out.extend_from_slice(bytes),
+            FrameOutcome::IsLost | FrameOutcome::BreaksTheLink => return self.digest.add(bytes),
         }
-        let passed = out.get_mut(start..).unwrap_or_default();
-        if let Fate::IsCorrupted { at, bit } = self.fate {
-            if let Some(byte) = at.checked_sub(from).and_then(|at| passed.get_mut(at)) {
+        let forwarded = out.get_mut(start..).unwrap_or_default();
+        if let FrameOutcome::IsCorrupted { offset, bit } = self.outcome {
+            if let Some(byte) = offset.checked_sub(from).and_then(|index| forwarded.get_mut(index))
+            {
                 *byte ^= 1 << bit;
             }
         }
-        self.digest.add(passed);
+        self.digest.add(forwarded);
     }
 }
 
 /// The size of the read buffer, in bytes.
-const CHUNK: usize = 16 * 1024;
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 /// The number of in-flight bytes per direction at which the writer has to wait, excluding the bytes
 /// in the two pipes.
-const IN_FLIGHT: usize = 256 * 1024;
+const MAX_IN_FLIGHT_BYTES: usize = 256 * 1024;

@@ -8,11 +8,11 @@ use crate::wire::FrameKind;
 
 /// Tracks the frame boundaries in one direction of a link, without buffering frame bodies.
 #[derive(Debug, Default)]
-pub(super) struct FrameCutter {
+pub(super) struct FrameSplitter {
     /// The header bytes (length and kind) of the next frame received so far.
-    head: Vec<u8>,
+    header: Vec<u8>,
     /// The number of body bytes remaining in the current frame.
-    left: usize,
+    remaining: usize,
     has_failed: bool,
 }
 
@@ -26,70 +26,71 @@ pub(super) struct FramePart<'a> {
     pub(super) closes: bool,
 }
 
-impl FrameCutter {
+impl FrameSplitter {
     /// Removes the next part from the front of `bytes`. Returns `None` if more input is needed; an
     /// incomplete header is buffered.
-    pub(super) fn cut<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
+    pub(super) fn next_part<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
         if self.has_failed {
             let all = std::mem::take(bytes);
-            return (!all.is_empty()).then(|| plain(Cow::Borrowed(all)));
+            return (!all.is_empty()).then(|| unframed(Cow::Borrowed(all)));
         }
-        if self.left == 0 { self.cut_head(bytes) } else { self.cut_body(bytes) }
+        if self.remaining == 0 { self.split_header(bytes) } else { self.split_body(bytes) }
     }
 
     /// Removes and returns the buffered bytes of an incomplete frame header.
-    pub(super) fn rest(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.head)
+    pub(super) fn take_buffered(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.header)
     }
 
-    fn cut_head<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
-        let wanted = (HEAD - self.head.len()).min(bytes.len());
+    fn split_header<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
+        let wanted = (HEADER_LEN - self.header.len()).min(bytes.len());
         let (taken, rest) = bytes.split_at(wanted);
-        self.head.extend_from_slice(taken);
+        self.header.extend_from_slice(taken);
         *bytes = rest;
-        let [a, b, c, d, kind] = *self.head.first_chunk::<HEAD>()?;
-        let head = Cow::Owned(std::mem::take(&mut self.head));
+        let [a, b, c, d, kind] = *self.header.first_chunk::<HEADER_LEN>()?;
+        let header = Cow::Owned(std::mem::take(&mut self.header));
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if length == 0 {
             self.has_failed = true;
-            return Some(plain(head));
+            return Some(unframed(header));
         }
-        self.left = length - 1;
-        let opens = Some((FrameKind(kind), HEAD + self.left));
-        Some(FramePart { opens, bytes: head, closes: self.left == 0 })
+        self.remaining = length - 1;
+        let opens = Some((FrameKind(kind), HEADER_LEN + self.remaining));
+        Some(FramePart { opens, bytes: header, closes: self.remaining == 0 })
     }
 
-    fn cut_body<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
-        let (taken, rest) = bytes.split_at(self.left.min(bytes.len()));
+    fn split_body<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
+        let (taken, rest) = bytes.split_at(self.remaining.min(bytes.len()));
         *bytes = rest;
-        self.left -= taken.len();
-        let piece = FramePart { opens: None, bytes: Cow::Borrowed(taken), closes: self.left == 0 };
-        (!taken.is_empty()).then_some(piece)
+        self.remaining -= taken.len();
+        let part =
+            FramePart { opens: None, bytes: Cow::Borrowed(taken), closes: self.remaining == 0 };
+        (!taken.is_empty()).then_some(part)
     }
 }
 
-fn plain(bytes: Cow<'_, [u8]>) -> FramePart<'_> {
+fn unframed(bytes: Cow<'_, [u8]>) -> FramePart<'_> {
     FramePart { opens: None, bytes, closes: false }
 }
 
 /// The size of a frame header (length and kind), in bytes.
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn cut_in_chunks(stream: &[u8], size: usize) -> (Vec<(FrameKind, usize)>, usize, Vec<u8>) {
-        let (mut cutter, mut opened, mut closed, mut out) =
-            (FrameCutter::default(), Vec::new(), 0, Vec::new());
+    fn split_in_chunks(stream: &[u8], size: usize) -> (Vec<(FrameKind, usize)>, usize, Vec<u8>) {
+        let (mut splitter, mut opened, mut closed, mut out) =
+            (FrameSplitter::default(), Vec::new(), 0, Vec::new());
         for mut chunk in stream.chunks(size) {
-            while let Some(piece) = cutter.cut(&mut chunk) {
-                opened.extend(piece.opens);
-                closed += usize::from(piece.closes);
-                out.extend_from_slice(&piece.bytes);
+            while let Some(part) = splitter.next_part(&mut chunk) {
+                opened.extend(part.opens);
+                closed += usize::from(part.closes);
+                out.extend_from_slice(&part.bytes);
             }
         }
-        out.extend(cutter.rest());
+        out.extend(splitter.take_buffered());
         (opened, closed, out)
     }
 
@@ -97,7 +98,7 @@ mod tests {
     fn frames_are_found_however_the_stream_is_chunked() {
         let stream = [&[0, 0, 0, 3, 4, 7, 7][..], &[0, 0, 0, 1, 2], &[0, 0, 0, 2, 3, 9]].concat();
         for size in 1..=stream.len() {
-            let (opened, closed, out) = cut_in_chunks(&stream, size);
+            let (opened, closed, out) = split_in_chunks(&stream, size);
             let expected = [(FrameKind::TELL, 7), (FrameKind::CONTROL, 5), (FrameKind::GOSSIP, 6)];
             assert_eq!((opened.as_slice(), closed), (&expected[..], 3));
             assert_eq!(out, stream);
@@ -108,10 +109,10 @@ mod tests {
     fn what_is_no_frame_passes_as_it_is() {
         let stream = [&[0, 0, 0, 1, 2][..], &[0, 0, 0, 0, 5, 1, 2, 3], b"garbage"].concat();
         for size in 1..=stream.len() {
-            let (opened, closed, out) = cut_in_chunks(&stream, size);
+            let (opened, closed, out) = split_in_chunks(&stream, size);
             assert_eq!((opened.len(), closed), (1, 1));
             assert_eq!(out, stream);
         }
-        assert_eq!(cut_in_chunks(&[0, 0, 9], 2).2, [0, 0, 9]);
+        assert_eq!(split_in_chunks(&[0, 0, 9], 2).2, [0, 0, 9]);
     }
 }

@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 
 use self::builder::{Customise, SYSTEM};
 use self::checker::Crashed;
-use self::conditions::{NetworkRules, Way};
+use self::conditions::{Direction, NetworkRules};
 use self::fabric::{Fabric, NodeTransport};
 use self::invariants::{Broken, Step};
 use crate::address::Address;
@@ -130,7 +130,7 @@ impl Network {
     /// Returns the number of nodes, including crashed nodes.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.fabric().places.len()
+        self.fabric().addresses.len()
     }
 
     /// Returns the node with the given index.
@@ -139,7 +139,7 @@ impl Network {
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or
     /// [`NetworkError::Crashed`] if the node has crashed.
     pub fn node(&self, node: usize) -> Result<Node, NetworkError> {
-        self.known(node)?;
+        self.ensure_exists(node)?;
         let running = self.inner.nodes.lock().get(node).cloned().flatten();
         running.ok_or(NetworkError::Crashed { node })
     }
@@ -161,8 +161,8 @@ impl Network {
     /// # Errors
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub fn address(&self, node: usize) -> Result<Address, NetworkError> {
-        self.known(node)?;
-        let address = self.fabric().places.get(node).cloned();
+        self.ensure_exists(node)?;
+        let address = self.fabric().addresses.get(node).cloned();
         address.ok_or(NetworkError::NoSuchNode { node, nodes: self.size() })
     }
 
@@ -182,8 +182,8 @@ impl Network {
     /// # Errors
     /// Returns [`NetworkError::UnknownAddress`] if no node has this address.
     pub fn number_of(&self, address: &Address) -> Result<usize, NetworkError> {
-        let found = self.fabric().places.iter().position(|place| place == address);
-        found.ok_or_else(|| NetworkError::UnknownAddress { address: address.clone() })
+        let index = self.fabric().addresses.iter().position(|candidate| candidate == address);
+        index.ok_or_else(|| NetworkError::UnknownAddress { address: address.clone() })
     }
 
     /// Returns whether a node is running, even if unreachable. Returns `false` if the index is out
@@ -206,10 +206,10 @@ impl Network {
     /// # Errors
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub async fn crash(&self, node: usize) -> Result<(), NetworkError> {
-        self.known(node)?;
+        self.ensure_exists(node)?;
         let running = self.inner.nodes.lock().get_mut(node).and_then(Option::take);
         let Some(running) = running else { return Ok(()) };
-        self.note(format_args!("crash {node}"));
+        self.record(format_args!("crash {node}"));
         self.fabric().take_down(node);
         // The links are already broken, so the shutdown cannot notify any peer.
         running.shutdown(Duration::ZERO).await;
@@ -229,7 +229,7 @@ impl Network {
     /// the node fails to start.
     pub async fn restart(&self, node: usize) -> Result<Node, NetworkError> {
         self.crash(node).await?;
-        self.note(format_args!("restart {node}"));
+        self.record(format_args!("restart {node}"));
         self.start(node).await
     }
 
@@ -242,14 +242,14 @@ impl Network {
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or
     /// [`NetworkError::Crashed`] if the node has crashed.
     pub fn reconnect(&self, node: usize) -> Result<Vec<usize>, NetworkError> {
-        self.running(node)?;
+        self.ensure_running(node)?;
         let is_peer = |peer: &usize| *peer != node && self.is_live(*peer);
         let peers: Vec<usize> = (0..self.size()).filter(is_peer).collect();
-        self.note(format_args!("reconnect {node}"));
-        self.rule(|rules| {
-            rules.cuts.retain(|way| {
-                let peer = if way.from == node { way.to } else { way.from };
-                !(way.touches(node) && peers.contains(&peer))
+        self.record(format_args!("reconnect {node}"));
+        self.update_rules(|rules| {
+            rules.cuts.retain(|direction| {
+                let peer = if direction.from == node { direction.to } else { direction.from };
+                !(direction.touches(node) && peers.contains(&peer))
             });
         });
         Ok(peers)
@@ -264,8 +264,8 @@ impl Network {
     /// Returns [`NetworkError::NoSuchNode`] if an index is out of range, or
     /// [`NetworkError::SameNode`] if both indices are equal.
     pub fn cut(&self, one: usize, other: usize) -> Result<(), NetworkError> {
-        let way = self.way(one, other)?;
-        self.cut_ways(&[way, way.back()]);
+        let direction = self.direction(one, other)?;
+        self.cut_directions(&[direction, direction.reverse()]);
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl Network {
     /// # Errors
     /// Returns the same errors as [`cut`](Self::cut).
     pub fn cut_one_way(&self, from: usize, to: usize) -> Result<(), NetworkError> {
-        self.cut_ways(&[self.way(from, to)?]);
+        self.cut_directions(&[self.direction(from, to)?]);
         Ok(())
     }
 
@@ -284,8 +284,8 @@ impl Network {
     /// # Errors
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub fn isolate(&self, node: usize) -> Result<(), NetworkError> {
-        self.known(node)?;
-        self.cut_ways(&self.ways(|way| way.touches(node)));
+        self.ensure_exists(node)?;
+        self.cut_directions(&self.directions(|direction| direction.touches(node)));
         Ok(())
     }
 
@@ -299,22 +299,24 @@ impl Network {
         let mut group_of = vec![None; self.size()];
         for (group, nodes) in groups.iter().enumerate() {
             for node in *nodes {
-                self.known(*node)?;
-                if group_of.get_mut(*node).and_then(|of| of.replace(group)).is_some() {
+                self.ensure_exists(*node)?;
+                if group_of.get_mut(*node).and_then(|slot| slot.replace(group)).is_some() {
                     return Err(NetworkError::InTwoGroups { node: *node });
                 }
             }
         }
         let group = |node: usize| group_of.get(node).copied().flatten();
-        self.cut_ways(&self.ways(|way| group(way.from) != group(way.to)));
+        self.cut_directions(
+            &self.directions(|direction| group(direction.from) != group(direction.to)),
+        );
         Ok(())
     }
 
     /// Heals all cuts and stops dropping ignored frame kinds. Crashed nodes and link conditions are
     /// not affected.
     pub fn recover(&self) {
-        self.note(format_args!("recover"));
-        self.rule(|rules| {
+        self.record(format_args!("recover"));
+        self.update_rules(|rules| {
             rules.cuts.clear();
             rules.ignored.clear();
         });
@@ -326,17 +328,17 @@ impl Network {
     /// # Errors
     /// Returns the same errors as [`cut`](Self::cut).
     pub fn reset(&self, one: usize, other: usize) -> Result<(), NetworkError> {
-        let struck = self.way(one, other)?;
-        self.note(format_args!("reset {struck}"));
-        self.fabric().break_links(|way| way == struck || way == struck.back());
+        let target = self.direction(one, other)?;
+        self.record(format_args!("reset {target}"));
+        self.fabric().break_links(|direction| direction == target || direction == target.reverse());
         Ok(())
     }
 
     /// Drops every frame of the given kind, on every link, until [`recover`](Self::recover) is
     /// called.
     pub fn ignore(&self, kind: FrameKind) {
-        self.note(format_args!("ignore {}", kind.0));
-        self.rule(|rules| rules.ignored.extend([kind]));
+        self.record(format_args!("ignore {}", kind.0));
+        self.update_rules(|rules| rules.ignored.extend([kind]));
     }
 
     /// Sets the conditions for subsequent traffic from `from` to `to`. Bytes already in flight are
@@ -351,10 +353,10 @@ impl Network {
         to: usize,
         conditions: Conditions,
     ) -> Result<(), NetworkError> {
-        let way = self.way(from, to)?;
+        let direction = self.direction(from, to)?;
         conditions.check()?;
-        self.note(format_args!("conditions {way} {conditions:?}"));
-        self.rule(|rules| rules.special.extend([(way, conditions)]));
+        self.record(format_args!("conditions {direction} {conditions:?}"));
+        self.update_rules(|rules| rules.overrides.extend([(direction, conditions)]));
         Ok(())
     }
 
@@ -367,7 +369,7 @@ impl Network {
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     #[doc(hidden)]
     pub fn transport(&self, node: usize) -> Result<impl Transport, NetworkError> {
-        self.known(node)?;
+        self.ensure_exists(node)?;
         Ok(NodeTransport { fabric: Arc::clone(self.fabric()), node })
     }
 
@@ -392,12 +394,12 @@ impl Network {
     /// Returns [`Broken`] as soon as an invariant is violated, or if the network does not settle
     /// within `limit`.
     pub async fn settle(&self, limit: Duration) -> Result<(), Broken> {
-        let until = tokio::time::Instant::now() + limit;
+        let deadline = tokio::time::Instant::now() + limit;
         loop {
             self.verify()?;
             match self.fabric().checker.check_end() {
-                Err(broken) if tokio::time::Instant::now() >= until => return Err(broken),
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(broken) if tokio::time::Instant::now() >= deadline => return Err(broken),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 Ok(()) => return Ok(()),
             }
         }
@@ -417,7 +419,7 @@ impl Network {
         let builder = Node::builder(SYSTEM)
             .listen(self.address(node)?.endpoint())
             .settings(Settings::local())
-            .random_seed(fabric.draw())
+            .random_seed(fabric.next_random())
             .wall_clock(self.clock(node)?)
             .transport(NodeTransport { fabric, node });
         let builder = match self.inner.seeds.as_slice() {
@@ -425,50 +427,54 @@ impl Network {
             seeds => builder.cluster_settings(ClusterSettings::local()).seeds(seeds),
         };
         let started = (self.inner.customise)(node, builder).start().await?;
-        if let Some(place) = self.inner.nodes.lock().get_mut(node) {
-            *place = Some(started.clone());
+        if let Some(slot) = self.inner.nodes.lock().get_mut(node) {
+            *slot = Some(started.clone());
         }
         self.fabric().checker.step(Step::Fault);
         Ok(started)
     }
 
-    fn cut_ways(&self, ways: &[Way]) {
-        for way in ways {
-            self.note(format_args!("cut {way}"));
+    fn cut_directions(&self, directions: &[Direction]) {
+        for direction in directions {
+            self.record(format_args!("cut {direction}"));
         }
-        self.rule(|rules| rules.cuts.extend(ways));
+        self.update_rules(|rules| rules.cuts.extend(directions));
     }
 
-    /// Returns all directions between distinct nodes for which `is_meant` returns `true`.
-    fn ways(&self, is_meant: impl Fn(Way) -> bool) -> Vec<Way> {
-        let all =
-            (0..self.size()).flat_map(|from| (0..self.size()).map(move |to| Way { from, to }));
-        all.filter(|way| way.from != way.to && is_meant(*way)).collect()
+    /// Returns all directions between distinct nodes for which `predicate` returns `true`.
+    fn directions(&self, predicate: impl Fn(Direction) -> bool) -> Vec<Direction> {
+        let all = (0..self.size())
+            .flat_map(|from| (0..self.size()).map(move |to| Direction { from, to }));
+        all.filter(|direction| direction.from != direction.to && predicate(*direction)).collect()
     }
 
-    fn way(&self, from: usize, to: usize) -> Result<Way, NetworkError> {
-        self.known(from)?;
-        self.known(to)?;
-        if from == to { Err(NetworkError::SameNode { node: from }) } else { Ok(Way { from, to }) }
+    fn direction(&self, from: usize, to: usize) -> Result<Direction, NetworkError> {
+        self.ensure_exists(from)?;
+        self.ensure_exists(to)?;
+        if from == to {
+            Err(NetworkError::SameNode { node: from })
+        } else {
+            Ok(Direction { from, to })
+        }
     }
 
-    fn known(&self, node: usize) -> Result<(), NetworkError> {
+    fn ensure_exists(&self, node: usize) -> Result<(), NetworkError> {
         let nodes = self.size();
         if node < nodes { Ok(()) } else { Err(NetworkError::NoSuchNode { node, nodes }) }
     }
 
-    fn running(&self, node: usize) -> Result<(), NetworkError> {
-        self.known(node)?;
+    fn ensure_running(&self, node: usize) -> Result<(), NetworkError> {
+        self.ensure_exists(node)?;
         if self.is_live(node) { Ok(()) } else { Err(NetworkError::Crashed { node }) }
     }
 
-    fn rule(&self, change: impl FnOnce(&mut NetworkRules)) {
+    fn update_rules(&self, change: impl FnOnce(&mut NetworkRules)) {
         self.fabric().rules.change(change);
         self.fabric().checker.step(Step::Fault);
     }
 
-    fn note(&self, what: fmt::Arguments<'_>) {
-        self.fabric().trace.note(what);
+    fn record(&self, event: fmt::Arguments<'_>) {
+        self.fabric().trace.record(event);
     }
 
     fn fabric(&self) -> &Arc<Fabric> {
@@ -497,4 +503,4 @@ impl fmt::Debug for Network {
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

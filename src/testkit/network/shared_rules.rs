@@ -3,7 +3,7 @@
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::conditions::{NetworkRules, Way};
+use super::conditions::{Direction, NetworkRules};
 
 /// A network's fault rules, with change notification. Tasks waiting for a cut to end are woken in
 /// FIFO order.
@@ -30,10 +30,10 @@ impl SharedRules {
     }
 
     /// Waits until the direction is open. Cancel safe.
-    pub(super) async fn opens(&self, way: Way) {
+    pub(super) async fn wait_until_open(&self, direction: Direction) {
         loop {
             let changed = self.changed.notified();
-            if self.read().is_open(way) {
+            if self.read().is_open(direction) {
                 return;
             }
             changed.await;

@@ -20,7 +20,7 @@ pub(super) struct NetworkTrace {
 struct TraceText {
     text: String,
     count: usize,
-    left_off: u64,
+    omitted: u64,
 }
 
 impl NetworkTrace {
@@ -29,16 +29,16 @@ impl NetworkTrace {
     }
 
     /// Appends a line, prefixed with the elapsed time in microseconds.
-    pub(super) fn note(&self, what: fmt::Arguments<'_>) {
+    pub(super) fn record(&self, event: fmt::Arguments<'_>) {
         let micros = self.elapsed().as_micros();
         let mut lines = self.lines.lock();
         if lines.count >= self.limit {
-            lines.left_off += 1;
+            lines.omitted += 1;
             return;
         }
         lines.count += 1;
         // Writing to a `String` cannot fail.
-        writeln!(lines.text, "{micros} {what}").ok();
+        writeln!(lines.text, "{micros} {event}").ok();
     }
 
     /// Returns the time since the trace was created.
@@ -59,8 +59,8 @@ impl NetworkTrace {
     pub(super) fn text(&self) -> String {
         let lines = self.lines.lock();
         let mut text = lines.text.clone();
-        if lines.left_off > 0 {
-            writeln!(text, "{} more", lines.left_off).ok();
+        if lines.omitted > 0 {
+            writeln!(text, "{} more", lines.omitted).ok();
         }
         text
     }

@@ -58,7 +58,7 @@ pub struct Process {
     stdin: Option<ChildStdin>,
     log: Arc<OutputLog>,
     /// The line number at which the next call to [`line`](Process::line) starts searching.
-    next: u64,
+    next_line: u64,
 }
 
 /// A builder that configures the program, arguments and environment of a child process.
@@ -93,7 +93,7 @@ pub enum ProcessError {
         source: io::Error,
     },
     /// The process exited or closed its output before printing the expected line.
-    #[error("process {name} {} too early; it said:\n{output}", ending(*.status))]
+    #[error("process {name} {} too early; it said:\n{output}", describe_exit(*.status))]
     EndedEarly {
         /// The name of the process.
         name: String,
@@ -147,8 +147,8 @@ impl Process {
             .and_then(|test| {
                 // The test binary is in `target/debug/deps`, examples are in
                 // `target/debug/examples`.
-                let folder = test.ancestors().nth(2).map(|folder| folder.join("examples"));
-                let path = folder.unwrap_or_default().join(binary);
+                let dir = test.ancestors().nth(2).map(|dir| dir.join("examples"));
+                let path = dir.unwrap_or_default().join(binary);
                 if path.is_file() { Ok(path) } else { Err(ProcessError::NotBuilt { path }) }
             });
         ProcessBuilder::new(name, program)
@@ -172,7 +172,7 @@ impl Process {
         self.log.text()
     }
 
-    /// Waits for the next output line that matches `is_it`. The search starts after the line
+    /// Waits for the next output line that matches `predicate`. The search starts after the line
     /// returned by the previous call.
     ///
     /// This method is cancel safe: a cancelled call skips no lines.
@@ -182,14 +182,14 @@ impl Process {
     /// [`ProcessError::Late`] if `limit` elapses.
     pub async fn line(
         &mut self,
-        is_it: impl Fn(&str) -> bool,
+        predicate: impl Fn(&str) -> bool,
         limit: Duration,
     ) -> Result<String, ProcessError> {
         let mut progress = self.log.progress();
-        let finding = async {
+        let search = async {
             loop {
-                let is_open = progress.borrow_and_update().open > 0;
-                if let Some(found) = self.log.find(self.next, &is_it) {
+                let is_open = progress.borrow_and_update().open_streams > 0;
+                if let Some(found) = self.log.find(self.next_line, &predicate) {
                     return Some(found);
                 }
                 if !is_open || progress.changed().await.is_err() {
@@ -197,13 +197,13 @@ impl Process {
                 }
             }
         };
-        match tokio::time::timeout(limit, finding).await {
+        match tokio::time::timeout(limit, search).await {
             Ok(Some((line, next))) => {
-                self.next = next;
+                self.next_line = next;
                 Ok(line)
             }
             Ok(None) => Err(self.ended_early().await),
-            Err(_) => Err(self.late(limit)),
+            Err(_) => Err(self.timeout_error(limit)),
         }
     }
 
@@ -215,11 +215,11 @@ impl Process {
     /// Returns [`ProcessError::System`] if the standard input is closed.
     pub async fn say(&mut self, line: &str) -> Result<(), ProcessError> {
         let stdin = self.stdin.as_mut();
-        let said = match stdin {
+        let result = match stdin {
             Some(stdin) => stdin.write_all(format!("{line}\n").as_bytes()).await,
             None => Err(io::ErrorKind::BrokenPipe.into()),
         };
-        said.map_err(|source| self.system(source))
+        result.map_err(|source| self.system_error(source))
     }
 
     /// Waits for the process to exit and returns its exit status.
@@ -231,17 +231,17 @@ impl Process {
     /// operating system cannot report the status.
     pub async fn ended(&mut self, limit: Duration) -> Result<ExitStatus, ProcessError> {
         let mut progress = self.log.progress();
-        let ending = async {
+        let exit = async {
             let status = self.child.wait().await?;
             // Wait for the remaining output, but only briefly, because a grandchild process may
             // keep the streams open.
-            let silence = progress.wait_for(|progress| progress.open == 0);
-            drop(tokio::time::timeout(LAST_WORDS, silence).await);
+            let output_closed = progress.wait_for(|progress| progress.open_streams == 0);
+            drop(tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, output_closed).await);
             Ok(status)
         };
-        match tokio::time::timeout(limit, ending).await {
-            Ok(status) => status.map_err(|source| self.system(source)),
-            Err(_) => Err(self.late(limit)),
+        match tokio::time::timeout(limit, exit).await {
+            Ok(status) => status.map_err(|source| self.system_error(source)),
+            Err(_) => Err(self.timeout_error(limit)),
         }
     }
 
@@ -250,7 +250,7 @@ impl Process {
     /// # Errors
     /// Returns [`ProcessError::System`] if the operating system refuses to kill the process.
     pub async fn kill(&mut self) -> Result<(), ProcessError> {
-        self.child.kill().await.map_err(|source| self.system(source))?;
+        self.child.kill().await.map_err(|source| self.system_error(source))?;
         // Another process that is being spawned may briefly hold the read end of the pipe open.
         self.stdin = None;
         Ok(())
@@ -265,8 +265,8 @@ impl Process {
     pub async fn pause(&mut self) -> Result<(), ProcessError> {
         self.signal("-STOP").await?;
         // The process keeps running until one of its threads is scheduled and handles the signal.
-        while self.child.id().is_some_and(still_runs) {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while self.child.id().is_some_and(is_running) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -281,27 +281,27 @@ impl Process {
 
     async fn signal(&self, signal: &str) -> Result<(), ProcessError> {
         // `id` is `None` once the process is reaped, so the signal never goes to another process.
-        let gone = || self.system(io::Error::other("it has ended"));
-        let id = self.child.id().ok_or_else(gone)?.to_string();
+        let exited = || self.system_error(io::Error::other("it has ended"));
+        let id = self.child.id().ok_or_else(exited)?.to_string();
         let status = Command::new("kill").args([signal, &id]).status().await;
-        match status.map_err(|source| self.system(source))? {
+        match status.map_err(|source| self.system_error(source))? {
             status if status.success() => Ok(()),
-            status => Err(self.system(io::Error::other(format!("kill {signal}: {status}")))),
+            status => Err(self.system_error(io::Error::other(format!("kill {signal}: {status}")))),
         }
     }
 
     async fn ended_early(&mut self) -> ProcessError {
         // A process that closes its output usually exits immediately afterwards.
-        let status = tokio::time::timeout(LAST_WORDS, self.child.wait()).await;
+        let status = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, self.child.wait()).await;
         let status = status.ok().and_then(Result::ok);
         ProcessError::EndedEarly { name: self.name.clone(), status, output: self.output() }
     }
 
-    fn late(&self, limit: Duration) -> ProcessError {
+    fn timeout_error(&self, limit: Duration) -> ProcessError {
         ProcessError::Late { name: self.name.clone(), limit, output: self.output() }
     }
 
-    fn system(&self, source: io::Error) -> ProcessError {
+    fn system_error(&self, source: io::Error) -> ProcessError {
         ProcessError::System { name: self.name.clone(), source }
     }
 }
@@ -375,13 +375,13 @@ impl ProcessBuilder {
         }
         // Take the standard input, because `Child::wait` would otherwise close the pipe.
         let stdin = child.stdin.take();
-        Ok(Process { name, child, stdin, log, next: 0 })
+        Ok(Process { name, child, stdin, log, next_line: 0 })
     }
 }
 
 /// Describes a process's exit. `None` means that the process closed its output but is still
 /// running.
-fn ending(status: Option<ExitStatus>) -> String {
+fn describe_exit(status: Option<ExitStatus>) -> String {
     status.map_or("closed its output".to_owned(), |status| format!("ended ({status})"))
 }
 
@@ -410,7 +410,7 @@ pub fn end_with_parent() {
     }
     std::thread::spawn(|| {
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
-        std::process::exit(ORPHANED);
+        std::process::exit(ORPHAN_EXIT_CODE);
     });
 }
 
@@ -421,21 +421,21 @@ pub fn end_with_parent() {
 /// [`end_with_parent`].
 #[must_use]
 pub fn orders() -> mpsc::Receiver<String> {
-    let (sender, orders) = mpsc::channel(MAX_ORDERS);
+    let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
     std::thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
             // Keep reading after the receiver is dropped, because the end of input must still end
             // the process.
             drop(sender.blocking_send(line));
         }
-        std::process::exit(ORPHANED);
+        std::process::exit(ORPHAN_EXIT_CODE);
     });
-    orders
+    commands
 }
 
 /// Returns whether a process is still running rather than stopped. Returns `false` on systems
 /// without `/proc`.
-fn still_runs(id: u32) -> bool {
+fn is_running(id: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
     // The state follows the process name, which is enclosed in parentheses.
     let state = stat.rsplit_once(") ").and_then(|(_, state)| state.chars().next());
@@ -447,11 +447,11 @@ pub const CONTROLLER: &str = "TELLWIRE_CONTROLLER";
 /// The environment variable that contains the name by which the controller knows the process.
 pub const NODE: &str = "TELLWIRE_NODE";
 /// The exit status of a process whose parent has exited.
-const ORPHANED: i32 = 3;
+const ORPHAN_EXIT_CODE: i32 = 3;
 /// The capacity of the channel returned by `orders`, in lines.
-const MAX_ORDERS: usize = 16;
+const MAX_QUEUED_COMMANDS: usize = 16;
 /// The timeout for the remaining output of an exited process, and for the exit of a process that
 /// closed its output.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval for polling whether a process has stopped.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);

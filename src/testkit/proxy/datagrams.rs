@@ -16,66 +16,71 @@ use tokio_util::sync::CancellationToken;
 
 use super::link::StopSignals;
 use super::{Direction, ProxyRules, ProxyState};
-use crate::testkit::pace::{InFlight, Pace};
+use crate::testkit::pace::{InFlight, Pacer};
 
 /// Forwards the datagrams of all clients until the proxy is dropped.
-pub(super) async fn carry(near: UdpSocket, shared: Arc<ProxyState>, end: CancellationToken) {
-    let near = Arc::new(near);
-    let mut guests: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
-    let mut buffer = vec![0; LONGEST];
+pub(super) async fn forward(
+    socket: UdpSocket,
+    shared: Arc<ProxyState>,
+    shutdown: CancellationToken,
+) {
+    let socket = Arc::new(socket);
+    let mut sessions: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         // Biased, so that a dropped proxy forwards no more datagrams.
         let received = tokio::select! { biased;
-            () = end.cancelled() => return,
-            received = near.recv_from(&mut buffer) => received,
+            () = shutdown.cancelled() => return,
+            received = socket.recv_from(&mut buffer) => received,
         };
         // A receive error refers to an earlier datagram that could not be delivered.
         let Ok((length, from)) = received else { continue };
-        if guests.get(&from).is_none_or(mpsc::Sender::is_closed) {
-            guests.retain(|_, guest| !guest.is_closed());
-            let place = Arc::clone(&shared.places).try_acquire_owned();
-            let (Some(target), Ok(place)) = (shared.target(), place) else { continue };
-            let signals = StopSignals { reset: shared.reset.lock().clone(), end: end.clone() };
-            let (sender, datagrams) = mpsc::channel(MOST_UNDER_WAY);
-            let guest = Guest {
-                near: Arc::clone(&near),
+        if sessions.get(&from).is_none_or(mpsc::Sender::is_closed) {
+            sessions.retain(|_, session| !session.is_closed());
+            let permit = Arc::clone(&shared.link_slots).try_acquire_owned();
+            let (Some(target), Ok(permit)) = (shared.target(), permit) else { continue };
+            let signals =
+                StopSignals { reset: shared.reset.lock().clone(), shutdown: shutdown.clone() };
+            let (sender, datagrams) = mpsc::channel(MAX_IN_FLIGHT);
+            let session = Session {
+                socket: Arc::clone(&socket),
                 from,
-                up: Way::new(Direction::ToTarget, &shared),
-                down: Way::new(Direction::FromTarget, &shared),
+                up: DatagramQueue::new(Direction::ToTarget, &shared),
+                down: DatagramQueue::new(Direction::FromTarget, &shared),
             };
             tokio::spawn(async move {
-                if let Err(error) = guest.serve(target, datagrams, signals).await {
+                if let Err(error) = session.serve(target, datagrams, signals).await {
                     tracing::debug!(%error, "a way through the proxy ends");
                 }
-                drop(place);
+                drop(permit);
             });
-            guests.insert(from, sender);
+            sessions.insert(from, sender);
         }
-        if let Some(guest) = guests.get(&from) {
+        if let Some(session) = sessions.get(&from) {
             // The datagram is dropped if the client's queue is full.
-            drop(guest.try_send(buffer.get(..length).unwrap_or_default().to_vec()));
+            drop(session.try_send(buffer.get(..length).unwrap_or_default().to_vec()));
         }
     }
 }
 
 /// The forwarding state of a client of the proxy.
-struct Guest {
-    near: Arc<UdpSocket>,
+struct Session {
+    socket: Arc<UdpSocket>,
     from: SocketAddr,
-    up: Way,
-    down: Way,
+    up: DatagramQueue,
+    down: DatagramQueue,
 }
 
 /// One direction of a client's traffic, with its in-flight datagrams.
-struct Way {
+struct DatagramQueue {
     direction: Direction,
     rules: watch::Receiver<ProxyRules>,
     rng: fastrand::Rng,
-    pace: Pace,
+    pacer: Pacer,
     queue: VecDeque<InFlight>,
 }
 
-impl Guest {
+impl Session {
     /// Forwards both directions until the idle timeout expires or a stop signal arrives.
     async fn serve(
         mut self,
@@ -83,65 +88,65 @@ impl Guest {
         mut datagrams: mpsc::Receiver<Vec<u8>>,
         signals: StopSignals,
     ) -> io::Result<()> {
-        let anywhere = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let far = UdpSocket::bind(anywhere).await?;
-        far.connect(target).await?;
-        let mut buffer = vec![0; LONGEST];
+        let wildcard = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let upstream = UdpSocket::bind(wildcard).await?;
+        upstream.connect(target).await?;
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
-            while let Some(datagram) = self.up.due() {
-                drop(far.send(&datagram).await);
+            while let Some(datagram) = self.up.pop_due() {
+                drop(upstream.send(&datagram).await);
             }
-            while let Some(datagram) = self.down.due() {
-                drop(self.near.send_to(&datagram, self.from).await);
+            while let Some(datagram) = self.down.pop_due() {
+                drop(self.socket.send_to(&datagram, self.from).await);
             }
-            let next = self.up.next().into_iter().chain(self.down.next()).min();
+            let next = self.up.next_due().into_iter().chain(self.down.next_due()).min();
             // Biased, so that no datagram is forwarded after a stop signal.
             tokio::select! { biased;
-                () = signals.end.cancelled() => return Ok(()),
+                () = signals.shutdown.cancelled() => return Ok(()),
                 () = signals.reset.cancelled() => return Ok(()),
                 () = wait_until(next) => {}
                 datagram = datagrams.recv() => match datagram {
-                    Some(datagram) => self.up.take(datagram),
+                    Some(datagram) => self.up.enqueue(datagram),
                     None => return Ok(()),
                 },
                 // An error means that the target is currently not listening.
-                received = far.recv(&mut buffer) => if let Ok(length) = received {
-                    self.down.take(buffer.get(..length).unwrap_or_default().to_vec());
+                received = upstream.recv(&mut buffer) => if let Ok(length) = received {
+                    self.down.enqueue(buffer.get(..length).unwrap_or_default().to_vec());
                 },
-                () = sleep(SILENCE) => return Ok(()),
+                () = sleep(IDLE_TIMEOUT) => return Ok(()),
             }
         }
     }
 }
 
-impl Way {
+impl DatagramQueue {
     fn new(direction: Direction, shared: &ProxyState) -> Self {
         let (rules, rng) = (shared.rules.subscribe(), shared.rng.lock().fork());
-        Self { direction, rules, rng, pace: Pace::new(), queue: VecDeque::new() }
+        Self { direction, rules, rng, pacer: Pacer::new(), queue: VecDeque::new() }
     }
 
     /// Queues a datagram for delivery. Drops the datagram if the direction is stalled or the queue
     /// is full.
-    fn take(&mut self, mut datagram: Vec<u8>) {
+    fn enqueue(&mut self, mut datagram: Vec<u8>) {
         let rules = self.rules.borrow();
-        let way = rules.way(self.direction);
-        if way.is_stalled || self.queue.len() >= MOST_UNDER_WAY {
+        let faults = rules.faults(self.direction);
+        if faults.is_stalled || self.queue.len() >= MAX_IN_FLIGHT {
             return;
         }
-        way.flow.corrupt(&mut datagram, &mut self.rng);
-        let delay = way.flow.delay(&mut self.rng);
-        let due = self.pace.due(datagram.len(), delay, way.flow.bandwidth);
+        faults.flow.corrupt(&mut datagram, &mut self.rng);
+        let delay = faults.flow.delay(&mut self.rng);
+        let due = self.pacer.due(datagram.len(), delay, faults.flow.bandwidth);
         self.queue.push_back(InFlight::new(due, datagram));
     }
 
     /// Removes and returns the next datagram if its delivery time has come.
-    fn due(&mut self) -> Option<Vec<u8>> {
-        self.next().filter(|due| *due <= Instant::now())?;
+    fn pop_due(&mut self) -> Option<Vec<u8>> {
+        self.next_due().filter(|due| *due <= Instant::now())?;
         self.queue.pop_front().map(|datagram| datagram.bytes)
     }
 
     /// Returns the delivery time of the next datagram.
-    fn next(&self) -> Option<Instant> {
+    fn next_due(&self) -> Option<Instant> {
         self.queue.front().map(|datagram| datagram.due)
     }
 }
@@ -154,8 +159,8 @@ async fn wait_until(due: Option<Instant>) {
 }
 
 /// The maximum datagram size, in bytes.
-const LONGEST: usize = 64 * 1024;
+const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
 /// The maximum number of in-flight datagrams per direction. Further datagrams are dropped.
-const MOST_UNDER_WAY: usize = 4 * 1024;
+const MAX_IN_FLIGHT: usize = 4 * 1024;
 /// The idle timeout after which the proxy discards a client's forwarding state.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use crate::transport::{Link, Listener, Privacy, TcpTransport, Transport, Transpo
 /// process in an environment variable.
 #[derive(Debug, Clone)]
 pub struct Detours {
-    network: Arc<dyn Transport>,
+    inner: Arc<dyn Transport>,
     /// The proxy addresses, keyed by the peer address that each proxy replaces.
     proxies: BTreeMap<SocketAddr, SocketAddr>,
 }
@@ -36,7 +36,7 @@ pub struct DetourError {
 
 impl Default for Detours {
     fn default() -> Self {
-        Self { network: Arc::new(TcpTransport::new()), proxies: BTreeMap::new() }
+        Self { inner: Arc::new(TcpTransport::new()), proxies: BTreeMap::new() }
     }
 }
 
@@ -44,19 +44,19 @@ impl Detours {
     /// Applies the same redirections to another transport, such as TLS, or QUIC with UDP proxies.
     /// The proxies forward encrypted data without interpreting the data.
     #[must_use]
-    pub fn over(self, network: impl Transport) -> Self {
-        Self { network: Arc::new(network), ..self }
+    pub fn over(self, transport: impl Transport) -> Self {
+        Self { inner: Arc::new(transport), ..self }
     }
 
-    /// Redirects subsequent dials of the address `known` to `proxy`.
-    pub fn lead(&mut self, known: SocketAddr, proxy: SocketAddr) {
-        self.proxies.insert(known, proxy);
+    /// Redirects subsequent dials of the address `peer` to `proxy`.
+    pub fn lead(&mut self, peer: SocketAddr, proxy: SocketAddr) {
+        self.proxies.insert(peer, proxy);
     }
 
     /// Returns the proxy address to dial instead of `to`, if a proxy is configured.
-    fn place_of(&self, to: &Address) -> Option<Address> {
-        let known = SocketAddr::new(to.host().parse().ok()?, to.port());
-        let proxy = self.proxies.get(&known)?;
+    fn proxy_for(&self, to: &Address) -> Option<Address> {
+        let peer = SocketAddr::new(to.host().parse().ok()?, to.port());
+        let proxy = self.proxies.get(&peer)?;
         Address::new(to.scheme(), to.system(), &proxy.ip().to_string(), proxy.port()).ok()
     }
 }
@@ -64,25 +64,25 @@ impl Detours {
 #[async_trait]
 impl Transport for Detours {
     fn scheme(&self) -> &'static str {
-        self.network.scheme()
+        self.inner.scheme()
     }
 
     fn privacy(&self) -> Privacy {
-        self.network.privacy()
+        self.inner.privacy()
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        self.network.listen(at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.inner.listen(endpoint).await
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        self.network.dial(self.place_of(to).as_ref().unwrap_or(to)).await
+        self.inner.dial(self.proxy_for(to).as_ref().unwrap_or(to)).await
     }
 }
 
 impl fmt::Display for Detours {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.proxies.iter().try_for_each(|(known, proxy)| write!(f, "{known}={proxy} "))
+        self.proxies.iter().try_for_each(|(peer, proxy)| write!(f, "{peer}={proxy} "))
     }
 }
 
@@ -91,11 +91,11 @@ impl FromStr for Detours {
 
     fn from_str(text: &str) -> Result<Self, DetourError> {
         let mut detours = Self::default();
-        for piece in text.split_whitespace() {
-            let wrong = || DetourError { text: piece.to_owned() };
-            let (known, proxy) = piece.split_once('=').ok_or_else(wrong)?;
-            let read = |address: &str| address.parse().map_err(|_| wrong());
-            detours.lead(read(known)?, read(proxy)?);
+        for entry in text.split_whitespace() {
+            let invalid = || DetourError { text: entry.to_owned() };
+            let (peer, proxy) = entry.split_once('=').ok_or_else(invalid)?;
+            let parse = |address: &str| address.parse().map_err(|_| invalid());
+            detours.lead(parse(peer)?, parse(proxy)?);
         }
         Ok(detours)
     }
@@ -110,16 +110,16 @@ mod tests {
         let text = "127.0.0.1:1=127.0.0.1:2 [::1]:3=127.0.0.1:4 ";
         let detours: Detours = text.parse().unwrap();
         assert_eq!(detours.to_string(), text);
-        let place = detours.place_of(&"tcp://Test@127.0.0.1:1".parse().unwrap());
-        assert_eq!(place, Some("tcp://Test@127.0.0.1:2".parse().unwrap()));
-        assert_eq!(detours.place_of(&"tcp://Test@127.0.0.1:2".parse().unwrap()), None);
+        let proxy = detours.proxy_for(&"tcp://Test@127.0.0.1:1".parse().unwrap());
+        assert_eq!(proxy, Some("tcp://Test@127.0.0.1:2".parse().unwrap()));
+        assert_eq!(detours.proxy_for(&"tcp://Test@127.0.0.1:2".parse().unwrap()), None);
     }
 
     #[test]
     fn what_is_no_detour_is_named() {
-        for wrong in ["1", "127.0.0.1:1=", "127.0.0.1:1=ada"] {
-            let error = Detours::from_str(wrong).unwrap_err();
-            assert_eq!(error.text, wrong);
+        for invalid in ["1", "127.0.0.1:1=", "127.0.0.1:1=ada"] {
+            let error = Detours::from_str(invalid).unwrap_err();
+            assert_eq!(error.text, invalid);
         }
     }
 }

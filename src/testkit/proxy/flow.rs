@@ -50,8 +50,8 @@ impl Flow {
         if rng.f64() >= self.corruption || bytes.is_empty() {
             return;
         }
-        let (at, bit) = (rng.usize(..bytes.len()), rng.u8(..8));
-        if let Some(byte) = bytes.get_mut(at) {
+        let (offset, bit) = (rng.usize(..bytes.len()), rng.u8(..8));
+        if let Some(byte) = bytes.get_mut(offset) {
             *byte ^= 1 << bit;
         }
     }

@@ -12,40 +12,41 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Direction, ProxyRules};
-use crate::testkit::pace::{InFlight, Pace};
+use crate::testkit::pace::{InFlight, Pacer};
 
 /// The cancellation tokens that terminate a link from outside.
 #[derive(Debug)]
 pub(super) struct StopSignals {
     pub(super) reset: CancellationToken,
     /// Cancelled when the proxy is dropped.
-    pub(super) end: CancellationToken,
+    pub(super) shutdown: CancellationToken,
 }
 
 /// Forwards both directions until both have ended, an I/O error occurs or a stop signal arrives.
 pub(super) async fn run(
-    mut near: TcpStream,
-    mut far: TcpStream,
+    mut client: TcpStream,
+    mut upstream: TcpStream,
     signals: StopSignals,
     rules: watch::Receiver<ProxyRules>,
     mut rng: fastrand::Rng,
 ) {
-    let is_orderly = {
-        let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
-        let up = Carrier::new(Direction::ToTarget, rules.clone(), rng.fork());
-        let down = Carrier::new(Direction::FromTarget, rules, rng);
+    let is_graceful = {
+        let ((client_in, client_out), (upstream_in, upstream_out)) =
+            (client.split(), upstream.split());
+        let up = Forwarder::new(Direction::ToTarget, rules.clone(), rng.fork());
+        let down = Forwarder::new(Direction::FromTarget, rules, rng);
         // Biased, so that no data is forwarded after a stop signal.
         tokio::select! { biased;
-            () = signals.end.cancelled() => false,
+            () = signals.shutdown.cancelled() => false,
             () = signals.reset.cancelled() => false,
-            ended = async { tokio::try_join!(up.carry(near_in, far_out), down.carry(far_in, near_out)) } => {
+            ended = async { tokio::try_join!(up.forward(client_in, upstream_out), down.forward(upstream_in, client_out)) } => {
                 ended.is_ok()
             }
         }
     };
-    if !is_orderly {
-        reset(&near);
-        reset(&far);
+    if !is_graceful {
+        reset(&client);
+        reset(&upstream);
     }
 }
 
@@ -57,61 +58,65 @@ pub(super) fn reset(stream: &TcpStream) {
 }
 
 /// Forwards one direction of a link.
-struct Carrier {
+struct Forwarder {
     direction: Direction,
     rules: watch::Receiver<ProxyRules>,
     rng: fastrand::Rng,
-    pace: Pace,
+    pacer: Pacer,
     queue: VecDeque<InFlight>,
-    under_way: usize,
+    bytes_in_flight: usize,
     /// The direction's half-close count at the time the link was opened.
-    closes: u64,
+    half_closes: u64,
 }
 
-impl Carrier {
+impl Forwarder {
     fn new(direction: Direction, rules: watch::Receiver<ProxyRules>, rng: fastrand::Rng) -> Self {
-        let closes = rules.borrow().way(direction).closes;
-        let (pace, queue) = (Pace::new(), VecDeque::new());
-        Self { direction, rules, rng, pace, queue, under_way: 0, closes }
+        let half_closes = rules.borrow().faults(direction).half_closes;
+        let (pacer, queue) = (Pacer::new(), VecDeque::new());
+        Self { direction, rules, rng, pacer, queue, bytes_in_flight: 0, half_closes }
     }
 
-    async fn carry(mut self, mut input: ReadHalf<'_>, mut output: WriteHalf<'_>) -> io::Result<()> {
+    async fn forward(
+        mut self,
+        mut input: ReadHalf<'_>,
+        mut output: WriteHalf<'_>,
+    ) -> io::Result<()> {
         let mut closing = self.rules.clone();
-        let (direction, closes) = (self.direction, self.closes);
-        let mut chunk = vec![0; CHUNK];
+        let (direction, half_closes) = (self.direction, self.half_closes);
+        let mut chunk = vec![0; READ_BUFFER_BYTES];
         let mut has_ended = false;
         loop {
             // Biased, so that a closed direction forwards no more data and due bytes are written
             // before more are read.
             tokio::select! { biased;
-                closed = closed_after(&mut closing, direction, closes) => {
+                closed = closed_after(&mut closing, direction, half_closes) => {
                     closed?;
                     output.shutdown().await?;
                     return discard(input, chunk).await;
                 }
                 step = deliver(&mut self.rules, direction, self.queue.front_mut(), &mut output) => {
                     let Some(sent) = step? else { return Ok(()) };
-                    self.under_way -= sent;
-                    if self.queue.front().is_some_and(|first| first.rest().is_empty()) {
+                    self.bytes_in_flight -= sent;
+                    if self.queue.front().is_some_and(|first| first.remaining().is_empty()) {
                         self.queue.pop_front();
                     }
                 }
-                read = input.read(&mut chunk), if !has_ended && self.under_way < IN_FLIGHT => {
+                read = input.read(&mut chunk), if !has_ended && self.bytes_in_flight < MAX_IN_FLIGHT_BYTES => {
                     let bytes = chunk.get(..read?).unwrap_or_default();
                     has_ended = bytes.is_empty();
-                    self.take(bytes.to_vec());
+                    self.enqueue(bytes.to_vec());
                 }
             }
         }
     }
 
-    fn take(&mut self, mut bytes: Vec<u8>) {
+    fn enqueue(&mut self, mut bytes: Vec<u8>) {
         let rules = self.rules.borrow();
-        let flow = &rules.way(self.direction).flow;
+        let flow = &rules.faults(self.direction).flow;
         flow.corrupt(&mut bytes, &mut self.rng);
         let delay = flow.delay(&mut self.rng);
-        let due = self.pace.due(bytes.len(), delay, flow.bandwidth);
-        self.under_way += bytes.len();
+        let due = self.pacer.due(bytes.len(), delay, flow.bandwidth);
+        self.bytes_in_flight += bytes.len();
         self.queue.push_back(InFlight::new(due, bytes));
     }
 }
@@ -128,8 +133,8 @@ async fn deliver(
 ) -> io::Result<Option<usize>> {
     let Some(in_flight) = in_flight else { return std::future::pending().await };
     let drip = loop {
-        let open = rules.wait_for(|rules| !rules.way(direction).is_stalled).await;
-        let drip = open.map_err(|_| gone())?.way(direction).flow.drip;
+        let open = rules.wait_for(|rules| !rules.faults(direction).is_stalled).await;
+        let drip = open.map_err(|_| aborted())?.faults(direction).flow.drip;
         if in_flight.due <= Instant::now() {
             break drip;
         }
@@ -140,9 +145,9 @@ async fn deliver(
         output.shutdown().await?;
         return Ok(None);
     }
-    let rest = in_flight.rest();
-    let most = drip.map_or(rest.len(), |drip| drip.bytes.get().min(rest.len()));
-    let sent = output.write(rest.get(..most).unwrap_or_default()).await?;
+    let rest = in_flight.remaining();
+    let limit = drip.map_or(rest.len(), |drip| drip.bytes.get().min(rest.len()));
+    let sent = output.write(rest.get(..limit).unwrap_or_default()).await?;
     in_flight.sent += sent;
     if let Some(drip) = drip {
         in_flight.due = Instant::now() + drip.every;
@@ -150,14 +155,14 @@ async fn deliver(
     Ok(Some(sent))
 }
 
-/// Waits until the direction's half-close count exceeds `closes`.
+/// Waits until the direction's half-close count exceeds `half_closes`.
 async fn closed_after(
     rules: &mut watch::Receiver<ProxyRules>,
     direction: Direction,
-    closes: u64,
+    half_closes: u64,
 ) -> io::Result<()> {
-    let closed = rules.wait_for(|rules| rules.way(direction).closes > closes).await;
-    closed.map(drop).map_err(|_| gone())
+    let closed = rules.wait_for(|rules| rules.faults(direction).half_closes > half_closes).await;
+    closed.map(drop).map_err(|_| aborted())
 }
 
 /// Reads and discards input until the end of the stream.
@@ -166,11 +171,11 @@ async fn discard(mut input: ReadHalf<'_>, mut chunk: Vec<u8>) -> io::Result<()> 
     Ok(())
 }
 
-fn gone() -> io::Error {
+fn aborted() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
 /// The size of the read buffer, in bytes.
-const CHUNK: usize = 16 * 1024;
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 /// The number of in-flight bytes per direction at which the writer has to wait.
-const IN_FLIGHT: usize = 256 * 1024;
+const MAX_IN_FLIGHT_BYTES: usize = 256 * 1024;

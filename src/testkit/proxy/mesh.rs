@@ -20,7 +20,7 @@ use super::{Detours, Direction, FaultProxy, ProxyHandle};
 pub struct Mesh {
     /// The proxies, indexed by dialer and then by target. The proxy from a node to itself provides
     /// the node's advertised address, and serves dialers that do not use `Detours`.
-    ways: Vec<Vec<FaultProxy>>,
+    proxies: Vec<Vec<FaultProxy>>,
 }
 
 /// How a cut appears to the nodes.
@@ -40,7 +40,7 @@ impl Mesh {
     /// # Errors
     /// Returns an I/O error if not enough ports can be bound.
     pub async fn start(nodes: usize) -> io::Result<Self> {
-        Self::of(nodes, FaultProxy::bind).await
+        Self::start_with(nodes, FaultProxy::bind).await
     }
 
     /// Starts UDP proxies for the given number of nodes. See [`FaultProxy::bind_udp`].
@@ -48,19 +48,22 @@ impl Mesh {
     /// # Errors
     /// Returns an I/O error if not enough ports can be bound.
     pub async fn start_udp(nodes: usize) -> io::Result<Self> {
-        Self::of(nodes, FaultProxy::bind_udp).await
+        Self::start_with(nodes, FaultProxy::bind_udp).await
     }
 
-    async fn of(nodes: usize, bind: impl AsyncFn() -> io::Result<FaultProxy>) -> io::Result<Self> {
-        let mut ways = Vec::new();
+    async fn start_with(
+        nodes: usize,
+        bind: impl AsyncFn() -> io::Result<FaultProxy>,
+    ) -> io::Result<Self> {
+        let mut proxies = Vec::new();
         for _ in 0..nodes {
             let mut row = Vec::new();
             for _ in 0..nodes {
                 row.push(bind().await?);
             }
-            ways.push(row);
+            proxies.push(row);
         }
-        Ok(Self { ways })
+        Ok(Self { proxies })
     }
 
     /// Returns the `tcp` endpoint that a node should advertise. For other transports, use the same
@@ -77,7 +80,7 @@ impl Mesh {
     #[must_use]
     pub fn detours(&self, node: usize) -> Detours {
         let mut detours = Detours::default();
-        for to in 0..self.ways.len() {
+        for to in 0..self.proxies.len() {
             detours.lead(self.way(to, to).address(), self.way(node, to).address());
         }
         detours
@@ -85,7 +88,7 @@ impl Mesh {
 
     /// Sets the address on which a node actually listens. Applies to new links.
     pub fn set_target(&self, node: usize, target: SocketAddr) {
-        for from in 0..self.ways.len() {
+        for from in 0..self.proxies.len() {
             self.way(from, node).set_target(target);
         }
     }
@@ -93,17 +96,17 @@ impl Mesh {
     /// Returns the proxy for links dialed from `from` to `to`.
     #[must_use]
     pub fn way(&self, from: usize, to: usize) -> &ProxyHandle {
-        self.ways[from][to].handle()
+        self.proxies[from][to].handle()
     }
 
     /// Cuts the links between two nodes until [`heal`](Self::heal) is called.
     pub fn cut(&self, one: usize, other: usize, cut: Cut) {
-        for way in [self.way(one, other), self.way(other, one)] {
+        for proxy in [self.way(one, other), self.way(other, one)] {
             match cut {
-                Cut::Silent => way.blackhole(),
+                Cut::Silent => proxy.blackhole(),
                 Cut::Reset => {
-                    way.refuse();
-                    way.reset();
+                    proxy.refuse();
+                    proxy.reset();
                 }
             }
         }
@@ -117,12 +120,12 @@ impl Mesh {
 
     /// Partitions the mesh by cutting every node in `side` off from all remaining nodes.
     pub fn split(&self, side: &[usize], cut: Cut) {
-        let others = || (0..self.ways.len()).filter(|node| !side.contains(node));
+        let others = || (0..self.proxies.len()).filter(|node| !side.contains(node));
         side.iter().for_each(|one| others().for_each(|other| self.cut(*one, other, cut)));
     }
 
     /// Heals all cuts.
     pub fn heal(&self) {
-        self.ways.iter().flatten().for_each(|way| way.handle().pass());
+        self.proxies.iter().flatten().for_each(|proxy| proxy.handle().pass());
     }
 }

@@ -65,7 +65,7 @@ pub use self::mesh::{Cut, Mesh};
 #[derive(Debug)]
 pub struct FaultProxy {
     handle: ProxyHandle,
-    _end: DropGuard,
+    _shutdown: DropGuard,
 }
 
 /// A handle that controls the faults of a [`FaultProxy`].
@@ -83,7 +83,7 @@ struct ProxyState {
     /// The token that the next reset cancels and replaces.
     reset: Mutex<CancellationToken>,
     rng: Mutex<fastrand::Rng>,
-    places: Arc<Semaphore>,
+    link_slots: Arc<Semaphore>,
 }
 
 /// The current target and faults of a proxy.
@@ -101,18 +101,18 @@ struct DirectionRules {
     flow: Flow,
     is_stalled: bool,
     /// The number of half-closes so far. Open links end their streams when the count increases.
-    closes: u64,
+    half_closes: u64,
 }
 
 impl ProxyRules {
-    fn way(&self, direction: Direction) -> &DirectionRules {
+    fn faults(&self, direction: Direction) -> &DirectionRules {
         match direction {
             Direction::ToTarget => &self.to_target,
             Direction::FromTarget => &self.from_target,
         }
     }
 
-    fn way_mut(&mut self, direction: Direction) -> &mut DirectionRules {
+    fn faults_mut(&mut self, direction: Direction) -> &mut DirectionRules {
         match direction {
             Direction::ToTarget => &mut self.to_target,
             Direction::FromTarget => &mut self.from_target,
@@ -141,7 +141,7 @@ impl FaultProxy {
     pub async fn bind() -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        Ok(Self::start(address, |shared, end| accept(listener, shared, end)))
+        Ok(Self::start(address, |shared, shutdown| accept(listener, shared, shutdown)))
     }
 
     /// Starts a UDP proxy without a target, for transports such as QUIC.
@@ -155,22 +155,22 @@ impl FaultProxy {
     pub async fn bind_udp() -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = socket.local_addr()?;
-        Ok(Self::start(address, |shared, end| datagrams::carry(socket, shared, end)))
+        Ok(Self::start(address, |shared, shutdown| datagrams::forward(socket, shared, shutdown)))
     }
 
     fn start<F: Future<Output = ()> + Send + 'static>(
         address: SocketAddr,
-        carry: impl FnOnce(Arc<ProxyState>, CancellationToken) -> F,
+        serve: impl FnOnce(Arc<ProxyState>, CancellationToken) -> F,
     ) -> Self {
         let shared = Arc::new(ProxyState {
             rules: watch::Sender::new(ProxyRules::default()),
             reset: Mutex::default(),
             rng: Mutex::new(fastrand::Rng::with_seed(0)),
-            places: Arc::new(Semaphore::new(MAX_LINKS)),
+            link_slots: Arc::new(Semaphore::new(MAX_LINKS)),
         });
-        let end = CancellationToken::new();
-        tokio::spawn(carry(Arc::clone(&shared), end.clone()));
-        Self { handle: ProxyHandle { address, shared }, _end: end.drop_guard() }
+        let shutdown = CancellationToken::new();
+        tokio::spawn(serve(Arc::clone(&shared), shutdown.clone()));
+        Self { handle: ProxyHandle { address, shared }, _shutdown: shutdown.drop_guard() }
     }
 
     /// Returns the proxy's address, which clients dial instead of the target's address.
@@ -195,13 +195,13 @@ impl ProxyHandle {
 
     /// Sets the target for new links. Open links are not affected.
     pub fn set_target(&self, target: SocketAddr) {
-        self.rule(|rules| rules.target = Some(target));
+        self.update_rules(|rules| rules.target = Some(target));
     }
 
     /// Sets the delay and corruption of a direction. Applies to bytes that the proxy receives after
     /// this call.
     pub fn set_flow(&self, direction: Direction, flow: Flow) {
-        self.rule(|rules| rules.way_mut(direction).flow = flow);
+        self.update_rules(|rules| rules.faults_mut(direction).flow = flow);
     }
 
     /// Sets the random seed for new links. The default is 0.
@@ -212,7 +212,7 @@ impl ProxyHandle {
     /// Blocks all traffic in a direction, including the end of a stream, until [`pass`](Self::pass)
     /// is called.
     pub fn stall(&self, direction: Direction) {
-        self.rule(|rules| rules.way_mut(direction).is_stalled = true);
+        self.update_rules(|rules| rules.faults_mut(direction).is_stalled = true);
     }
 
     /// Blocks all traffic in both directions until [`pass`](Self::pass) is called. New links are
@@ -225,11 +225,11 @@ impl ProxyHandle {
     /// Clears all stalls, refusals and flow settings. Data passes unchanged again, and held-back
     /// bytes are delivered.
     pub fn pass(&self) {
-        self.rule(|rules| {
+        self.update_rules(|rules| {
             rules.refuses = false;
             for direction in [Direction::ToTarget, Direction::FromTarget] {
-                let way = rules.way_mut(direction);
-                (way.flow, way.is_stalled) = (Flow::default(), false);
+                let faults = rules.faults_mut(direction);
+                (faults.flow, faults.is_stalled) = (Flow::default(), false);
             }
         });
     }
@@ -237,7 +237,7 @@ impl ProxyHandle {
     /// Closes a direction of every open link, as if the writer had shut down. Further bytes from
     /// the writer are discarded.
     pub fn half_close(&self, direction: Direction) {
-        self.rule(|rules| rules.way_mut(direction).closes += 1);
+        self.update_rules(|rules| rules.faults_mut(direction).half_closes += 1);
     }
 
     /// Resets every open link, on both sides.
@@ -247,16 +247,16 @@ impl ProxyHandle {
 
     /// Resets every new link until [`pass`](Self::pass) is called. Open links are not affected.
     pub fn refuse(&self) {
-        self.rule(|rules| rules.refuses = true);
+        self.update_rules(|rules| rules.refuses = true);
     }
 
     /// Returns the number of open links.
     #[must_use]
     pub fn links(&self) -> usize {
-        MAX_LINKS - self.shared.places.available_permits()
+        MAX_LINKS - self.shared.link_slots.available_permits()
     }
 
-    fn rule(&self, change: impl FnOnce(&mut ProxyRules)) {
+    fn update_rules(&self, change: impl FnOnce(&mut ProxyRules)) {
         self.shared.rules.send_modify(change);
     }
 }
@@ -270,38 +270,39 @@ impl ProxyState {
 }
 
 /// Accepts links until the proxy is dropped.
-async fn accept(listener: TcpListener, shared: Arc<ProxyState>, end: CancellationToken) {
+async fn accept(listener: TcpListener, shared: Arc<ProxyState>, shutdown: CancellationToken) {
     loop {
         // Biased: a dropped proxy accepts no more links.
         let accepted = tokio::select! { biased;
-            () = end.cancelled() => return,
+            () = shutdown.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
-        let Ok((near, _)) = accepted else {
+        let Ok((client, _)) = accepted else {
             // The usual cause is file descriptor exhaustion. Without a backoff, the loop would
             // spin.
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let place = Arc::clone(&shared.places).try_acquire_owned();
-        let (Some(target), Ok(place)) = (shared.target(), place) else {
-            link::reset(&near);
+        let permit = Arc::clone(&shared.link_slots).try_acquire_owned();
+        let (Some(target), Ok(permit)) = (shared.target(), permit) else {
+            link::reset(&client);
             continue;
         };
-        let signals = StopSignals { reset: shared.reset.lock().clone(), end: end.clone() };
+        let signals =
+            StopSignals { reset: shared.reset.lock().clone(), shutdown: shutdown.clone() };
         let (rules, rng) = (shared.rules.subscribe(), shared.rng.lock().fork());
         tokio::spawn(async move {
             match TcpStream::connect(target).await {
-                Ok(far) => link::run(near, far, signals, rules, rng).await,
-                Err(_) => link::reset(&near),
+                Ok(upstream) => link::run(client, upstream, signals, rules, rng).await,
+                Err(_) => link::reset(&client),
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-debug_by!(ProxyHandle, |it| address: it.address, rules: *it.shared.rules.borrow());
+debug_by!(ProxyHandle, |handle| address: handle.address, rules: *handle.shared.rules.borrow());
 
 /// The maximum number of concurrent links per proxy. Further links are reset.
 pub const MAX_LINKS: usize = 1_024;
-const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
+const ACCEPT_BACKOFF: std::time::Duration = std::time::Duration::from_millis(5);

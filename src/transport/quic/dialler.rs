@@ -10,7 +10,7 @@ use quinn::{ClientConfig, ConnectError, Connecting};
 use tokio::time::timeout;
 
 use super::config;
-use super::error_text::{explain, is_refusal};
+use super::error_text::{explain, is_tls_failure};
 use crate::transport::tcp::happy_eyeballs::race;
 use crate::transport::tls::Identity;
 
@@ -32,9 +32,9 @@ impl Dialler {
         let config = config::client(identity)?;
         let connect = |address| {
             let config = config.clone();
-            async move { answered(self.connect(config, address, host)?, identity).await }
+            async move { wait_for_response(self.connect(config, address, host)?, identity).await }
         };
-        race(addresses, connect).await.map_err(|failures| failures.of(host))
+        race(addresses, connect).await.map_err(|failures| failures.into_error(host))
     }
 
     fn connect(
@@ -52,7 +52,7 @@ impl Dialler {
                 connecting => return connecting.map_err(io::Error::other),
             }
         }
-        let socket = bind_anywhere()?;
+        let socket = bind_wildcard()?;
         let connecting = socket.connect_with(config, address, host);
         *bound = Some(socket);
         connecting.map_err(io::Error::other)
@@ -60,23 +60,26 @@ impl Dialler {
 }
 
 /// Binds a dual-stack socket, or an IPv4 socket if IPv6 is unavailable.
-fn bind_anywhere() -> io::Result<quinn::Endpoint> {
+fn bind_wildcard() -> io::Result<quinn::Endpoint> {
     config::bind((Ipv6Addr::UNSPECIFIED, 0).into(), None)
         .or_else(|_| config::bind((Ipv4Addr::UNSPECIFIED, 0).into(), None))
 }
 
 /// Waits for the peer's first handshake response.
-async fn answered(mut connecting: Connecting, identity: &Identity) -> io::Result<Connecting> {
-    match timeout(ANSWER_TIMEOUT, connecting.handshake_data()).await {
-        Ok(Err(error)) if !is_refusal(&error) => Err(explain(error.into(), identity)),
+async fn wait_for_response(
+    mut connecting: Connecting,
+    identity: &Identity,
+) -> io::Result<Connecting> {
+    match timeout(RESPONSE_TIMEOUT, connecting.handshake_data()).await {
+        Ok(Err(error)) if !is_tls_failure(&error) => Err(explain(error.into(), identity)),
         Ok(_) => Ok(connecting),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, UNANSWERED)),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, NO_RESPONSE)),
     }
 }
 
 /// The timeout for a response from an address. The initial packet is sent three times within this
 /// period.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout message. The message mentions the MTU because initial packets are padded to the
 /// minimum size that every path must support (RFC 9000, section 14.1).
-const UNANSWERED: &str = "nobody answers, or packets of 1200 bytes are lost on the way (MTU)";
+const NO_RESPONSE: &str = "nobody answers, or packets of 1200 bytes are lost on the way (MTU)";

@@ -14,15 +14,15 @@ use crate::transport::tls::{Identity, error_text};
 
 /// Replaces a refused connection or a TLS failure with a descriptive error. Returns other errors
 /// unchanged.
-pub(super) fn explain(error: io::Error, own: &Identity) -> io::Error {
+pub(super) fn explain(error: io::Error, identity: &Identity) -> io::Error {
     match cause(&error) {
         Some(ConnectionError::ConnectionClosed(close))
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
         {
             io::Error::new(io::ErrorKind::ConnectionRefused, "nobody accepts links there")
         }
-        Some(lost) => match of_tls(lost) {
-            Some(refusal) => error_text::explain(io::Error::other(refusal), own),
+        Some(connection_error) => match tls_error(connection_error) {
+            Some(tls) => error_text::explain(io::Error::other(tls), identity),
             None => error,
         },
         None => error,
@@ -30,12 +30,12 @@ pub(super) fn explain(error: io::Error, own: &Identity) -> io::Error {
 }
 
 /// Returns whether either side rejected the other in the TLS handshake.
-pub(super) fn is_refusal(error: &ConnectionError) -> bool {
-    of_tls(error).is_some()
+pub(super) fn is_tls_failure(error: &ConnectionError) -> bool {
+    tls_error(error).is_some()
 }
 
 /// Returns whether the error means that the peer has dropped the link.
-pub(super) fn is_end(error: &io::Error) -> bool {
+pub(super) fn is_closed_by_peer(error: &io::Error) -> bool {
     match cause(error) {
         Some(ConnectionError::ApplicationClosed(_)) => true,
         // An application close during the handshake is sent in this form (RFC 9000, section
@@ -55,13 +55,13 @@ fn cause(error: &io::Error) -> Option<&ConnectionError> {
 
 /// Reconstructs a TLS handshake error, which QUIC reports only as an error code and a reason
 /// string.
-fn of_tls(error: &ConnectionError) -> Option<rustls::Error> {
+fn tls_error(error: &ConnectionError) -> Option<rustls::Error> {
     match error {
         ConnectionError::ConnectionClosed(close) => {
             alert(close.error_code).map(rustls::Error::AlertReceived)
         }
-        ConnectionError::TransportError(fault) => {
-            alert(fault.code).map(|alert| fault_of_peer(alert, &fault.reason))
+        ConnectionError::TransportError(local) => {
+            alert(local.code).map(|alert| local_tls_error(alert, &local.reason))
         }
         _ => None,
     }
@@ -69,7 +69,7 @@ fn of_tls(error: &ConnectionError) -> Option<rustls::Error> {
 
 /// Reconstructs the error with which the local side aborted the handshake, from the alert and the
 /// reason string.
-fn fault_of_peer(alert: AlertDescription, text: &str) -> rustls::Error {
+fn local_tls_error(alert: AlertDescription, text: &str) -> rustls::Error {
     match alert {
         AlertDescription::CertificateRequired => rustls::Error::NoCertificatesPresented,
         AlertDescription::DecryptError if text.contains("BadSignature") => {
@@ -77,9 +77,9 @@ fn fault_of_peer(alert: AlertDescription, text: &str) -> rustls::Error {
         }
         AlertDescription::UnknownCA => CertificateError::UnknownIssuer.into(),
         AlertDescription::UnsupportedCertificate => CertificateError::InvalidPurpose.into(),
-        AlertDescription::CertificateExpired => out_of_date(text).into(),
+        AlertDescription::CertificateExpired => parse_validity_error(text).into(),
         _ if text.contains("certificate") => {
-            CertificateError::Other(OtherError(Arc::new(Told(text.to_owned())))).into()
+            CertificateError::Other(OtherError(Arc::new(ReasonText(text.to_owned())))).into()
         }
         _ => rustls::Error::General(text.to_owned()),
     }
@@ -87,19 +87,19 @@ fn fault_of_peer(alert: AlertDescription, text: &str) -> rustls::Error {
 
 /// The reason string of a certificate error that has no specific alert.
 #[derive(Debug)]
-struct Told(String);
+struct ReasonText(String);
 
-impl fmt::Display for Told {
+impl fmt::Display for ReasonText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl Error for Told {}
+impl Error for ReasonText {}
 
 /// Reconstructs a validity period error from its message, which contains the verification time
 /// followed by the violated bound.
-fn out_of_date(text: &str) -> CertificateError {
+fn parse_validity_error(text: &str) -> CertificateError {
     let numbers = text.split(|char: char| !char.is_ascii_digit());
     let seconds = numbers.filter_map(|number| number.parse().ok()).map(Duration::from_secs);
     let mut times = seconds.map(UnixTime::since_unix_epoch);
@@ -116,8 +116,8 @@ fn out_of_date(text: &str) -> CertificateError {
 
 /// Extracts the TLS alert from a QUIC error code (RFC 9001, section 4.8).
 fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
-    let number = u64::from(code).checked_sub(FIRST_ALERT)?;
+    let number = u64::from(code).checked_sub(CRYPTO_ERROR_BASE)?;
     u8::try_from(number).ok().map(AlertDescription::from)
 }
 
-const FIRST_ALERT: u64 = 0x100;
+const CRYPTO_ERROR_BASE: u64 = 0x100;

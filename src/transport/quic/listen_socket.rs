@@ -37,36 +37,37 @@ impl ListenSockets {
         addresses: &[SocketAddr],
         identity: &Identity,
     ) -> io::Result<(u16, mpsc::Receiver<Connecting>)> {
-        let mut last = no_addresses();
+        let mut last_error = no_addresses();
         for address in addresses {
             match self.open(*address, identity) {
                 Ok(opened) => return Ok(opened),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn open(
         &self,
-        at: SocketAddr,
+        address: SocketAddr,
         identity: &Identity,
     ) -> io::Result<(u16, mpsc::Receiver<Connecting>)> {
         let mut sockets = self.0.lock();
         sockets.retain(|socket| socket.strong_count() > 0);
-        let is_there =
-            |socket: &Arc<ListenSocket>| socket.endpoint.local_addr().is_ok_and(|own| own == at);
-        let left = sockets.iter().filter_map(Weak::upgrade).find(is_there);
-        if let Some(incoming) = left.and_then(|socket| socket.reopen()) {
-            return Ok((at.port(), incoming));
+        let is_bound_to_address = |socket: &Arc<ListenSocket>| {
+            socket.endpoint.local_addr().is_ok_and(|local| local == address)
+        };
+        let existing = sockets.iter().filter_map(Weak::upgrade).find(is_bound_to_address);
+        if let Some(incoming) = existing.and_then(|socket| socket.reopen()) {
+            return Ok((address.port(), incoming));
         }
-        let endpoint = config::bind(at, Some(config::server(identity)?))?;
+        let endpoint = config::bind(address, Some(config::server(identity)?))?;
         let port = endpoint.local_addr()?.port();
         let (queue, incoming) = mpsc::channel(BACKLOG);
         let socket = Arc::new(ListenSocket { endpoint, incoming: Mutex::new(Some(queue)) });
         sockets.push(Arc::downgrade(&socket));
-        tokio::spawn(socket.attend(identity.clone()));
+        tokio::spawn(socket.accept_loop(identity.clone()));
         Ok((port, incoming))
     }
 }
@@ -76,22 +77,22 @@ impl ListenSocket {
     /// Returns `None` if the socket still has a listener or is closed.
     fn reopen(&self) -> Option<mpsc::Receiver<Connecting>> {
         let mut incoming = self.incoming.lock();
-        let left = incoming.as_mut().filter(|queue| queue.is_closed())?;
-        let (queue, waiting) = mpsc::channel(BACKLOG);
-        *left = queue;
-        Some(waiting)
+        let closed = incoming.as_mut().filter(|queue| queue.is_closed())?;
+        let (queue, receiver) = mpsc::channel(BACKLOG);
+        *closed = queue;
+        Some(receiver)
     }
 
     /// Handles incoming connections until the listener and all its links are gone.
-    async fn attend(self: Arc<Self>, identity: Identity) {
+    async fn accept_loop(self: Arc<Self>, identity: Identity) {
         loop {
             // Biased, so that every pending connection gets a response, even if only a refusal.
-            let dialled = tokio::select! { biased;
-                dialled = self.endpoint.accept() => dialled,
-                () = self.deserted() => return,
+            let attempt = tokio::select! { biased;
+                attempt = self.endpoint.accept() => attempt,
+                () = self.wait_until_unused() => return,
             };
-            match dialled {
-                Some(dialled) => self.admit(dialled, &identity),
+            match attempt {
+                Some(attempt) => self.admit(attempt, &identity),
                 None => {
                     *self.incoming.lock() = None;
                     return;
@@ -102,27 +103,27 @@ impl ListenSocket {
 
     /// Starts the handshake of an incoming connection, or refuses the connection if the accept
     /// queue is full or closed.
-    fn admit(&self, dialled: Incoming, identity: &Identity) {
+    fn admit(&self, attempt: Incoming, identity: &Identity) {
         let incoming = self.incoming.lock();
-        let Some(place) = incoming.as_ref().and_then(|queue| queue.try_reserve().ok()) else {
-            tracing::debug!(from = %dialled.remote_address(), most = BACKLOG, "a link has no room to wait");
-            return dialled.refuse();
+        let Some(permit) = incoming.as_ref().and_then(|queue| queue.try_reserve().ok()) else {
+            tracing::debug!(from = %attempt.remote_address(), most = BACKLOG, "a link has no room to wait");
+            return attempt.refuse();
         };
         let config = match config::server(identity) {
             Ok(config) => config,
             Err(error) => {
                 tracing::error!(%error, "no links can be accepted");
-                return dialled.refuse();
+                return attempt.refuse();
             }
         };
-        match dialled.accept_with(Arc::new(config)) {
-            Ok(guest) => place.send(guest),
+        match attempt.accept_with(Arc::new(config)) {
+            Ok(connecting) => permit.send(connecting),
             Err(error) => tracing::debug!(%error, "a first packet of no use"),
         }
     }
 
     /// Waits until the listener and all links are gone, then marks the socket as closed.
-    async fn deserted(&self) {
+    async fn wait_until_unused(&self) {
         loop {
             let Some(queue) = self.incoming.lock().clone() else { return };
             queue.closed().await;

@@ -60,14 +60,14 @@ pub struct Quic {
     dialler: Dialler,
     sockets: ListenSockets,
     /// Used only to resolve host names, never to open links.
-    names: TcpTransport,
+    resolver: TcpTransport,
 }
 
 impl Quic {
     /// Creates a QUIC transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
         let (dialler, sockets) = (Dialler::default(), ListenSockets::default());
-        Self { identity, dialler, sockets, names: TcpTransport::new() }
+        Self { identity, dialler, sockets, resolver: TcpTransport::new() }
     }
 }
 
@@ -81,41 +81,41 @@ impl Transport for Quic {
         Privacy::Encrypted
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
-        let addresses = self.names.look_up(at.host(), at.port()).await?;
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+        let addresses = self.resolver.resolve(endpoint.host(), endpoint.port()).await?;
         let opened = self.sockets.open_first(&addresses, &self.identity);
-        let (port, incoming) = opened.map_err(|source| bind_error(at, source))?;
+        let (port, incoming) = opened.map_err(|source| bind_error(endpoint, source))?;
         let identity = self.identity.clone();
-        Ok(Box::new(Acceptor { endpoint: at.with_port(port), incoming, identity }))
+        Ok(Box::new(Acceptor { endpoint: endpoint.with_port(port), incoming, identity }))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
         TransportError::check_scheme(SCHEME, to.scheme())?;
-        let addresses = self.names.look_up(to.host(), to.port()).await?;
-        let answered = self.dialler.dial(addresses, to.host(), &self.identity).await;
+        let addresses = self.resolver.resolve(to.host(), to.port()).await?;
+        let connecting = self.dialler.dial(addresses, to.host(), &self.identity).await;
         let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
-        Ok(link(Handshake::Dialling(answered.map_err(unreachable)?), &self.identity))
+        Ok(link(Handshake::Dialling(connecting.map_err(unreachable)?), &self.identity))
     }
 
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        self.names.places(of).await
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        self.resolver.places(address).await
     }
 
-    fn concerns(&self, own: &Address) -> Vec<String> {
-        self.identity.concerns(own)
+    fn concerns(&self, address: &Address) -> Vec<String> {
+        self.identity.warnings(address)
     }
 
-    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
-        self.identity.diagnostics(own)
+    fn diagnostics(&self, address: &Address) -> Vec<Diagnostic> {
+        self.identity.diagnostics(address)
     }
 
     fn why_no_member(&self) -> Option<String> {
-        self.identity.why_no_member()
+        self.identity.client_only_reason()
     }
 }
 
-debug_by!(Quic, |it| identity: it.identity);
+debug_by!(Quic, |quic| identity: quic.identity);
 
 #[derive(Debug)]
 struct Acceptor {
@@ -131,13 +131,13 @@ impl Listener for Acceptor {
     }
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
-        let guest = self.incoming.recv().await.ok_or(TransportError::Closed)?;
-        Ok(link(Handshake::Accepting(guest), &self.identity))
+        let connecting = self.incoming.recv().await.ok_or(TransportError::Closed)?;
+        Ok(link(Handshake::Accepting(connecting), &self.identity))
     }
 }
 
-fn bind_error(at: &Endpoint, source: io::Error) -> TransportError {
-    let endpoint = at.clone();
+fn bind_error(endpoint: &Endpoint, source: io::Error) -> TransportError {
+    let endpoint = endpoint.clone();
     match source.kind() {
         io::ErrorKind::AddrInUse => TransportError::AddressInUse { endpoint },
         _ => TransportError::Bind { endpoint, source },

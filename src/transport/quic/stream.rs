@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::error_text::{explain, is_end};
+use super::error_text::{explain, is_closed_by_peer};
 use crate::transport::tls::Identity;
 use crate::transport::{Link, PeerNames};
 
@@ -25,7 +25,7 @@ pub(super) enum Handshake {
 /// Wraps a connection in a `Link` with a main stream and a bulk stream.
 pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     let (Handshake::Dialling(connecting) | Handshake::Accepting(connecting)) = &handshake;
-    let (own, mut remote) = (connecting.local_ip(), connecting.remote_address());
+    let (local_ip, mut remote) = (connecting.local_ip(), connecting.remote_address());
     let host = remote.ip().to_canonical();
     if host.is_ipv4() {
         remote.set_ip(host);
@@ -38,11 +38,11 @@ pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
         state: State::Opening(Box::pin(opening)),
         identity: identity.clone(),
         names: names.clone(),
-        waiting: Vec::new(),
+        wakers: Vec::new(),
         runtime: Handle::current(),
     };
     let (reader, writer) = tokio::io::split(stream);
-    let link = Link::new(reader, writer, remote).between(own, host).with_peer_names(names);
+    let link = Link::new(reader, writer, remote).with_ips(local_ip, host).with_peer_names(names);
     link.with_bulk_stream(Half::Opening(bulk_reader.1), Half::Opening(bulk_writer.1))
 }
 
@@ -55,15 +55,15 @@ impl Handshake {
     /// The dialer sends a byte on each stream to announce the stream, so that the acceptor can be
     /// the first to write data.
     async fn open(self, bulk: BulkStream) -> io::Result<Open> {
-        let (connection, first, second) = match self {
+        let (connection, main, bulk_stream) = match self {
             Self::Dialling(connecting) => {
                 let connection = connecting.await?;
                 let mut streams = [connection.open_bi().await?, connection.open_bi().await?];
                 for (writer, _) in &mut streams {
-                    writer.write_all(&[FIRST_BYTE]).await?;
+                    writer.write_all(&[STREAM_PREAMBLE]).await?;
                 }
-                let [first, second] = streams;
-                (connection, first, second)
+                let [main, bulk_stream] = streams;
+                (connection, main, bulk_stream)
             }
             Self::Accepting(connecting) => {
                 let connection = connecting.await?;
@@ -71,13 +71,13 @@ impl Handshake {
                 for (_, reader) in &mut streams {
                     reader.read_exact(&mut [0]).await.map_err(io::Error::other)?;
                 }
-                let [first, second] = streams;
-                (connection, first, second)
+                let [main, bulk_stream] = streams;
+                (connection, main, bulk_stream)
             }
         };
         // Sending fails if the link's bulk stream has been dropped unused.
-        drop((bulk.0.send(second.1), bulk.1.send(Writer::new(second.0))));
-        Ok(Open { connection, reader: first.1, writer: Writer::new(first.0) })
+        drop((bulk.0.send(bulk_stream.1), bulk.1.send(Writer::new(bulk_stream.0))));
+        Ok(Open { connection, reader: main.1, writer: Writer::new(main.0) })
     }
 }
 
@@ -86,7 +86,7 @@ struct Stream {
     identity: Identity,
     names: PeerNames,
     /// The tasks waiting for the handshake. The reader and the writer may be different tasks.
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
     /// The runtime that delivers the remaining bytes after the link is dropped.
     runtime: Handle,
 }
@@ -106,7 +106,7 @@ struct Open {
 struct Writer {
     stream: SendStream,
     /// During shutdown, the future that waits for the peer to acknowledge all data.
-    ending: Option<Arriving>,
+    shutdown: Option<AckFuture>,
 }
 
 /// The read or write half of the bulk stream, available once the handshake completes.
@@ -116,22 +116,22 @@ enum Half<T> {
 }
 
 /// A future that completes when the peer has acknowledged all data or has stopped the stream.
-type Arriving = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
+type AckFuture = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
 
 impl Stream {
     /// Drives the handshake, and returns the open stream on completion.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<&mut Open>> {
         if let State::Opening(opening) = &mut self.state {
             let Poll::Ready(opened) = opening.as_mut().poll(cx) else {
-                if !self.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-                    self.waiting.push(cx.waker().clone());
+                if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+                    self.wakers.push(cx.waker().clone());
                 }
                 return Poll::Pending;
             };
             self.state = State::Failed;
-            self.waiting.drain(..).for_each(Waker::wake);
+            self.wakers.drain(..).for_each(Waker::wake);
             let open = opened.map_err(|error| explain(error, &self.identity))?;
-            self.identity.introduce(&open.shown(), &self.names);
+            self.identity.record_peer(&open.peer_chain(), &self.names);
             self.state = State::Open(Box::new(open));
         }
         Poll::Ready(match &mut self.state {
@@ -143,10 +143,10 @@ impl Stream {
 
 impl Open {
     /// Returns the peer's certificate chain, starting with the leaf certificate.
-    fn shown(&self) -> Vec<CertificateDer<'static>> {
-        let shown = self.connection.peer_identity();
-        let shown = shown.and_then(|shown| shown.downcast().ok());
-        shown.map(|shown| *shown).unwrap_or_default()
+    fn peer_chain(&self) -> Vec<CertificateDer<'static>> {
+        let identity = self.connection.peer_identity();
+        let chain = identity.and_then(|identity| identity.downcast().ok());
+        chain.map(|chain| *chain).unwrap_or_default()
     }
 
     /// Tells the peer immediately that no more data will be read, then waits up to `LINGER` for the
@@ -154,9 +154,9 @@ impl Open {
     async fn linger(self) {
         let Self { connection, reader, writer } = self;
         drop(reader);
-        let arriving = writer.stream.stopped();
+        let acknowledged = writer.stream.stopped();
         drop(writer);
-        if tokio::time::timeout(LINGER, arriving).await.is_err() {
+        if tokio::time::timeout(LINGER, acknowledged).await.is_err() {
             tracing::debug!(peer = %connection.remote_address(), "the last bytes may be lost");
         }
     }
@@ -174,7 +174,7 @@ impl AsyncRead for Stream {
         };
         // Treat a dropped link as an end of file. The association detects whether data is missing.
         Poll::Ready(read.or_else(|error| {
-            if is_end(&error) { Ok(()) } else { Err(explain(error, &self.identity)) }
+            if is_closed_by_peer(&error) { Ok(()) } else { Err(explain(error, &self.identity)) }
         }))
     }
 }
@@ -196,14 +196,14 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let writer = Pin::new(&mut ready!(self.poll_open(cx))?.writer);
-        let ended = ready!(writer.poll_shutdown(cx));
-        Poll::Ready(ended.map_err(|error| explain(error, &self.identity)))
+        let result = ready!(writer.poll_shutdown(cx));
+        Poll::Ready(result.map_err(|error| explain(error, &self.identity)))
     }
 }
 
 impl Writer {
     fn new(stream: SendStream) -> Self {
-        Self { stream, ending: None }
+        Self { stream, shutdown: None }
     }
 }
 
@@ -223,19 +223,19 @@ impl AsyncWrite for Writer {
     /// Waits until the peer has acknowledged all data. QUIC runs in user space, so retransmission
     /// stops if the process exits after the shutdown.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, ending } = &mut *self;
-        let arriving = ending.get_or_insert_with(|| {
+        let Self { stream, shutdown } = &mut *self;
+        let acknowledged = shutdown.get_or_insert_with(|| {
             if stream.finish().is_err() {
                 tracing::trace!("shut down again");
             }
             Box::pin(stream.stopped())
         });
-        let ended = ready!(arriving.as_mut().poll(cx));
-        *ending = None;
-        Poll::Ready(match ended {
+        let result = ready!(acknowledged.as_mut().poll(cx));
+        *shutdown = None;
+        Poll::Ready(match result {
             Ok(None) => Ok(()),
             Ok(Some(code)) => Err(WriteError::Stopped(code).into()),
-            Err(lost) => Err(lost.into()),
+            Err(error) => Err(error.into()),
         })
     }
 }
@@ -294,7 +294,7 @@ impl Drop for Stream {
 }
 
 /// The byte with which the dialer announces each stream.
-const FIRST_BYTE: u8 = 1;
+const STREAM_PREAMBLE: u8 = 1;
 /// The maximum time for which a dropped link keeps delivering written data. Equal to the idle
 /// timeout.
 const LINGER: Duration = Duration::from_secs(30);

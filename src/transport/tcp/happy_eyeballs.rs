@@ -1,5 +1,5 @@
 //! Happy Eyeballs (RFC 8305): staggered connection attempts to the addresses of a host name. See
-//! [`race`], [`Failures`] and [`Unanswered`].
+//! [`race`], [`Failures`] and [`UnresponsiveAddresses`].
 //!
 //! IPv4 and IPv6 addresses alternate. The next attempt starts when an attempt fails or has been
 //! pending for 250 ms, and pending attempts continue. The first established connection wins.
@@ -28,7 +28,7 @@ pub(crate) async fn race<T, F>(
 where
     F: Future<Output = io::Result<T>>,
 {
-    let mut waiting = addresses.into_iter();
+    let mut remaining = addresses.into_iter();
     let mut attempts = Vec::new();
     let mut failures = Failures(Vec::new());
     let attempt = |address| {
@@ -36,30 +36,31 @@ where
         async move { connecting.await.map_err(|error| (address, error)) }
     };
     loop {
-        match waiting.next() {
+        match remaining.next() {
             Some(address) => attempts.push(Box::pin(attempt(address))),
             None if attempts.is_empty() => return Err(failures),
             None => {}
         }
-        let has_next = waiting.len() > 0;
+        let has_next = remaining.len() > 0;
         // Biased, so that a completed attempt takes priority over starting the next attempt.
         tokio::select! { biased;
-            outcome = first_ended(&mut attempts) => match outcome {
+            outcome = first_finished(&mut attempts) => match outcome {
                 Ok(connected) => return Ok(connected),
                 Err(failure) => failures.0.push(failure),
             },
-            () = head_start(), if has_next => {}
+            () = attempt_delay(), if has_next => {}
         }
     }
 }
 
 /// Waits for any attempt to finish, removes the attempt and returns its result.
-async fn first_ended<F: Future>(attempts: &mut Vec<Pin<Box<F>>>) -> F::Output {
+async fn first_finished<F: Future>(attempts: &mut Vec<Pin<Box<F>>>) -> F::Output {
     poll_fn(|cx| {
-        for at in 0..attempts.len() {
-            if let Some(Poll::Ready(outcome)) = attempts.get_mut(at).map(|it| it.as_mut().poll(cx))
+        for index in 0..attempts.len() {
+            if let Some(Poll::Ready(outcome)) =
+                attempts.get_mut(index).map(|attempt| attempt.as_mut().poll(cx))
             {
-                drop(attempts.swap_remove(at));
+                drop(attempts.swap_remove(index));
                 return Poll::Ready(outcome);
             }
         }
@@ -75,7 +76,7 @@ pub(crate) struct Failures(Vec<(SocketAddr, io::Error)>);
 impl Failures {
     /// Combines the failures into a single error. If `host` is an IP address, returns the last
     /// error unchanged. Otherwise, the message lists each resolved address with its error.
-    pub(crate) fn of(mut self, host: &str) -> io::Error {
+    pub(crate) fn into_error(mut self, host: &str) -> io::Error {
         let Some((address, last)) = self.0.pop() else { return no_addresses() };
         if host.parse::<IpAddr>().is_ok() {
             return last;
@@ -83,11 +84,12 @@ impl Failures {
         let kind = last.kind();
         let mut error = classify_dial(&last);
         self.0.push((address, last));
-        let more = self.0.len().saturating_sub(MOST_NAMED);
-        let named = self.0.iter().skip(more).map(|(address, error)| format!("{address}: {error}"));
-        let named = named.collect::<Vec<_>>().join("; ");
-        let more = if more > 0 { format!("; {more} more") } else { String::new() };
-        let message = named + &more;
+        let omitted = self.0.len().saturating_sub(MAX_LISTED_FAILURES);
+        let listed =
+            self.0.iter().skip(omitted).map(|(address, error)| format!("{address}: {error}"));
+        let listed = listed.collect::<Vec<_>>().join("; ");
+        let suffix = if omitted > 0 { format!("; {omitted} more") } else { String::new() };
+        let message = listed + &suffix;
         if self.0.iter().any(|(_, other)| classify_dial(other).summary() != error.summary()) {
             error = error.with_summary(&message, None);
         }
@@ -95,51 +97,52 @@ impl Failures {
     }
 }
 
-async fn head_start() {
-    tokio::time::sleep(HEAD_START).await;
+async fn attempt_delay() {
+    tokio::time::sleep(ATTEMPT_DELAY).await;
 }
 
 /// The addresses whose latest dial got no response, shared by all clones.
 ///
 /// A redial tries the other addresses first, so that a dead address does not cause another delay.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Unanswered(Arc<Mutex<HashMap<SocketAddr, Instant>>>);
+pub(super) struct UnresponsiveAddresses(Arc<Mutex<HashMap<SocketAddr, Instant>>>);
 
-impl Unanswered {
+impl UnresponsiveAddresses {
     /// Returns the addresses in dialing order. Address families alternate, and unresponsive
     /// addresses come last, with the most recently tried address at the end.
     pub(super) fn order(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-        let unanswered = self.0.lock();
-        let mut ordered = in_turns(addresses);
-        ordered.sort_by_key(|address| unanswered.get(address));
+        let unresponsive = self.0.lock();
+        let mut ordered = interleave_families(addresses);
+        ordered.sort_by_key(|address| unresponsive.get(address));
         ordered
     }
 
     /// Records the start of a dial. The address counts as unresponsive until the dial succeeds,
     /// even if the dial is cancelled.
-    pub(super) fn dialled(&self, address: SocketAddr) {
-        let mut unanswered = self.0.lock();
-        if unanswered.len() >= MOST_UNANSWERED {
-            let oldest = unanswered.iter().min_by_key(|(_, at)| **at).map(|(address, _)| *address);
-            oldest.and_then(|oldest| unanswered.remove(&oldest));
+    pub(super) fn record_attempt(&self, address: SocketAddr) {
+        let mut unresponsive = self.0.lock();
+        if unresponsive.len() >= MAX_UNRESPONSIVE {
+            let oldest =
+                unresponsive.iter().min_by_key(|(_, time)| **time).map(|(address, _)| *address);
+            oldest.and_then(|oldest| unresponsive.remove(&oldest));
         }
-        unanswered.insert(address, Instant::now());
+        unresponsive.insert(address, Instant::now());
     }
 
     /// Records a successful dial.
-    pub(super) fn answered(&self, address: SocketAddr) {
+    pub(super) fn record_success(&self, address: SocketAddr) {
         self.0.lock().remove(&address);
     }
 }
 
 /// Interleaves IPv4 and IPv6 addresses, starting with the family of the first address, and removes
 /// duplicates.
-fn in_turns(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-    let is_first_kind = |address: &&SocketAddr| {
+fn interleave_families(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let is_first_family = |address: &&SocketAddr| {
         addresses.first().map(SocketAddr::is_ipv4) == Some(address.is_ipv4())
     };
-    let mut preferred = addresses.iter().filter(is_first_kind);
-    let mut others = addresses.iter().filter(|address| !is_first_kind(address));
+    let mut preferred = addresses.iter().filter(is_first_family);
+    let mut others = addresses.iter().filter(|address| !is_first_family(address));
     let mut ordered = Vec::with_capacity(addresses.len());
     while ordered.len() < addresses.len() {
         ordered.extend(preferred.next().into_iter().chain(others.next()));
@@ -155,11 +158,11 @@ pub(crate) fn no_addresses() -> io::Error {
 
 /// The delay before the next address is dialed in parallel ("Connection Attempt Delay", RFC 8305,
 /// section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of addresses listed in an error message.
-const MOST_NAMED: usize = 4;
+const MAX_LISTED_FAILURES: usize = 4;
 /// The maximum number of unresponsive addresses to remember, which take about 40 KiB.
-const MOST_UNANSWERED: usize = 1024;
+const MAX_UNRESPONSIVE: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -175,29 +178,30 @@ mod tests {
     fn families_take_turns_and_no_address_comes_twice() {
         let found = addresses(&["[::1]:1", "[::2]:1", "[::1]:1", "[::3]:1", "10.0.0.1:1"]);
         let ordered = addresses(&["[::1]:1", "10.0.0.1:1", "[::2]:1", "[::3]:1"]);
-        assert_eq!(Unanswered::default().order(&found), ordered);
-        assert_eq!(Unanswered::default().order(&[]), []);
+        assert_eq!(UnresponsiveAddresses::default().order(&found), ordered);
+        assert_eq!(UnresponsiveAddresses::default().order(&[]), []);
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_did_not_answer_comes_last_the_next_time() {
-        let (unanswered, all) = (Unanswered::default(), addresses(&["10.0.0.1:1", "10.0.0.2:1"]));
-        unanswered.dialled(all[0]);
-        assert_eq!(unanswered.order(&all), [all[1], all[0]]);
-        tokio::time::advance(HEAD_START).await;
-        unanswered.dialled(all[1]);
-        assert_eq!(unanswered.order(&all), all);
-        unanswered.answered(all[1]);
-        assert_eq!(unanswered.order(&all), [all[1], all[0]]);
+        let (unresponsive, all) =
+            (UnresponsiveAddresses::default(), addresses(&["10.0.0.1:1", "10.0.0.2:1"]));
+        unresponsive.record_attempt(all[0]);
+        assert_eq!(unresponsive.order(&all), [all[1], all[0]]);
+        tokio::time::advance(ATTEMPT_DELAY).await;
+        unresponsive.record_attempt(all[1]);
+        assert_eq!(unresponsive.order(&all), all);
+        unresponsive.record_success(all[1]);
+        assert_eq!(unresponsive.order(&all), [all[1], all[0]]);
     }
 
     #[test]
     fn few_silent_addresses_are_remembered() {
-        let unanswered = Unanswered::default();
+        let unresponsive = UnresponsiveAddresses::default();
         for port in 0..=1024 {
-            unanswered.dialled(([10, 0, 0, 1], port).into());
+            unresponsive.record_attempt(([10, 0, 0, 1], port).into());
         }
-        assert_eq!(unanswered.0.lock().len(), MOST_UNANSWERED);
+        assert_eq!(unresponsive.0.lock().len(), MAX_UNRESPONSIVE);
     }
 
     #[tokio::test(start_paused = true)]
@@ -210,17 +214,17 @@ mod tests {
             }
             if address == dead { Err(io::ErrorKind::ConnectionRefused.into()) } else { Ok(address) }
         };
-        let begun = Instant::now();
+        let start = Instant::now();
         assert_eq!(race(all, connect).await.unwrap(), alive);
-        assert_eq!(begun.elapsed(), HEAD_START);
+        assert_eq!(start.elapsed(), ATTEMPT_DELAY);
         let failed = async |addresses| race(addresses, connect).await.unwrap_err();
-        let error = failed(vec![dead, dead]).await.of("10.0.0.2");
+        let error = failed(vec![dead, dead]).await.into_error("10.0.0.2");
         assert_eq!(error.to_string(), "connection refused");
-        let error = failed(vec![dead; 6]).await.of("web.shop");
+        let error = failed(vec![dead; 6]).await.into_error("web.shop");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         let each = ["10.0.0.2:1: connection refused"; 4].join("; ");
         assert_eq!(error.to_string(), format!("{each}; 2 more"));
-        assert_eq!(failed(vec![]).await.of("web.shop").kind(), io::ErrorKind::NotFound);
+        assert_eq!(failed(vec![]).await.into_error("web.shop").kind(), io::ErrorKind::NotFound);
     }
 
     #[tokio::test(start_paused = true)]
@@ -229,7 +233,7 @@ mod tests {
         let late = all[0];
         let connect = |address| async move {
             if address == late {
-                tokio::time::sleep(HEAD_START * 4).await;
+                tokio::time::sleep(ATTEMPT_DELAY * 4).await;
                 return Ok(address);
             }
             Err(io::Error::from(io::ErrorKind::ConnectionRefused))

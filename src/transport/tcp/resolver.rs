@@ -1,4 +1,4 @@
-//! DNS resolution with resumable lookups: [`Names`], backed by the system resolver or a test
+//! DNS resolution with resumable lookups: [`Resolver`], backed by the system resolver or a test
 //! double.
 
 use std::fmt;
@@ -19,18 +19,18 @@ use crate::transport::lookup::lookup_host;
 /// A host name resolver.
 pub(super) trait Lookup: fmt::Debug + Send + Sync + 'static {
     /// Starts resolving `host`. The resulting addresses have port 0.
-    fn ask(&self, host: &str) -> Answer;
+    fn start(&self, host: &str) -> LookupFuture;
 }
 
 /// The future result of a lookup.
-pub(super) type Answer = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+pub(super) type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// The resolver of the operating system.
 #[derive(Debug)]
-struct System;
+struct SystemLookup;
 
-impl Lookup for System {
-    fn ask(&self, host: &str) -> Answer {
+impl Lookup for SystemLookup {
+    fn start(&self, host: &str) -> LookupFuture {
         let host = host.to_owned();
         Box::pin(async move { lookup_host(&host, 0).await })
     }
@@ -42,26 +42,26 @@ impl Lookup for System {
 /// next dial resumes the lookup. Otherwise, every dial would spend its entire timeout on name
 /// resolution.
 #[derive(Clone)]
-pub(super) struct Names {
+pub(super) struct Resolver {
     lookup: Arc<dyn Lookup>,
-    open: Arc<Mutex<Vec<Question>>>,
+    pending: Arc<Mutex<Vec<PendingLookup>>>,
 }
 
-struct Question {
+struct PendingLookup {
     host: String,
-    since: Instant,
-    answer: Answer,
+    started_at: Instant,
+    future: LookupFuture,
 }
 
-impl Names {
+impl Resolver {
     pub(super) fn new(lookup: impl Lookup) -> Self {
-        Self { lookup: Arc::new(lookup), open: Arc::default() }
+        Self { lookup: Arc::new(lookup), pending: Arc::default() }
     }
 
     /// Resolves a host name. A successful result contains at least one address. Cancel safe.
     pub(super) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let mut asking = Asking { names: self, question: Some(self.question(host)) };
-        let mut addresses = poll_fn(|cx| asking.poll(cx)).await?;
+        let mut guard = LookupGuard { resolver: self, lookup: Some(self.resume_or_start(host)) };
+        let mut addresses = poll_fn(|cx| guard.poll(cx)).await?;
         if addresses.is_empty() {
             return Err(no_addresses());
         }
@@ -70,62 +70,62 @@ impl Names {
     }
 
     /// Resumes a pending lookup for `host`, or starts a new lookup.
-    fn question(&self, host: &str) -> Question {
-        let mut open = self.open.lock();
+    fn resume_or_start(&self, host: &str) -> PendingLookup {
+        let mut pending = self.pending.lock();
         // The result of an old lookup may contain an address that the host no longer has.
-        open.retain(|question| question.since.elapsed() < LONGEST_OPEN);
-        let at = open.iter().position(|question| question.host == host);
-        let begin = || Question {
+        pending.retain(|lookup| lookup.started_at.elapsed() < MAX_PENDING_AGE);
+        let position = pending.iter().position(|lookup| lookup.host == host);
+        let start = || PendingLookup {
             host: host.to_owned(),
-            since: Instant::now(),
-            answer: self.lookup.ask(host),
+            started_at: Instant::now(),
+            future: self.lookup.start(host),
         };
-        at.map_or_else(begin, |at| open.remove(at))
+        position.map_or_else(start, |index| pending.remove(index))
     }
 
-    fn leave_open(&self, question: Question) {
-        let mut open = self.open.lock();
-        if open.len() < MOST_OPEN {
-            open.push(question);
+    fn save_pending(&self, lookup: PendingLookup) {
+        let mut pending = self.pending.lock();
+        if pending.len() < MAX_PENDING {
+            pending.push(lookup);
         }
     }
 }
 
-impl Default for Names {
+impl Default for Resolver {
     fn default() -> Self {
-        Self::new(System)
+        Self::new(SystemLookup)
     }
 }
 
-debug_by!(Names, |it| lookup: it.lookup);
+debug_by!(Resolver, |resolver| lookup: resolver.lookup);
 
 /// A wait for a lookup's result. If dropped early, saves the lookup for the next caller.
-struct Asking<'names> {
-    names: &'names Names,
-    question: Option<Question>,
+struct LookupGuard<'names> {
+    resolver: &'names Resolver,
+    lookup: Option<PendingLookup>,
 }
 
-impl Asking<'_> {
+impl LookupGuard<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<SocketAddr>>> {
-        let Some(question) = &mut self.question else { return Poll::Pending };
-        let answer = ready!(question.answer.as_mut().poll(cx));
-        self.question = None;
-        Poll::Ready(answer)
+        let Some(lookup) = &mut self.lookup else { return Poll::Pending };
+        let result = ready!(lookup.future.as_mut().poll(cx));
+        self.lookup = None;
+        Poll::Ready(result)
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for LookupGuard<'_> {
     fn drop(&mut self) {
-        if let Some(question) = self.question.take() {
-            self.names.leave_open(question);
+        if let Some(lookup) = self.lookup.take() {
+            self.resolver.save_pending(lookup);
         }
     }
 }
 
 /// The age at which a pending lookup is discarded.
-const LONGEST_OPEN: Duration = Duration::from_secs(30);
+const MAX_PENDING_AGE: Duration = Duration::from_secs(30);
 /// The maximum number of saved pending lookups. Further abandoned lookups are discarded.
-const MOST_OPEN: usize = 256;
+const MAX_PENDING: usize = 256;
 
 #[cfg(test)]
 pub(super) mod tests {
@@ -135,62 +135,63 @@ pub(super) mod tests {
 
     /// A mock resolver that returns fixed addresses after a delay, and counts the lookups.
     #[derive(Debug, Clone, Default)]
-    pub(crate) struct Scripted {
+    pub(crate) struct MockLookup {
         pub(crate) addresses: Vec<SocketAddr>,
         pub(crate) delay: Duration,
-        pub(crate) asked: Arc<AtomicU64>,
+        pub(crate) lookups: Arc<AtomicU64>,
     }
 
-    impl Lookup for Scripted {
-        fn ask(&self, _: &str) -> Answer {
-            self.asked.fetch_add(1, Ordering::Relaxed);
+    impl Lookup for MockLookup {
+        fn start(&self, _: &str) -> LookupFuture {
+            self.lookups.fetch_add(1, Ordering::Relaxed);
             let Self { addresses, delay, .. } = self.clone();
             // Fix the completion time now, because a system lookup continues even without a waiting
             // caller.
-            let answered = Instant::now() + delay;
+            let ready_at = Instant::now() + delay;
             Box::pin(async move {
-                tokio::time::sleep_until(answered).await;
+                tokio::time::sleep_until(ready_at).await;
                 Ok(addresses)
             })
         }
     }
 
-    fn slow() -> (Names, Arc<AtomicU64>) {
+    fn slow_resolver() -> (Resolver, Arc<AtomicU64>) {
         let addresses = vec!["127.0.0.1:0".parse().unwrap()];
-        let server = Scripted { addresses, delay: Duration::from_secs(6), ..Scripted::default() };
-        let asked = Arc::clone(&server.asked);
-        (Names::new(server), asked)
+        let server =
+            MockLookup { addresses, delay: Duration::from_secs(6), ..MockLookup::default() };
+        let lookups = Arc::clone(&server.lookups);
+        (Resolver::new(server), lookups)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_question_stays_open_for_the_next_who_asks() {
-        let (names, asked) = slow();
-        let patience = Duration::from_secs(5);
-        assert!(tokio::time::timeout(patience, names.resolve("web", 7)).await.is_err());
-        let begun = Instant::now();
-        let found = names.resolve("web", 7).await.unwrap();
+        let (resolver, lookups) = slow_resolver();
+        let timeout = Duration::from_secs(5);
+        assert!(tokio::time::timeout(timeout, resolver.resolve("web", 7)).await.is_err());
+        let start = Instant::now();
+        let found = resolver.resolve("web", 7).await.unwrap();
         assert_eq!(found, ["127.0.0.1:7".parse().unwrap()]);
-        assert_eq!(begun.elapsed(), Duration::from_secs(1));
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
-        names.resolve("web", 7).await.unwrap();
-        assert_eq!(asked.load(Ordering::Relaxed), 2, "an answer is used once");
+        assert_eq!(start.elapsed(), Duration::from_secs(1));
+        assert_eq!(lookups.load(Ordering::Relaxed), 1);
+        resolver.resolve("web", 7).await.unwrap();
+        assert_eq!(lookups.load(Ordering::Relaxed), 2, "an answer is used once");
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_old_question_and_that_of_another_host_are_of_no_use() {
-        let (names, asked) = slow();
-        let patience = Duration::from_secs(1);
-        assert!(tokio::time::timeout(patience, names.resolve("web", 7)).await.is_err());
-        assert!(tokio::time::timeout(patience, names.resolve("db", 7)).await.is_err());
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
-        tokio::time::advance(LONGEST_OPEN).await;
-        names.resolve("web", 7).await.unwrap();
-        assert_eq!(asked.load(Ordering::Relaxed), 3);
+        let (resolver, lookups) = slow_resolver();
+        let timeout = Duration::from_secs(1);
+        assert!(tokio::time::timeout(timeout, resolver.resolve("web", 7)).await.is_err());
+        assert!(tokio::time::timeout(timeout, resolver.resolve("db", 7)).await.is_err());
+        assert_eq!(lookups.load(Ordering::Relaxed), 2);
+        tokio::time::advance(MAX_PENDING_AGE).await;
+        resolver.resolve("web", 7).await.unwrap();
+        assert_eq!(lookups.load(Ordering::Relaxed), 3);
     }
 
     #[tokio::test]
     async fn a_name_without_addresses_is_an_error() {
-        let names = Names::new(Scripted::default());
-        assert_eq!(names.resolve("web", 7).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+        let resolver = Resolver::new(MockLookup::default());
+        assert_eq!(resolver.resolve("web", 7).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

@@ -12,30 +12,30 @@ use crate::transport::{LinkError, LinkErrorKind};
 
 /// Converts a TLS error into a descriptive `LinkError`, wrapped in an `io::Error`. Returns other
 /// errors unchanged.
-pub(crate) fn explain(error: io::Error, own: &Identity) -> io::Error {
+pub(crate) fn explain(error: io::Error, identity: &Identity) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
-        Some(tls) => io::Error::new(io::ErrorKind::PermissionDenied, link_error(tls, own)),
+        Some(tls) => io::Error::new(io::ErrorKind::PermissionDenied, link_error(tls, identity)),
         None => error,
     }
 }
 
-fn link_error(tls: &Error, own: &Identity) -> LinkError {
+fn link_error(tls: &Error, identity: &Identity) -> LinkError {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     let kind = kind_of(tls);
-    if let Some(fault) = own_fault(tls, own) {
+    if let Some(problem) = own_certificate_problem(tls, identity) {
         let message =
-            format!("the peer refuses the handshake: the certificate of this node {fault}");
+            format!("the peer refuses the handshake: the certificate of this node {problem}");
         return LinkError::new(kind, message)
             .with_code(Code::NodeCertificate)
             .with_summary("the peer rejects the certificate of this node", None);
     }
-    let summary = in_words(tls, own);
+    let summary = describe(tls, identity);
     match tls {
         Error::InvalidCertificate(
             ExpiredContext { time, .. } | NotValidYetContext { time, .. },
         ) => {
-            let checked = format!("was checked at {}", date(*time));
+            let checked = format!("was checked at {}", format_date(*time));
             LinkError::new(kind, format!("{summary}, and {checked}"))
                 .with_code(Code::TlsCertificateExpired)
                 .with_summary(summary, Some(format!("it {checked}")))
@@ -65,32 +65,34 @@ fn kind_of(error: &Error) -> LinkErrorKind {
     }
 }
 
-/// Returns the error for a handshake that the dialed peer closed `after` its start.
-pub(super) fn cut_short(after: Duration) -> io::Error {
+/// Returns the error for a handshake that the dialed peer closed `elapsed` its start.
+pub(super) fn closed_by_server(elapsed: Duration) -> io::Error {
     // A plaintext peer closes the connection immediately.
-    if after < AT_ONCE {
+    if elapsed < IMMEDIATE_CLOSE_THRESHOLD {
         return handshake_error(LinkErrorKind::TlsInterrupted, INTERRUPTED);
     }
-    handshake_error(LinkErrorKind::Timeout, LOST)
+    handshake_error(LinkErrorKind::Timeout, PEER_TIMED_OUT)
 }
 
-/// Returns the error for a handshake that the dialer closed `after` its start.
+/// Returns the error for a handshake that the dialer closed `elapsed` its start.
 ///
 /// The dialer is known to speak TLS, because any other data would have failed as an invalid
 /// message.
-pub(super) fn left_by_dialler(after: Duration) -> io::Error {
-    if after < AT_ONCE {
+pub(super) fn closed_by_client(elapsed: Duration) -> io::Error {
+    if elapsed < IMMEDIATE_CLOSE_THRESHOLD {
         // The dialer may have disconnected long ago, while this process was paused.
         return io::ErrorKind::ConnectionReset.into();
     }
-    handshake_error(LinkErrorKind::Timeout, LOST)
+    handshake_error(LinkErrorKind::Timeout, PEER_TIMED_OUT)
 }
 
-fn in_words(error: &Error, own: &Identity) -> String {
+fn describe(error: &Error, identity: &Identity) -> String {
     match error {
-        Error::InvalidCertificate(fault) => format!("the certificate of the peer {}", of(fault)),
+        Error::InvalidCertificate(error) => {
+            format!("the certificate of the peer {}", describe_certificate_error(error))
+        }
         Error::NoCertificatesPresented => "the peer shows no certificate".to_owned(),
-        Error::AlertReceived(alert) => refused(*alert, own),
+        Error::AlertReceived(alert) => describe_alert(*alert, identity),
         Error::InvalidMessage(_) => {
             "the peer does not speak TLS, but plain text perhaps".to_owned()
         }
@@ -99,64 +101,65 @@ fn in_words(error: &Error, own: &Identity) -> String {
         Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
             "the peer sends messages of TLS out of turn".to_owned()
         }
-        Error::PeerIncompatible(why) => {
-            format!("the peer speaks another version of TLS, or has other ciphers: {why:?}")
+        Error::PeerIncompatible(reason) => {
+            format!("the peer speaks another version of TLS, or has other ciphers: {reason:?}")
         }
         other => other.to_string(),
     }
 }
 
 /// Describes a certificate error. Returns `None` for other errors.
-pub(super) fn of_certificate(error: &Error) -> Option<String> {
+pub(super) fn certificate_problem(error: &Error) -> Option<String> {
     match error {
-        Error::InvalidCertificate(fault) => Some(of(fault)),
+        Error::InvalidCertificate(error) => Some(describe_certificate_error(error)),
         _ => None,
     }
 }
 
-fn date(time: rustls::pki_types::UnixTime) -> String {
+fn format_date(time: rustls::pki_types::UnixTime) -> String {
     let date = DateTime::from_unix_duration(Duration::from_secs(time.as_secs()));
     date.map_or_else(|_| "an unknown time".to_owned(), |date| date.to_string())
 }
 
-fn of(fault: &CertificateError) -> String {
-    match fault {
+fn describe_certificate_error(error: &CertificateError) -> String {
+    match error {
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("has expired: it was valid until {}", date(*not_after))
+            format!("has expired: it was valid until {}", format_date(*not_after))
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("is not valid yet: it will be from {}", date(*not_before))
+            format!("is not valid yet: it will be from {}", format_date(*not_before))
         }
-        CertificateError::UnknownIssuer => OF_STRANGERS.to_owned(),
+        CertificateError::UnknownIssuer => UNKNOWN_ISSUER.to_owned(),
         CertificateError::BadSignature => {
             "is signed by another authority of the same name as one that this node knows".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            OF_OTHER_USE.to_owned()
+            WRONG_USAGE.to_owned()
         }
-        other => rare(&format!("{other:?}")),
+        other => describe_untyped(&format!("{other:?}")),
     }
 }
 
 /// Describes a certificate error that is available only as text, either because the error comes
 /// from `webpki` or because QUIC has converted the error to a string.
-fn rare(fault: &str) -> String {
-    let between = fault.split_once("Intermediate(").and_then(|(_, rest)| rest.split_once(')'));
-    if let Some((why, _)) = between {
-        return format!("{BY_INTERMEDIATE} {}", why.trim_matches(['"', '\\']));
+fn describe_untyped(text: &str) -> String {
+    let intermediate = text.split_once("Intermediate(").and_then(|(_, rest)| rest.split_once(')'));
+    if let Some((reason, _)) = intermediate {
+        return format!("{BY_INTERMEDIATE} {}", reason.trim_matches(['"', '\\']));
     }
-    let words = RARE.iter().find(|(name, _)| fault.contains(name)).map(|(_, words)| *words);
-    let excerpt = || fault.chars().take(LONGEST_EXCERPT).collect::<String>();
-    words.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
+    let message =
+        UNTYPED_ERRORS.iter().find(|(name, _)| text.contains(name)).map(|(_, message)| *message);
+    let excerpt = || text.chars().take(MAX_EXCERPT_CHARS).collect::<String>();
+    message.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
 }
 
 /// Returns whether the error concerns a certificate's version, critical extensions or signature
 /// algorithm.
-pub(super) fn is_of_form(error: &Error) -> bool {
-    let fault = format!("{error:?}");
+pub(super) fn is_format_error(error: &Error) -> bool {
+    let text = format!("{error:?}");
     ["UnsupportedCertVersion", "CriticalExtension", "UnsupportedSignatureAlgorithm"]
         .iter()
-        .any(|it| fault.contains(it))
+        .any(|name| text.contains(name))
 }
 
 /// A problem with an intermediate CA certificate between the leaf and the trusted root.
@@ -167,10 +170,10 @@ pub(super) struct Intermediate(pub(super) String);
 /// The prefix of a message about an intermediate CA certificate.
 pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate authority whose certificate";
 /// The message for a certificate with an unknown issuer.
-pub(super) const OF_STRANGERS: &str = "is signed by no authority that this node knows";
+pub(super) const UNKNOWN_ISSUER: &str = "is signed by no authority that this node knows";
 
 /// Returns a known problem with this node's certificate that explains a peer's unspecific alert.
-fn own_fault(error: &Error, own: &Identity) -> Option<String> {
+fn own_certificate_problem(error: &Error, identity: &Identity) -> Option<String> {
     let &Error::AlertReceived(alert) = error else { return None };
     let is_vague = matches!(
         alert,
@@ -182,18 +185,20 @@ fn own_fault(error: &Error, own: &Identity) -> Option<String> {
     );
     // A client certificate legitimately lacks the server usage, so report a wrong usage only if the
     // peer's alert indicates a wrong usage.
-    let is_meant =
-        |fault: &String| fault != OF_OTHER_USE || alert == AlertDescription::UnsupportedCertificate;
-    own.fault().filter(|fault| is_vague && is_meant(fault))
+    let matches_alert = |problem: &String| {
+        problem != WRONG_USAGE || alert == AlertDescription::UnsupportedCertificate
+    };
+    identity.certificate_problem().filter(|problem| is_vague && matches_alert(problem))
 }
 
 /// Describes the alert with which the peer aborted the handshake.
-fn refused(alert: AlertDescription, own: &Identity) -> String {
+fn describe_alert(alert: AlertDescription, identity: &Identity) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            let own = own.dates();
+            let validity = identity.describe_validity();
             format!(
-                "the peer takes the certificate of this node for expired or not valid yet: it is {own}"
+                "the peer takes the certificate of this node for expired or not valid yet: it is \
+                 {validity}"
             )
         }
         AlertDescription::UnknownCA => {
@@ -224,7 +229,7 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
 
 /// Messages for rare errors, keyed by a substring of the error's name or of an algorithm's OID
 /// bytes.
-const RARE: &[(&str, &str)] = &[
+const UNTYPED_ERRORS: &[(&str, &str)] = &[
     (
         "WeakKey",
         "is signed by an authority whose RSA key has fewer than 2048 bits, or more than 8192",
@@ -264,10 +269,10 @@ const RARE: &[(&str, &str)] = &[
     ("EmptyEkuExtension", "is for no use at all: its extended key usage is empty"),
     ("Revoked", "has been revoked"),
     ("Expired", "ends before it begins"),
-    ("BadEncoding", UNREADABLE),
-    ("Malformed", UNREADABLE),
-    ("ExtensionValueInvalid", UNREADABLE),
-    ("SignatureAlgorithmMismatch", UNREADABLE),
+    ("BadEncoding", MALFORMED),
+    ("Malformed", MALFORMED),
+    ("ExtensionValueInvalid", MALFORMED),
+    ("SignatureAlgorithmMismatch", MALFORMED),
 ];
 const SHA1: &str =
     "is signed with SHA-1, which can be forged: it has to be signed anew, with SHA-256";
@@ -275,16 +280,16 @@ const SHA1: &str =
 const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
 /// The trailing bytes of OID 1.2.840.10045.4.1, as formatted by `Debug`.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
-const OF_OTHER_USE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
+const WRONG_USAGE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
      usage; that of a client, clientAuth alone (the limits of intermediate authorities count too)";
-const UNREADABLE: &str = "cannot be read";
+const MALFORMED: &str = "cannot be read";
 /// The maximum number of characters quoted from an unrecognized error.
-const LONGEST_EXCERPT: usize = 100;
+const MAX_EXCERPT_CHARS: usize = 100;
 const INTERRUPTED: &str =
     "the peer ended the link in the middle of the TLS handshake; it may speak plain text";
-const LOST: &str = "the peer has waited for the TLS handshake in vain; one of the two has stood still, or large packets may be lost on the way (MTU)";
+const PEER_TIMED_OUT: &str = "the peer has waited for the TLS handshake in vain; one of the two has stood still, or large packets may be lost on the way (MTU)";
 /// The time within which a peer closes a connection whose handshake the peer does not understand.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const IMMEDIATE_CLOSE_THRESHOLD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -292,9 +297,9 @@ mod tests {
 
     #[test]
     fn a_peer_that_has_waited_speaks_tls_and_has_heard_nothing() {
-        let why = |after| cut_short(after).to_string();
-        assert!(why(Duration::from_millis(50)).ends_with("it may speak plain text"));
-        assert!(why(Duration::from_secs(5)).ends_with("lost on the way (MTU)"));
+        let message = |elapsed| closed_by_server(elapsed).to_string();
+        assert!(message(Duration::from_millis(50)).ends_with("it may speak plain text"));
+        assert!(message(Duration::from_secs(5)).ends_with("lost on the way (MTU)"));
     }
 
     #[test]
@@ -309,20 +314,20 @@ mod tests {
 
     #[test]
     fn messages_out_of_turn_are_one_cause_whatever_their_kinds() {
-        let (folder, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
+        let (dir, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
         let authority = rcgen::CertificateParams::default().self_signed(&key).unwrap();
-        std::fs::write(folder.path().join("ca.pem"), authority.pem()).unwrap();
-        let own = Identity::anonymous(folder.path().join("ca.pem")).unwrap();
-        let why = |kind: u8| {
+        std::fs::write(dir.path().join("ca.pem"), authority.pem()).unwrap();
+        let identity = Identity::anonymous(dir.path().join("ca.pem")).unwrap();
+        let message = |kind: u8| {
             let (expect_types, got_type) = (Vec::new(), kind.into());
-            in_words(&Error::InappropriateHandshakeMessage { expect_types, got_type }, &own)
+            describe(&Error::InappropriateHandshakeMessage { expect_types, got_type }, &identity)
         };
-        assert_eq!(why(0x20), why(0x21));
+        assert_eq!(message(0x20), message(0x21));
     }
 
     #[test]
     fn a_dialler_that_has_hung_up_is_refused_only_if_it_has_waited() {
-        let kind = |after| left_by_dialler(after).kind();
+        let kind = |elapsed| closed_by_client(elapsed).kind();
         assert_eq!(kind(Duration::from_millis(50)), io::ErrorKind::ConnectionReset);
         assert_eq!(kind(Duration::from_secs(5)), io::ErrorKind::PermissionDenied);
     }

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use super::certificate::{self, Facts, INVALID};
-use super::keys::{Faults, Keys};
+use super::certificate::{self, CertificateInfo, INVALID_RANK};
+use super::keys::{Keys, Rejections};
 use super::pem::{Contents, IdentityError, Sources};
-use super::reload::Reading;
+use super::reload::BackgroundRead;
 use crate::address::Address;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::transport::peer_names::is_allowed;
-use crate::transport::{MayBe, PeerNames, Proven};
+use crate::transport::{MayBe, PeerCertificate, PeerNames};
 
 /// A node's certificate and private key, and the certificate authorities (CAs) that the node
 /// trusts.
@@ -33,7 +33,7 @@ struct Shared {
     allowed: Vec<String>,
     state: Mutex<State>,
     /// Locked only while `state` is locked.
-    reading: Mutex<Reading>,
+    background_read: Mutex<BackgroundRead>,
     /// The hasher for detecting changes in the files' contents.
     hasher: RandomState,
 }
@@ -41,17 +41,17 @@ struct Shared {
 #[derive(Clone)]
 struct State {
     keys: Arc<Keys>,
-    /// The hash of the file contents from which `later`, if set, or else `keys` was loaded.
-    seen: u64,
-    looked_at: Instant,
+    /// The hash of the file contents from which `pending_keys`, if set, or else `keys` was loaded.
+    content_hash: u64,
+    checked_at: Instant,
     /// Loaded keys that peers would currently reject. The keys are retained because they may become
     /// valid later.
-    later: Option<Arc<Keys>>,
+    pending_keys: Option<Arc<Keys>>,
     /// The reason why the current file contents are not in use, if any.
-    refused: Option<String>,
+    reload_error: Option<String>,
     /// The reason why a renewed certificate in `keys` is not presented although its validity period
     /// has started, if any.
-    passed_over: Option<String>,
+    skipped_renewal: Option<String>,
     /// The addresses of the nodes that use this identity, with an entry per host.
     nodes: Vec<Address>,
     /// Whether a client node uses this identity.
@@ -73,8 +73,8 @@ impl Identity {
         key: impl Into<PathBuf>,
         authorities: impl Into<PathBuf>,
     ) -> Result<Self, IdentityError> {
-        let own = Some([certificate.into(), key.into()]);
-        Self::from_files(Sources { own, authorities: authorities.into() })
+        let key_pair = Some([certificate.into(), key.into()]);
+        Self::from_files(Sources { key_pair, authorities: authorities.into() })
     }
 
     /// Creates an identity from the PEM contents of the certificate, private key and trusted CAs.
@@ -89,9 +89,9 @@ impl Identity {
         let contents =
             |name: &str, bytes: &[u8]| Contents { name: name.to_owned(), bytes: bytes.to_vec() };
         let certificate = contents("the certificate", certificate.as_ref());
-        let own = Some([certificate, contents("the key", key.as_ref())]);
+        let key_pair = Some([certificate, contents("the key", key.as_ref())]);
         let authorities = contents("the authorities", authorities.as_ref());
-        Ok(Self::new(None, Keys::new(&Sources { own, authorities })?, RandomState::new(), 0))
+        Ok(Self::new(None, Keys::new(&Sources { key_pair, authorities })?, RandomState::new(), 0))
     }
 
     /// Loads only the trusted CAs, for a node without a certificate.
@@ -102,7 +102,7 @@ impl Identity {
     /// # Errors
     /// Returns an [`IdentityError`] if the file is unreadable or invalid.
     pub fn anonymous(authorities: impl Into<PathBuf>) -> Result<Self, IdentityError> {
-        Self::from_files(Sources { own: None, authorities: authorities.into() })
+        Self::from_files(Sources { key_pair: None, authorities: authorities.into() })
     }
 
     /// Allows peers whose certificate contains any of `names` to claim any address, instead of only
@@ -116,7 +116,7 @@ impl Identity {
             files: self.0.files.clone(),
             allowed: allowed.collect(),
             state: Mutex::new(self.0.state.lock().clone()),
-            reading: Mutex::default(),
+            background_read: Mutex::default(),
             hasher: self.0.hasher.clone(),
         }))
     }
@@ -133,25 +133,30 @@ impl Identity {
         let Some(contents) = self.0.files.as_ref().map(Sources::read) else { return Ok(()) };
         let mut state = self.0.state.lock();
         // Discard any background read in progress, because its result would be older.
-        *self.0.reading.lock() = Reading::default();
-        self.0.follow_dates(&mut state);
+        *self.0.background_read.lock() = BackgroundRead::default();
+        self.0.reselect_by_date(&mut state);
         self.0.reload(&mut state, contents)
     }
 
     fn from_files(files: Sources<PathBuf>) -> Result<Self, IdentityError> {
         let (contents, hasher) = (files.read()?, RandomState::new());
-        let seen = hasher.hash_one(&contents);
-        Ok(Self::new(Some(files), Keys::new(&contents)?, hasher, seen))
+        let content_hash = hasher.hash_one(&contents);
+        Ok(Self::new(Some(files), Keys::new(&contents)?, hasher, content_hash))
     }
 
-    fn new(files: Option<Sources<PathBuf>>, keys: Keys, hasher: RandomState, seen: u64) -> Self {
+    fn new(
+        files: Option<Sources<PathBuf>>,
+        keys: Keys,
+        hasher: RandomState,
+        content_hash: u64,
+    ) -> Self {
         let state = State {
             keys: Arc::new(keys),
-            seen,
-            looked_at: Instant::now(),
-            later: None,
-            refused: None,
-            passed_over: None,
+            content_hash,
+            checked_at: Instant::now(),
+            pending_keys: None,
+            reload_error: None,
+            skipped_renewal: None,
             nodes: Vec::new(),
             has_client: false,
         };
@@ -159,7 +164,7 @@ impl Identity {
             files,
             allowed: Vec::new(),
             state: Mutex::new(state),
-            reading: Mutex::default(),
+            background_read: Mutex::default(),
             hasher,
         }))
     }
@@ -167,122 +172,128 @@ impl Identity {
     /// Returns the keys for new links. Checks the files for changes at most once per second.
     pub(crate) fn keys(&self) -> Arc<Keys> {
         let mut state = self.0.state.lock();
-        if state.looked_at.elapsed() >= BETWEEN_LOOKS {
-            self.0.follow_dates(&mut state);
-            let contents = self.0.files.as_ref().and_then(|it| self.0.reading.lock().poll(it));
+        if state.checked_at.elapsed() >= RELOAD_INTERVAL {
+            self.0.reselect_by_date(&mut state);
+            let contents =
+                self.0.files.as_ref().and_then(|files| self.0.background_read.lock().poll(files));
             // A failure is reported through `diagnostics`.
             drop(contents.map(|contents| self.0.reload(&mut state, contents)));
         }
         Arc::clone(&state.keys)
     }
 
-    /// Records the names and permitted usage of a peer's certificate in `peer`. `shown` is the
+    /// Records the names and permitted usage of a peer's certificate in `peer`. `chain` is the
     /// peer's chain, starting with the leaf.
-    pub(crate) fn introduce(&self, shown: &[CertificateDer<'_>], peer: &PeerNames) {
-        let facts = shown.first().and_then(|certificate| certificate::read(certificate));
-        let subject = facts.as_ref().map(Facts::title).unwrap_or_default();
-        let names = facts.map(|facts| facts.names).unwrap_or_default();
+    pub(crate) fn record_peer(&self, chain: &[CertificateDer<'_>], peer: &PeerNames) {
+        let info = chain.first().and_then(|certificate| certificate::parse(certificate));
+        let subject = info.as_ref().map(CertificateInfo::subject_name).unwrap_or_default();
+        let names = info.map(|info| info.names).unwrap_or_default();
         let keys = Arc::clone(&self.0.state.lock().keys);
-        let (may_be, is_of_client) = (self.0.may_be(&names), keys.is_of_client(shown));
-        let shown: Vec<_> = shown.iter().cloned().map(CertificateDer::into_owned).collect();
-        let ends = shown.iter().filter_map(|der| certificate::read(der));
-        let end = ends.map(|facts| facts.until.to_system_time()).min();
+        let (may_be, is_client_only) =
+            (self.0.allowed_addresses(&names), keys.is_client_only(chain));
+        let chain: Vec<_> = chain.iter().cloned().map(CertificateDer::into_owned).collect();
+        let infos = chain.iter().filter_map(|der| certificate::parse(der));
+        let expires_at = infos.map(|info| info.not_after.to_system_time()).min();
         // Links may revalidate every second, so verify signatures only if the keys have changed or
         // a certificate has expired.
-        let (identity, taken_by) = (self.clone(), Mutex::new(Weak::new()));
-        let fault = Box::new(move || {
-            let (keys, mut taken_by) = (identity.keys(), taken_by.lock());
-            let present = Arc::downgrade(&keys);
-            if taken_by.ptr_eq(&present) && Some(SystemTime::now()) < end {
+        let (identity, verified_with) = (self.clone(), Mutex::new(Weak::new()));
+        let revalidate = Box::new(move || {
+            let (keys, mut verified_with) = (identity.keys(), verified_with.lock());
+            let current = Arc::downgrade(&keys);
+            if verified_with.ptr_eq(&current) && Some(SystemTime::now()) < expires_at {
                 return None;
             }
-            let fault = keys.fault_of_peer(&shown);
-            *taken_by = if fault.is_none() { present } else { Weak::new() };
-            fault
+            let problem = keys.revalidate_peer(&chain);
+            *verified_with = if problem.is_none() { current } else { Weak::new() };
+            problem
         });
-        peer.note(Proven { names, may_be, is_of_client, subject, fault });
+        peer.record(PeerCertificate { names, may_be, is_client_only, subject, revalidate });
     }
 
     /// Returns the reason why peers that trust the issuer would reject this node's certificate, if
     /// any.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn certificate_problem(&self) -> Option<String> {
         let keys = Arc::clone(&self.0.state.lock().keys);
-        let Faults { dialling, dialled } = keys.faults().whoever_has_signed();
-        dialling.or(dialled)
+        let Rejections { as_client, as_server } = keys.rejections().ignoring_unknown_issuer();
+        as_client.or(as_server)
     }
 
     /// Formats the validity period of this node's certificate.
-    pub(super) fn dates(&self) -> String {
+    pub(super) fn describe_validity(&self) -> String {
         let keys = Arc::clone(&self.0.state.lock().keys);
-        keys.facts().map_or_else(|| "none".to_owned(), Facts::dates)
+        keys.leaf_info().map_or_else(|| "none".to_owned(), CertificateInfo::describe_validity)
     }
 
     /// Returns the reason why peers treat this identity as a client that cannot join a cluster, if
     /// any.
-    pub(crate) fn why_no_member(&self) -> Option<String> {
+    pub(crate) fn client_only_reason(&self) -> Option<String> {
         let keys = self.keys();
-        let fault = || keys.lasting_faults().dialled.unwrap_or_default();
-        keys.is_own_of_client().then(|| format!("the certificate of this node {}", fault()))
+        let problem = || keys.rejections_ignoring_dates().as_server.unwrap_or_default();
+        keys.is_own_client_only().then(|| format!("the certificate of this node {}", problem()))
     }
 
     /// Returns the messages of the [diagnostics](Self::diagnostics).
-    pub(crate) fn concerns(&self, own: &Address) -> Vec<String> {
-        self.diagnostics(own).into_iter().map(|problem| problem.message).collect()
+    pub(crate) fn warnings(&self, address: &Address) -> Vec<String> {
+        self.diagnostics(address).into_iter().map(|diagnostic| diagnostic.message).collect()
     }
 
     /// Returns the current and imminent problems with the certificate.
     ///
-    /// After this call, a reloaded certificate must name the host of `own` if the previous
+    /// After this call, a reloaded certificate must name the host of `address` if the previous
     /// certificate did.
-    pub(crate) fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
-        let problem = |message: String| Diagnostic::new(Code::NodeCertificate, own, message);
-        self.0.state.lock().note(own);
+    pub(crate) fn diagnostics(&self, address: &Address) -> Vec<Diagnostic> {
+        let diagnostic = |message: String| Diagnostic::new(Code::NodeCertificate, address, message);
+        self.0.state.lock().register_node(address);
         let keys = self.keys();
-        let State { refused, passed_over, .. } = self.0.state.lock().clone();
+        let State { reload_error, skipped_renewal, .. } = self.0.state.lock().clone();
         let weak = keys.weak_authorities().iter().map(|authority| {
             format!(
                 "this node takes no certificate of the authority {}: its RSA key has fewer than 2048 \
                  bits, or more than 8192",
-                authority.title()
+                authority.subject_name()
             )
         });
-        let first = refused.into_iter().chain(passed_over).chain(weak).map(problem);
-        let Some(facts) = keys.facts() else { return first.collect() };
-        let Faults { dialling, dialled } = match own.is_nowhere() {
-            true => keys.faults().whoever_has_signed(),
-            false => keys.faults(),
+        let general = reload_error.into_iter().chain(skipped_renewal).chain(weak).map(diagnostic);
+        let Some(info) = keys.leaf_info() else { return general.collect() };
+        let Rejections { as_client, as_server } = match address.is_nowhere() {
+            true => keys.rejections().ignoring_unknown_issuer(),
+            false => keys.rejections(),
         };
         // A client is never dialed, so problems with the server usage matter only for other nodes.
-        let of_client = dialled.as_ref().filter(|_| dialling.is_none() && keys.is_own_of_client());
-        let of_client = of_client.map(|why| format!("{why}, so this node may not become a member"));
-        let dialled = of_client.or(dialled).filter(|_| !own.is_nowhere());
-        let fault = dialling.or(dialled);
-        let is_invalid = facts.rank(SystemTime::now()) == INVALID;
+        let client_only =
+            as_server.as_ref().filter(|_| as_client.is_none() && keys.is_own_client_only());
+        let client_only =
+            client_only.map(|reason| format!("{reason}, so this node may not become a member"));
+        let as_server = client_only.or(as_server).filter(|_| !address.is_nowhere());
+        let problem = as_client.or(as_server);
+        let is_invalid = info.rank(SystemTime::now()) == INVALID_RANK;
         let cause = if is_invalid { Code::TlsCertificateExpired } else { Code::TlsOwnCertificate };
         // Validation reports wrong dates before any other fault.
-        let age = facts.age(SystemTime::now()).filter(|_| !is_invalid || fault.is_none());
-        let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
+        let validity =
+            info.validity_problem(SystemTime::now()).filter(|_| !is_invalid || problem.is_none());
+        let validity =
+            validity.map(|status| format!("{status}: it is {}", info.describe_validity()));
         // An expired intermediate matters only for some sets of trusted CAs, and then appears in
-        // `fault`.
-        let all = [
-            (fault, Some(cause)),
-            (age, is_invalid.then_some(cause)),
-            (keys.ending_intermediate(), None),
-            (self.0.misnamed(facts, own), Some(Code::TlsNameMismatch)),
+        // `problem`.
+        let problems = [
+            (problem, Some(cause)),
+            (validity, is_invalid.then_some(cause)),
+            (keys.expiring_intermediate(), None),
+            (self.0.name_mismatch(info, address), Some(Code::TlsNameMismatch)),
         ];
-        let all = all.into_iter().filter_map(|(text, cause)| {
-            Some(problem(format!("the certificate of this node {}", text?)).caused_by(cause))
+        let problems = problems.into_iter().filter_map(|(text, cause)| {
+            Some(diagnostic(format!("the certificate of this node {}", text?)).caused_by(cause))
         });
-        first.chain(all).collect()
+        general.chain(problems).collect()
     }
 }
 
 impl State {
     /// Records that `node` uses this identity. A client's host is irrelevant, because a client is
     /// never dialed.
-    fn note(&mut self, node: &Address) {
+    fn register_node(&mut self, node: &Address) {
         self.has_client |= node.is_nowhere();
-        if !node.is_nowhere() && self.nodes.iter().all(|it| it.host() != node.host()) {
+        if !node.is_nowhere() && self.nodes.iter().all(|known| known.host() != node.host()) {
             self.nodes.push(node.clone());
         }
     }
@@ -290,7 +301,7 @@ impl State {
 
 impl Shared {
     /// Returns the addresses that a peer with these certificate names is allowed to claim.
-    fn may_be(&self, names: &[String]) -> MayBe {
+    fn allowed_addresses(&self, names: &[String]) -> MayBe {
         if names.iter().any(|name| is_allowed(name, &self.allowed)) {
             MayBe::Anybody
         } else {
@@ -300,9 +311,9 @@ impl Shared {
 
     /// Returns a description of the mismatch if the certificate does not cover the address of
     /// `node`.
-    fn misnamed(&self, facts: &Facts, node: &Address) -> Option<String> {
+    fn name_mismatch(&self, info: &CertificateInfo, node: &Address) -> Option<String> {
         let names = PeerNames::default();
-        names.prove(facts.names.clone(), self.may_be(&facts.names));
+        names.prove(info.names.clone(), self.allowed_addresses(&info.names));
         (!names.cover(node)).then(|| {
             let host = node.host();
             format!(
@@ -316,77 +327,85 @@ impl Shared {
         state: &mut State,
         contents: Result<Sources<Contents>, IdentityError>,
     ) -> Result<(), IdentityError> {
-        let outcome = contents.and_then(|contents| self.take(state, &contents));
-        state.refused = outcome.as_ref().err().map(|why| {
-            let what = match why {
+        let outcome = contents.and_then(|contents| self.apply_contents(state, &contents));
+        state.reload_error = outcome.as_ref().err().map(|error| {
+            let summary = match error {
                 IdentityError::Unreadable { .. } => {
                     "nobody can tell whether the certificate has changed"
                 }
                 _ => "the changed certificate is of no use",
             };
-            format!("{what}, and the former one stays, as do the former authorities: {why}")
+            format!("{summary}, and the former one stays, as do the former authorities: {error}")
         });
         outcome
     }
 
     /// Returns a description of the mismatch if the `next` certificate no longer covers a node that
     /// the current certificate covers.
-    fn misnames(&self, next: &Keys, state: &State) -> Option<String> {
-        let (next, present) = (next.facts()?, state.keys.facts()?);
-        let mut named = state.nodes.iter().filter(|node| self.misnamed(present, node).is_none());
-        named.find_map(|node| self.misnamed(next, node))
+    fn lost_name(&self, next: &Keys, state: &State) -> Option<String> {
+        let (next, current) = (next.leaf_info()?, state.keys.leaf_info()?);
+        let mut covered =
+            state.nodes.iter().filter(|node| self.name_mismatch(current, node).is_none());
+        covered.find_map(|node| self.name_mismatch(next, node))
     }
 
     /// Returns a problem that the `next` certificate has and the current certificate does not, if
     /// any.
-    fn worse(&self, next: &Keys, state: &State) -> Option<String> {
-        let is_of_client = state.has_client && state.nodes.is_empty();
-        let faults = match is_of_client {
-            true => Faults { dialled: None, ..next.faults().whoever_has_signed() },
-            false => next.faults(),
+    fn regression(&self, next: &Keys, state: &State) -> Option<String> {
+        let is_client_only = state.has_client && state.nodes.is_empty();
+        let rejections = match is_client_only {
+            true => Rejections { as_server: None, ..next.rejections().ignoring_unknown_issuer() },
+            false => next.rejections(),
         };
         // Ignore the current certificate's expiry, which does not justify a faulty replacement: the
         // node keeps its existing links.
-        faults.beside(&state.keys.lasting_faults()).or_else(|| self.misnames(next, state))
+        rejections
+            .new_since(&state.keys.rejections_ignoring_dates())
+            .or_else(|| self.lost_name(next, state))
     }
 
     /// Reselects the chain among the loaded certificates when a validity period starts, nears its
     /// end or ends.
-    fn follow_dates(&self, state: &mut State) {
-        state.looked_at = Instant::now();
-        let next = state.keys.chosen_anew();
-        let why = next.as_ref().and_then(|it| self.worse(it, state));
-        let is_other = next.as_ref().is_some_and(|it| it.facts() != state.keys.facts());
-        state.passed_over = why.as_ref().filter(|_| is_other).map(|why| {
-            format!("another certificate for the key of this node is passed over: it {why}")
+    fn reselect_by_date(&self, state: &mut State) {
+        state.checked_at = Instant::now();
+        let next = state.keys.reselect();
+        let reason = next.as_ref().and_then(|keys| self.regression(keys, state));
+        let is_different =
+            next.as_ref().is_some_and(|keys| keys.leaf_info() != state.keys.leaf_info());
+        state.skipped_renewal = reason.as_ref().filter(|_| is_different).map(|reason| {
+            format!("another certificate for the key of this node is passed over: it {reason}")
         });
-        if let Some(keys) = next.filter(|_| why.is_none()) {
+        if let Some(keys) = next.filter(|_| reason.is_none()) {
             state.keys = Arc::new(keys);
         }
-        if let Some(later) = state.later.as_deref().and_then(Keys::chosen_anew) {
-            state.later = Some(Arc::new(later));
+        if let Some(pending_keys) = state.pending_keys.as_deref().and_then(Keys::reselect) {
+            state.pending_keys = Some(Arc::new(pending_keys));
         }
     }
 
-    fn take(&self, state: &mut State, contents: &Sources<Contents>) -> Result<(), IdentityError> {
-        let seen = self.hasher.hash_one(contents);
-        if seen != state.seen {
-            state.later = None;
-            state.later = Some(Arc::new(Keys::new(contents)?));
-            state.seen = seen;
+    fn apply_contents(
+        &self,
+        state: &mut State,
+        contents: &Sources<Contents>,
+    ) -> Result<(), IdentityError> {
+        let content_hash = self.hasher.hash_one(contents);
+        if content_hash != state.content_hash {
+            state.pending_keys = None;
+            state.pending_keys = Some(Arc::new(Keys::new(contents)?));
+            state.content_hash = content_hash;
         }
-        let Some(keys) = state.later.clone() else { return Ok(()) };
-        if let Some(why) = self.worse(&keys, state) {
-            return Err(IdentityError::Useless { why });
+        let Some(keys) = state.pending_keys.clone() else { return Ok(()) };
+        if let Some(reason) = self.regression(&keys, state) {
+            return Err(IdentityError::Useless { why: reason });
         }
-        if state.keys.knows_signer_of(&state.keys) && !state.keys.knows_signer_of(&keys) {
+        if state.keys.trusts_issuer_of(&state.keys) && !state.keys.trusts_issuer_of(&keys) {
             tracing::warn!(
                 "the changed certificate is of an authority that this node did not know until now: \
                  peers refuse it on new links unless they have that one"
             );
         }
-        (state.keys, state.later, state.passed_over) = (keys, None, None);
-        let dates = state.keys.facts().map(Facts::dates);
+        (state.keys, state.pending_keys, state.skipped_renewal) = (keys, None, None);
+        let dates = state.keys.leaf_info().map(CertificateInfo::describe_validity);
         tracing::info!(
             dates,
             "the files have changed: new links use their certificate and authorities"
@@ -398,14 +417,14 @@ impl Shared {
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = Arc::clone(&self.0.state.lock().keys);
-        let names = keys.facts().map(|facts| facts.names.clone()).unwrap_or_default();
+        let names = keys.leaf_info().map(|info| info.names.clone()).unwrap_or_default();
         f.debug_struct("Identity").field("names", &names).finish_non_exhaustive()
     }
 }
 
 /// The minimum interval between automatic reloads, so that a burst of new links reads the files
 /// only once.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -431,57 +450,60 @@ mod tests {
 
     #[test]
     fn a_client_with_an_authority_of_its_own_hears_of_the_age_of_its_certificate_alone() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
-            ["node.pem", "node.key", "ca.pem"].map(|name| folder.path().join(name));
+            ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));
         let (clients, day) = (authority("clients"), Duration::from_secs(24 * 60 * 60));
         std::fs::write(&authorities, authority("nodes").pem()).unwrap();
         let write = |until| {
-            let own = issue(&clients, until);
-            std::fs::write(&certificate, own.0.pem()).unwrap();
-            std::fs::write(&key, own.1.serialize_pem()).unwrap();
+            let issued = issue(&clients, until);
+            std::fs::write(&certificate, issued.0.pem()).unwrap();
+            std::fs::write(&key, issued.1.serialize_pem()).unwrap();
         };
         write(SystemTime::now() + 80 * day);
         let identity = Identity::from_pem_files(&certificate, &key, &authorities).unwrap();
-        let of = |at: &str| identity.concerns(&format!("tls://Shop@{at}:1").parse().unwrap());
-        assert_eq!((of("client-7.invalid"), identity.fault()), (vec![], None));
+        let warnings =
+            |host: &str| identity.warnings(&format!("tls://Shop@{host}:1").parse().unwrap());
+        assert_eq!((warnings("client-7.invalid"), identity.certificate_problem()), (vec![], None));
         write(SystemTime::now() + day);
         identity.reload().unwrap();
-        assert!(matches!(&of("client-7.invalid")[..], [it] if it.contains("expires soon")));
+        assert!(
+            matches!(&warnings("client-7.invalid")[..], [warning] if warning.contains("expires soon"))
+        );
         // Cluster members must trust each other's CA.
-        let is_both = |all: &[String]| matches!(all, [one, other] if one.contains("no authority") && other.contains("expires soon"));
-        assert!(is_both(&of("127.0.0.1")), "{:?}", of("127.0.0.1"));
+        let has_both = |warnings: &[String]| matches!(warnings, [one, other] if one.contains("no authority") && other.contains("expires soon"));
+        assert!(has_both(&warnings("127.0.0.1")), "{:?}", warnings("127.0.0.1"));
         write(SystemTime::now() - day);
         assert!(identity.reload().unwrap_err().to_string().contains("has expired"));
     }
 
     #[test]
     fn a_peer_is_at_fault_once_its_certificate_has_ended_or_its_authority_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
-            ["node.pem", "node.key", "ca.pem"].map(|name| folder.path().join(name));
+            ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));
         let (nodes, clients) = (authority("nodes"), authority("clients"));
         let day = Duration::from_secs(24 * 60 * 60);
         let (yesterday, tomorrow) = (SystemTime::now() - day, SystemTime::now() + day);
-        let own = issue(&nodes, tomorrow);
-        std::fs::write(&certificate, own.0.pem()).unwrap();
-        std::fs::write(&key, own.1.serialize_pem()).unwrap();
+        let issued = issue(&nodes, tomorrow);
+        std::fs::write(&certificate, issued.0.pem()).unwrap();
+        std::fs::write(&key, issued.1.serialize_pem()).unwrap();
         std::fs::write(&authorities, nodes.pem() + &clients.pem()).unwrap();
         let identity = Identity::from_pem_files(certificate, key, &authorities).unwrap();
-        let met = |authority, until| {
+        let connect = |authority, until| {
             let names = PeerNames::default();
-            identity.introduce(&[issue(authority, until).0.der().clone()], &names);
+            identity.record_peer(&[issue(authority, until).0.der().clone()], &names);
             names
         };
-        let (node, client) = (met(&nodes, tomorrow), met(&clients, tomorrow));
-        assert_eq!((node.fault(), client.fault()), (None, None));
-        let late = met(&clients, yesterday).fault().unwrap();
-        assert!(late.contains("has expired"), "{late}");
+        let (node, client) = (connect(&nodes, tomorrow), connect(&clients, tomorrow));
+        assert_eq!((node.revalidate(), client.revalidate()), (None, None));
+        let expired = connect(&clients, yesterday).revalidate().unwrap();
+        assert!(expired.contains("has expired"), "{expired}");
 
         std::fs::write(&authorities, nodes.pem()).unwrap();
         identity.reload().unwrap();
-        assert_eq!(node.fault(), None);
-        let unknown = client.fault().unwrap();
+        assert_eq!(node.revalidate(), None);
+        let unknown = client.revalidate().unwrap();
         assert!(unknown.contains("no authority that this node knows"), "{unknown}");
     }
 }

@@ -16,8 +16,8 @@ use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 
-use super::certificate::{self as certificates, EXPIRES_SOON, Facts};
-use super::chain::{Chain, Stock, compare};
+use super::certificate::{self as certificates, CertificateInfo, EXPIRES_SOON};
+use super::chain::{CertificatePool, Chain, check_key_match};
 use super::error_text::{self, BY_INTERMEDIATE};
 use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
@@ -26,11 +26,11 @@ use super::verifier::Authorities;
 #[derive(Debug)]
 pub(crate) struct Keys {
     /// `None` for a node without a certificate, which can only dial.
-    own: Option<Chain>,
+    chain: Option<Chain>,
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
     /// Whether the node's certificate is client-only. Computed on first use.
-    is_of_client: OnceLock<bool>,
+    is_client_only: OnceLock<bool>,
 }
 
 /// The description of leaf certificates found in the CA file, where they do not belong.
@@ -38,18 +38,18 @@ const LEAVES: &str = "certificates of nodes or clients";
 
 /// The reasons why peers would reject a certificate, by role.
 #[derive(Debug, Default)]
-pub(super) struct Faults {
+pub(super) struct Rejections {
     /// The reason for rejection as a client certificate, by peers that this node dials.
-    pub(super) dialling: Option<String>,
+    pub(super) as_client: Option<String>,
     /// The reason for rejection as a server certificate, by peers that dial this node.
-    pub(super) dialled: Option<String>,
+    pub(super) as_server: Option<String>,
 }
 
 /// Whether dialing peers must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Clients {
-    ShowCertificates,
-    MayBeAnonymous,
+pub(crate) enum ClientAuth {
+    Required,
+    Disabled,
 }
 
 impl Keys {
@@ -67,7 +67,7 @@ impl Keys {
             trusted.certificates.iter().cloned().partition(is_leaf);
         for authority in &signers {
             let added = roots.add(authority.clone());
-            added.map_err(|_| sources.authorities.damaged(&"a certificate cannot be read"))?;
+            added.map_err(|_| sources.authorities.malformed(&"a certificate cannot be read"))?;
         }
         if roots.is_empty() && !leaves.is_empty() {
             let (file, found) = (sources.authorities.name.clone(), LEAVES.to_owned());
@@ -76,134 +76,146 @@ impl Keys {
         if roots.is_empty() {
             return Err(trusted.missing(&sources.authorities, AUTHORITY));
         }
-        warn_of_weak_authorities(&sources.authorities.name, &signers, &provider);
+        warn_about_weak_authorities(&sources.authorities.name, &signers, &provider);
         let authorities = Authorities::new(roots, &signers, Arc::clone(&provider));
-        let own = match &sources.own {
-            Some(own) => Some(read_own(own, (trusted.certificates, &signers), &provider)?),
+        let chain = match &sources.key_pair {
+            Some(files) => {
+                Some(load_own_chain(files, (trusted.certificates, &signers), &provider)?)
+            }
             None => None,
         };
         // A single file may contain the CAs and the node's own certificate, which needs no warning.
         let is_own = |der: &CertificateDer<'_>| {
-            own.as_ref().is_some_and(|own| own.key.cert.first() == Some(der))
+            chain.as_ref().is_some_and(|chain| chain.key.cert.first() == Some(der))
         };
         if let Some(leaf) = leaves.iter().find(|der| !is_own(der)) {
             let file = &sources.authorities.name;
-            let such_as = certificates::read(leaf).map(|it| it.title());
-            tracing::warn!(file, such_as, "{LEAVES} are no authorities, and are left out");
+            let subject = certificates::parse(leaf).map(|info| info.subject_name());
+            tracing::warn!(file, subject, "{LEAVES} are no authorities, and are left out");
         }
-        Ok(Self { own, authorities, provider, is_of_client: OnceLock::new() })
+        Ok(Self { chain, authorities, provider, is_client_only: OnceLock::new() })
     }
 
     /// Returns keys with a newly selected chain if any certificate's validity rank has changed.
     /// Otherwise returns `None`.
-    pub(super) fn chosen_anew(&self) -> Option<Self> {
+    pub(super) fn reselect(&self) -> Option<Self> {
         Some(Self {
-            own: Some(self.own.as_ref()?.chosen_anew()?),
+            chain: Some(self.chain.as_ref()?.reselect()?),
             authorities: self.authorities.clone(),
             provider: Arc::clone(&self.provider),
-            is_of_client: OnceLock::new(),
+            is_client_only: OnceLock::new(),
         })
     }
 
     /// Returns the parsed fields of the node's own certificate.
-    pub(super) fn facts(&self) -> Option<&Facts> {
-        Some(&self.own.as_ref()?.shown.first()?.facts)
+    pub(super) fn leaf_info(&self) -> Option<&CertificateInfo> {
+        Some(&self.chain.as_ref()?.presented.first()?.info)
     }
 
     /// Describes an intermediate certificate that expires soon, unless an equally usable renewed
     /// copy is available.
-    pub(super) fn ending_intermediate(&self) -> Option<String> {
-        let (own, now) = (self.own.as_ref()?, SystemTime::now());
-        let above = own.shown.iter().skip(1);
-        above.filter(|it| it.facts.age(now) == Some(EXPIRES_SOON)).find_map(|old| {
-            let (title, dates) = (old.facts.title(), old.facts.dates());
-            let ends = format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {title} is {dates}");
-            let Some(left) = own.after(old) else { return Some(ends) };
-            let why = self.faults_of(&left, self.valid_time()).beside(&self.lasting_faults())?;
-            Some(format!("{ends}; with its renewed copy alone, that of this node {why}"))
-        })
+    pub(super) fn expiring_intermediate(&self) -> Option<String> {
+        let (chain, now) = (self.chain.as_ref()?, SystemTime::now());
+        let intermediates = chain.presented.iter().skip(1);
+        intermediates
+            .filter(|entry| entry.info.validity_problem(now) == Some(EXPIRES_SOON))
+            .find_map(|old| {
+                let (subject, dates) = (old.info.subject_name(), old.info.describe_validity());
+                let warning = format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {subject} is {dates}");
+                let Some(remaining) = chain.after_expiry(old) else { return Some(warning) };
+                let reason = self
+                    .verify_chain(&remaining, self.valid_time())
+                    .new_since(&self.rejections_ignoring_dates())?;
+                Some(format!("{warning}; with its renewed copy alone, that of this node {reason}"))
+            })
     }
 
     /// Returns the CAs that are unusable because of their RSA key size.
-    pub(super) fn weak_authorities(&self) -> &[Facts] {
+    pub(super) fn weak_authorities(&self) -> &[CertificateInfo] {
         self.authorities.weak()
     }
 
     /// Returns the reasons why peers with the same CAs would currently reject the node's
     /// certificate.
-    pub(super) fn faults(&self) -> Faults {
-        self.own_faults_at(UnixTime::now())
+    pub(super) fn rejections(&self) -> Rejections {
+        self.own_rejections_at(UnixTime::now())
     }
 
     /// Returns the reasons why peers with the same CAs would reject the node's certificate,
     /// ignoring validity periods.
-    pub(super) fn lasting_faults(&self) -> Faults {
-        self.own_faults_at(self.valid_time())
+    pub(super) fn rejections_ignoring_dates(&self) -> Rejections {
+        self.own_rejections_at(self.valid_time())
     }
 
     /// Returns whether the node's certificate is client-only, ignoring validity periods.
-    pub(super) fn is_own_of_client(&self) -> bool {
-        let is_of_client = |own: &Chain| self.is_for_other_use(&own.key.cert, self.valid_time());
-        *self.is_of_client.get_or_init(|| self.own.as_ref().is_some_and(is_of_client))
+    pub(super) fn is_own_client_only(&self) -> bool {
+        let has_wrong_usage =
+            |chain: &Chain| self.lacks_server_usage(&chain.key.cert, self.valid_time());
+        *self.is_client_only.get_or_init(|| self.chain.as_ref().is_some_and(has_wrong_usage))
     }
 
     /// Returns whether the trusted CAs of `self` accept the certificate of `other`, ignoring
     /// validity periods.
-    pub(super) fn knows_signer_of(&self, other: &Self) -> bool {
-        let faults = |own: &Chain| self.faults_of(&own.key.cert, other.valid_time());
-        other.own.as_ref().map(faults).is_some_and(|faults| faults.dialling.is_none())
+    pub(super) fn trusts_issuer_of(&self, other: &Self) -> bool {
+        let verify = |chain: &Chain| self.verify_chain(&chain.key.cert, other.valid_time());
+        other.chain.as_ref().map(verify).is_some_and(|rejections| rejections.as_client.is_none())
     }
 
     /// Returns the time closest to now at which the node's certificate chain is valid.
     fn valid_time(&self) -> UnixTime {
-        let shown = self.own.iter().flat_map(|own| &own.shown);
+        let presented = self.chain.iter().flat_map(|chain| &chain.presented);
         // Certificates on a path to a trusted CA are applied last, so that their validity periods
         // take precedence.
-        let known = shown.clone().chain(shown.filter(|it| it.is_rooted)).map(|it| &it.facts);
+        let infos = presented
+            .clone()
+            .chain(presented.filter(|entry| entry.is_rooted))
+            .map(|entry| &entry.info);
         let now = Duration::from_secs(UnixTime::now().as_secs());
-        let valid = known.fold(now, |time, facts| facts.nearest_valid(time));
+        let valid = infos.fold(now, |time, info| info.nearest_valid(time));
         UnixTime::since_unix_epoch(valid)
     }
 
-    fn own_faults_at(&self, time: UnixTime) -> Faults {
-        let own = self.own.as_ref();
-        own.map_or_else(Faults::default, |own| self.faults_of(&own.key.cert, time))
+    fn own_rejections_at(&self, time: UnixTime) -> Rejections {
+        let chain = self.chain.as_ref();
+        chain.map_or_else(Rejections::default, |chain| self.verify_chain(&chain.key.cert, time))
     }
 
     /// Revalidates a previously accepted peer chain, which starts with the leaf. Returns the reason
     /// if this node would now reject the chain.
-    pub(super) fn fault_of_peer(&self, shown: &[CertificateDer<'_>]) -> Option<String> {
+    pub(super) fn revalidate_peer(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         // The chain was accepted for at least one role, so report a problem only if both roles now
         // fail.
-        let Faults { dialling, dialled } = self.faults_of(shown, UnixTime::now());
-        dialled.and(dialling)
+        let Rejections { as_client, as_server } = self.verify_chain(chain, UnixTime::now());
+        as_server.and(as_client)
     }
 
-    /// Returns the reasons why peers with these CAs would reject the chain `shown` at the time
-    /// `at`.
-    fn faults_of(&self, shown: &[CertificateDer<'_>], at: UnixTime) -> Faults {
-        let Some((leaf, above)) = shown.split_first() else { return Faults::default() };
-        let dialling = self.authorities.of_clients().ok().and_then(|check| {
-            error_text::of_certificate(&check.verify_client_cert(leaf, above, at).err()?)
+    /// Returns the reasons why peers with these CAs would reject the chain `chain` at the time
+    /// `time`.
+    fn verify_chain(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> Rejections {
+        let Some((leaf, intermediates)) = chain.split_first() else { return Rejections::default() };
+        let as_client = self.authorities.client_verifier().ok().and_then(|verifier| {
+            error_text::certificate_problem(
+                &verifier.verify_client_cert(leaf, intermediates, time).err()?,
+            )
         });
-        let dialled = self.fault_when_dialled(leaf, above, at);
-        let dialled = dialled.and_then(|fault| error_text::of_certificate(&fault));
-        Faults { dialling, dialled }
+        let as_server = self.verify_as_server(leaf, intermediates, time);
+        let as_server = as_server.and_then(|error| error_text::certificate_problem(&error));
+        Rejections { as_client, as_server }
     }
 
     /// Returns whether an accepted peer chain, which starts with the leaf, is client-only.
     ///
     /// Any failure to verify as a server certificate counts, not only a wrong usage, because the
     /// peer controls which other errors its chain has.
-    pub(super) fn is_of_client(&self, shown: &[CertificateDer<'_>]) -> bool {
-        let Some((leaf, above)) = shown.split_first() else { return false };
-        self.fault_when_dialled(leaf, above, UnixTime::now()).is_some()
+    pub(super) fn is_client_only(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        self.verify_as_server(leaf, intermediates, UnixTime::now()).is_some()
     }
 
-    fn is_for_other_use(&self, shown: &[CertificateDer<'_>], time: UnixTime) -> bool {
-        let Some((leaf, above)) = shown.split_first() else { return false };
+    fn lacks_server_usage(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
         matches!(
-            self.fault_when_dialled(leaf, above, time),
+            self.verify_as_server(leaf, intermediates, time),
             Some(Error::InvalidCertificate(
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
             ))
@@ -211,16 +223,16 @@ impl Keys {
     }
 
     /// Verifies a chain as a server certificate, and returns the error, if any.
-    fn fault_when_dialled(
+    fn verify_as_server(
         &self,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Option<Error> {
-        let check = self.authorities.of_servers().ok()?;
+        let verifier = self.authorities.server_verifier().ok()?;
         // The name is arbitrary, because the node checks names separately.
         let name = ServerName::try_from("any.name").ok()?;
-        check.verify_server_cert(leaf, above, &name, &[], now).err()
+        verifier.verify_server_cert(leaf, intermediates, &name, &[], now).err()
     }
 
     /// Returns the configuration for outgoing links.
@@ -231,14 +243,14 @@ impl Keys {
         &self,
         versions: &[&'static SupportedProtocolVersion],
     ) -> io::Result<Arc<ClientConfig>> {
-        let verifier = self.authorities.of_servers().map_err(io::Error::other)?;
+        let verifier = self.authorities.server_verifier().map_err(io::Error::other)?;
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(versions)
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &self.own {
-            Some(own) => builder.with_client_cert_resolver(resolver(own)),
+        let mut config = match &self.chain {
+            Some(chain) => builder.with_client_cert_resolver(resolver(chain)),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -249,49 +261,54 @@ impl Keys {
     pub(crate) fn server_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],
-        clients: Clients,
+        client_auth: ClientAuth,
     ) -> io::Result<Arc<ServerConfig>> {
-        let Some(own) = &self.own else {
+        let Some(chain) = &self.chain else {
             return Err(io::Error::other("an identity without a certificate can only dial"));
         };
         let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(versions)
             .map_err(io::Error::other)?;
-        let builder = match clients {
-            Clients::MayBeAnonymous => builder.with_no_client_auth(),
-            Clients::ShowCertificates => {
-                let verifier = self.authorities.of_clients().map_err(io::Error::other)?;
+        let builder = match client_auth {
+            ClientAuth::Disabled => builder.with_no_client_auth(),
+            ClientAuth::Required => {
+                let verifier = self.authorities.client_verifier().map_err(io::Error::other)?;
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
-        let mut config = builder.with_cert_resolver(resolver(own));
+        let mut config = builder.with_cert_resolver(resolver(chain));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 }
 
-impl Faults {
-    /// Returns a problem that the `former` certificate did not have, if any.
-    pub(super) fn beside(self, former: &Self) -> Option<String> {
-        let dialling = self.dialling.filter(|why| former.dialling.as_ref() != Some(why));
-        dialling.or(self.dialled.filter(|_| former.dialled.is_none()))
+impl Rejections {
+    /// Returns a problem that the `previous` certificate did not have, if any.
+    pub(super) fn new_since(self, previous: &Self) -> Option<String> {
+        let as_client = self.as_client.filter(|reason| previous.as_client.as_ref() != Some(reason));
+        as_client.or(self.as_server.filter(|_| previous.as_server.is_none()))
     }
 
     /// Removes unknown-issuer errors. Peers may trust a CA that this node does not, because clients
     /// often have their own CA.
-    pub(super) fn whoever_has_signed(self) -> Self {
-        let kept = |why: Option<String>| why.filter(|why| why != error_text::OF_STRANGERS);
-        Self { dialling: kept(self.dialling), dialled: kept(self.dialled) }
+    pub(super) fn ignoring_unknown_issuer(self) -> Self {
+        let filter =
+            |reason: Option<String>| reason.filter(|reason| reason != error_text::UNKNOWN_ISSUER);
+        Self { as_client: filter(self.as_client), as_server: filter(self.as_server) }
     }
 }
 
 /// Warns about CAs whose certificates are likely to fail in a handshake. A bundle can hold many, so
 /// each warning gives a count and one example.
-fn warn_of_weak_authorities(file: &str, signers: &[CertificateDer<'_>], provider: &CryptoProvider) {
+fn warn_about_weak_authorities(
+    file: &str,
+    signers: &[CertificateDer<'_>],
+    provider: &CryptoProvider,
+) {
     let subjects = |is_weak: &dyn Fn(&[u8]) -> bool| -> Vec<String> {
         let weak = signers.iter().filter(|der| is_weak(der));
-        weak.filter_map(|der| Some(certificates::read(der)?.title())).collect()
+        weak.filter_map(|der| Some(certificates::parse(der)?.subject_name())).collect()
     };
     let unusable = subjects(&|der| certificates::has_unusable_key(der, provider));
     if let Some(subject) = unusable.first() {
@@ -318,35 +335,40 @@ fn warn_of_weak_authorities(file: &str, signers: &[CertificateDer<'_>], provider
 
 /// Loads the node's chain and private key from the certificate file, the key file and the
 /// certificates of the CA file.
-fn read_own(
+fn load_own_chain(
     [certificate, key]: &[Contents; 2],
     (trusted, authorities): (Vec<CertificateDer<'static>>, &[CertificateDer<'static>]),
     provider: &Arc<CryptoProvider>,
 ) -> Result<Chain, IdentityError> {
     let (first, second) = (Blocks::read(certificate)?, Blocks::read(key)?);
-    let own_key = second.keys.first().or(first.keys.first());
-    let own_key = own_key.ok_or_else(|| second.missing(key, PRIVATE_KEY))?.clone_key();
-    let signing = provider.key_provider.load_private_key(own_key);
+    let private_key = second.keys.first().or(first.keys.first());
+    let private_key = private_key.ok_or_else(|| second.missing(key, PRIVATE_KEY))?.clone_key();
+    let signing = provider.key_provider.load_private_key(private_key);
     let signing = signing.map_err(|_| IdentityError::UselessKey { file: key.name.clone() })?;
     if first.certificates.is_empty() && second.certificates.is_empty() {
         return Err(first.missing(certificate, "certificate"));
     }
-    let known: Vec<_> =
+    let certificates: Vec<_> =
         [first.certificates, second.certificates, trusted].into_iter().flatten().collect();
-    let stock = Stock::new(&known, authorities, Arc::clone(&signing), Arc::clone(provider));
-    Arc::new(stock).choose().ok_or_else(|| {
-        let mut faults = known.iter().map(|der| compare(der, &signing).err());
-        if faults.clone().any(|fault| fault.is_none()) {
-            return certificate.damaged(&"it cannot be read as a certificate");
+    let pool = CertificatePool::new(
+        &certificates,
+        authorities,
+        Arc::clone(&signing),
+        Arc::clone(provider),
+    );
+    Arc::new(pool).select_chain().ok_or_else(|| {
+        let mut errors = certificates.iter().map(|der| check_key_match(der, &signing).err());
+        if errors.clone().any(|error| error.is_none()) {
+            return certificate.malformed(&"it cannot be read as a certificate");
         }
         let file = certificate.name.clone();
-        match faults.find_map(|fault| error_text::of_certificate(&fault?)) {
-            Some(why) => IdentityError::UselessCertificate { file, why },
+        match errors.find_map(|error| error_text::certificate_problem(&error?)) {
+            Some(reason) => IdentityError::UselessCertificate { file, why: reason },
             None => IdentityError::Unfitting { certificate: file, key: key.name.clone() },
         }
     })
 }
 
-fn resolver(own: &Chain) -> Arc<SingleCertAndKey> {
-    Arc::new(SingleCertAndKey::from(Arc::clone(&own.key)))
+fn resolver(chain: &Chain) -> Arc<SingleCertAndKey> {
+    Arc::new(SingleCertAndKey::from(Arc::clone(&chain.key)))
 }

@@ -41,9 +41,9 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use self::keys::Clients;
+use self::keys::ClientAuth;
 use self::stream::{Handshake, Stream};
-use super::tcp::{TcpAcceptor, TcpSettings, TcpTransport, own_ip};
+use super::tcp::{TcpAcceptor, TcpSettings, TcpTransport, local_ip};
 use super::{Link, Listener, PeerNames, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
 use crate::diagnostic::Diagnostic;
@@ -57,14 +57,14 @@ pub struct Tls {
     identity: Identity,
     tcp: TcpTransport,
     versions: &'static [&'static SupportedProtocolVersion],
-    clients: Clients,
+    client_auth: ClientAuth,
 }
 
 impl Tls {
     /// Creates a TLS transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
         let tcp = TcpTransport::new();
-        Self { identity, tcp, versions: ONLY_1_3, clients: Clients::ShowCertificates }
+        Self { identity, tcp, versions: TLS_1_3_ONLY, client_auth: ClientAuth::Required }
     }
 
     /// Sets the TCP socket options.
@@ -76,7 +76,7 @@ impl Tls {
     /// Allows TLS 1.2 in addition to TLS 1.3, for proxies and machines without TLS 1.3 support.
     #[must_use]
     pub fn allow_tls_1_2(self) -> Self {
-        Self { versions: FROM_1_2, ..self }
+        Self { versions: TLS_1_2_AND_1_3, ..self }
     }
 
     /// Disables client certificate authentication for incoming links.
@@ -86,7 +86,7 @@ impl Tls {
     /// has a certificate.
     #[must_use]
     pub fn allow_anonymous_clients(self) -> Self {
-        Self { clients: Clients::MayBeAnonymous, ..self }
+        Self { client_auth: ClientAuth::Disabled, ..self }
     }
 }
 
@@ -100,12 +100,12 @@ impl Transport for Tls {
         Privacy::Encrypted
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        TransportError::check_scheme(SCHEME, at.scheme())?;
-        let cannot = |source| TransportError::Bind { endpoint: at.clone(), source };
-        self.server_config().map_err(cannot)?;
-        let tcp = self.tcp.bind_to(at).await?;
-        if self.clients == Clients::MayBeAnonymous {
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TransportError::check_scheme(SCHEME, endpoint.scheme())?;
+        let bind_error = |source| TransportError::Bind { endpoint: endpoint.clone(), source };
+        self.server_config().map_err(bind_error)?;
+        let tcp = self.tcp.bind_to(endpoint).await?;
+        if self.client_auth == ClientAuth::Disabled {
             let endpoint = &tcp.endpoint;
             tracing::info!(%endpoint, "anonymous clients are let in: whoever reaches it may claim to be a member");
         }
@@ -115,29 +115,29 @@ impl Transport for Tls {
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
         TransportError::check_scheme(SCHEME, to.scheme())?;
         let (stream, remote) = self.tcp.connect_to(to).await?;
-        let ends = (own_ip(&stream), remote);
+        let addresses = (local_ip(&stream), remote);
         let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
         let name = ServerName::try_from(to.host().to_owned());
         let name = name.map_err(|error| unreachable(std::io::Error::other(error)))?;
         let connector = TlsConnector::from(self.client_config().map_err(unreachable)?);
         let handshake = Handshake::Dialling(connector.connect(name, stream));
-        Ok(self.link(handshake, ends))
+        Ok(self.link(handshake, addresses))
     }
 
-    async fn places(&self, of: &Address) -> Vec<Address> {
-        self.tcp.places(of).await
+    async fn places(&self, address: &Address) -> Vec<Address> {
+        self.tcp.places(address).await
     }
 
-    fn concerns(&self, own: &Address) -> Vec<String> {
-        self.identity.concerns(own)
+    fn concerns(&self, address: &Address) -> Vec<String> {
+        self.identity.warnings(address)
     }
 
-    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
-        self.identity.diagnostics(own)
+    fn diagnostics(&self, address: &Address) -> Vec<Diagnostic> {
+        self.identity.diagnostics(address)
     }
 
     fn why_no_member(&self) -> Option<String> {
-        self.identity.why_no_member()
+        self.identity.client_only_reason()
     }
 }
 
@@ -147,16 +147,16 @@ impl Tls {
     }
 
     fn server_config(&self) -> std::io::Result<std::sync::Arc<ServerConfig>> {
-        self.identity.keys().server_config(self.versions, self.clients)
+        self.identity.keys().server_config(self.versions, self.client_auth)
     }
 
-    fn link(&self, handshake: Handshake, (own, remote): (Option<IpAddr>, SocketAddr)) -> Link {
+    fn link(&self, handshake: Handshake, (ip, remote): (Option<IpAddr>, SocketAddr)) -> Link {
         let names = PeerNames::default();
         let is_anonymous = matches!(handshake, Handshake::Accepting { .. })
-            && self.clients == Clients::MayBeAnonymous;
+            && self.client_auth == ClientAuth::Disabled;
         let stream = Stream::new(handshake, self.identity.clone(), names.clone());
         let (reader, writer) = tokio::io::split(stream);
-        let link = Link::new(reader, writer, remote.to_string()).between(own, remote.ip());
+        let link = Link::new(reader, writer, remote.to_string()).with_ips(ip, remote.ip());
         if is_anonymous { link } else { link.with_peer_names(names) }
     }
 }
@@ -175,15 +175,15 @@ impl Listener for Acceptor {
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
         let (stream, remote) = self.tcp.accept_stream().await?;
-        let ends = (own_ip(&stream), remote);
+        let addresses = (local_ip(&stream), remote);
         let config =
             self.tls.server_config().map_err(|source| TransportError::Accept { source })?;
         let accept = TlsAcceptor::from(config).accept(stream);
         let handshake = Handshake::Accepting { accept, has_begun: false };
-        Ok(self.tls.link(handshake, ends))
+        Ok(self.tls.link(handshake, addresses))
     }
 }
 
 const SCHEME: &str = "tls";
-const ONLY_1_3: &[&SupportedProtocolVersion] = &[&TLS13];
-const FROM_1_2: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
+const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
+const TLS_1_2_AND_1_3: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];

@@ -10,7 +10,7 @@ use rustls::pki_types::pem::{self, PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate;
-use crate::files::shown;
+use crate::files::display_path;
 
 /// The error returned when an identity cannot be loaded from the given files or bytes. A failed
 /// load has no effect.
@@ -91,7 +91,7 @@ debug_in_words!(IdentityError);
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Sources<T> {
     /// The certificate and its private key, or `None` for an anonymous identity.
-    pub(super) own: Option<[T; 2]>,
+    pub(super) key_pair: Option<[T; 2]>,
     pub(super) authorities: T,
 }
 
@@ -106,8 +106,8 @@ pub(super) struct Contents {
 impl IdentityError {
     /// Returns the index of the file that caused the error. `files` lists the certificate, key and
     /// CA files in this order, and may contain the same path more than once.
-    pub(crate) fn place(&self, files: [&str; 3]) -> usize {
-        let (file, is_of_key) = match self {
+    pub(crate) fn file_index(&self, files: [&str; 3]) -> usize {
+        let (file, is_key_error) = match self {
             Self::Missing { wanted: AUTHORITY, .. } => return 2,
             Self::Missing { file, wanted, .. } => (file, *wanted == PRIVATE_KEY),
             Self::Encrypted { file } | Self::UselessKey { file } => (file, true),
@@ -117,9 +117,9 @@ impl IdentityError {
             Self::Unfitting { key, .. } => (key, true),
             Self::Useless { .. } => return 0,
         };
-        let places = if is_of_key { [1, 0, 2] } else { [0, 1, 2] };
-        let is_it = |place: &usize| shown(Path::new(files[*place])) == *file;
-        places.into_iter().find(is_it).unwrap_or_default()
+        let search_order = if is_key_error { [1, 0, 2] } else { [0, 1, 2] };
+        let matches_file = |index: &usize| display_path(Path::new(files[*index])) == *file;
+        search_order.into_iter().find(matches_file).unwrap_or_default()
     }
 }
 
@@ -131,23 +131,23 @@ pub(super) const PRIVATE_KEY: &str = "private key";
 impl Sources<PathBuf> {
     pub(super) fn read(&self) -> Result<Sources<Contents>, IdentityError> {
         let read = |file: &PathBuf| {
-            let name = shown(file);
+            let name = display_path(file);
             match std::fs::read(file) {
                 Ok(bytes) => Ok(Contents { name, bytes }),
                 Err(source) => Err(IdentityError::Unreadable { file: name, source }),
             }
         };
-        let own = match &self.own {
+        let key_pair = match &self.key_pair {
             Some([certificate, key]) => Some([read(certificate)?, read(key)?]),
             None => None,
         };
-        Ok(Sources { own, authorities: read(&self.authorities)? })
+        Ok(Sources { key_pair, authorities: read(&self.authorities)? })
     }
 }
 
 impl Contents {
-    pub(super) fn damaged(&self, why: &dyn fmt::Display) -> IdentityError {
-        IdentityError::Damaged { file: self.name.clone(), why: why.to_string() }
+    pub(super) fn malformed(&self, reason: &dyn fmt::Display) -> IdentityError {
+        IdentityError::Damaged { file: self.name.clone(), why: reason.to_string() }
     }
 }
 
@@ -163,7 +163,7 @@ pub(super) struct Blocks {
 impl Blocks {
     pub(super) fn read(contents: &Contents) -> Result<Self, IdentityError> {
         let bytes = contents.bytes.as_slice();
-        let text = text(bytes);
+        let text = decode_text(bytes);
         if bytes.first() == Some(&DER_SEQUENCE) && !text.contains(BEGIN) {
             return Ok(Self::from_der(bytes));
         }
@@ -174,13 +174,13 @@ impl Blocks {
         let labels = text.lines().filter_map(|line| line.strip_prefix(BEGIN)).map(label);
         blocks.found.extend(labels.map(|label| format!("a {label}")));
         for block in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
-            let (kind, der) = block.map_err(|error| contents.damaged(&in_words(&error)))?;
+            let (kind, der) = block.map_err(|error| contents.malformed(&describe(&error)))?;
             match kind {
                 SectionKind::Certificate => blocks.certificates.push(der.into()),
                 _ => blocks.keys.extend(PrivateKeyDer::from_pem(kind, der)),
             }
         }
-        let labelled = blocks.found.iter().filter(|it| it.ends_with("CERTIFICATE")).count();
+        let labelled = blocks.found.iter().filter(|item| item.ends_with("CERTIFICATE")).count();
         if labelled > blocks.certificates.len() || bytes.windows(6).any(begins_certificate) {
             tracing::warn!(
                 file = contents.name,
@@ -192,7 +192,7 @@ impl Blocks {
 
     fn from_der(bytes: &[u8]) -> Self {
         let mut blocks = Self::default();
-        if certificate::read(bytes).is_some() {
+        if certificate::parse(bytes).is_some() {
             blocks.certificates.push(bytes.to_vec().into());
             blocks.found.push("a certificate".to_owned());
         } else if bytes.get(4..7) == Some(PKCS_12) {
@@ -223,7 +223,7 @@ fn begins_certificate(bytes: &[u8]) -> bool {
 
 /// Describes a PEM error. The error's own message would print the offending line as a list of byte
 /// values.
-fn in_words(error: &pem::Error) -> String {
+fn describe(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { end_marker } => {
             let label = label(String::from_utf8_lossy(end_marker).trim_start_matches(END));
@@ -244,20 +244,20 @@ fn in_words(error: &pem::Error) -> String {
 /// Returns the PEM label at the start of `text`, excluding any key material that follows on the
 /// same line.
 fn label(text: &str) -> String {
-    let is_of_label = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
+    let is_label_char = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
     let words = text.split('-').next().unwrap_or_default().split(' ');
-    let words =
-        words.take_while(|word| word.len() <= LONGEST_WORD && word.chars().all(is_of_label));
+    let words = words
+        .take_while(|word| word.len() <= MAX_LABEL_WORD_LEN && word.chars().all(is_label_char));
     words.collect::<Vec<_>>().join(" ")
 }
 
 /// Restores the line breaks of PEM blocks that were joined on a single line, as by `echo $KEY` or
 /// by concatenating files without a final newline. Returns other lines unchanged.
-fn lines_of(line: &str) -> String {
+fn restore_line_breaks(line: &str) -> String {
     if !line.starts_with(BEGIN) && !line.starts_with(END) || line.matches(DASHES).count() % 2 == 1 {
         return format!("{line}\n");
     }
-    let as_line = |(place, part): (usize, &str)| match place % 2 {
+    let as_line = |(index, part): (usize, &str)| match index % 2 {
         0 => format!("{}\n", part.trim()),
         _ => format!("{DASHES}{part}{DASHES}\n"),
     };
@@ -265,7 +265,7 @@ fn lines_of(line: &str) -> String {
 }
 
 /// Decodes a file as text, and normalizes its lines for the PEM parser.
-fn text(bytes: &[u8]) -> String {
+fn decode_text(bytes: &[u8]) -> String {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
@@ -274,7 +274,7 @@ fn text(bytes: &[u8]) -> String {
     // Each of several concatenated files may start with a BOM. Environment variables often contain
     // newlines as the literal characters `\n`.
     let text = text.replace('\u{feff}', "").replace("\\n", "\n");
-    text.lines().map(|line| lines_of(line.trim())).collect()
+    text.lines().map(|line| restore_line_breaks(line.trim())).collect()
 }
 
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
@@ -288,7 +288,7 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 /// The maximum length of a word in a PEM label, which is the length of `CERTIFICATE`.
-const LONGEST_WORD: usize = 11;
+const MAX_LABEL_WORD_LEN: usize = 11;
 /// The ASN.1 `SEQUENCE` tag, which is the first byte of DER certificates and keys.
 const DER_SEQUENCE: u8 = 0x30;
 /// The encoded version field (3) of PKCS#12 archives (`.p12`, `.pfx`), as created by Windows and
@@ -319,18 +319,18 @@ mod tests {
     #[test]
     fn a_key_that_has_lost_its_line_ends_is_taken_and_no_error_shows_a_part_of_one() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        let begin = &key.lines().nth(1).unwrap()[..12];
-        for between in [" ", ""] {
-            let line = key.replace('\n', between);
+        let key_prefix = &key.lines().nth(1).unwrap()[..12];
+        for separator in [" ", ""] {
+            let line = key.replace('\n', separator);
             assert_eq!(read(&line), Ok(1));
             assert_eq!(read(&line.repeat(2)), Ok(2));
             assert!(read(&format!("# {line}")).is_err(), "it is a comment");
-            let cut = &line[..line.len() / 2];
+            let truncated = &line[..line.len() / 2];
             for damaged in
-                [cut, &line.replacen("KEY-----", "KEY", 1), &line.replace("Y-----", "Y--")]
+                [truncated, &line.replacen("KEY-----", "KEY", 1), &line.replace("Y-----", "Y--")]
             {
-                let said = read(damaged).unwrap_err();
-                assert!(!said.contains(begin), "{said}");
+                let message = read(damaged).unwrap_err();
+                assert!(!message.contains(key_prefix), "{message}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Background reloading of certificate files on a dedicated thread: [`Reading`].
+//! Background reloading of certificate files on a dedicated thread: [`BackgroundRead`].
 
 use std::io;
 use std::path::PathBuf;
@@ -6,35 +6,35 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use super::pem::{Contents, IdentityError, Sources};
-use crate::files::shown;
+use crate::files::display_path;
 
 type Outcome = Result<Sources<Contents>, IdentityError>;
 
 /// The background read in progress, if any. Reading on a separate thread prevents a hung disk from
 /// blocking the node.
 #[derive(Default)]
-pub(super) struct Reading(Option<(Receiver<Outcome>, Instant)>);
+pub(super) struct BackgroundRead(Option<(Receiver<Outcome>, Instant)>);
 
-impl Reading {
+impl BackgroundRead {
     /// Starts a read if none is in progress, and returns the files' contents when the read has
     /// finished.
     ///
     /// Returns `None` while the read is pending, or an error once the read has been pending for
-    /// `HANGS`.
+    /// `READ_TIMEOUT`.
     pub(super) fn poll(&mut self, files: &Sources<PathBuf>) -> Option<Outcome> {
-        let wait = if self.0.is_some() { Duration::ZERO } else { AWAITED };
+        let wait = if self.0.is_some() { Duration::ZERO } else { INITIAL_WAIT };
         if self.0.is_none() {
-            let ((done, outcome), to_read) = (channel(), files.clone());
+            let ((sender, receiver), to_read) = (channel(), files.clone());
             let thread = std::thread::Builder::new().name("tellwire-keys".to_owned());
-            if let Err(error) = thread.spawn(move || drop(done.send(to_read.read()))) {
+            if let Err(error) = thread.spawn(move || drop(sender.send(to_read.read()))) {
                 return Some(Err(unreadable(files, error)));
             }
-            self.0 = Some((outcome, Instant::now()));
+            self.0 = Some((receiver, Instant::now()));
         }
-        let (outcome, since) = self.0.as_ref()?;
-        let Ok(outcome) = outcome.recv_timeout(wait) else {
+        let (receiver, since) = self.0.as_ref()?;
+        let Ok(outcome) = receiver.recv_timeout(wait) else {
             let error = io::Error::new(io::ErrorKind::TimedOut, "one of them does not answer");
-            return (since.elapsed() >= HANGS).then(|| Err(unreadable(files, error)));
+            return (since.elapsed() >= READ_TIMEOUT).then(|| Err(unreadable(files, error)));
         };
         self.0 = None;
         Some(outcome)
@@ -42,12 +42,15 @@ impl Reading {
 }
 
 fn unreadable(files: &Sources<PathBuf>, source: io::Error) -> IdentityError {
-    let all = files.own.iter().flatten().chain([&files.authorities]);
-    IdentityError::Unreadable { file: Vec::from_iter(all.map(|it| shown(it))).join(", "), source }
+    let paths = files.key_pair.iter().flatten().chain([&files.authorities]);
+    IdentityError::Unreadable {
+        file: Vec::from_iter(paths.map(|path| display_path(path))).join(", "),
+        source,
+    }
 }
 
 /// How long the caller that starts a read waits for the result, so that its link can use the new
 /// files.
-const AWAITED: Duration = Duration::from_millis(250);
+const INITIAL_WAIT: Duration = Duration::from_millis(250);
 /// The time after which a pending read is reported as an error.
-const HANGS: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, Connect, TlsStream};
 
-use super::error_text::{cut_short, explain, left_by_dialler};
+use super::error_text::{closed_by_client, closed_by_server, explain};
 use super::identity::Identity;
 use crate::transport::PeerNames;
 
@@ -19,9 +19,9 @@ pub(super) struct Stream {
     identity: Identity,
     names: PeerNames,
     /// The tasks waiting for the handshake. The reader and the writer may be different tasks.
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
     /// The start time of the handshake.
-    since: Instant,
+    started_at: Instant,
 }
 
 /// A handshake in progress, driven by polling.
@@ -43,7 +43,7 @@ enum State {
 impl Stream {
     pub(super) fn new(handshake: Handshake, identity: Identity, names: PeerNames) -> Self {
         let state = State::Opening(Box::new(handshake));
-        Self { state, identity, names, waiting: Vec::new(), since: Instant::now() }
+        Self { state, identity, names, wakers: Vec::new(), started_at: Instant::now() }
     }
 
     /// Drives the handshake, and returns the open stream on completion.
@@ -53,20 +53,22 @@ impl Stream {
     ) -> Poll<io::Result<Pin<&mut TlsStream<TcpStream>>>> {
         if let State::Opening(handshake) = &mut self.state {
             let Poll::Ready(opened) = handshake.poll(cx) else {
-                if !self.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-                    self.waiting.push(cx.waker().clone());
+                if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+                    self.wakers.push(cx.waker().clone());
                 }
                 return Poll::Pending;
             };
-            let was_dialled = matches!(**handshake, Handshake::Dialling(_));
+            let is_client = matches!(**handshake, Handshake::Dialling(_));
             self.state = State::Failed;
-            self.waiting.drain(..).for_each(Waker::wake);
+            self.wakers.drain(..).for_each(Waker::wake);
             let stream = opened.map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof if was_dialled => cut_short(self.since.elapsed()),
-                io::ErrorKind::UnexpectedEof => left_by_dialler(self.since.elapsed()),
+                io::ErrorKind::UnexpectedEof if is_client => {
+                    closed_by_server(self.started_at.elapsed())
+                }
+                io::ErrorKind::UnexpectedEof => closed_by_client(self.started_at.elapsed()),
                 _ => explain(error, &self.identity),
             })?;
-            self.introduce(&stream);
+            self.record_peer(&stream);
             self.state = State::Open(Box::new(stream));
         }
         Poll::Ready(match &mut self.state {
@@ -76,9 +78,9 @@ impl Stream {
     }
 
     /// Records the names in the peer's certificate.
-    fn introduce(&self, stream: &TlsStream<TcpStream>) {
+    fn record_peer(&self, stream: &TlsStream<TcpStream>) {
         let (_, session) = stream.get_ref();
-        self.identity.introduce(session.peer_certificates().unwrap_or_default(), &self.names);
+        self.identity.record_peer(session.peer_certificates().unwrap_or_default(), &self.names);
     }
 }
 

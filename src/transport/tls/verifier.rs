@@ -14,8 +14,8 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::certificate::{self, Facts};
-use super::chain::MOST_SHOWN;
+use super::certificate::{self, CertificateInfo};
+use super::chain::MAX_CHAIN_LEN;
 use super::error_text::{self, Intermediate};
 
 /// The certificate authorities (CAs) that a node trusts.
@@ -23,7 +23,7 @@ use super::error_text::{self, Intermediate};
 pub(super) struct Authorities {
     roots: Arc<RootCertStore>,
     /// The trusted CAs whose signatures are always rejected because of their RSA key size.
-    weak: Arc<[Facts]>,
+    weak: Arc<[CertificateInfo]>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -33,11 +33,11 @@ pub(super) struct Authorities {
 /// the node, which closes the link if the peer claims an address that the certificate does not
 /// cover.
 #[derive(Debug)]
-pub(super) struct OfServers(Arc<WebPkiServerVerifier>, Authorities);
+pub(super) struct ServerVerifier(Arc<WebPkiServerVerifier>, Authorities);
 
 /// The verifier that a listener applies to client certificates.
 #[derive(Debug)]
-pub(super) struct OfClients(Arc<dyn ClientCertVerifier>, Authorities);
+pub(super) struct ClientVerifier(Arc<dyn ClientCertVerifier>, Authorities);
 
 impl Authorities {
     pub(super) fn new(
@@ -45,36 +45,37 @@ impl Authorities {
         certificates: &[CertificateDer<'_>],
         provider: Arc<CryptoProvider>,
     ) -> Self {
-        let known = certificates.iter().filter_map(|der| certificate::read(der));
-        let weak = known.filter(Facts::has_weak_key).collect();
+        let infos = certificates.iter().filter_map(|der| certificate::parse(der));
+        let weak = infos.filter(CertificateInfo::has_weak_key).collect();
         Self { roots: Arc::new(roots), weak, provider }
     }
 
     /// Returns the verifier for the certificates of dialed peers.
-    pub(super) fn of_servers(&self) -> Result<OfServers, VerifierBuilderError> {
+    pub(super) fn server_verifier(&self) -> Result<ServerVerifier, VerifierBuilderError> {
         let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
-        Ok(OfServers(verifier, self.clone()))
+        Ok(ServerVerifier(verifier, self.clone()))
     }
 
     /// Returns the verifier for the certificates of dialing peers.
-    pub(super) fn of_clients(&self) -> Result<OfClients, VerifierBuilderError> {
+    pub(super) fn client_verifier(&self) -> Result<ClientVerifier, VerifierBuilderError> {
         let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
-        Ok(OfClients(verifier, self.clone()))
+        Ok(ClientVerifier(verifier, self.clone()))
     }
 
-    fn take_as_client(
+    fn accepts_as_client(
         &self,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> bool {
-        self.of_clients().is_ok_and(|check| check.verify_client_cert(leaf, above, now).is_ok())
+        self.client_verifier()
+            .is_ok_and(|verifier| verifier.verify_client_cert(leaf, intermediates, now).is_ok())
     }
 
     /// Returns the CAs that are unusable because of their RSA key size.
-    pub(super) fn weak(&self) -> &[Facts] {
+    pub(super) fn weak(&self) -> &[CertificateInfo] {
         &self.weak
     }
 
@@ -83,24 +84,26 @@ impl Authorities {
     /// Distinguishes a signature by a weak key, which is rejected without verification, from a
     /// signature by the wrong key. Also distinguishes a problem with an intermediate certificate
     /// from a problem with the leaf.
-    fn judge(
+    fn refine_error(
         &self,
         error: Error,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
     ) -> Error {
-        let why = error_text::of_certificate(&error);
-        if let Some(why) = why.filter(|_| self.lies_above(&error, leaf, above)) {
-            return CertificateError::Other(OtherError(Arc::new(Intermediate(why)))).into();
+        let reason = error_text::certificate_problem(&error);
+        if let Some(reason) =
+            reason.filter(|_| self.is_intermediate_error(&error, leaf, intermediates))
+        {
+            return CertificateError::Other(OtherError(Arc::new(Intermediate(reason)))).into();
         }
         if error != CertificateError::BadSignature.into() {
             return error;
         }
-        let chain = std::iter::once(leaf).chain(above);
-        let chain: Vec<_> = chain.filter_map(|der| certificate::read(der)).collect();
+        let chain = std::iter::once(leaf).chain(intermediates);
+        let chain: Vec<_> = chain.filter_map(|der| certificate::parse(der)).collect();
         let is_weak = |issuer: &[u8]| {
-            let mut known = self.weak.iter().chain(&chain);
-            known.any(|it| it.subject == issuer && it.has_weak_key())
+            let mut candidates = self.weak.iter().chain(&chain);
+            candidates.any(|info| info.subject == issuer && info.has_weak_key())
         };
         match chain.iter().any(|signed| is_weak(&signed.issuer)) {
             true => CertificateError::Other(OtherError(Arc::new(WeakKey))).into(),
@@ -110,11 +113,11 @@ impl Authorities {
 
     /// Returns whether the error is caused by an intermediate certificate: the error can apply to
     /// any certificate in a chain, but does not apply to the leaf.
-    fn lies_above(
+    fn is_intermediate_error(
         &self,
         error: &Error,
         leaf: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
     ) -> bool {
         if let Error::InvalidCertificate(
             CertificateError::ExpiredContext { time, .. }
@@ -122,14 +125,14 @@ impl Authorities {
         ) = error
         {
             let time = Duration::from_secs(time.as_secs());
-            return certificate::read(leaf).is_some_and(|it| it.nearest_valid(time) == time);
+            return certificate::parse(leaf).is_some_and(|info| info.nearest_valid(time) == time);
         }
-        let has_signed = |it: &CertificateDer<'_>| {
-            certificate::is_signed_by(leaf, it, &self.provider) == Some(true)
+        let has_signed = |signer: &CertificateDer<'_>| {
+            certificate::is_signed_by(leaf, signer, &self.provider) == Some(true)
         };
-        error_text::is_of_form(error)
+        error_text::is_format_error(error)
             && ParsedCertificate::try_from(leaf).is_ok()
-            && above.iter().take(MOST_SHOWN).any(has_signed)
+            && intermediates.iter().take(MAX_CHAIN_LEN).any(has_signed)
     }
 }
 
@@ -145,14 +148,14 @@ struct UnprovenKey;
 
 /// Maps a bad handshake signature to `UnprovenKey`, to distinguish the error from a bad CA
 /// signature.
-fn of_own_key(error: Error) -> Error {
+fn map_handshake_signature_error(error: Error) -> Error {
     match error == CertificateError::BadSignature.into() {
         true => CertificateError::Other(OtherError(Arc::new(UnprovenKey))).into(),
         false => error,
     }
 }
 
-impl ServerCertVerifier for OfServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -169,10 +172,12 @@ impl ServerCertVerifier for OfServers {
             )) => Ok(ServerCertVerified::assertion()),
             // With several paths to a CA, the error may come from a dead-end path. A chain that is
             // valid for a client can only have the wrong usage.
-            Err(_) if self.1.take_as_client(end_entity, intermediates, now) => {
+            Err(_) if self.1.accepts_as_client(end_entity, intermediates, now) => {
                 Err(CertificateError::InvalidPurpose.into())
             }
-            verified => verified.map_err(|error| self.1.judge(error, end_entity, intermediates)),
+            verified => {
+                verified.map_err(|error| self.1.refine_error(error, end_entity, intermediates))
+            }
         }
     }
 
@@ -182,7 +187,7 @@ impl ServerCertVerifier for OfServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss).map_err(of_own_key)
+        self.0.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn verify_tls13_signature(
@@ -191,7 +196,7 @@ impl ServerCertVerifier for OfServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss).map_err(of_own_key)
+        self.0.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -199,7 +204,7 @@ impl ServerCertVerifier for OfServers {
     }
 }
 
-impl ClientCertVerifier for OfClients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }
@@ -211,7 +216,7 @@ impl ClientCertVerifier for OfClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.0.verify_client_cert(end_entity, intermediates, now);
-        verified.map_err(|error| self.1.judge(error, end_entity, intermediates))
+        verified.map_err(|error| self.1.refine_error(error, end_entity, intermediates))
     }
 
     fn verify_tls12_signature(
@@ -220,7 +225,7 @@ impl ClientCertVerifier for OfClients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss).map_err(of_own_key)
+        self.0.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn verify_tls13_signature(
@@ -229,7 +234,7 @@ impl ClientCertVerifier for OfClients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss).map_err(of_own_key)
+        self.0.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

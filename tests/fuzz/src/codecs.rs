@@ -8,58 +8,60 @@ use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
 use tellwire_postcard::Postcard;
 
-use super::parcel::{Crate, In};
-use super::{Verdict, shown};
+use super::parcel::{ProtoParcel, WithCodec};
+use super::{Verdict, check_display};
 
 pub fn bincode(bytes: &[u8]) -> Verdict {
-    reads::<In<Bincode>>(bytes)
+    check_decode::<WithCodec<Bincode>>(bytes)
 }
 
 pub fn json(bytes: &[u8]) -> Verdict {
-    reads::<In<Json>>(bytes)
+    check_decode::<WithCodec<Json>>(bytes)
 }
 
 pub fn postcard(bytes: &[u8]) -> Verdict {
-    reads::<In<Postcard>>(bytes)
+    check_decode::<WithCodec<Postcard>>(bytes)
 }
 
 pub fn messagepack(bytes: &[u8]) -> Verdict {
-    reads::<In<MessagePack>>(bytes)
+    check_decode::<WithCodec<MessagePack>>(bytes)
 }
 
 pub fn cbor(bytes: &[u8]) -> Verdict {
-    reads::<In<Cbor>>(bytes)
+    check_decode::<WithCodec<Cbor>>(bytes)
 }
 
 pub fn protobuf(bytes: &[u8]) -> Verdict {
-    reads::<Crate>(bytes)
+    check_decode::<ProtoParcel>(bytes)
 }
 
 /// Decodes a message as a registry does. If the input is accepted, checks that the message survives
 /// a round trip.
-fn reads<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
+fn check_decode<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
     let entry = CodecEntry::new::<M>(Origin::new(file!(), line!(), module_path!()));
     let message: M = match entry.decode(bytes) {
         Ok(message) => message,
         Err(error) => {
-            names_its_cause(&error, <M::Codec as Codec<M>>::NAME, M::MANIFEST);
+            assert_error_names_cause(&error, <M::Codec as Codec<M>>::NAME, M::MANIFEST);
             return Verdict::Refused;
         }
     };
-    let spelt = spell(&message);
-    match entry.decode::<M>(&spelt) {
-        Ok(again) => assert_eq!(spell(&again), spelt, "a message that came back different"),
+    let encoded = encode_message(&message);
+    match entry.decode::<M>(&encoded) {
+        Ok(decoded) => {
+            assert_eq!(encode_message(&decoded), encoded, "a message that came back different")
+        }
         // The canonical encoding can be shorter than the input, and therefore too short to allow
         // the message's number of zero-sized elements.
         Err(error) => assert!(
             matches!(error.fault(), CodecFault::TooManyElements { .. }),
-            "{error}: {spelt:x?}"
+            "{error}: {encoded:x?}"
         ),
     }
     Verdict::Accepted
 }
 
-fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
+fn encode_message<M: RemoteMessage>(message: &M) -> Vec<u8> {
     let mut out = Vec::new();
     codec::encode(message, &mut out).expect("what was read can be written");
     out
@@ -67,9 +69,9 @@ fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
 
 /// Asserts that an error names the codec and the manifest, and gives either a byte position or the
 /// exceeded limit.
-fn names_its_cause(error: &CodecError, codec: &str, manifest: &str) {
+fn assert_error_names_cause(error: &CodecError, codec: &str, manifest: &str) {
     assert_eq!((error.codec(), error.manifest()), (codec, manifest));
-    shown(error);
+    check_display(error);
     match error.fault() {
         CodecFault::Decode(reason) => assert!(reason.starts_with("at byte "), "{reason}"),
         CodecFault::Trailing { extra } => assert_ne!(*extra, 0),

@@ -11,32 +11,32 @@ use tellwire::membership::profile::Profile;
 use tellwire::membership::reachability::ReachabilityStatus;
 use tellwire::{Address, Uid, UniqueAddress};
 
-use super::{Verdict, shown};
+use super::{Verdict, check_display};
 
 /// Decodes a membership PDU, and processes any gossip state in the PDU as a node would.
 pub fn gossip(bytes: &[u8]) -> Verdict {
     let pdu = match pdu::decode(bytes) {
         Ok(pdu) => pdu,
         Err(error) => {
-            shown(&error);
+            check_display(&error);
             return Verdict::Refused;
         }
     };
-    let mut spelt = Vec::with_capacity(bytes.len());
-    pdu::encode(&pdu, &mut spelt).expect("what was read can be written");
-    assert_eq!(pdu::decode(&spelt).as_ref(), Ok(&pdu), "spelt as {spelt:x?}");
+    let mut encoded = Vec::with_capacity(bytes.len());
+    pdu::encode(&pdu, &mut encoded).expect("what was read can be written");
+    assert_eq!(pdu::decode(&encoded).as_ref(), Ok(&pdu), "spelt as {encoded:x?}");
     let form = match pdu {
         MembershipPdu::Welcome { gossip, .. } => gossip,
         MembershipPdu::Gossip(envelope) => {
-            received(envelope.clone());
+            check_receive(envelope.clone());
             envelope.gossip
         }
         _ => return Verdict::Accepted,
     };
     match Gossip::try_from(*form) {
-        Ok(state) => meets(&state),
+        Ok(state) => check_merge_laws(&state),
         Err(error) => {
-            shown(&error);
+            check_display(&error);
             return Verdict::Refused;
         }
     }
@@ -45,34 +45,34 @@ pub fn gossip(bytes: &[u8]) -> Verdict {
 
 /// Merges a peer's state with a valid state, and asserts that the merge is commutative, idempotent
 /// and monotonic.
-fn meets(theirs: &Gossip) {
-    let again = Gossip::try_from(GossipForm::from(theirs));
-    assert_eq!(again.as_ref(), Ok(theirs), "a state that does not survive its spelling");
+fn check_merge_laws(theirs: &Gossip) {
+    let round_tripped = Gossip::try_from(GossipForm::from(theirs));
+    assert_eq!(round_tripped.as_ref(), Ok(theirs), "a state that does not survive its spelling");
     let ours = &*STATE;
     let merged = ours.merge(theirs);
     assert_eq!(merged, theirs.merge(ours), "a merge that depends on the order");
     assert_eq!(merged.merge(theirs), merged, "a merge that is not idempotent");
-    grew(ours, &merged);
-    grew(theirs, &merged);
-    let spelt = Gossip::try_from(GossipForm::from(&merged));
-    assert_eq!(spelt.as_ref(), Ok(&merged), "a merged state that nobody would take");
+    assert_no_member_lost(ours, &merged);
+    assert_no_member_lost(theirs, &merged);
+    let validated = Gossip::try_from(GossipForm::from(&merged));
+    assert_eq!(validated.as_ref(), Ok(&merged), "a merged state that nobody would take");
 }
 
 /// Asserts that no member disappears without a tombstone, in addition to the checks of
-/// `leads_forward`.
-fn grew(before: &Gossip, after: &Gossip) {
+/// `assert_monotonic`.
+fn assert_no_member_lost(before: &Gossip, after: &Gossip) {
     for member in before.members() {
         let is_known = after.contains(member.node()) || after.has_tombstone(member.node());
         assert!(is_known, "{member:?} is lost");
     }
-    leads_forward(before, after);
+    assert_monotonic(before, after);
 }
 
 /// Asserts that no removed member returns, and that no member's status moves backward.
-fn leads_forward(before: &Gossip, after: &Gossip) {
-    for now in after.members() {
-        let was = before.member(now.node()).map_or(now.status(), Member::status);
-        assert!(now.status() >= was, "{was} became {now:?}");
+fn assert_monotonic(before: &Gossip, after: &Gossip) {
+    for member in after.members() {
+        let previous = before.member(member.node()).map_or(member.status(), Member::status);
+        assert!(member.status() >= previous, "{previous} became {member:?}");
     }
     for (node, _) in before.tombstones() {
         assert!(!after.contains(node), "{node} came back");
@@ -81,20 +81,20 @@ fn leads_forward(before: &Gossip, after: &Gossip) {
 
 /// Delivers an envelope to a member of the valid state. The member may refuse the envelope, but
 /// must not drop itself from the state.
-fn received(envelope: Envelope) {
-    let own = node(1);
-    let receiver = Receiver { own: &own, local: &STATE, mark: OwnMark::Give };
+fn check_receive(envelope: Envelope) {
+    let local_node = node(1);
+    let receiver = Receiver { own: &local_node, local: &STATE, mark: OwnMark::Give };
     match receiver.receive(envelope) {
         Ok(received) => {
-            assert!(received.gossip.contains(&own), "{received:?}");
-            leads_forward(&STATE, &received.gossip);
+            assert!(received.gossip.contains(&local_node), "{received:?}");
+            assert_monotonic(&STATE, &received.gossip);
             // A newer state may omit a member that was removed so long ago that the tombstone has
             // expired.
             if received.outcome != Outcome::Taken {
-                grew(&STATE, &received.gossip);
+                assert_no_member_lost(&STATE, &received.gossip);
             }
         }
-        Err(refusal) => shown(&refusal),
+        Err(refusal) => check_display(&refusal),
     }
 }
 
@@ -108,9 +108,9 @@ pub(super) fn node(port: u16) -> UniqueAddress {
 pub(super) fn state() -> Gossip {
     let mut state = Gossip::default();
     for port in [1, 2, 3] {
-        let age = UpNumber::new(NonZeroU32::new(u32::from(port)).expect("not zero"));
+        let up_number = UpNumber::new(NonZeroU32::new(u32::from(port)).expect("not zero"));
         state.add(Member::joining(node(port), Profile::default())).expect("a new member");
-        state.promote(&node(port), age).expect("a joining member");
+        state.promote(&node(port), up_number).expect("a joining member");
     }
     state.advance(&node(2), MemberStatus::Leaving).expect("a step of the table");
     state.observe(&node(1), &node(3), ReachabilityStatus::Unreachable).expect("two members");

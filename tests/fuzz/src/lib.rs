@@ -58,7 +58,7 @@ pub const TARGETS: &[(&str, Target)] = &[
 pub fn run(target: Target, bytes: &[u8]) -> Verdict {
     let mut verdict = Verdict::Refused;
     let heap = allocation_counter::measure(|| verdict = target(bytes));
-    let limit = 4 * bytes.len() as u64 + HEAP_BYTES;
+    let limit = 4 * bytes.len() as u64 + HEAP_ALLOWANCE_BYTES;
     assert!(heap.bytes_max <= limit, "{} bytes for {} bytes", heap.bytes_max, bytes.len());
     verdict
 }
@@ -69,18 +69,18 @@ fn verdict<T, E>(outcome: Result<T, E>) -> Verdict {
 }
 
 /// Formats a value and discards the output, to detect failures in its `Display` implementation.
-fn shown(value: &impl std::fmt::Display) {
-    assert!(write!(Nowhere, "{value}").is_ok(), "a value that cannot be shown");
+fn check_display(value: &impl std::fmt::Display) {
+    assert!(write!(NullWriter, "{value}").is_ok(), "a value that cannot be shown");
 }
 
 /// A writer that discards its input.
-struct Nowhere;
+struct NullWriter;
 
-impl std::fmt::Write for Nowhere {
+impl std::fmt::Write for NullWriter {
     fn write_str(&mut self, _: &str) -> std::fmt::Result {
         Ok(())
     }
 }
 
 /// The heap allowance in bytes, in addition to four times the input size.
-const HEAP_BYTES: u64 = 4 << 20;
+const HEAP_ALLOWANCE_BYTES: u64 = 4 << 20;

@@ -27,18 +27,18 @@ pub(super) enum Parcel {
 /// A `Parcel` that is encoded with the codec `C`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
-pub(super) struct In<C> {
+pub(super) struct WithCodec<C> {
     pub(super) parcel: Parcel,
     #[serde(skip)]
     pub(super) format: PhantomData<fn() -> C>,
 }
 
-impl<C: Codec<Self>> RemoteMessage for In<C> {
+impl<C: Codec<Self>> RemoteMessage for WithCodec<C> {
     const MANIFEST: &'static str = "fuzz.v1.Parcel";
     type Codec = C;
 }
 
-impl<C> In<C> {
+impl<C> WithCodec<C> {
     pub(super) fn new(parcel: Parcel) -> Self {
         Self { parcel, format: PhantomData }
     }
@@ -46,7 +46,7 @@ impl<C> In<C> {
 
 /// A Protocol Buffers message with a field of each kind.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Crate {
+pub(super) struct ProtoParcel {
     #[prost(sint64, tag = "1")]
     pub(super) number: i64,
     #[prost(string, optional, tag = "2")]
@@ -56,9 +56,9 @@ pub(super) struct Crate {
     #[prost(uint32, repeated, tag = "4")]
     pub(super) numbers: Vec<u32>,
     #[prost(message, repeated, tag = "5")]
-    pub(super) inner: Vec<Crate>,
+    pub(super) inner: Vec<ProtoParcel>,
     #[prost(btree_map = "string, message", tag = "6")]
-    pub(super) named: BTreeMap<String, Crate>,
+    pub(super) named: BTreeMap<String, ProtoParcel>,
     #[prost(message, repeated, tag = "7")]
     pub(super) empty: Vec<Empty>,
     #[prost(oneof = "Choice", tags = "8, 9")]
@@ -75,12 +75,12 @@ pub(super) struct Empty {}
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(super) enum Choice {
     #[prost(bool, tag = "8")]
-    Truth(bool),
+    Flag(bool),
     #[prost(message, tag = "9")]
-    Deeper(Box<Crate>),
+    Nested(Box<ProtoParcel>),
 }
 
-impl RemoteMessage for Crate {
+impl RemoteMessage for ProtoParcel {
     const MANIFEST: &'static str = "fuzz.v1.Crate";
     type Codec = tellwire_protobuf::Protobuf;
 }
@@ -96,8 +96,10 @@ mod bytes {
         serializer.serialize_bytes(bytes)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        from.deserialize_byte_buf(Bytes)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<u8>, D::Error> {
+        deserializer.deserialize_byte_buf(Bytes)
     }
 
     struct Bytes;

@@ -6,20 +6,20 @@ use std::str::FromStr;
 use tellwire::address::Endpoint;
 use tellwire::{ActorPath, Address, UniqueAddress};
 
-use super::{Verdict, shown, verdict};
+use super::{Verdict, check_display, verdict};
 
 /// Parses the input as an actor path, an address, an endpoint and a unique address.
 pub fn paths(bytes: &[u8]) -> Verdict {
     let Ok(text) = std::str::from_utf8(bytes) else { return Verdict::Refused };
-    let path = kept::<ActorPath>(text);
+    let path = check_round_trip::<ActorPath>(text);
     let is_local = path.as_ref().is_some_and(ActorPath::is_local);
     assert_eq!(ActorPath::check_local(text).is_ok(), is_local, "{text:?}");
-    let address = kept::<Address>(text);
-    let endpoint = kept::<Endpoint>(text);
+    let address = check_round_trip::<Address>(text);
+    let endpoint = check_round_trip::<Endpoint>(text);
     assert!(address.is_none() || endpoint.is_none(), "{text:?} is two things");
-    let unique = kept::<UniqueAddress>(text);
+    let unique = check_round_trip::<UniqueAddress>(text);
     if let Some(path) = &path {
-        whole(path);
+        check_segments(path);
     }
     let is_known = path.is_some() || address.is_some() || endpoint.is_some() || unique.is_some();
     verdict(if is_known { Ok(()) } else { Err(()) })
@@ -27,7 +27,7 @@ pub fn paths(bytes: &[u8]) -> Verdict {
 
 /// Asserts that a path has no segment that could be used for path traversal, and that changing the
 /// address preserves the local part.
-fn whole(path: &ActorPath) {
+fn check_segments(path: &ActorPath) {
     for segment in path.segments() {
         assert!(!matches!(segment, "" | "." | ".."), "{path}");
         assert!(!segment.contains(['/', '\\', '%', '\0', ' ']), "{path}");
@@ -43,16 +43,21 @@ fn whole(path: &ActorPath) {
 
 /// Parses `text`, and asserts that an accepted value survives a round trip of formatting and
 /// parsing.
-fn kept<T: FromStr<Err: Display> + Display + PartialEq + Debug>(text: &str) -> Option<T> {
+fn check_round_trip<T: FromStr<Err: Display> + Display + PartialEq + Debug>(
+    text: &str,
+) -> Option<T> {
     match text.parse::<T>() {
         Ok(value) => {
-            let spelt = value.to_string();
-            let again = spelt.parse::<T>();
-            assert!(again.as_ref().is_ok_and(|again| *again == value), "{text:?} became {spelt:?}");
+            let formatted = value.to_string();
+            let reparsed = formatted.parse::<T>();
+            assert!(
+                reparsed.as_ref().is_ok_and(|reparsed| *reparsed == value),
+                "{text:?} became {formatted:?}"
+            );
             Some(value)
         }
         Err(error) => {
-            shown(&error);
+            check_display(&error);
             None
         }
     }

@@ -18,9 +18,9 @@ use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
 use tellwire_postcard::Postcard;
 
-use super::association::{Letter, frame, hello, opening, spelt};
+use super::association::{Letter, encode_bincode, frame, handshake, hello};
 use super::gossip::{node, state};
-use super::parcel::{Choice, Crate, Empty, In, Parcel};
+use super::parcel::{Choice, Empty, Parcel, ProtoParcel, WithCodec};
 
 /// Returns the seed inputs for the named target, or an empty list if there is no such target.
 pub fn seeds(name: &str) -> Vec<Vec<u8>> {
@@ -34,7 +34,7 @@ pub fn seeds(name: &str) -> Vec<Vec<u8>> {
         "postcard" => parcels::<Postcard>(),
         "messagepack" => parcels::<MessagePack>(),
         "cbor" => parcels::<Cbor>(),
-        "protobuf" => crates(),
+        "protobuf" => proto_parcels(),
         "association" => links(),
         _ => Vec::new(),
     }
@@ -74,7 +74,7 @@ fn tells() -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     Extensions::append(&mut records, 1, &1000_u32.to_be_bytes()).expect("a short record");
     let extensions = Extensions::parse(&records).expect("a record");
-    let letter = spelt(&Letter("dear".to_owned()));
+    let letter = encode_bincode(&Letter("dear".to_owned()));
     let literals = ["/a", "/f", "/g", "/nobody"].map(TextRef::Literal);
     let targets = literals.into_iter().chain([TextRef::Id(id(1))]);
     let tells = targets.map(|target| {
@@ -133,12 +133,12 @@ fn gossip() -> Vec<Vec<u8>> {
         pdus.push(MembershipPdu::Welcome { from: from(), cluster, gossip: gossip.clone() });
         pdus.push(MembershipPdu::Gossip(Envelope { from: node(2), to: from(), cluster, gossip }));
     }
-    let spell = |pdu: &MembershipPdu| {
+    let encode_pdu = |pdu: &MembershipPdu| {
         let mut out = Vec::new();
         pdu::encode(pdu, &mut out).expect("a small PDU");
         out
     };
-    pdus.iter().map(spell).collect()
+    pdus.iter().map(encode_pdu).collect()
 }
 
 /// Returns states that are older than, equal to and newer than the state with which the target
@@ -150,8 +150,8 @@ fn states() -> Vec<Gossip> {
     vec![Gossip::default(), state(), removed]
 }
 
-fn parcels<C: Codec<In<C>>>() -> Vec<Vec<u8>> {
-    samples().into_iter().map(|parcel| spell(&In::<C>::new(parcel))).collect()
+fn parcels<C: Codec<WithCodec<C>>>() -> Vec<Vec<u8>> {
+    samples().into_iter().map(|parcel| encode_message(&WithCodec::<C>::new(parcel))).collect()
 }
 
 fn samples() -> Vec<Parcel> {
@@ -177,24 +177,24 @@ fn samples() -> Vec<Parcel> {
     ]
 }
 
-fn crates() -> Vec<Vec<u8>> {
-    let small = Crate { number: -3, text: Some("té".to_owned()), ..Crate::default() };
-    let choice = Some(Choice::Deeper(Box::new(small.clone())));
-    let large = Crate {
+fn proto_parcels() -> Vec<Vec<u8>> {
+    let small = ProtoParcel { number: -3, text: Some("té".to_owned()), ..ProtoParcel::default() };
+    let choice = Some(Choice::Nested(Box::new(small.clone())));
+    let large = ProtoParcel {
         bytes: vec![0, 255],
         numbers: vec![1, 300],
-        inner: vec![small.clone(), Crate::default()],
+        inner: vec![small.clone(), ProtoParcel::default()],
         named: [("a".to_owned(), small.clone())].into(),
         empty: vec![Empty {}; 3],
         choice,
         fractions: vec![0.5],
-        ..Crate::default()
+        ..ProtoParcel::default()
     };
-    let truth = Crate { choice: Some(Choice::Truth(true)), ..Crate::default() };
-    [Crate::default(), small, large, truth].iter().map(spell).collect()
+    let flag = ProtoParcel { choice: Some(Choice::Flag(true)), ..ProtoParcel::default() };
+    [ProtoParcel::default(), small, large, flag].iter().map(encode_message).collect()
 }
 
-fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
+fn encode_message<M: RemoteMessage>(message: &M) -> Vec<u8> {
     let mut out = Vec::new();
     encode(message, &mut out).expect("a plain value");
     out
@@ -204,14 +204,14 @@ fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
 /// others rely on the target's valid handshake.
 fn links() -> Vec<Vec<u8>> {
     let kinds = [FrameKind::DEFINE, FrameKind::TELL, FrameKind::REPLY, FrameKind::GOSSIP];
-    let of = |kind: FrameKind| {
+    let frames_of_kind = |kind: FrameKind| {
         let bodies = bodies().into_iter().filter(move |(found, _)| *found == kind);
         bodies.flat_map(|(kind, body)| frame(kind, &body)).collect::<Vec<_>>()
     };
-    let all: Vec<u8> = kinds.into_iter().flat_map(of).collect();
+    let all: Vec<u8> = kinds.into_iter().flat_map(frames_of_kind).collect();
     let control = |pdu: &&[u8]| frame(FrameKind::CONTROL, pdu);
     let mut links = vec![
-        [&[1], &opening("mem://Fuzz@a:1")[..], &all].concat(),
+        [&[1], &handshake("mem://Fuzz@a:1")[..], &all].concat(),
         [&[0], &all[..]].concat(),
         [&[2 + 4 * 7], &all[..]].concat(),
     ];

@@ -8,7 +8,7 @@ use tellwire::wire::{
     ReplyHeader, TellHeader,
 };
 
-use super::{Verdict, shown, verdict};
+use super::{Verdict, check_display, verdict};
 
 /// Feeds a stream to the frame decoder in pieces, and compares the result with a simple reference
 /// implementation.
@@ -21,7 +21,7 @@ pub fn frames(bytes: &[u8]) -> Verdict {
     let mut decoder = FrameDecoder::new(limit);
     let mut rest = stream;
     let mut unread = stream;
-    let mut pieces = Pieces(*pieces);
+    let mut pieces = PieceLengths(*pieces);
     while !unread.is_empty() {
         let space = decoder.space();
         let length = pieces.next().min(space.len()).min(unread.len());
@@ -30,17 +30,17 @@ pub fn frames(bytes: &[u8]) -> Verdict {
         decoder.filled(length);
         unread = later;
         let arrived = stream.len() - unread.len();
-        assert!(decoder.capacity() <= FIRST_BUFFER.max(2 * arrived), "after {arrived} bytes");
+        assert!(decoder.capacity() <= MIN_BUFFER_BYTES.max(2 * arrived), "after {arrived} bytes");
         loop {
             let arrived = rest.get(..rest.len() - unread.len()).expect("taken bytes have arrived");
-            match (decoder.next_frame(), cut(arrived, limit)) {
+            match (decoder.next_frame(), reference_next_frame(arrived, limit)) {
                 (Ok(Some(frame)), Ok(Some((kind, body)))) => {
                     assert_eq!(frame, RawFrame { kind, body });
-                    rest = &rest[PREFIX + 1 + body.len()..];
+                    rest = &rest[PREFIX_BYTES + 1 + body.len()..];
                 }
                 (Ok(None), Ok(None)) => break,
                 (Err(error), Err(expected)) => {
-                    shown(&error);
+                    check_display(&error);
                     assert_eq!(error, expected);
                     assert_eq!(decoder.next_frame(), Err(error), "an error that goes away");
                     return Verdict::Refused;
@@ -61,7 +61,7 @@ pub fn headers(bytes: &[u8]) -> Verdict {
     let raw = RawFrame { kind: FrameKind(*kind), body };
     let read = fuzzing::read(raw);
     if let Err(error) = &read {
-        shown(error);
+        check_display(error);
     }
     match raw.kind {
         FrameKind::HELLO => {
@@ -71,22 +71,25 @@ pub fn headers(bytes: &[u8]) -> Verdict {
             };
             // `read` also covers the rest of the `Hello`, which can be invalid despite a valid
             // prefix, so the two results are not compared.
-            kept(body, HelloPrefix::parse, write);
+            check_round_trip(body, HelloPrefix::parse, write);
         }
         FrameKind::TELL => {
-            assert_eq!(kept(body, TellHeader::parse, TellHeader::encode), read.is_ok())
+            assert_eq!(check_round_trip(body, TellHeader::parse, TellHeader::encode), read.is_ok())
         }
         FrameKind::REPLY => {
-            assert_eq!(kept(body, ReplyHeader::parse, ReplyHeader::encode), read.is_ok());
+            assert_eq!(
+                check_round_trip(body, ReplyHeader::parse, ReplyHeader::encode),
+                read.is_ok()
+            );
         }
         FrameKind::CHUNK => {
             let write = |header: &ChunkHeader, out: &mut Vec<u8>| {
                 header.encode(out);
                 Ok(())
             };
-            kept(body, ChunkHeader::parse, write);
+            check_round_trip(body, ChunkHeader::parse, write);
         }
-        FrameKind::DEFINE => definitions(body),
+        FrameKind::DEFINE => check_definitions(body),
         FrameKind(_) => {}
     }
     verdict(read)
@@ -94,7 +97,7 @@ pub fn headers(bytes: &[u8]) -> Verdict {
 
 /// Parses a header, and asserts that encoding the header reproduces the input bytes. Returns
 /// whether parsing succeeded.
-fn kept<'a, H: Debug>(
+fn check_round_trip<'a, H: Debug>(
     body: &'a [u8],
     parse: impl Fn(&'a [u8]) -> Result<(H, &'a [u8]), FrameError>,
     write: impl Fn(&H, &mut Vec<u8>) -> Result<(), FrameError>,
@@ -110,7 +113,7 @@ fn kept<'a, H: Debug>(
 
 /// Parses the whole body, and then each 5-byte piece of the body, as a definition. All definitions
 /// go into the same dictionary.
-fn definitions(body: &[u8]) {
+fn check_definitions(body: &[u8]) {
     let mut dictionary = Dictionary::new();
     for piece in std::iter::once(body).chain(body.chunks(5)) {
         let Ok(define) = Define::parse(piece) else { continue };
@@ -129,8 +132,11 @@ fn definitions(body: &[u8]) {
 
 /// Returns the first complete frame in `arrived`. This function is the reference implementation for
 /// the decoder.
-fn cut(arrived: &[u8], limit: usize) -> Result<Option<(FrameKind, &[u8])>, FrameError> {
-    let Some((prefix, rest)) = arrived.split_first_chunk::<PREFIX>() else { return Ok(None) };
+fn reference_next_frame(
+    arrived: &[u8],
+    limit: usize,
+) -> Result<Option<(FrameKind, &[u8])>, FrameError> {
+    let Some((prefix, rest)) = arrived.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let length = u32::from_be_bytes(*prefix) as usize;
     if length > limit {
         return Err(FrameError::TooLarge { length, limit });
@@ -141,9 +147,9 @@ fn cut(arrived: &[u8], limit: usize) -> Result<Option<(FrameKind, &[u8])>, Frame
 }
 
 /// A pseudorandom generator for the lengths of the pieces in which a stream arrives.
-struct Pieces(u8);
+struct PieceLengths(u8);
 
-impl Pieces {
+impl PieceLengths {
     fn next(&mut self) -> usize {
         self.0 = self.0.wrapping_mul(141).wrapping_add(3);
         match self.0 >> 6 {
@@ -156,6 +162,6 @@ impl Pieces {
 }
 
 /// The size of a frame's length prefix, in bytes.
-const PREFIX: usize = 4;
+const PREFIX_BYTES: usize = 4;
 /// The minimum size of a decoder's buffer, in bytes.
-const FIRST_BUFFER: usize = 4096;
+const MIN_BUFFER_BYTES: usize = 4096;

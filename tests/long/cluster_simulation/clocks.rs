@@ -3,28 +3,30 @@
 use tellwire::membership::event::StopCause;
 use tellwire::testkit::cluster::{NetworkSettings, Seeds, SimCluster, SimSettings, Start, Wire};
 
-use crate::{agreed, check, draw, formed, millis, nobody_was_downed, running, secs, wait};
+use crate::{
+    check, form_cluster, millis, none_downed, random, run_for_random, running, secs, wait_agreed,
+};
 
 #[test]
 fn nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses() {
-    Seeds::from_environment(HOURS).run(
+    Seeds::from_environment(HOUR_TEST_SEEDS).run(
         "nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses",
         |seed| {
             let network = NetworkSettings::default().with_delay(millis(20), millis(200));
             let settings = SimSettings::seeded(seed).with_network(network.with_loss(0.05));
             let mut cluster = SimCluster::new(settings.with_wire(Wire::Passed));
-            formed(&mut cluster, 7)?;
+            form_cluster(&mut cluster, 7)?;
             let end = cluster.elapsed() + secs(3_600);
             while cluster.elapsed() < end {
-                let node = draw(&mut cluster, 1..=7);
+                let node = random(&mut cluster, 1..=7);
                 cluster.pause(node);
                 cluster.run_for(secs(2))?;
                 cluster.resume(node);
-                wait(&mut cluster, 2_000..=10_000)?;
+                run_for_random(&mut cluster, 2_000..=10_000)?;
             }
-            agreed(&mut cluster, secs(30))?;
-            let is_whole = running(&cluster).len() == 7 && nobody_was_downed(&cluster);
-            cluster.require("nobody was removed", is_whole)
+            wait_agreed(&mut cluster, secs(30))?;
+            let is_intact = running(&cluster).len() == 7 && none_downed(&cluster);
+            cluster.require("nobody was removed", is_intact)
         },
     );
 }
@@ -32,17 +34,17 @@ fn nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses() {
 #[test]
 fn a_member_paused_until_it_was_removed_stops_when_it_goes_on() {
     check("a_member_paused_until_it_was_removed_stops_when_it_goes_on", |cluster| {
-        let nodes = draw(cluster, 3..=7);
-        formed(cluster, nodes)?;
-        let held = draw(cluster, 1..=nodes);
-        cluster.pause(held);
+        let nodes = random(cluster, 3..=7);
+        form_cluster(cluster, nodes)?;
+        let paused = random(cluster, 1..=nodes);
+        cluster.pause(paused);
         cluster.run_for(secs(90))?;
-        cluster.resume(held);
-        let has_stopped = |cluster: &SimCluster| cluster.stop_cause(held).is_some();
+        cluster.resume(paused);
+        let has_stopped = |cluster: &SimCluster| cluster.stop_cause(paused).is_some();
         cluster.run_until("it stops", secs(60), has_stopped)?;
-        let cause = cluster.stop_cause(held);
+        let cause = cluster.stop_cause(paused);
         cluster.require("as one that is not wanted", cause != Some(StopCause::Left))?;
-        agreed(cluster, secs(30))?;
+        wait_agreed(cluster, secs(30))?;
         cluster.require("all others are there", running(cluster).len() == usize::from(nodes - 1))
     });
 }
@@ -51,18 +53,18 @@ fn a_member_paused_until_it_was_removed_stops_when_it_goes_on() {
 fn who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again() {
     check(
         "who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again",
-        |it| {
-            formed(it, 3)?;
-            it.pause(1);
+        |cluster| {
+            form_cluster(cluster, 3)?;
+            cluster.pause(1);
             // Isolate the node, so that no PDU about its removal is queued for delivery after the
             // pause.
-            it.isolate(1);
-            it.run_for(secs(90))?;
-            it.crash(3);
-            it.restart(2, Start::default(), &[1, 2]);
-            it.recover();
-            it.resume(1);
-            it.run_until("it stops", secs(60), |it| it.stop_cause(1).is_some())
+            cluster.isolate(1);
+            cluster.run_for(secs(90))?;
+            cluster.crash(3);
+            cluster.restart(2, Start::default(), &[1, 2]);
+            cluster.recover();
+            cluster.resume(1);
+            cluster.run_until("it stops", secs(60), |cluster| cluster.stop_cause(1).is_some())
         },
     );
 }
@@ -71,13 +73,13 @@ fn who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_aga
 fn wall_clocks_that_are_years_apart_do_no_harm() {
     check("wall_clocks_that_are_years_apart_do_no_harm", |cluster| {
         for node in 1..=5 {
-            let start = astray(cluster);
+            let start = with_random_wall_clock(cluster);
             cluster.start(node, start);
             cluster.join(node, &[1, 2]);
         }
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         for _ in 0..3 {
-            let node = draw(cluster, 1..=5);
+            let node = random(cluster, 1..=5);
             if cluster.rng().bool() {
                 cluster.leave(node, node);
                 let is_gone = |cluster: &SimCluster| !running(cluster).contains(&node);
@@ -85,10 +87,11 @@ fn wall_clocks_that_are_years_apart_do_no_harm() {
             } else {
                 cluster.crash(node);
             }
-            wait(cluster, 0..=20_000)?;
-            let (start, seeds) = (astray(cluster), (1..=5).filter(|seed| *seed != node));
+            run_for_random(cluster, 0..=20_000)?;
+            let (start, seeds) =
+                (with_random_wall_clock(cluster), (1..=5).filter(|seed| *seed != node));
             cluster.restart(node, start, &seeds.collect::<Vec<_>>());
-            agreed(cluster, secs(90))?;
+            wait_agreed(cluster, secs(90))?;
         }
         cluster.require("all are there", running(cluster).len() == 5)
     });
@@ -96,10 +99,10 @@ fn wall_clocks_that_are_years_apart_do_no_harm() {
 
 /// Returns start options with a wall clock set to a random time in the fifty or so years after
 /// 1970.
-fn astray(cluster: &mut SimCluster) -> Start {
+fn with_random_wall_clock(cluster: &mut SimCluster) -> Start {
     let wall = secs(cluster.rng().u64(0..1_700_000_000));
     Start::default().with_wall_clock(wall)
 }
 
 /// The default number of random seeds for the hour-long scenario.
-const HOURS: u64 = 2;
+const HOUR_TEST_SEEDS: u64 = 2;

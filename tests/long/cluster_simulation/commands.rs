@@ -10,61 +10,63 @@ use tellwire::membership::machine::Phase;
 use tellwire::membership::member::{Member, MemberStatus};
 use tellwire::testkit::cluster::{Failure, SimCluster, Start};
 
-use crate::merging::{check, reunited};
-use crate::partitions::part;
-use crate::{Run, agreed, draw, formed, running, secs, status, wait};
+use crate::merging::{check, heal_and_converge};
+use crate::partitions::random_partition;
+use crate::{TestResult, form_cluster, random, run_for_random, running, secs, status, wait_agreed};
 
 #[test]
 fn whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides() {
     check("whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides", |cluster| {
-        let mut people = People::with_cluster(cluster)?;
-        people.leave_and_restart(cluster, 3_000)?;
-        let parted = Parted::now(cluster, &people);
-        people.leave_and_restart(cluster, 3_000)?;
+        let mut operators = Operators::with_cluster(cluster)?;
+        operators.leave_and_restart(cluster, 3_000)?;
+        let partition = PartitionSnapshot::split(cluster, &operators);
+        operators.leave_and_restart(cluster, 3_000)?;
         // A leaving member can complete its departure until a member is found unreachable.
-        let passed = cluster.elapsed() - parted.since;
-        cluster.run_for(secs(9).saturating_sub(passed))?;
-        let mut staying = parted.majority(cluster);
-        staying.retain(|node| !people.sent_off.contains(node));
+        let elapsed = cluster.elapsed() - partition.since;
+        cluster.run_for(secs(9).saturating_sub(elapsed))?;
+        let mut staying = partition.majority(cluster);
+        staying.retain(|node| !operators.asked_to_leave.contains(node));
         cluster.run_for(secs(60))?;
-        let going_on = parted.sides.iter().filter(|side| !parted.present(cluster, side).is_empty());
-        let is_one = going_on.count() <= 1;
+        let surviving =
+            partition.sides.iter().filter(|side| !partition.survivors(cluster, side).is_empty());
+        let is_one = surviving.count() <= 1;
         cluster.require("one side goes on at most", is_one)?;
-        let is_there = parted.present(cluster, &staying) == staying;
-        cluster.require("the majority goes on", is_there)?;
-        people.come_together(cluster)
+        let has_survived = partition.survivors(cluster, &staying) == staying;
+        cluster.require("the majority goes on", has_survived)?;
+        operators.recover_and_converge(cluster)
     });
 }
 
 #[test]
 fn who_leaves_in_a_partition_ends_the_membership_of_nobody_else() {
     check("who_leaves_in_a_partition_ends_the_membership_of_nobody_else", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         let before = incarnations(cluster);
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
-        wait(cluster, 0..=12_000)?;
+        run_for_random(cluster, 0..=12_000)?;
         cluster.leave(5, 5);
         cluster.run_for(secs(60))?;
         cluster.require("it has left", !running(cluster).contains(&5))?;
-        cluster.require("the others go on", are_as(cluster, &before, &[3, 4]))?;
-        reunited(cluster)
+        cluster.require("the others go on", same_incarnations(cluster, &before, &[3, 4]))?;
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
     check("who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone", |cluster| {
-        formed(cluster, 5)?;
-        let leaver = draw(cluster, 2..=5);
+        form_cluster(cluster, 5)?;
+        let leaver = random(cluster, 2..=5);
         cluster.leave(leaver, leaver);
-        let is_exiting = |it: &SimCluster| status(it, 1, leaver) == Some(MemberStatus::Exiting);
+        let is_exiting =
+            |cluster: &SimCluster| status(cluster, 1, leaver) == Some(MemberStatus::Exiting);
         cluster.run_until("the leader lets it exit", secs(30), is_exiting)?;
         let rest: Vec<_> = (2..=5).filter(|node| *node != leaver).collect();
         cluster.split(&[&[1, leaver], &rest]);
-        wait(cluster, 500..=8_000)?;
+        run_for_random(cluster, 500..=8_000)?;
         cluster.crash(1);
         cluster.end_faults();
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         cluster.require("the others go on", running(cluster) == rest)
     });
 }
@@ -72,44 +74,46 @@ fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
 #[test]
 fn those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver() {
     check("those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver", |cluster| {
-        formed(cluster, 5)?;
-        wait(cluster, 3_000..=10_000)?;
+        form_cluster(cluster, 5)?;
+        run_for_random(cluster, 3_000..=10_000)?;
         cluster.pause(5);
         cluster.leave(1, 1);
-        let is_known = |it: &SimCluster| {
-            (2..=4).all(|node| status(it, node, 1) == Some(MemberStatus::Leaving))
+        let is_known = |cluster: &SimCluster| {
+            (2..=4).all(|node| status(cluster, node, 1) == Some(MemberStatus::Leaving))
         };
         cluster.run_until("three know that it leaves", secs(20), is_known)?;
         cluster.crash(1);
         (2..=5).for_each(|node| cluster.isolate(node));
         cluster.resume(5);
         cluster.run_for(secs(40))?;
-        let is_before = |it: &&ClusterEvent| !matches!(it, ClusterEvent::Downed(_));
-        let names_leader = |it: &ClusterEvent| matches!(it, ClusterEvent::LeaderChanged(Some(_)));
+        let is_before = |event: &&ClusterEvent| !matches!(event, ClusterEvent::Downed(_));
+        let names_leader =
+            |event: &ClusterEvent| matches!(event, ClusterEvent::LeaderChanged(Some(_)));
         let has_leader = cluster.events(3).skip_while(is_before).any(names_leader);
         cluster.require("nobody leads for one that is alone and Down", !has_leader)?;
-        reunited(cluster)?;
-        let missed = cluster.membership(3).map(|it| it.explain(cluster.now()).missing);
-        cluster.require("nobody is missed", missed.is_some_and(|it| it.is_empty()))
+        heal_and_converge(cluster)?;
+        let missing =
+            cluster.membership(3).map(|membership| membership.explain(cluster.now()).missing);
+        cluster.require("nobody is missed", missing.is_some_and(|nodes| nodes.is_empty()))
     });
 }
 
 #[test]
 fn downing_each_other_by_hand_costs_the_smaller_side_only() {
     check("downing_each_other_by_hand_costs_the_smaller_side_only", |cluster| {
-        let nodes = draw(cluster, 3..=7);
-        formed(cluster, nodes)?;
+        let nodes = random(cluster, 3..=7);
+        form_cluster(cluster, nodes)?;
         let before = incarnations(cluster);
-        let [here, there] = part(cluster, nodes);
-        wait(cluster, 0..=5_000)?;
-        there.iter().for_each(|node| cluster.down(here[0], *node));
-        here.iter().for_each(|node| cluster.down(there[0], *node));
+        let [left, right] = random_partition(cluster, nodes);
+        run_for_random(cluster, 0..=5_000)?;
+        right.iter().for_each(|node| cluster.down(left[0], *node));
+        left.iter().for_each(|node| cluster.down(right[0], *node));
         // Once the partition heals, any node that is not yet removed learns that it was downed, so
         // wait for the removals.
-        wait(cluster, 20_000..=60_000)?;
-        reunited(cluster)?;
-        let mut halves = [here, there].into_iter().filter(|side| side.len() * 2 >= before.len());
-        let is_kept = halves.any(|side| are_as(cluster, &before, &side));
+        run_for_random(cluster, 20_000..=60_000)?;
+        heal_and_converge(cluster)?;
+        let mut halves = [left, right].into_iter().filter(|side| side.len() * 2 >= before.len());
+        let is_kept = halves.any(|side| same_incarnations(cluster, &before, &side));
         cluster.require("the larger side goes on", is_kept)
     });
 }
@@ -117,12 +121,13 @@ fn downing_each_other_by_hand_costs_the_smaller_side_only() {
 #[test]
 fn a_majority_that_is_downed_by_hand_joins_those_that_are_left() {
     check("a_majority_that_is_downed_by_hand_joins_those_that_are_left", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         let before = incarnations(cluster);
-        let by = draw(cluster, 1..=2);
-        (3..=5).for_each(|node| cluster.down(by, node));
-        reunited(cluster)?;
-        cluster.require("those that are left go on", are_as(cluster, &before, &[1, 2]))?;
+        let operator_node = random(cluster, 1..=2);
+        (3..=5).for_each(|node| cluster.down(operator_node, node));
+        heal_and_converge(cluster)?;
+        cluster
+            .require("those that are left go on", same_incarnations(cluster, &before, &[1, 2]))?;
         cluster.require("nobody is lost", running(cluster).len() == 5)
     });
 }
@@ -130,85 +135,87 @@ fn a_majority_that_is_downed_by_hand_joins_those_that_are_left() {
 #[test]
 fn more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed() {
     check("more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed", |cluster| {
-        let nodes = 2 * draw(cluster, 1..=3) + 1;
-        formed(cluster, nodes)?;
-        wait(cluster, 3_000..=10_000)?;
-        let mut here: Vec<u16> = (1..=nodes).collect();
-        cluster.rng().shuffle(&mut here);
-        let gone = here.split_off(usize::from(nodes / 2) + 1);
-        let is_cut = draw(cluster, 0..=1) == 0;
+        let nodes = 2 * random(cluster, 1..=3) + 1;
+        form_cluster(cluster, nodes)?;
+        run_for_random(cluster, 3_000..=10_000)?;
+        let mut majority: Vec<u16> = (1..=nodes).collect();
+        cluster.rng().shuffle(&mut majority);
+        let minority = majority.split_off(usize::from(nodes / 2) + 1);
+        let is_cut = random(cluster, 0..=1) == 0;
         if is_cut {
-            cluster.split(&[&here, &gone]);
+            cluster.split(&[&majority, &minority]);
         } else {
-            gone.iter().for_each(|node| cluster.crash(*node));
+            minority.iter().for_each(|node| cluster.crash(*node));
         }
         // Until the missing nodes are found unreachable, they may have learned of any restart or
         // downing on this side.
         cluster.run_for(secs(8))?;
-        for _ in 0..draw(cluster, 1..=2) {
-            wait(cluster, 0..=6_000)?;
-            match draw(cluster, 0..=1) {
-                0 => cluster.restart(here[0], Start::default(), &here[1..]),
-                _ => cluster.down(here[1], here[0]),
+        for _ in 0..random(cluster, 1..=2) {
+            run_for_random(cluster, 0..=6_000)?;
+            match random(cluster, 0..=1) {
+                0 => cluster.restart(majority[0], Start::default(), &majority[1..]),
+                _ => cluster.down(majority[1], majority[0]),
             }
         }
         cluster.run_for(secs(120))?;
-        let is_whole = |cluster: &SimCluster| {
-            let known = |node: &u16| cluster.gossip(*node).map(|it| it.members().count());
-            here.iter().all(|node| is_member(cluster, *node) && known(node) == Some(here.len()))
+        let is_intact = |cluster: &SimCluster| {
+            let known = |node: &u16| cluster.gossip(*node).map(|gossip| gossip.members().count());
+            majority
+                .iter()
+                .all(|node| is_member(cluster, *node) && known(node) == Some(majority.len()))
         };
-        cluster.require("those that are there are a cluster", is_whole(cluster))?;
-        let is_one = !gone.iter().any(|node| is_member(cluster, *node));
+        cluster.require("those that are there are a cluster", is_intact(cluster))?;
+        let is_one = !minority.iter().any(|node| is_member(cluster, *node));
         cluster.require("the others are none", is_one)?;
-        reunited(cluster)
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn after_a_total_loss_one_node_can_be_told_to_go_on() {
     check("after_a_total_loss_one_node_can_be_told_to_go_on", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         (1..=3).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(60))?;
-        let is_told = cluster.name_seeds(4, &[4, 5]).is_ok();
-        cluster.require("it takes the order", is_told)?;
-        agreed(cluster, secs(15))
+        let is_accepted = cluster.name_seeds(4, &[4, 5]).is_ok();
+        cluster.require("it takes the order", is_accepted)?;
+        wait_agreed(cluster, secs(15))
     });
 }
 
 #[test]
 fn whatever_people_order_those_that_stay_become_one_cluster() {
     check("whatever_people_order_those_that_stay_become_one_cluster", |cluster| {
-        let mut people = People::with_cluster(cluster)?;
-        for _ in 0..draw(cluster, 3..=12) {
-            match draw(cluster, 0..=5) {
-                0 => drop(part(cluster, people.nodes)),
+        let mut operators = Operators::with_cluster(cluster)?;
+        for _ in 0..random(cluster, 3..=12) {
+            match random(cluster, 0..=5) {
+                0 => drop(random_partition(cluster, operators.nodes)),
                 1 => cluster.recover(),
-                _ => people.order_anything(cluster),
+                _ => operators.random_command(cluster),
             }
-            wait(cluster, 0..=10_000)?;
+            run_for_random(cluster, 0..=10_000)?;
         }
-        people.come_together(cluster)
+        operators.recover_and_converge(cluster)
     });
 }
 
 #[test]
 fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
     check("whoever_is_told_to_form_a_cluster_while_others_do_they_become_one", |cluster| {
-        let nodes = draw(cluster, 3..=7);
+        let nodes = random(cluster, 3..=7);
         // The first seed may be permanently absent.
-        let first = draw(cluster, 1..=2);
+        let first = random(cluster, 1..=2);
         for node in first..=nodes {
             cluster.boot([node], &[1, 2, 3]);
-            wait(cluster, 0..=3_000)?;
+            run_for_random(cluster, 0..=3_000)?;
         }
-        if draw(cluster, 0..=1) == 0 {
-            part(cluster, nodes);
+        if random(cluster, 0..=1) == 0 {
+            random_partition(cluster, nodes);
         }
-        for _ in 0..draw(cluster, 1..=6) {
-            let [node, other] = [(); 2].map(|()| draw(cluster, first..=nodes));
-            order_to_join(cluster, node, other);
-            wait(cluster, 0..=6_000)?;
+        for _ in 0..random(cluster, 1..=6) {
+            let [node, other] = [(); 2].map(|()| random(cluster, first..=nodes));
+            command_join(cluster, node, other);
+            run_for_random(cluster, 0..=6_000)?;
         }
         cluster.recover();
         let is_waiting = !running(cluster).iter().any(|node| is_member(cluster, *node));
@@ -217,7 +224,7 @@ fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
             drop(cluster.name_seeds(nodes, &[nodes]));
         }
         cluster.run_for(secs(10))?;
-        reunited(cluster)?;
+        heal_and_converge(cluster)?;
         cluster.require("nobody is lost", running(cluster).len() == usize::from(nodes - first + 1))
     });
 }
@@ -226,92 +233,92 @@ fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
 fn who_is_told_to_join_stays_out_until_it_reaches_all_members_and_ends_nobody() {
     let name = "who_is_told_to_join_stays_out_until_it_reaches_all_members_and_ends_nobody";
     check(name, |cluster| {
-        let nodes = draw(cluster, 2..=6);
-        formed(cluster, nodes)?;
+        let nodes = random(cluster, 2..=6);
+        form_cluster(cluster, nodes)?;
         let (before, newcomer) = (incarnations(cluster), nodes + 1);
         let mut members: Vec<u16> = (1..=nodes).collect();
         cluster.rng().shuffle(&mut members);
-        let missed = usize::from(draw(cluster, 1..=nodes - 1));
-        members[..missed].iter().for_each(|node| cluster.cut(*node, newcomer));
-        cluster.boot([newcomer], &[NOBODY]);
-        wait(cluster, 0..=5_000)?;
-        let told = [newcomer, members[missed]];
-        let first = usize::from(draw(cluster, 0..=1));
-        let is_told = cluster.name_seeds(newcomer, &told[first..]);
-        cluster.require("it takes the order", is_told.is_ok())?;
+        let unreachable = usize::from(random(cluster, 1..=nodes - 1));
+        members[..unreachable].iter().for_each(|node| cluster.cut(*node, newcomer));
+        cluster.boot([newcomer], &[ABSENT_NODE]);
+        run_for_random(cluster, 0..=5_000)?;
+        let seeds = [newcomer, members[unreachable]];
+        let first = usize::from(random(cluster, 0..=1));
+        let outcome = cluster.name_seeds(newcomer, &seeds[first..]);
+        cluster.require("it takes the order", outcome.is_ok())?;
         for _ in 0..60 {
             cluster.run_for(secs(1))?;
             cluster.require("it stays out", !is_member(cluster, newcomer))?;
         }
-        cluster.require("all members go on", are_as(cluster, &before, &members))?;
-        reunited(cluster)?;
+        cluster.require("all members go on", same_incarnations(cluster, &before, &members))?;
+        heal_and_converge(cluster)?;
         cluster.require("it gets in", is_member(cluster, newcomer))
     });
 }
 
 /// Commands a node to form a cluster, to join `other`, or to join a nonexistent node by mistake.
-fn order_to_join(cluster: &mut SimCluster, node: u16, other: u16) {
-    let seed = [node, other, NOBODY][usize::from(draw(cluster, 0..=2))];
+fn command_join(cluster: &mut SimCluster, node: u16, other: u16) {
+    let seed = [node, other, ABSENT_NODE][usize::from(random(cluster, 0..=2))];
     // Ignore the result, because the node may already be a member or be joining through the same
     // seed.
     drop(cluster.name_seeds(node, &[seed]));
 }
 
 /// A node that is never started.
-const NOBODY: u16 = 99;
+const ABSENT_NODE: u16 = 99;
 
 /// The simulated operators of a cluster.
-struct People {
+struct Operators {
     nodes: u16,
     /// The initial incarnations, which every member knows to be `Up`.
     founders: BTreeMap<u16, UniqueAddress>,
     /// The nodes that were asked to leave since their last start.
-    sent_off: BTreeSet<u16>,
+    asked_to_leave: BTreeSet<u16>,
 }
 
-impl People {
+impl Operators {
     fn with_cluster(cluster: &mut SimCluster) -> Result<Self, Failure> {
-        let nodes = draw(cluster, 3..=7);
-        formed(cluster, nodes)?;
-        wait(cluster, 3_000..=10_000)?;
-        Ok(Self { nodes, founders: incarnations(cluster), sent_off: BTreeSet::new() })
+        let nodes = random(cluster, 3..=7);
+        form_cluster(cluster, nodes)?;
+        run_for_random(cluster, 3_000..=10_000)?;
+        Ok(Self { nodes, founders: incarnations(cluster), asked_to_leave: BTreeSet::new() })
     }
 
-    /// Issues up to two leave or restart commands, as in a rolling restart, and waits up to `pause`
+    /// Issues up to two leave or restart commands, as in a rolling restart, and waits up to `max_delay_ms`
     /// milliseconds after each.
-    fn leave_and_restart(&mut self, cluster: &mut SimCluster, pause: u64) -> Run {
-        for _ in 0..draw(cluster, 0..=2) {
-            let node = draw(cluster, 1..=self.nodes);
-            match draw(cluster, 0..=3) {
+    fn leave_and_restart(&mut self, cluster: &mut SimCluster, max_delay_ms: u64) -> TestResult {
+        for _ in 0..random(cluster, 0..=2) {
+            let node = random(cluster, 1..=self.nodes);
+            match random(cluster, 0..=3) {
                 0 => self.restart(cluster, node),
                 _ => self.leave(cluster, node),
             }
-            wait(cluster, 0..=pause)?;
+            run_for_random(cluster, 0..=max_delay_ms)?;
         }
         Ok(())
     }
 
-    fn order_anything(&mut self, cluster: &mut SimCluster) {
-        let [node, other] = [(); 2].map(|()| draw(cluster, 1..=self.nodes));
-        match draw(cluster, 0..=7) {
+    fn random_command(&mut self, cluster: &mut SimCluster) {
+        let [node, other] = [(); 2].map(|()| random(cluster, 1..=self.nodes));
+        match random(cluster, 0..=7) {
             0 | 1 => self.restart(cluster, node),
             2 => self.leave(cluster, node),
             3 => cluster.leave(other, node),
             4 => cluster.down(other, node),
-            5 | 6 => order_to_join(cluster, node, other),
+            5 | 6 => command_join(cluster, node, other),
             _ => drop(cluster.name_seeds(node, &[node, other])),
         }
     }
 
     fn restart(&mut self, cluster: &mut SimCluster, node: u16) {
-        self.sent_off.remove(&node);
+        self.asked_to_leave.remove(&node);
         let others: Vec<_> = (1..=self.nodes).filter(|seed| *seed != node).collect();
         cluster.restart(node, Start::default(), &others);
     }
 
     fn leave(&mut self, cluster: &mut SimCluster, node: u16) {
         if running(cluster).contains(&node) {
-            self.sent_off.insert(node);
+            self.asked_to_leave.insert(node);
             cluster.leave(node, node);
         }
     }
@@ -321,66 +328,68 @@ impl People {
     ///
     /// If too many nodes have left, the remaining nodes wait for them, so this function commands a
     /// remaining node to form a cluster.
-    fn come_together(&self, cluster: &mut SimCluster) -> Run {
+    fn recover_and_converge(&self, cluster: &mut SimCluster) -> TestResult {
         cluster.end_faults();
         cluster.run_for(secs(30))?;
-        let left = running(cluster);
-        let is_out = self.sent_off.iter().all(|node| !left.contains(node));
-        cluster.require("who was asked to leave stays out", is_out)?;
-        let waits = !left.iter().any(|node| is_member(cluster, *node));
-        if waits {
+        let remaining = running(cluster);
+        let have_stopped = self.asked_to_leave.iter().all(|node| !remaining.contains(node));
+        cluster.require("who was asked to leave stays out", have_stopped)?;
+        let are_waiting = !remaining.iter().any(|node| is_member(cluster, *node));
+        if are_waiting {
             // A node whose membership has just ended refuses the command.
-            let is_told = left.iter().any(|node| cluster.name_seeds(*node, &[*node]).is_ok());
-            cluster.require("one of them takes the order", is_told || left.is_empty())?;
+            let is_accepted =
+                remaining.iter().any(|node| cluster.name_seeds(*node, &[*node]).is_ok());
+            cluster.require("one of them takes the order", is_accepted || remaining.is_empty())?;
         }
-        reunited(cluster)
+        heal_and_converge(cluster)
     }
 }
 
 /// A snapshot of the cluster at the start of a partition.
-struct Parted {
+struct PartitionSnapshot {
     since: Duration,
     sides: [Vec<u16>; 2],
     before: BTreeMap<u16, UniqueAddress>,
     /// The nodes that every member is certain to count in a downing decision.
     voters: Vec<u16>,
     /// The number of nodes that at least one member may count in a downing decision.
-    most_votes: usize,
+    max_votes: usize,
 }
 
-impl Parted {
-    fn now(cluster: &mut SimCluster, people: &People) -> Self {
+impl PartitionSnapshot {
+    fn split(cluster: &mut SimCluster, operators: &Operators) -> Self {
         let members = running(cluster).into_iter().filter(|node| is_member(cluster, *node));
         let known: Vec<_> = members.filter_map(|node| cluster.gossip(node)).collect();
-        let may_count =
-            |it: &&Member| it.up_number().is_some() && it.status() != MemberStatus::Down;
+        let may_count = |member: &&Member| {
+            member.up_number().is_some() && member.status() != MemberStatus::Down
+        };
         let all = known.iter().flat_map(|gossip| gossip.members()).filter(may_count);
         let all: BTreeSet<_> = all.map(Member::node).collect();
-        let counts = |it: &Member| it.status().takes_part();
-        let is_sure = |(_, node): &(&u16, &UniqueAddress)| {
+        let counts = |member: &Member| member.status().takes_part();
+        let is_certain = |(_, node): &(&u16, &UniqueAddress)| {
             known.iter().all(|gossip| gossip.member(node).is_some_and(counts))
         };
-        let voters = people.founders.iter().filter(is_sure).map(|(node, _)| *node).collect();
-        let (since, most_votes) = (cluster.elapsed(), all.len());
+        let voters = operators.founders.iter().filter(is_certain).map(|(node, _)| *node).collect();
+        let (since, max_votes) = (cluster.elapsed(), all.len());
         let before = incarnations(cluster);
-        Self { since, sides: part(cluster, people.nodes), before, voters, most_votes }
+        Self { since, sides: random_partition(cluster, operators.nodes), before, voters, max_votes }
     }
 
-    /// Returns the nodes in `of` that are still members with the same incarnation.
-    fn present(&self, cluster: &SimCluster, of: &[u16]) -> Vec<u16> {
-        let is_there = |node: &u16| are_as(cluster, &self.before, &[*node]);
-        of.iter().copied().filter(is_there).collect()
+    /// Returns the nodes in `nodes` that are still members with the same incarnation.
+    fn survivors(&self, cluster: &SimCluster, nodes: &[u16]) -> Vec<u16> {
+        let is_unchanged = |node: &u16| same_incarnations(cluster, &self.before, &[*node]);
+        nodes.iter().copied().filter(is_unchanged).collect()
     }
 
     /// Returns the voters of the side that has a majority regardless of any updates that either
     /// side missed. Returns an empty list if there is no such side.
     fn majority(&self, cluster: &SimCluster) -> Vec<u16> {
         let mut votes = self.sides.iter().map(|side| {
-            let mut there = self.present(cluster, side);
-            there.retain(|node| self.voters.contains(node));
-            there
+            let mut side_voters = self.survivors(cluster, side);
+            side_voters.retain(|node| self.voters.contains(node));
+            side_voters
         });
-        votes.find(|side| side.len() * 2 > self.most_votes).unwrap_or_default()
+        votes.find(|side| side.len() * 2 > self.max_votes).unwrap_or_default()
     }
 }
 
@@ -394,6 +403,10 @@ fn incarnations(cluster: &SimCluster) -> BTreeMap<u16, UniqueAddress> {
 }
 
 /// Returns whether these nodes are members as the same incarnations as before.
-fn are_as(cluster: &SimCluster, before: &BTreeMap<u16, UniqueAddress>, nodes: &[u16]) -> bool {
+fn same_incarnations(
+    cluster: &SimCluster,
+    before: &BTreeMap<u16, UniqueAddress>,
+    nodes: &[u16],
+) -> bool {
     nodes.iter().all(|node| is_member(cluster, *node) && cluster.own(*node) == before.get(node))
 }

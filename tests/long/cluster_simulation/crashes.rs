@@ -5,20 +5,20 @@ use tellwire::membership::event::{ClusterEvent, StopCause};
 use tellwire::membership::member::MemberStatus;
 use tellwire::testkit::cluster::{SimCluster, Start};
 
-use crate::{agreed, check, draw, formed, nobody_was_downed, running, secs, wait};
+use crate::{check, form_cluster, none_downed, random, run_for_random, running, secs, wait_agreed};
 
 #[test]
 fn a_crashed_member_is_unreachable_then_downed_then_removed() {
     check("a_crashed_member_is_unreachable_then_downed_then_removed", |cluster| {
-        let nodes = draw(cluster, 3..=7);
-        formed(cluster, nodes)?;
-        let lost = draw(cluster, 1..=nodes);
-        cluster.crash(lost);
-        agreed(cluster, secs(90))?;
+        let nodes = random(cluster, 3..=7);
+        form_cluster(cluster, nodes)?;
+        let crashed = random(cluster, 1..=nodes);
+        cluster.crash(crashed);
+        wait_agreed(cluster, secs(90))?;
         for node in running(cluster) {
-            let course = course(cluster, node, lost);
+            let events = failure_events(cluster, node, crashed);
             let expected = ["unreachable", "downed", "removed"];
-            cluster.require("its end was told in order", course.ends_with(&expected))?;
+            cluster.require("its end was told in order", events.ends_with(&expected))?;
         }
         Ok(())
     });
@@ -27,14 +27,14 @@ fn a_crashed_member_is_unreachable_then_downed_then_removed() {
 #[test]
 fn several_crash_one_after_the_other_and_come_back() {
     check("several_crash_one_after_the_other_and_come_back", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         for _ in 0..3 {
-            let node = draw(cluster, 1..=5);
+            let node = random(cluster, 1..=5);
             cluster.crash(node);
-            agreed(cluster, secs(90))?;
+            wait_agreed(cluster, secs(90))?;
             let seeds: Vec<_> = (1..=5).filter(|seed| *seed != node).collect();
             cluster.restart(node, Start::default(), &seeds);
-            agreed(cluster, secs(90))?;
+            wait_agreed(cluster, secs(90))?;
         }
         cluster.require("all are there", running(cluster) == [1, 2, 3, 4, 5])
     });
@@ -54,15 +54,15 @@ fn when_five_of_six_crash_the_strategy_decides_about_the_sixth() {
             cluster.start(node, start);
             cluster.join(node, &[1, 2]);
         }
-        agreed(cluster, secs(60))?;
-        let left = if keeps_oldest { oldest(cluster) } else { draw(cluster, 1..=6) };
-        (1..=6).filter(|node| *node != left).for_each(|node| cluster.crash(node));
+        wait_agreed(cluster, secs(60))?;
+        let survivor = if keeps_oldest { oldest(cluster) } else { random(cluster, 1..=6) };
+        (1..=6).filter(|node| *node != survivor).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(120))?;
         if keeps_oldest {
-            cluster.require("the oldest stays", running(cluster) == [left])?;
+            cluster.require("the oldest stays", running(cluster) == [survivor])?;
             cluster.require("and goes on alone", cluster.agrees())
         } else {
-            let is_downed = cluster.stop_cause(left) == Some(StopCause::Downed);
+            let is_downed = cluster.stop_cause(survivor) == Some(StopCause::Downed);
             cluster.require("a minority of one goes", is_downed)
         }
     });
@@ -71,46 +71,46 @@ fn when_five_of_six_crash_the_strategy_decides_about_the_sixth() {
 #[test]
 fn short_pauses_cost_nobody_the_membership() {
     check("short_pauses_cost_nobody_the_membership", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         for _ in 0..6 {
-            let node = draw(cluster, 1..=5);
+            let node = random(cluster, 1..=5);
             cluster.pause(node);
-            wait(cluster, 100..=3_000)?;
+            run_for_random(cluster, 100..=3_000)?;
             cluster.resume(node);
-            wait(cluster, 0..=2_000)?;
+            run_for_random(cluster, 0..=2_000)?;
         }
-        agreed(cluster, secs(30))?;
-        cluster.require("nobody was downed", nobody_was_downed(cluster))
+        wait_agreed(cluster, secs(30))?;
+        cluster.require("nobody was downed", none_downed(cluster))
     });
 }
 
 #[test]
 fn a_pause_of_all_costs_nobody_the_membership() {
     check("a_pause_of_all_costs_nobody_the_membership", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         (1..=5).for_each(|node| cluster.pause(node));
-        wait(cluster, 1_000..=600_000)?;
+        run_for_random(cluster, 1_000..=600_000)?;
         (1..=5).for_each(|node| cluster.resume(node));
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         cluster.require("all are there", running(cluster).len() == 5)?;
-        cluster.require("nobody was downed", nobody_was_downed(cluster))
+        cluster.require("nobody was downed", none_downed(cluster))
     });
 }
 
 /// Returns the `Unreachable`, `Downed` and `Removed` events that `node` has emitted about the node
-/// `lost`, in order.
-fn course(cluster: &SimCluster, node: u16, lost: u16) -> Vec<&'static str> {
-    let is_lost =
-        |member: &tellwire::membership::member::Member| member.node().address().port() == lost;
-    let word = |event: &ClusterEvent| match event {
-        ClusterEvent::Unreachable(member) if is_lost(member) => Some("unreachable"),
-        ClusterEvent::Downed(member) if is_lost(member) => Some("downed"),
-        ClusterEvent::Removed { member, previous: MemberStatus::Down } if is_lost(member) => {
+/// `crashed`, in order.
+fn failure_events(cluster: &SimCluster, node: u16, crashed: u16) -> Vec<&'static str> {
+    let is_crashed =
+        |member: &tellwire::membership::member::Member| member.node().address().port() == crashed;
+    let event_name = |event: &ClusterEvent| match event {
+        ClusterEvent::Unreachable(member) if is_crashed(member) => Some("unreachable"),
+        ClusterEvent::Downed(member) if is_crashed(member) => Some("downed"),
+        ClusterEvent::Removed { member, previous: MemberStatus::Down } if is_crashed(member) => {
             Some("removed")
         }
         _ => None,
     };
-    cluster.events(node).filter_map(word).collect()
+    cluster.events(node).filter_map(event_name).collect()
 }
 
 fn oldest(cluster: &SimCluster) -> u16 {
@@ -122,9 +122,9 @@ fn oldest(cluster: &SimCluster) -> u16 {
 #[test]
 fn two_crashes_however_far_apart_leave_the_others_in_their_cluster() {
     check("two_crashes_however_far_apart_leave_the_others_in_their_cluster", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         cluster.crash(4);
-        wait(cluster, 0..=20_000)?;
+        run_for_random(cluster, 0..=20_000)?;
         cluster.crash(5);
         cluster.run_until("the crashed are removed", secs(90), |cluster| {
             cluster.running().count() == 3 && cluster.agrees()

@@ -13,66 +13,71 @@ use tellwire::membership::reachability::ReachabilityStatus;
 use tellwire::testkit::cluster::{Failure, Seeds, SimCluster, Start, address};
 use tellwire::{Uid, UniqueAddress};
 
-use crate::{Run, agreed, formed, nobody_was_downed, running, secs, settings, status, wait};
+use crate::{
+    TestResult, form_cluster, none_downed, run_for_random, running, secs, settings, status,
+    wait_agreed,
+};
 
 #[test]
 fn gossip_of_a_stranger_is_ignored() {
     check("gossip_of_a_stranger_is_ignored", |cluster| {
-        let stranger = UniqueAddress::new(address(99), Uid::new(99));
-        let mut state = known(cluster, 1);
-        state.add(Member::joining(stranger.clone(), Profile::default())).unwrap_or_default();
-        down_all_but(&mut state, &stranger);
-        state.stamp(&stranger, OwnMark::Give);
-        send(cluster, &stranger, &state);
-        unharmed(cluster)
+        let non_member = UniqueAddress::new(address(99), Uid::new(99));
+        let mut state = gossip_of(cluster, 1);
+        state.add(Member::joining(non_member.clone(), Profile::default())).unwrap_or_default();
+        down_all_but(&mut state, &non_member);
+        state.stamp(&non_member, OwnMark::Give);
+        send(cluster, &non_member, &state);
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn gossip_of_an_earlier_incarnation_is_ignored() {
     check("gossip_of_an_earlier_incarnation_is_ignored", |cluster| {
-        let old = own(cluster, 3);
-        let mut state = known(cluster, 3);
+        let old = unique_address(cluster, 3);
+        let mut state = gossip_of(cluster, 3);
         cluster.restart(3, Start::default(), &[1, 2]);
-        agreed(cluster, secs(90))?;
+        wait_agreed(cluster, secs(90))?;
         down_all_but(&mut state, &old);
         state.stamp(&old, OwnMark::Give);
-        let stays = [1, 2, 4].map(|node| (node, own(cluster, node)));
-        for (node, _) in &stays {
+        let survivors = [1, 2, 4].map(|node| (node, unique_address(cluster, node)));
+        for (node, _) in &survivors {
             let pdu = envelope(cluster, &old, *node, &state);
             cluster.inject(&old, *node, pdu);
         }
         cluster.run_for(secs(60))?;
-        agreed(cluster, secs(60))?;
-        let is_there = stays.iter().all(|(node, own)| cluster.own(*node) == Some(own));
-        cluster.require("the members are there", is_there)
+        wait_agreed(cluster, secs(60))?;
+        let are_unchanged =
+            survivors.iter().all(|(node, identity)| cluster.own(*node) == Some(identity));
+        cluster.require("the members are there", are_unchanged)
     });
 }
 
 #[test]
 fn gossip_of_another_cluster_is_ignored() {
     check("gossip_of_another_cluster_is_ignored", |cluster| {
-        let liar = UniqueAddress::new(address(99), Uid::new(99));
-        let mut state = known(cluster, 4);
-        state.add(Member::joining(liar.clone(), Profile::default())).unwrap_or_default();
-        down_all_but(&mut state, &liar);
-        state.stamp(&liar, OwnMark::Give);
+        let attacker = UniqueAddress::new(address(99), Uid::new(99));
+        let mut state = gossip_of(cluster, 4);
+        state.add(Member::joining(attacker.clone(), Profile::default())).unwrap_or_default();
+        down_all_but(&mut state, &attacker);
+        state.stamp(&attacker, OwnMark::Give);
         for node in 1..=3 {
-            let MembershipPdu::Gossip(mut envelope) = envelope(cluster, &liar, node, &state) else {
+            let MembershipPdu::Gossip(mut envelope) = envelope(cluster, &attacker, node, &state)
+            else {
                 continue;
             };
             envelope.cluster = ClusterId::new(!envelope.cluster.get());
-            cluster.inject(&liar, node, MembershipPdu::Gossip(envelope));
+            cluster.inject(&attacker, node, MembershipPdu::Gossip(envelope));
         }
-        unharmed(cluster)
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn gossip_with_too_many_members_is_refused() {
     check("gossip_with_too_many_members_is_refused", |cluster| {
-        let liar = own(cluster, 4);
-        let mut form = GossipForm::from(&known(cluster, 4));
+        let attacker = unique_address(cluster, 4);
+        let mut form = GossipForm::from(&gossip_of(cluster, 4));
         let extra = (0..=MAX_KNOWN_MEMBERS).map(|number| MemberForm {
             node: UniqueAddress::new(address(u16::MAX), Uid::new(number as u64)),
             status: MemberStatus::Joining,
@@ -82,107 +87,111 @@ fn gossip_with_too_many_members_is_refused() {
         form.members.extend(extra);
         form.members.sort_by(|a, b| a.node.cmp(&b.node));
         for node in 1..=3 {
-            inject_form(cluster, &liar, node, form.clone());
+            inject_form(cluster, &attacker, node, form.clone());
         }
-        unharmed(cluster)
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn statuses_that_go_backwards_are_corrected() {
     check("statuses_that_go_backwards_are_corrected", |cluster| {
-        let liar = own(cluster, 4);
-        let mut state = known(cluster, 4);
-        state.stamp(&liar, OwnMark::Give);
+        let attacker = unique_address(cluster, 4);
+        let mut state = gossip_of(cluster, 4);
+        state.stamp(&attacker, OwnMark::Give);
         let mut form = GossipForm::from(&state);
         for member in &mut form.members {
             (member.status, member.up_number) = (MemberStatus::Joining, None);
         }
         for node in 1..=3 {
-            inject_form(cluster, &liar, node, form.clone());
+            inject_form(cluster, &attacker, node, form.clone());
         }
         // Node 4 now holds changes under its own name that it never made, and cannot be corrected.
         cluster.crash(4);
         cluster.run_for(secs(90))?;
         cluster.require("the others are there", running(cluster) == [1, 2, 3])?;
-        agreed(cluster, secs(60))
+        wait_agreed(cluster, secs(60))
     });
 }
 
 #[test]
 fn a_tombstone_of_the_receiver_is_refused() {
     check("a_tombstone_of_the_receiver_is_refused", |cluster| {
-        let liar = own(cluster, 4);
+        let attacker = unique_address(cluster, 4);
         for node in 1..=3 {
-            let mut state = known(cluster, 4);
-            let victim = own(cluster, node);
+            let mut state = gossip_of(cluster, 4);
+            let victim = unique_address(cluster, node);
             let removed = RemovalTime::since_1970(secs(1_700_000_001));
             state.remove(&victim, removed).unwrap_or_default();
-            state.stamp(&liar, OwnMark::Give);
-            let pdu = envelope(cluster, &liar, node, &state);
-            cluster.inject(&liar, node, pdu);
+            state.stamp(&attacker, OwnMark::Give);
+            let pdu = envelope(cluster, &attacker, node, &state);
+            cluster.inject(&attacker, node, pdu);
         }
-        unharmed(cluster)
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn pdus_cut_short_or_too_long_are_ignored() {
     check("pdus_cut_short_or_too_long_are_ignored", |cluster| {
-        let liar = own(cluster, 4);
-        let state = known(cluster, 4);
+        let attacker = unique_address(cluster, 4);
+        let state = gossip_of(cluster, 4);
         for node in 1..=3 {
             let mut bytes = Vec::new();
-            encode(&envelope(cluster, &liar, node, &state), &mut bytes).unwrap_or_default();
+            encode(&envelope(cluster, &attacker, node, &state), &mut bytes).unwrap_or_default();
             let length = cluster.rng().usize(..bytes.len());
-            cluster.inject_bytes(&liar, node, bytes[..length].to_vec());
-            let place = cluster.rng().usize(..bytes.len());
-            bytes[place] ^= 1 << cluster.rng().u32(..8);
+            cluster.inject_bytes(&attacker, node, bytes[..length].to_vec());
+            let offset = cluster.rng().usize(..bytes.len());
+            bytes[offset] ^= 1 << cluster.rng().u32(..8);
             bytes.truncate(bytes.len() - 1);
-            cluster.inject_bytes(&liar, node, bytes);
+            cluster.inject_bytes(&attacker, node, bytes);
             let noise: Vec<u8> = (0..200).map(|_| cluster.rng().u8(..)).collect();
-            cluster.inject_bytes(&liar, node, noise);
+            cluster.inject_bytes(&attacker, node, noise);
         }
-        cluster.inject_bytes(&liar, 1, vec![0; MAX_PDU + 1]);
-        unharmed(cluster)
+        cluster.inject_bytes(&attacker, 1, vec![0; MAX_PDU + 1]);
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn a_pdu_in_the_name_of_another_is_ignored() {
     check("a_pdu_in_the_name_of_another_is_ignored", |cluster| {
-        let (liar, named) = (own(cluster, 4), own(cluster, 2));
-        let mut state = known(cluster, 2);
-        down_all_but(&mut state, &named);
-        state.stamp(&named, OwnMark::Give);
+        let (attacker, spoofed) = (unique_address(cluster, 4), unique_address(cluster, 2));
+        let mut state = gossip_of(cluster, 2);
+        down_all_but(&mut state, &spoofed);
+        state.stamp(&spoofed, OwnMark::Give);
         for node in [1, 3] {
-            let pdu = envelope(cluster, &named, node, &state);
-            cluster.inject(&liar, node, pdu);
-            cluster.inject(&liar, node, MembershipPdu::Leave { node: named.clone() });
-            cluster.inject(&liar, node, MembershipPdu::ExitingConfirmed { node: named.clone() });
+            let pdu = envelope(cluster, &spoofed, node, &state);
+            cluster.inject(&attacker, node, pdu);
+            cluster.inject(&attacker, node, MembershipPdu::Leave { node: spoofed.clone() });
+            cluster.inject(
+                &attacker,
+                node,
+                MembershipPdu::ExitingConfirmed { node: spoofed.clone() },
+            );
         }
-        unharmed(cluster)
+        require_unharmed(cluster)
     });
 }
 
 #[test]
 fn a_member_that_accuses_all_others_goes_alone() {
     check("a_member_that_accuses_all_others_goes_alone", |cluster| {
-        let liar = own(cluster, 4);
-        let is_caught = |cluster: &SimCluster| {
-            let down = |by| status(cluster, by, 4) == Some(MemberStatus::Down);
+        let attacker = unique_address(cluster, 4);
+        let is_downed = |cluster: &SimCluster| {
+            let down = |observer| status(cluster, observer, 4) == Some(MemberStatus::Down);
             (1..=3).all(down)
         };
         for _ in 0..60 {
-            lie(cluster, &liar);
-            wait(cluster, 200..=2_000)?;
-            if is_caught(cluster) {
+            report_all_unreachable(cluster, &attacker);
+            run_for_random(cluster, 200..=2_000)?;
+            if is_downed(cluster) {
                 break;
             }
         }
-        cluster.require("it is found out", is_caught(cluster))?;
+        cluster.require("it is found out", is_downed(cluster))?;
         cluster.crash(4);
-        agreed(cluster, secs(90))?;
+        wait_agreed(cluster, secs(90))?;
         cluster.require("the others are there", running(cluster) == [1, 2, 3])
     });
 }
@@ -191,27 +200,27 @@ fn a_member_that_accuses_all_others_goes_alone() {
 fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Result<(), Failure>) {
     Seeds::from_environment(SEEDS).run(name, |seed| {
         let mut cluster = SimCluster::new(settings(seed));
-        formed(&mut cluster, 4)?;
-        wait(&mut cluster, 0..=3_000)?;
+        form_cluster(&mut cluster, 4)?;
+        run_for_random(&mut cluster, 0..=3_000)?;
         scenario(&mut cluster)
     });
 }
 
 /// Asserts that the members still agree and that no member was downed. Joins a new node to confirm
 /// gossip still works.
-fn unharmed(cluster: &mut SimCluster) -> Run {
+fn require_unharmed(cluster: &mut SimCluster) -> TestResult {
     cluster.run_for(secs(60))?;
     cluster.boot([5], &[1, 2]);
-    agreed(cluster, secs(60))?;
+    wait_agreed(cluster, secs(60))?;
     cluster.require("all members are there", running(cluster) == [1, 2, 3, 4, 5])?;
-    cluster.require("nobody was downed", nobody_was_downed(cluster))
+    cluster.require("nobody was downed", none_downed(cluster))
 }
 
-fn own(cluster: &SimCluster, node: u16) -> UniqueAddress {
+fn unique_address(cluster: &SimCluster, node: u16) -> UniqueAddress {
     cluster.own(node).cloned().unwrap_or_else(|| panic!("node {node} runs"))
 }
 
-fn known(cluster: &SimCluster, node: u16) -> Gossip {
+fn gossip_of(cluster: &SimCluster, node: u16) -> Gossip {
     cluster.gossip(node).cloned().unwrap_or_default()
 }
 
@@ -242,23 +251,27 @@ fn envelope(cluster: &SimCluster, from: &UniqueAddress, to: u16, state: &Gossip)
     let id = cluster.membership(to).and_then(|membership| membership.cluster());
     MembershipPdu::Gossip(Envelope {
         from: from.clone(),
-        to: own(cluster, to),
+        to: unique_address(cluster, to),
         cluster: id.unwrap_or(ClusterId::new(0)),
         gossip: Box::new(GossipForm::from(state)),
     })
 }
 
 /// Injects gossip in which node 4 reports all other members as unreachable.
-fn lie(cluster: &mut SimCluster, liar: &UniqueAddress) {
-    let mut state = known(cluster, 1);
+fn report_all_unreachable(cluster: &mut SimCluster, attacker: &UniqueAddress) {
+    let mut state = gossip_of(cluster, 1);
     for node in 1..=3 {
-        let accused = state.observe(liar, &own(cluster, node), ReachabilityStatus::Unreachable);
+        let accused = state.observe(
+            attacker,
+            &unique_address(cluster, node),
+            ReachabilityStatus::Unreachable,
+        );
         accused.unwrap_or_default();
     }
-    state.stamp(liar, OwnMark::Give);
+    state.stamp(attacker, OwnMark::Give);
     for node in 1..=3 {
-        let pdu = envelope(cluster, liar, node, &state);
-        cluster.inject(liar, node, pdu);
+        let pdu = envelope(cluster, attacker, node, &state);
+        cluster.inject(attacker, node, pdu);
     }
 }
 

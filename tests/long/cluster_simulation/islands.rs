@@ -6,16 +6,18 @@ use tellwire::membership::event::ClusterEvent;
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::testkit::cluster::{SimCluster, Start};
 
-use crate::{agreed, check, cluster_count, draw, has_told, running, secs, wait};
+use crate::{
+    check, cluster_count, has_emitted, random, run_for_random, running, secs, wait_agreed,
+};
 
 #[test]
 fn a_seed_that_restarts_cut_off_makes_an_island_that_is_reported() {
     check("a_seed_that_restarts_cut_off_makes_an_island_that_is_reported", |cluster| {
         boot(cluster, 1..=5, &[1, 2]);
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         cluster.split(&[&[1], &[2, 3, 4, 5]]);
-        wait(cluster, 0..=5_000)?;
-        cluster.restart(1, apart(), &[1, 2]);
+        run_for_random(cluster, 0..=5_000)?;
+        cluster.restart(1, keep_apart(), &[1, 2]);
         cluster.run_for(secs(60))?;
         cluster.require("there are two clusters", cluster_count(cluster) == 2)?;
         cluster.recover();
@@ -24,8 +26,8 @@ fn a_seed_that_restarts_cut_off_makes_an_island_that_is_reported() {
         })?;
         cluster.run_for(secs(30))?;
         cluster.require("they do not merge", cluster_count(cluster) == 2)?;
-        cluster.restart(1, apart(), &[2, 3]);
-        agreed(cluster, secs(90))
+        cluster.restart(1, keep_apart(), &[2, 3]);
+        wait_agreed(cluster, secs(90))
     });
 }
 
@@ -37,8 +39,8 @@ fn two_clusters_told_to_join_each_other_stay_two() {
         boot(cluster, 4..=6, &[4, 1]);
         cluster.run_for(secs(30))?;
         cluster.recover();
-        let (here, there) = (draw(cluster, 1..=3), draw(cluster, 4..=6));
-        for (node, seed) in [(here, there), (there, here)] {
+        let (left, right) = (random(cluster, 1..=3), random(cluster, 4..=6));
+        for (node, seed) in [(left, right), (right, left)] {
             let is_refused = cluster.try_join(node, &[seed]).is_err();
             cluster.require("a member does not join", is_refused)?;
         }
@@ -51,14 +53,14 @@ fn two_clusters_told_to_join_each_other_stay_two() {
         cluster.require("there are two clusters", cluster_count(cluster) == 2)?;
         cluster.require("nobody is lost", running(cluster).len() == 6)?;
         for node in 4..=6 {
-            cluster.restart(node, apart(), &[1, 2]);
+            cluster.restart(node, keep_apart(), &[1, 2]);
         }
-        agreed(cluster, secs(90))
+        wait_agreed(cluster, secs(90))
     });
 }
 
 /// Returns start options for a node whose cluster never merges with another cluster.
-fn apart() -> Start {
+fn keep_apart() -> Start {
     let mut settings = ClusterSettings::default();
     settings.islands = Islands::KeepApart;
     Start::default().with_settings(settings)
@@ -66,11 +68,11 @@ fn apart() -> Start {
 
 fn boot(cluster: &mut SimCluster, nodes: RangeInclusive<u16>, seeds: &[u16]) {
     for node in nodes {
-        cluster.start(node, apart());
+        cluster.start(node, keep_apart());
         cluster.join(node, seeds);
     }
 }
 
 fn reports_island(cluster: &SimCluster, node: u16) -> bool {
-    has_told(cluster, node, |event| matches!(event, ClusterEvent::Island { .. }))
+    has_emitted(cluster, node, |event| matches!(event, ClusterEvent::Island { .. }))
 }

@@ -4,18 +4,25 @@
 use tellwire::membership::event::ClusterEvent;
 use tellwire::testkit::cluster::{AfterEnd, Farewell, Seeds, SimCluster, Start};
 
-use crate::chaos::disturb;
-use crate::{Run, SEEDS, agreed, cluster_count, draw, formed, running, secs, settings, wait};
+use crate::chaos::random_action;
+use crate::{
+    SEEDS, TestResult, cluster_count, form_cluster, random, run_for_random, running, secs,
+    settings, wait_agreed,
+};
 
 /// Runs a scenario with nodes that behave like real nodes: they notify the members that they have
 /// removed, and rejoin when their own membership ends.
-pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Run) {
-    check_also(name, &[], scenario);
+pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> TestResult) {
+    check_with_seeds(name, &[], scenario);
 }
 
-/// Runs a scenario like `check`, and additionally with the random seeds in `rare`, which trigger
+/// Runs a scenario like `check`, and additionally with the random seeds in `extra_seeds`, which trigger
 /// rare cases.
-pub(crate) fn check_also(name: &str, rare: &[u64], scenario: impl Fn(&mut SimCluster) -> Run) {
+pub(crate) fn check_with_seeds(
+    name: &str,
+    extra_seeds: &[u64],
+    scenario: impl Fn(&mut SimCluster) -> TestResult,
+) {
     let run = |seed| {
         let settings = settings(seed).with_after_end(AfterEnd::BeginAnew);
         // For some seeds, a node keeps running after leaving. For the other seeds, the node shuts
@@ -24,36 +31,36 @@ pub(crate) fn check_also(name: &str, rare: &[u64], scenario: impl Fn(&mut SimClu
         scenario(&mut SimCluster::new(settings.with_farewell(Farewell::Quarantine)))
     };
     Seeds::from_environment(SEEDS).run(name, run);
-    for seed in rare {
+    for seed in extra_seeds {
         run(*seed).unwrap_or_else(|failure| panic!("{failure}: TELLWIRE_SEED={seed}"));
     }
 }
 
 /// Ends all faults, waits until the running nodes form a single cluster, and checks that the
 /// cluster then stays stable.
-pub(crate) fn reunited(cluster: &mut SimCluster) -> Run {
+pub(crate) fn heal_and_converge(cluster: &mut SimCluster) -> TestResult {
     cluster.end_faults();
-    agreed(cluster, secs(30))?;
-    let before = renewals(cluster);
+    wait_agreed(cluster, secs(30))?;
+    let before = rejoin_count(cluster);
     cluster.run_for(secs(60))?;
-    cluster.require("nobody begins anew after that", renewals(cluster) == before)?;
-    agreed(cluster, secs(5))
+    cluster.require("nobody begins anew after that", rejoin_count(cluster) == before)?;
+    wait_agreed(cluster, secs(5))
 }
 
 /// Returns the total number of times that the running nodes have rejoined.
-fn renewals(cluster: &SimCluster) -> usize {
-    let is_renewal = |event: &&ClusterEvent| matches!(event, ClusterEvent::Renewed { .. });
-    cluster.running().map(|node| cluster.events(node).filter(is_renewal).count()).sum()
+fn rejoin_count(cluster: &SimCluster) -> usize {
+    let is_rejoin = |event: &&ClusterEvent| matches!(event, ClusterEvent::Renewed { .. });
+    cluster.running().map(|node| cluster.events(node).filter(is_rejoin).count()).sum()
 }
 
 #[test]
 fn the_smaller_side_of_a_partition_comes_back() {
     check("the_smaller_side_of_a_partition_comes_back", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
-        wait(cluster, 20_000..=60_000)?;
+        run_for_random(cluster, 20_000..=60_000)?;
         cluster.require("one side goes on", cluster_count(cluster) == 1)?;
-        reunited(cluster)?;
+        heal_and_converge(cluster)?;
         cluster.require("nobody is lost", running(cluster).len() == 5)
     });
 }
@@ -61,45 +68,46 @@ fn the_smaller_side_of_a_partition_comes_back() {
 #[test]
 fn a_first_seed_that_restarts_cut_off_comes_back_from_its_own_cluster() {
     check("a_first_seed_that_restarts_cut_off_comes_back_from_its_own_cluster", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         cluster.split(&[&[1], &[2, 3, 4, 5]]);
         cluster.restart(1, Start::default(), &[1, 2]);
-        wait(cluster, 6_000..=40_000)?;
-        reunited(cluster)
+        run_for_random(cluster, 6_000..=40_000)?;
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn a_smaller_side_that_a_supervisor_restarts_comes_back() {
     check("a_smaller_side_that_a_supervisor_restarts_comes_back", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
-        wait(cluster, 10_000..=40_000)?;
+        run_for_random(cluster, 10_000..=40_000)?;
         for node in [1, 2] {
             cluster.restart(node, Start::default(), &[1, 2]);
         }
-        wait(cluster, 10_000..=40_000)?;
-        reunited(cluster)
+        run_for_random(cluster, 10_000..=40_000)?;
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn any_number_of_islands_becomes_one() {
     check("any_number_of_islands_becomes_one", |cluster| {
-        let (nodes, islands) = (draw(cluster, 2..=9), draw(cluster, 2..=4));
-        let of = |island: u16| (1..=nodes).filter(move |node| node % islands == island);
-        let groups: Vec<Vec<u16>> = (0..islands).map(|island| of(island).collect()).collect();
+        let (nodes, islands) = (random(cluster, 2..=9), random(cluster, 2..=4));
+        let island_nodes = |island: u16| (1..=nodes).filter(move |node| node % islands == island);
+        let groups: Vec<Vec<u16>> =
+            (0..islands).map(|island| island_nodes(island).collect()).collect();
         let groups: Vec<&[u16]> = groups.iter().map(Vec::as_slice).collect();
         cluster.split(&groups);
         for group in groups.iter().filter(|group| !group.is_empty()) {
             // The first node of each group forms a cluster. The second seed belongs to another
             // group.
             cluster.boot(group.iter().copied(), &[group[0], group[0] % nodes + 1]);
-            wait(cluster, 0..=2_000)?;
+            run_for_random(cluster, 0..=2_000)?;
         }
-        wait(cluster, 10_000..=20_000)?;
-        reunited(cluster)?;
-        let is_once = islands > 2 || renewals(cluster) < usize::from(nodes);
+        run_for_random(cluster, 10_000..=20_000)?;
+        heal_and_converge(cluster)?;
+        let is_once = islands > 2 || rejoin_count(cluster) < usize::from(nodes);
         cluster.require("of two islands each node begins anew once at most", is_once)?;
         cluster.require("nobody is lost", running(cluster).len() == usize::from(nodes))
     });
@@ -108,52 +116,54 @@ fn any_number_of_islands_becomes_one() {
 #[test]
 fn when_more_than_half_crash_the_rest_goes_on_with_who_comes_back() {
     check("when_more_than_half_crash_the_rest_goes_on_with_who_comes_back", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         (1..=3).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(60))?;
         let is_member = |cluster: &SimCluster, node| {
-            cluster.membership(node).is_some_and(|it| it.state().self_member().is_some())
+            cluster
+                .membership(node)
+                .is_some_and(|membership| membership.state().self_member().is_some())
         };
-        let is_any = (4..=5).any(|node| is_member(cluster, node));
-        cluster.require("nobody goes on without the majority", !is_any)?;
+        let has_member = (4..=5).any(|node| is_member(cluster, node));
+        cluster.require("nobody goes on without the majority", !has_member)?;
         cluster.restart(3, Start::default(), &[1, 2]);
-        reunited(cluster)
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn whatever_happens_all_that_run_are_one_cluster_in_the_end() {
     check("whatever_happens_all_that_run_are_one_cluster_in_the_end", |cluster| {
-        let nodes = draw(cluster, 3..=7);
-        formed(cluster, nodes)?;
-        for _ in 0..draw(cluster, 3..=15) {
-            disturb(cluster, nodes, |_, _| vec![1, 2]);
-            wait(cluster, 0..=12_000)?;
+        let nodes = random(cluster, 3..=7);
+        form_cluster(cluster, nodes)?;
+        for _ in 0..random(cluster, 3..=15) {
+            random_action(cluster, nodes, |_, _| vec![1, 2]);
+            run_for_random(cluster, 0..=12_000)?;
         }
         // First, let the nodes that were asked to leave finish leaving.
         cluster.end_faults();
         cluster.run_for(secs(30))?;
         for node in 1..=nodes {
-            if !cluster.running().any(|it| it == node) {
+            if !cluster.running().any(|other| other == node) {
                 cluster.restart(node, Start::default(), &[1, 2]);
             }
         }
-        reunited(cluster)
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn two_sides_that_have_removed_each_other_become_one_again() {
     check("two_sides_that_have_removed_each_other_become_one_again", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         // Each side manually downs the other side.
         (3..=5).for_each(|node| cluster.down(1, node));
         (1..=2).for_each(|node| cluster.down(3, node));
         cluster.run_for(secs(60))?;
-        let are_there = |nodes: &[u16]| nodes.iter().all(|node| running(cluster).contains(node));
-        cluster.require("both sides go on", are_there(&[1, 2, 3, 4, 5]))?;
-        reunited(cluster)
+        let are_running = |nodes: &[u16]| nodes.iter().all(|node| running(cluster).contains(node));
+        cluster.require("both sides go on", are_running(&[1, 2, 3, 4, 5]))?;
+        heal_and_converge(cluster)
     });
 }
 
@@ -161,20 +171,20 @@ fn two_sides_that_have_removed_each_other_become_one_again() {
 fn of_two_nodes_that_are_cut_off_from_each_other_one_goes_on_whichever_is_older() {
     let name = "of_two_nodes_that_are_cut_off_from_each_other_one_goes_on_whichever_is_older";
     check(name, |cluster| {
-        let seeds = if draw(cluster, 0..=1) == 0 { [1, 2] } else { [2, 1] };
+        let seeds = if random(cluster, 0..=1) == 0 { [1, 2] } else { [2, 1] };
         cluster.boot(1..=2, &seeds);
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         cluster.split(&[&[1], &[2]]);
         cluster.run_for(secs(40))?;
         for _ in 0..20 {
             let is_up = |node: &u16| {
                 let membership = cluster.membership(*node);
-                membership.is_some_and(|it| it.state().self_member().is_some())
+                membership.is_some_and(|membership| membership.state().self_member().is_some())
             };
             let count = running(cluster).iter().filter(|node| is_up(node)).count();
             cluster.require("one goes on", count == 1)?;
             cluster.run_for(secs(3))?;
         }
-        reunited(cluster)
+        heal_and_converge(cluster)
     });
 }

@@ -11,27 +11,27 @@ use tellwire::membership::profile::Profile;
 use tellwire::testkit::cluster::{Seeds, SimCluster, address};
 use tellwire::{Address, Uid, UniqueAddress};
 
-use crate::sample_pdus::Words;
-use crate::{agreed, draw, formed, running, secs, settings, wait};
+use crate::sample_pdus::SamplePdus;
+use crate::{form_cluster, random, run_for_random, running, secs, settings, wait_agreed};
 
 #[test]
 fn strangers_end_no_membership_and_do_not_get_in() {
     Seeds::from_environment(SEEDS).run("strangers_end_no_membership_and_do_not_get_in", |seed| {
         let mut cluster = SimCluster::new(settings(seed));
-        let talk = Talk::begin(&mut cluster)?;
+        let non_members = NonMembers::set_up(&mut cluster)?;
         let members = incarnations(&cluster);
-        for turn in 0..TURNS {
-            if turn == TURNS / 2 {
+        for round in 0..ROUNDS {
+            if round == ROUNDS / 2 {
                 // Also expose a joining node to the PDUs.
                 cluster.boot([6], &[1, 2]);
             }
-            talk.go_on(&mut cluster);
-            wait(&mut cluster, 0..=600)?;
+            non_members.send_random_pdus(&mut cluster);
+            run_for_random(&mut cluster, 0..=600)?;
         }
-        agreed(&mut cluster, secs(60))?;
-        let is_there = |member: &UniqueAddress| incarnations(&cluster).contains(member);
-        let are_there = members.iter().all(is_there);
-        cluster.require("all go on as they were", are_there)?;
+        wait_agreed(&mut cluster, secs(60))?;
+        let is_unchanged = |member: &UniqueAddress| incarnations(&cluster).contains(member);
+        let are_unchanged = members.iter().all(is_unchanged);
+        cluster.require("all go on as they were", are_unchanged)?;
         cluster.require("nobody else got in", running(&cluster) == [1, 2, 3, 6])
     });
 }
@@ -39,70 +39,71 @@ fn strangers_end_no_membership_and_do_not_get_in() {
 #[test]
 fn what_strangers_say_takes_no_more_room_the_more_they_are() {
     let mut cluster = SimCluster::new(settings(0));
-    let mut room = Vec::new();
-    let talk = Talk::begin(&mut cluster).unwrap_or_else(|failure| panic!("{failure}"));
+    let mut sizes = Vec::new();
+    let non_members =
+        NonMembers::set_up(&mut cluster).unwrap_or_else(|failure| panic!("{failure}"));
     for uid in 0..30_000 {
         let port = u16::try_from(100 + uid % 60_000).unwrap_or_default();
-        let stranger = UniqueAddress::new(address(port), Uid::new(uid));
-        let pdu = talk.word(&mut cluster, &stranger, 1);
-        cluster.inject(&stranger, 1, pdu);
+        let sender = UniqueAddress::new(address(port), Uid::new(uid));
+        let pdu = non_members.random_pdu(&mut cluster, &sender, 1);
+        cluster.inject(&sender, 1, pdu);
         if uid % 100 == 99 {
             cluster.run_for(secs(1)).unwrap_or_else(|failure| panic!("{failure}"));
         }
         if uid % 10_000 == 9_999 {
             // The `Debug` output contains the entire state machine, so its length measures the
             // memory use.
-            room.push(format!("{:?}", cluster.membership(1)).len());
+            sizes.push(format!("{:?}", cluster.membership(1)).len());
         }
     }
-    assert!(room[2] < room[0] + room[0] / 4, "{room:?}");
+    assert!(sizes[2] < sizes[0] + sizes[0] / 4, "{sizes:?}");
 }
 
 /// A group of non-members that send PDUs, and their knowledge of the cluster.
-struct Talk {
+struct NonMembers {
     /// A client, a node that never joined, a node that left, and a node that was removed.
-    strangers: Vec<UniqueAddress>,
+    senders: Vec<UniqueAddress>,
     members: Vec<UniqueAddress>,
     cluster: ClusterId,
     state: Gossip,
 }
 
-impl Talk {
+impl NonMembers {
     /// Forms a cluster of five nodes, then lets one node leave and crashes another.
-    fn begin(cluster: &mut SimCluster) -> Result<Self, tellwire::testkit::cluster::Failure> {
-        formed(cluster, 5)?;
+    fn set_up(cluster: &mut SimCluster) -> Result<Self, tellwire::testkit::cluster::Failure> {
+        form_cluster(cluster, 5)?;
         let state = cluster.gossip(1).cloned().unwrap_or_default();
         let [left, removed] = [4, 5].map(|node| cluster.own(node).cloned());
         cluster.leave(1, 4);
         cluster.run_until("node 4 has left", secs(60), |cluster| cluster.own(4).is_none())?;
         cluster.crash(5);
-        agreed(cluster, secs(90))?;
+        wait_agreed(cluster, secs(90))?;
         let client: Address = "mem://Sim@client-1.invalid:99".parse().unwrap_or(address(98));
         let new = [client, address(99)].map(|address| UniqueAddress::new(address, Uid::new(99)));
-        let strangers = new.into_iter().chain(left).chain(removed).collect();
+        let senders = new.into_iter().chain(left).chain(removed).collect();
         let id = cluster.membership(1).and_then(|membership| membership.cluster());
         let id = id.unwrap_or(ClusterId::new(0));
-        Ok(Self { strangers, members: incarnations(cluster), cluster: id, state })
+        Ok(Self { senders, members: incarnations(cluster), cluster: id, state })
     }
 
     /// Sends a random PDU from each non-member to a random running node.
-    fn go_on(&self, cluster: &mut SimCluster) {
-        for stranger in &self.strangers {
+    fn send_random_pdus(&self, cluster: &mut SimCluster) {
+        for sender in &self.senders {
             let nodes = running(cluster);
-            let to = nodes[usize::from(draw(cluster, 0..=99)) % nodes.len()];
-            let pdu = self.word(cluster, stranger, to);
-            cluster.inject(stranger, to, pdu);
+            let to = nodes[usize::from(random(cluster, 0..=99)) % nodes.len()];
+            let pdu = self.random_pdu(cluster, sender, to);
+            cluster.inject(sender, to, pdu);
         }
     }
 
     /// Returns a random PDU with plausible contents.
-    fn word(&self, cluster: &mut SimCluster, from: &UniqueAddress, to: u16) -> MembershipPdu {
+    fn random_pdu(&self, cluster: &mut SimCluster, from: &UniqueAddress, to: u16) -> MembershipPdu {
         let to = cluster.own(to).cloned().unwrap_or_else(|| from.clone());
         let (rng, from) = (cluster.rng(), from.clone());
-        let (cluster, card) = (self.cluster_id(rng), self.card(rng, &from));
+        let (cluster, summary) = (self.cluster_id(rng), self.summary(rng, &from));
         let (state, number) = (self.state(rng, &from), self.number(rng));
-        let mut words = Words { from, to, cluster, card, state, number }.say();
-        words.swap_remove(rng.usize(..words.len()))
+        let mut pdus = SamplePdus { from, to, cluster, summary, state, number }.into_pdus();
+        pdus.swap_remove(rng.usize(..pdus.len()))
     }
 
     /// Returns the real cluster id, or the id of a nonexistent cluster.
@@ -116,7 +117,7 @@ impl Talk {
         if rng.bool() { rng.u64(..1_000) } else { rng.u64(..) }
     }
 
-    fn card(&self, rng: &mut Rng, from: &UniqueAddress) -> Card {
+    fn summary(&self, rng: &mut Rng, from: &UniqueAddress) -> Card {
         let speakers = [from, &self.members[rng.usize(..self.members.len())]];
         let speaker = speakers[rng.usize(..2)].clone();
         let stances = [Stance::Ready, Stance::Unsettled, Stance::Fixed, Stance::Apart];
@@ -142,6 +143,6 @@ fn incarnations(cluster: &SimCluster) -> Vec<UniqueAddress> {
 }
 
 /// The number of PDUs that each non-member sends per run.
-const TURNS: u16 = 60;
+const ROUNDS: u16 = 60;
 /// The default number of runs. Each run simulates a small cluster for about two minutes.
 const SEEDS: u64 = 200;

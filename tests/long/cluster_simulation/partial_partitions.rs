@@ -7,124 +7,130 @@ use std::time::Duration;
 use tellwire::membership::machine::Phase;
 use tellwire::testkit::cluster::{SimCluster, Start};
 
-use crate::merging::{check, check_also, reunited};
-use crate::partitions::part;
-use crate::{Run, draw, formed, secs, status, wait};
+use crate::merging::{check, check_with_seeds, heal_and_converge};
+use crate::partitions::random_partition;
+use crate::{TestResult, form_cluster, random, run_for_random, secs, status};
 
 #[test]
 fn who_goes_forms_no_cluster_beside_the_one_that_goes_on() {
     check("who_goes_forms_no_cluster_beside_the_one_that_goes_on", |cluster| {
-        let cuts = if draw(cluster, 0..=1) == 0 { &RING[..] } else { &ALL_BUT_A_LINE };
-        one_goes_on(cluster, cuts)
+        let cuts = if random(cluster, 0..=1) == 0 { &RING[..] } else { &ALL_BUT_CHAIN };
+        check_single_survivor(cluster, cuts)
     });
 }
 
 #[test]
 fn who_went_forms_a_cluster_when_the_one_that_went_on_has_ended() {
     check("who_went_forms_a_cluster_when_the_one_that_went_on_has_ended", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         RING.iter().for_each(|(left, right)| cluster.cut(*left, *right));
         cluster.run_for(secs(60))?;
         let members = members(cluster);
         cluster.require("two go on", members.len() == 2)?;
         members.iter().for_each(|node| cluster.crash(*node));
-        let is_any = |cluster: &SimCluster| !self::members(cluster).is_empty();
-        cluster.run_until("the others go on", secs(60), is_any)?;
-        reunited(cluster)
+        let has_members = |cluster: &SimCluster| !self::members(cluster).is_empty();
+        cluster.run_until("the others go on", secs(60), has_members)?;
+        heal_and_converge(cluster)
     });
 }
 
 #[test]
 fn whichever_pairs_are_cut_one_cluster_goes_on() {
     check("whichever_pairs_are_cut_one_cluster_goes_on", |cluster| {
-        let cuts = any_cuts(cluster);
-        one_goes_on(cluster, &cuts)
+        let cuts = random_cuts(cluster);
+        check_single_survivor(cluster, &cuts)
     });
 }
 
 #[test]
 fn a_partition_that_moves_leaves_one_cluster_at_most() {
-    check_also("a_partition_that_moves_leaves_one_cluster_at_most", &[404, 563, 1007], |cluster| {
-        let size = draw(cluster, 3..=7);
-        formed(cluster, size)?;
-        wait(cluster, 3_000..=6_000)?;
-        let first = part(cluster, size);
-        let began = cluster.elapsed();
-        wait(cluster, 4_000..=20_000)?;
-        let (after, second) = (cluster.elapsed() - began, part(cluster, size));
-        cluster.run_for(secs(60))?;
-        let what = format!("one at most goes on of {first:?}, and after {after:?} {second:?}");
-        let longest = longest_apart(cluster, secs(20))?;
-        cluster.require(&what, longest <= MOMENT)?;
-        reunited(cluster)
-    });
+    check_with_seeds(
+        "a_partition_that_moves_leaves_one_cluster_at_most",
+        &[404, 563, 1007],
+        |cluster| {
+            let size = random(cluster, 3..=7);
+            form_cluster(cluster, size)?;
+            run_for_random(cluster, 3_000..=6_000)?;
+            let first = random_partition(cluster, size);
+            let began = cluster.elapsed();
+            run_for_random(cluster, 4_000..=20_000)?;
+            let (after, second) = (cluster.elapsed() - began, random_partition(cluster, size));
+            cluster.run_for(secs(60))?;
+            let description =
+                format!("one at most goes on of {first:?}, and after {after:?} {second:?}");
+            let split_brain = max_split_brain(cluster, secs(20))?;
+            cluster.require(&description, split_brain <= MAX_SPLIT_BRAIN)?;
+            heal_and_converge(cluster)
+        },
+    );
 }
 
 #[test]
 fn who_is_started_again_meanwhile_makes_no_second_cluster() {
     check("who_is_started_again_meanwhile_makes_no_second_cluster", |cluster| {
-        let cuts = any_cuts(cluster);
-        formed(cluster, 5)?;
+        let cuts = random_cuts(cluster);
+        form_cluster(cluster, 5)?;
         cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));
-        wait(cluster, 0..=60_000)?;
-        let node = draw(cluster, 1..=5);
+        run_for_random(cluster, 0..=60_000)?;
+        let node = random(cluster, 1..=5);
         let reaches = |one: u16, other: u16| !cuts.contains(&(one.min(other), one.max(other)));
-        let is_alone = (1..=5).all(|it| it == node || !reaches(node, it));
+        let is_alone = (1..=5).all(|other| other == node || !reaches(node, other));
         if !(node == 1 && is_alone) {
             cluster.restart(node, Start::default(), &[1, 2, 3, 4, 5]);
         }
-        let longest = longest_apart(cluster, secs(120))?;
-        let what = format!("one goes on without {cuts:?}, and {node} started again {longest:?}");
-        cluster.require(&what, longest <= MOMENT)?;
-        reunited(cluster)
+        let split_brain = max_split_brain(cluster, secs(120))?;
+        let description =
+            format!("one goes on without {cuts:?}, and {node} started again {split_brain:?}");
+        cluster.require(&description, split_brain <= MAX_SPLIT_BRAIN)?;
+        heal_and_converge(cluster)
     });
 }
 
 /// Returns a random subset of the links between five nodes.
-fn any_cuts(cluster: &mut SimCluster) -> Vec<(u16, u16)> {
+fn random_cuts(cluster: &mut SimCluster) -> Vec<(u16, u16)> {
     let pairs = (1..=5).flat_map(|left| (left + 1..=5).map(move |right| (left, right)));
-    pairs.filter(|_| draw(cluster, 0..=1) == 0).collect()
+    pairs.filter(|_| random(cluster, 0..=1) == 0).collect()
 }
 
 /// Forms a cluster of five nodes and cuts the given links for two minutes. Checks that a split
-/// brain lasts for at most `MOMENT`.
-fn one_goes_on(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> Run {
-    formed(cluster, 5)?;
-    wait(cluster, 0..=10_000)?;
+/// brain lasts for at most `MAX_SPLIT_BRAIN`.
+fn check_single_survivor(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> TestResult {
+    form_cluster(cluster, 5)?;
+    run_for_random(cluster, 0..=10_000)?;
     cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));
-    let longest = longest_apart(cluster, secs(120))?;
-    cluster.require(&format!("one goes on without {cuts:?}"), longest <= MOMENT)?;
-    reunited(cluster)
+    let split_brain = max_split_brain(cluster, secs(120))?;
+    cluster.require(&format!("one goes on without {cuts:?}"), split_brain <= MAX_SPLIT_BRAIN)?;
+    heal_and_converge(cluster)
 }
 
 /// Runs the simulation for `time`, and returns the longest period with more than one cluster.
-pub(crate) fn longest_apart(
+pub(crate) fn max_split_brain(
     cluster: &mut SimCluster,
     time: Duration,
 ) -> Result<Duration, crate::Failure> {
-    let (end, mut since, mut longest) = (cluster.elapsed() + time, None, Duration::ZERO);
+    let (end, mut since, mut split_brain) = (cluster.elapsed() + time, None, Duration::ZERO);
     while cluster.elapsed() < end {
         cluster.run_for(secs(1))?;
         let now = cluster.elapsed();
         since = (side_count(cluster) > 1).then(|| since.unwrap_or(now));
-        longest = longest.max(since.map_or(Duration::ZERO, |since| now - since));
+        split_brain = split_brain.max(since.map_or(Duration::ZERO, |since| now - since));
     }
-    Ok(longest)
+    Ok(split_brain)
 }
 
 /// Returns the number of separate groups of members. Two members are in the same group if either
 /// lists the other.
 fn side_count(cluster: &SimCluster) -> usize {
-    let mut left = members(cluster);
+    let mut remaining = members(cluster);
     let knows = |one, other| status(cluster, one, other).is_some();
     let mut count = 0;
-    while let Some(first) = left.pop_first() {
+    while let Some(first) = remaining.pop_first() {
         count += 1;
         let mut side = vec![first];
         while let Some(node) = side.pop() {
-            let is_here = |other: &u16| knows(node, *other) || knows(*other, node);
-            let (known, rest): (BTreeSet<_>, _) = left.into_iter().partition(is_here);
-            left = rest;
+            let is_connected = |other: &u16| knows(node, *other) || knows(*other, node);
+            let (known, rest): (BTreeSet<_>, _) = remaining.into_iter().partition(is_connected);
+            remaining = rest;
             side.extend(known);
         }
     }
@@ -132,14 +138,15 @@ fn side_count(cluster: &SimCluster) -> usize {
 }
 
 pub(crate) fn members(cluster: &SimCluster) -> BTreeSet<u16> {
-    let is_member =
-        |node: &u16| cluster.membership(*node).is_some_and(|it| it.phase() == Phase::Member);
+    let is_member = |node: &u16| {
+        cluster.membership(*node).is_some_and(|membership| membership.phase() == Phase::Member)
+    };
     cluster.running().filter(is_member).collect()
 }
 
 /// Cuts that separate each node from the next node in a ring.
 const RING: [(u16, u16); 5] = [(1, 2), (2, 3), (3, 4), (4, 5), (1, 5)];
 /// Cuts that leave only the chain 3, 1, 4, 2, 5 connected.
-const ALL_BUT_A_LINE: [(u16, u16); 6] = [(1, 2), (1, 5), (2, 3), (3, 4), (3, 5), (4, 5)];
+const ALL_BUT_CHAIN: [(u16, u16); 6] = [(1, 2), (1, 5), (2, 3), (3, 4), (3, 5), (4, 5)];
 /// The maximum time for which two clusters may coexist.
-pub(crate) const MOMENT: Duration = secs(10);
+pub(crate) const MAX_SPLIT_BRAIN: Duration = secs(10);

@@ -5,36 +5,38 @@ use tellwire::membership::member::MemberStatus;
 use tellwire::membership::profile::Profile;
 use tellwire::testkit::cluster::{SimCluster, Start};
 
-use crate::{agreed, check, draw, formed, nobody_was_downed, running, secs, status, wait};
+use crate::{
+    check, form_cluster, none_downed, random, run_for_random, running, secs, status, wait_agreed,
+};
 
 #[test]
 fn a_partition_that_heals_costs_nobody_the_membership() {
     check("a_partition_that_heals_costs_nobody_the_membership", |cluster| {
-        let nodes = draw(cluster, 2..=7);
-        formed(cluster, nodes)?;
+        let nodes = random(cluster, 2..=7);
+        form_cluster(cluster, nodes)?;
         for _ in 0..2 {
-            part(cluster, nodes);
-            wait(cluster, 500..=6_000)?;
+            random_partition(cluster, nodes);
+            run_for_random(cluster, 500..=6_000)?;
             cluster.recover();
             cluster.run_for(secs(5))?;
-            agreed(cluster, secs(30))?;
+            wait_agreed(cluster, secs(30))?;
         }
-        cluster.require("nobody was downed", nobody_was_downed(cluster))
+        cluster.require("nobody was downed", none_downed(cluster))
     });
 }
 
 #[test]
 fn of_two_sides_exactly_one_survives() {
     check("of_two_sides_exactly_one_survives", |cluster| {
-        let nodes = draw(cluster, 2..=8);
-        formed(cluster, nodes)?;
-        let sides = part(cluster, nodes);
+        let nodes = random(cluster, 2..=8);
+        form_cluster(cluster, nodes)?;
+        let sides = random_partition(cluster, nodes);
         // The larger side survives. In a tie, the side with the lowest address survives.
         let expected = sides.into_iter().max_by_key(|side| (side.len(), side.contains(&1)));
         cluster.run_for(secs(90))?;
         cluster.require("one side is there", Some(running(cluster)) == expected)?;
         cluster.recover();
-        agreed(cluster, secs(30))?;
+        wait_agreed(cluster, secs(30))?;
         cluster.require("it stays so", Some(running(cluster)) == expected)
     });
 }
@@ -42,17 +44,18 @@ fn of_two_sides_exactly_one_survives() {
 #[test]
 fn a_cluster_that_has_just_formed_outlives_a_partition() {
     check("a_cluster_that_has_just_formed_outlives_a_partition", |cluster| {
-        let nodes = draw(cluster, 3..=8);
+        let nodes = random(cluster, 3..=8);
         cluster.boot(1..=nodes, &[1, 2]);
         let all_up = |cluster: &SimCluster| {
-            let is_up =
-                |node| (1..=nodes).all(|it| status(cluster, node, it) == Some(MemberStatus::Up));
+            let is_up = |node| {
+                (1..=nodes).all(|other| status(cluster, node, other) == Some(MemberStatus::Up))
+            };
             (1..=nodes).all(is_up)
         };
         cluster.run_until("all know all to be Up", secs(60), all_up)?;
         // Wait until every member also knows that the other members have seen this state.
-        wait(cluster, 1_500..=5_000)?;
-        let sides = part(cluster, nodes);
+        run_for_random(cluster, 1_500..=5_000)?;
+        let sides = random_partition(cluster, nodes);
         cluster.run_for(secs(90))?;
         let expected = sides.into_iter().max_by_key(|side| (side.len(), side.contains(&1)));
         let is_larger = expected.iter().all(|side| 2 * side.len() > usize::from(nodes));
@@ -61,17 +64,17 @@ fn a_cluster_that_has_just_formed_outlives_a_partition() {
             !is_larger || Some(running(cluster)) == expected,
         )?;
         cluster.recover();
-        agreed(cluster, secs(30))
+        wait_agreed(cluster, secs(30))
     });
 }
 
 #[test]
 fn of_three_sides_the_majority_survives_or_none() {
     check("of_three_sides_the_majority_survives_or_none", |cluster| {
-        formed(cluster, 7)?;
+        form_cluster(cluster, 7)?;
         let mut nodes: Vec<u16> = (1..=7).collect();
         cluster.rng().shuffle(&mut nodes);
-        let first = usize::from(draw(cluster, 2..=5));
+        let first = usize::from(random(cluster, 2..=5));
         let second = first + 1;
         cluster.split(&[&nodes[..first], &nodes[first..second], &nodes[second..]]);
         cluster.run_for(secs(120))?;
@@ -86,20 +89,20 @@ fn of_three_sides_the_majority_survives_or_none() {
 #[test]
 fn of_two_nodes_that_cannot_reach_each_other_one_goes() {
     check("of_two_nodes_that_cannot_reach_each_other_one_goes", |cluster| {
-        let nodes = draw(cluster, 3..=8);
-        formed(cluster, nodes)?;
-        let [left, right] = cut_any(cluster, nodes);
+        let nodes = random(cluster, 3..=8);
+        form_cluster(cluster, nodes)?;
+        let [left, right] = cut_random_link(cluster, nodes);
         cluster.run_for(secs(120))?;
-        let gone: Vec<_> = (1..=nodes).filter(|node| !running(cluster).contains(node)).collect();
-        cluster.require("one of them has gone", gone == [left] || gone == [right])?;
-        agreed(cluster, secs(60))
+        let downed: Vec<_> = (1..=nodes).filter(|node| !running(cluster).contains(node)).collect();
+        cluster.require("one of them has gone", downed == [left] || downed == [right])?;
+        wait_agreed(cluster, secs(60))
     });
 }
 
 #[test]
 fn beside_a_node_that_does_not_know_the_rule_both_go() {
     check("beside_a_node_that_does_not_know_the_rule_both_go", |cluster| {
-        let nodes = draw(cluster, 5..=8);
+        let nodes = random(cluster, 5..=8);
         // With 32 roles, the profile has no space for the role that announces support for the
         // partial partition rule.
         let roles = (0..32).filter_map(|number| format!("role-{number}").parse().ok());
@@ -107,46 +110,48 @@ fn beside_a_node_that_does_not_know_the_rule_both_go() {
         cluster.start(1, Start::default().with_profile(profile));
         cluster.join(1, &[1, 2]);
         cluster.boot(2..=nodes, &[1, 2]);
-        agreed(cluster, secs(60))?;
-        let cut = cut_any(cluster, nodes);
+        wait_agreed(cluster, secs(60))?;
+        let cut = cut_random_link(cluster, nodes);
         let rest: Vec<_> = (1..=nodes).filter(|node| !cut.contains(node)).collect();
-        cluster.run_until("only the others are there", secs(120), |it| running(it) == rest)?;
-        agreed(cluster, secs(60))
+        cluster.run_until("only the others are there", secs(120), |cluster| {
+            running(cluster) == rest
+        })?;
+        wait_agreed(cluster, secs(60))
     });
 }
 
 #[test]
 fn between_two_and_two_one_that_reaches_all_keeps_one_side() {
     check("between_two_and_two_one_that_reaches_all_keeps_one_side", |cluster| {
-        formed(cluster, 5)?;
+        form_cluster(cluster, 5)?;
         for (left, right) in [(1, 4), (1, 5), (2, 4), (2, 5)] {
             cluster.cut(left, right);
         }
         cluster.run_for(secs(120))?;
         let is_one_side = [[1, 2, 3], [3, 4, 5]].iter().any(|side| running(cluster) == side);
         cluster.require("two have gone", is_one_side)?;
-        agreed(cluster, secs(60))
+        wait_agreed(cluster, secs(60))
     });
 }
 
 #[test]
 fn a_partial_partition_costs_as_few_as_its_holes_demand() {
     check("a_partial_partition_costs_as_few_as_its_holes_demand", |cluster| {
-        let nodes = draw(cluster, 4..=8);
-        formed(cluster, nodes)?;
+        let nodes = random(cluster, 4..=8);
+        form_cluster(cluster, nodes)?;
         // Keep the links between neighbours in a ring, so that the cluster stays connected.
         for left in 1..=nodes {
             for right in left + 2..=nodes {
-                if (left, right) != (1, nodes) && draw(cluster, 1..=3) == 1 {
+                if (left, right) != (1, nodes) && random(cluster, 1..=3) == 1 {
                     cluster.cut(left, right);
                 }
             }
         }
-        let fewest = fewest_to_go(cluster, nodes);
+        let fewest = min_nodes_to_down(cluster, nodes);
         cluster.run_for(secs(120))?;
-        let gone = usize::from(nodes) - running(cluster).len();
-        cluster.require("no more have gone", gone == fewest)?;
-        agreed(cluster, secs(60))
+        let downed = usize::from(nodes) - running(cluster).len();
+        cluster.require("no more have gone", downed == fewest)?;
+        wait_agreed(cluster, secs(60))
     });
 }
 
@@ -154,64 +159,64 @@ fn a_partial_partition_costs_as_few_as_its_holes_demand() {
 fn a_joining_node_on_the_smaller_side_ends_nobody_on_the_other() {
     check("a_joining_node_on_the_smaller_side_ends_nobody_on_the_other", |cluster| {
         cluster.boot(2..=4, &[2, 3]);
-        agreed(cluster, secs(60))?;
+        wait_agreed(cluster, secs(60))?;
         cluster.boot([1], &[4]);
         let is_known = |cluster: &SimCluster| {
-            (2..=4).all(|by| status(cluster, by, 1) == Some(MemberStatus::Joining))
+            (2..=4).all(|observer| status(cluster, observer, 1) == Some(MemberStatus::Joining))
         };
         cluster.run_until("all know that it joins", secs(30), is_known)?;
         cluster.split(&[&[2, 3], &[4, 1]]);
         cluster.run_for(secs(90))?;
         cluster.require("the Up members stay", running(cluster) == [2, 3])?;
-        agreed(cluster, secs(30))
+        wait_agreed(cluster, secs(30))
     });
 }
 
 #[test]
 fn a_node_that_does_not_hear_another_goes_alone() {
     check("a_node_that_does_not_hear_another_goes_alone", |cluster| {
-        let nodes = draw(cluster, 4..=8);
-        formed(cluster, nodes)?;
-        let deaf = draw(cluster, 1..=nodes);
+        let nodes = random(cluster, 4..=8);
+        form_cluster(cluster, nodes)?;
+        let deaf = random(cluster, 1..=nodes);
         let unheard: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
-        let unheard = &unheard[..usize::from(draw(cluster, 1..=nodes - 1))];
+        let unheard = &unheard[..usize::from(random(cluster, 1..=nodes - 1))];
         unheard.iter().for_each(|node| cluster.cut_one_way(*node, deaf));
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
-        cluster.run_until("all others are there", secs(120), |it| running(it) == rest)?;
-        agreed(cluster, secs(60))
+        cluster.run_until("all others are there", secs(120), |cluster| running(cluster) == rest)?;
+        wait_agreed(cluster, secs(60))
     });
 }
 
 #[test]
 fn a_node_that_nobody_hears_goes_alone() {
     check("a_node_that_nobody_hears_goes_alone", |cluster| {
-        let nodes = draw(cluster, 3..=8);
-        formed(cluster, nodes)?;
-        let mute = draw(cluster, 1..=nodes);
+        let nodes = random(cluster, 3..=8);
+        form_cluster(cluster, nodes)?;
+        let mute = random(cluster, 1..=nodes);
         (1..=nodes).filter(|node| *node != mute).for_each(|node| cluster.cut_one_way(mute, node));
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != mute).collect();
-        cluster.run_until("all others are there", secs(120), |it| running(it) == rest)?;
-        agreed(cluster, secs(60))?;
-        let knows =
+        cluster.run_until("all others are there", secs(120), |cluster| running(cluster) == rest)?;
+        wait_agreed(cluster, secs(60))?;
+        let knows_cause =
             matches!(cluster.stop_cause(mute), Some(StopCause::Downed | StopCause::Removed));
-        cluster.require("it knows", knows)
+        cluster.require("it knows", knows_cause)
     });
 }
 
 /// Cuts the link between two random nodes, and returns the two nodes.
-fn cut_any(cluster: &mut SimCluster, nodes: u16) -> [u16; 2] {
-    let left = draw(cluster, 1..=nodes - 1);
-    let right = draw(cluster, left + 1..=nodes);
+fn cut_random_link(cluster: &mut SimCluster, nodes: u16) -> [u16; 2] {
+    let left = random(cluster, 1..=nodes - 1);
+    let right = random(cluster, left + 1..=nodes);
     cluster.cut(left, right);
     [left, right]
 }
 
 /// Returns the minimum number of nodes that must be removed to leave the other nodes fully
 /// connected. Tries every subset.
-fn fewest_to_go(cluster: &SimCluster, nodes: u16) -> usize {
-    let stays = |gone: u32, node: u16| gone >> node & 1 == 0;
-    let is_mesh = |gone: &u32| {
-        let rest = || (1..=nodes).filter(|node| stays(*gone, *node));
+fn min_nodes_to_down(cluster: &SimCluster, nodes: u16) -> usize {
+    let stays = |downed: u32, node: u16| downed >> node & 1 == 0;
+    let is_mesh = |downed: &u32| {
+        let rest = || (1..=nodes).filter(|node| stays(*downed, *node));
         rest().all(|a| rest().all(|b| a == b || cluster.carries(a, b)))
     };
     let sets = (0..1 << nodes).map(|set: u32| set << 1);
@@ -219,13 +224,13 @@ fn fewest_to_go(cluster: &SimCluster, nodes: u16) -> usize {
 }
 
 /// Partitions the nodes into two random, non-empty groups.
-pub(crate) fn part(cluster: &mut SimCluster, nodes: u16) -> [Vec<u16>; 2] {
+pub(crate) fn random_partition(cluster: &mut SimCluster, nodes: u16) -> [Vec<u16>; 2] {
     let mut all: Vec<u16> = (1..=nodes).collect();
     cluster.rng().shuffle(&mut all);
-    let size = usize::from(draw(cluster, 1..=nodes - 1));
-    let (here, there) = all.split_at(size);
-    cluster.split(&[here, there]);
-    [here, there].map(|side| {
+    let size = usize::from(random(cluster, 1..=nodes - 1));
+    let (left, right) = all.split_at(size);
+    cluster.split(&[left, right]);
+    [left, right].map(|side| {
         let mut side = side.to_vec();
         side.sort_unstable();
         side

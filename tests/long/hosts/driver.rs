@@ -8,8 +8,8 @@ use tellwire::testkit::Process;
 use tokio::time::Instant;
 
 use crate::namespaces::this_test;
-use crate::network::{Network, Wire, address};
-use crate::node::{self, clock};
+use crate::network::{Cable, Network, address};
+use crate::node::{self, timestamp};
 use crate::view::View;
 
 /// A set of hosts on a shared network, with the node processes that run on them.
@@ -20,22 +20,22 @@ pub(crate) struct Hosts {
     seedless: Vec<usize>,
     /// The data centre of each host that is assigned to a data centre.
     centres: BTreeMap<usize, &'static str>,
-    running: BTreeMap<usize, Running>,
+    running: BTreeMap<usize, RunningNode>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningNode {
     process: Process,
     /// The node's last reported view of the cluster.
     view: Option<View>,
 }
 
-impl Running {
+impl RunningNode {
     /// Reads the node's pending output, and records the latest view.
     async fn catch_up(&mut self) {
-        let is_view = |line: &str| line.contains(SEES);
+        let is_view = |line: &str| line.contains(VIEW_MARKER);
         while let Ok(line) = self.process.line(is_view, Duration::ZERO).await {
-            self.view = line.split_once(SEES).and_then(|(_, view)| View::parse(view));
+            self.view = line.split_once(VIEW_MARKER).and_then(|(_, view)| View::parse(view));
         }
     }
 }
@@ -64,50 +64,54 @@ impl Hosts {
     }
 
     /// Calls [recover](Self::recover), which also starts the nodes initially, and returns how long
-    /// the hosts take to form a single cluster. Panics after [`LIMIT`].
-    pub(crate) async fn gather(&mut self) -> Duration {
+    /// the hosts take to form a single cluster. Panics after [`CONVERGE_TIMEOUT`].
+    pub(crate) async fn recover_and_converge(&mut self) -> Duration {
         self.recover().await;
-        let took = self.together(&self.all(), LIMIT).await;
-        took.unwrap_or_else(|| panic!("the hosts are not one cluster after {LIMIT:?}"))
+        let elapsed = self.wait_single_cluster(&self.all(), CONVERGE_TIMEOUT).await;
+        elapsed
+            .unwrap_or_else(|| panic!("the hosts are not one cluster after {CONVERGE_TIMEOUT:?}"))
     }
 
     /// Starts the node of a host, with the same command line on every start.
     pub(crate) fn start(&mut self, host: usize) {
-        say(&format!("start {host}"));
+        log_action(&format!("start {host}"));
         let seeds: Vec<String> = self.network.hosts().take(3).map(endpoint).collect();
         let mut builder = Process::program("nsenter", format!("host{host}"))
             .arg(format!("--net=/run/netns/host{host}"))
             .args(this_test("node_main"))
             .env(node::ENDPOINT, endpoint(host))
-            .max_output(LAST_WORDS);
+            .max_output(MAX_OUTPUT_BYTES);
         if !self.seedless.contains(&host) {
             builder = builder.env(node::SEEDS, seeds.join(" "));
         }
         if let Some(name) = self.centres.get(&host) {
             builder = builder.env(node::DATA_CENTRE, *name);
         }
-        let running = Running { process: builder.start().unwrap(), view: None };
+        let running = RunningNode { process: builder.start().unwrap(), view: None };
         assert!(self.running.insert(host, running).is_none(), "host {host} runs a node");
     }
 
-    /// Returns whether the node on `host` accepts admin queries from a program on the host `by`,
+    /// Returns whether the node on `host` accepts admin queries from a program on the host `operator_host`,
     /// which may be the same host.
-    pub(crate) async fn answers(&self, host: usize, by: usize) -> bool {
-        let mut operator = Process::program("nsenter", format!("operator{by}"))
-            .arg(format!("--net=/run/netns/host{by}"))
+    pub(crate) async fn accepts_admin(&self, host: usize, operator_host: usize) -> bool {
+        let mut operator = Process::program("nsenter", format!("operator{operator_host}"))
+            .arg(format!("--net=/run/netns/host{operator_host}"))
             .args(this_test("operator_main"))
-            .env(node::ASKED, format!("tcp://Ops@{}:2551", address(host)))
+            .env(node::ADMIN_TARGET, format!("tcp://Ops@{}:2551", address(host)))
             .start()
             .unwrap();
-        let said = operator.line(|line| line.contains(node::ALLOWED), LIMIT).await.unwrap();
-        said.ends_with("true")
+        let line = operator
+            .line(|line| line.contains(node::ALLOWED_PREFIX), CONVERGE_TIMEOUT)
+            .await
+            .unwrap();
+        line.ends_with("true")
     }
 
     /// Kills the node of a host, if the node is running. The operating system closes the node's
     /// connections.
     pub(crate) async fn kill(&mut self, host: usize) {
         if let Some(mut running) = self.running.remove(&host) {
-            say(&format!("kill {host}"));
+            log_action(&format!("kill {host}"));
             running.process.kill().await.unwrap();
         }
     }
@@ -116,43 +120,43 @@ impl Hosts {
     /// closed. A node started on the host has no network until the host is [plugged](Self::plug) in
     /// again.
     pub(crate) async fn crash(&mut self, host: usize) {
-        say(&format!("unplug {host}"));
-        self.network.wire(host, Wire::Unplugged);
+        log_action(&format!("unplug {host}"));
+        self.network.set_cable(host, Cable::Unplugged);
         self.kill(host).await;
     }
 
     /// Reconnects a host to the network.
     pub(crate) fn plug(&self, host: usize) {
-        say(&format!("plug {host}"));
-        self.network.wire(host, Wire::Plugged);
+        log_action(&format!("plug {host}"));
+        self.network.set_cable(host, Cable::Plugged);
     }
 
     /// Pauses the process of a host, if the process is running, until the next call to
     /// [recover](Self::recover).
     pub(crate) async fn pause(&mut self, host: usize) {
         if let Some(running) = self.running.get_mut(&host) {
-            say(&format!("pause {host}"));
+            log_action(&format!("pause {host}"));
             running.process.pause().await.unwrap();
         }
     }
 
     /// Drops all packets between two groups of hosts.
-    pub(crate) fn part(&self, some: &[usize], others: &[usize]) {
-        self.part_one_way(some, others);
-        self.part_one_way(others, some);
+    pub(crate) fn partition(&self, left: &[usize], right: &[usize]) {
+        self.partition_one_way(left, right);
+        self.partition_one_way(right, left);
     }
 
     /// Drops all packets from the hosts in `from` to the hosts in `to`.
-    pub(crate) fn part_one_way(&self, from: &[usize], to: &[usize]) {
-        say(&format!("lose packets from {from:?} to {to:?}"));
+    pub(crate) fn partition_one_way(&self, from: &[usize], to: &[usize]) {
+        log_action(&format!("lose packets from {from:?} to {to:?}"));
         for from in from {
-            to.iter().for_each(|to| self.network.lose(*from, *to));
+            to.iter().for_each(|to| self.network.drop_packets(*from, *to));
         }
     }
 
     /// Heals all partitions, and reconnects every host to the network.
     pub(crate) fn heal(&self) {
-        say("heal");
+        log_action("heal");
         self.network.heal();
     }
 
@@ -169,54 +173,70 @@ impl Hosts {
     }
 
     /// Returns how long these hosts take to form a cluster with no other members, in which all are
-    /// `Up` and reachable. The cluster must stay in this state for [`STAY`]. Returns `None` if
-    /// forming takes longer than `within`.
-    pub(crate) async fn together(&mut self, hosts: &[usize], within: Duration) -> Option<Duration> {
-        let began = Instant::now();
+    /// `Up` and reachable. The cluster must stay in this state for [`STABLE_PERIOD`]. Returns `None` if
+    /// forming takes longer than `timeout`.
+    pub(crate) async fn wait_single_cluster(
+        &mut self,
+        hosts: &[usize],
+        timeout: Duration,
+    ) -> Option<Duration> {
+        let started = Instant::now();
         let mut since = None;
         loop {
             let is_one = self.are_one_cluster(hosts).await;
-            let now = began.elapsed();
+            let now = started.elapsed();
             since = is_one.then(|| since.unwrap_or(now));
             match since {
-                Some(since) if now - since >= STAY => {
-                    say(&format!("{hosts:?} together after {since:.1?}"));
+                Some(since) if now - since >= STABLE_PERIOD => {
+                    log_action(&format!("{hosts:?} together after {since:.1?}"));
                     return Some(since);
                 }
-                None if now > within => {
-                    say(&format!("{hosts:?} NOT together after {within:?}"));
+                None if now > timeout => {
+                    log_action(&format!("{hosts:?} NOT together after {timeout:?}"));
                     return None;
                 }
-                Some(_) | None => tokio::time::sleep(LOOK).await,
+                Some(_) | None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// Waits until every host in each group sees every host in the other group as unreachable.
-    pub(crate) async fn lost(&mut self, some: &[usize], others: &[usize], within: Duration) {
-        let began = Instant::now();
-        for (by, lost) in [(some, others), (others, some)] {
-            for host in by {
-                while !lost.iter().all(|lost| self.has_lost(*host, *lost)) {
-                    assert!(began.elapsed() < within, "host {host} sees some of {lost:?}");
-                    tokio::time::sleep(LOOK).await;
+    pub(crate) async fn wait_unreachable(
+        &mut self,
+        left: &[usize],
+        right: &[usize],
+        timeout: Duration,
+    ) {
+        let started = Instant::now();
+        for (observers, targets) in [(left, right), (right, left)] {
+            for host in observers {
+                while !targets.iter().all(|target| self.sees_unreachable(*host, *target)) {
+                    assert!(started.elapsed() < timeout, "host {host} sees some of {targets:?}");
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     self.catch_up().await;
                 }
             }
         }
-        say(&format!("{some:?} and {others:?} lost after {:.1?}", began.elapsed()));
+        log_action(&format!("{left:?} and {right:?} lost after {:.1?}", started.elapsed()));
     }
 
-    /// Waits until all hosts in `by` see the named data centre as unreachable.
-    pub(crate) async fn lost_centre(&mut self, by: &[usize], name: &str, within: Duration) {
-        let began = Instant::now();
-        let has_lost = |it: &Self, host| it.view(host).is_some_and(|it| it.has_lost_centre(name));
-        while !by.iter().all(|host| has_lost(self, *host)) {
-            assert!(began.elapsed() < within, "some of {by:?} do not miss {name}");
-            tokio::time::sleep(LOOK).await;
+    /// Waits until all hosts in `observers` see the named data centre as unreachable.
+    pub(crate) async fn wait_centre_unreachable(
+        &mut self,
+        observers: &[usize],
+        name: &str,
+        timeout: Duration,
+    ) {
+        let started = Instant::now();
+        let sees_unreachable = |hosts: &Self, host| {
+            hosts.view(host).is_some_and(|view| view.sees_centre_unreachable(name))
+        };
+        while !observers.iter().all(|host| sees_unreachable(self, *host)) {
+            assert!(started.elapsed() < timeout, "some of {observers:?} do not miss {name}");
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.catch_up().await;
         }
-        say(&format!("{by:?} miss {name} after {:.1?}", began.elapsed()));
+        log_action(&format!("{observers:?} miss {name} after {:.1?}", started.elapsed()));
     }
 
     /// Returns the incarnations of the nodes on `hosts` that are members. A node keeps its
@@ -244,8 +264,8 @@ impl Hosts {
         }
     }
 
-    fn has_lost(&self, by: usize, host: usize) -> bool {
-        self.view(by).is_some_and(|view| view.has_lost(host))
+    fn sees_unreachable(&self, observer: usize, host: usize) -> bool {
+        self.view(observer).is_some_and(|view| view.sees_unreachable(host))
     }
 
     fn view(&self, host: usize) -> Option<&View> {
@@ -255,8 +275,8 @@ impl Hosts {
 
 /// Prints a timestamped test action, to be read alongside the output of the nodes.
 #[expect(clippy::print_stdout, reason = "shown with a failure")]
-pub(crate) fn say(what: &str) {
-    println!("{} ===== {what}", clock());
+pub(crate) fn log_action(action: &str) {
+    println!("{} ===== {action}", timestamp());
 }
 
 fn endpoint(host: usize) -> String {
@@ -264,12 +284,12 @@ fn endpoint(host: usize) -> String {
 }
 
 /// The marker that precedes a view in a node's output.
-const SEES: &str = " sees ";
+const VIEW_MARKER: &str = " sees ";
 /// The interval at which the nodes' views are polled.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a cluster must remain intact, so that delayed effects are detected.
-const STAY: Duration = Duration::from_secs(2);
+const STABLE_PERIOD: Duration = Duration::from_secs(2);
 /// The timeout for the hosts to form a single cluster after all faults have ended.
-const LIMIT: Duration = Duration::from_secs(30);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of bytes shown from a node's output.
-const LAST_WORDS: usize = 4_000;
+const MAX_OUTPUT_BYTES: usize = 4_000;

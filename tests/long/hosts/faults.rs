@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::driver::{Hosts, say};
+use crate::driver::{Hosts, log_action};
 
 /// A fault, its duration, and the action that follows.
 #[derive(Debug)]
 pub(crate) struct Step {
     fault: Fault,
-    lasts: Duration,
-    then: Then,
+    duration: Duration,
+    follow_up: FollowUp,
 }
 
 /// A fault that lasts until the hosts recover.
@@ -29,83 +29,88 @@ enum Fault {
     /// The process is paused.
     Pause(usize),
     /// Two groups are partitioned from each other. A host in neither group reaches all hosts.
-    Part(Vec<usize>, Vec<usize>),
+    Partition(Vec<usize>, Vec<usize>),
     /// Packets from the first group to the second group are dropped.
-    PartOneWay(Vec<usize>, Vec<usize>),
+    OneWayPartition(Vec<usize>, Vec<usize>),
     /// Packets between individual pairs of hosts are dropped.
     Cut(Vec<(usize, usize)>),
 }
 
 /// The action that follows a fault.
 #[derive(Debug)]
-enum Then {
+enum FollowUp {
     /// All hosts recover, and must form a single cluster.
-    Gather,
+    Converge,
     /// All hosts recover, and the next fault starts immediately.
     Recover,
     /// The next fault starts while this fault is still active.
-    GoOn,
+    Overlap,
 }
 
 /// Generates the faults of a round. The same seed always produces the same faults.
-pub(crate) fn draw(seed: u64, hosts: &[usize]) -> Vec<Step> {
+pub(crate) fn random_steps(seed: u64, hosts: &[usize]) -> Vec<Step> {
     // Scramble the seed, because adjacent seeds produce similar initial numbers.
     let mut rng = Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let mut steps: Vec<Step> = (0..rng.usize(1..=3)).map(|_| Step::draw(&mut rng, hosts)).collect();
-    steps.last_mut().unwrap().then = Then::Gather;
+    let mut steps: Vec<Step> =
+        (0..rng.usize(1..=3)).map(|_| Step::random(&mut rng, hosts)).collect();
+    steps.last_mut().unwrap().follow_up = FollowUp::Converge;
     steps
 }
 
 impl Step {
-    fn draw(rng: &mut Rng, hosts: &[usize]) -> Self {
+    fn random(rng: &mut Rng, hosts: &[usize]) -> Self {
         // A cluster of five nodes takes about 16 s to detect and down unreachable members, so
         // choose a duration on either side of that time.
-        let lasts = if rng.bool() { rng.u64(500..15_000) } else { rng.u64(17_000..35_000) };
-        let then = match rng.u8(..3) {
-            0 => Then::Gather,
-            1 => Then::Recover,
-            _ => Then::GoOn,
+        let duration_ms = if rng.bool() { rng.u64(500..15_000) } else { rng.u64(17_000..35_000) };
+        let follow_up = match rng.u8(..3) {
+            0 => FollowUp::Converge,
+            1 => FollowUp::Recover,
+            _ => FollowUp::Overlap,
         };
-        Self { fault: Fault::draw(rng, hosts), lasts: Duration::from_millis(lasts), then }
+        Self {
+            fault: Fault::random(rng, hosts),
+            duration: Duration::from_millis(duration_ms),
+            follow_up,
+        }
     }
 
-    /// Applies the fault for its duration. With `Then::Gather`, returns how long the hosts then
+    /// Applies the fault for its duration. With `FollowUp::Converge`, returns how long the hosts then
     /// took to form a single cluster.
-    pub(crate) async fn play(&self, hosts: &mut Hosts) -> Option<Duration> {
-        say(&format!("{:?} for {:?}", self.fault, self.lasts));
-        self.fault.strike(hosts).await;
-        tokio::time::sleep(self.lasts).await;
-        match self.then {
-            Then::Gather => return Some(hosts.gather().await),
-            Then::Recover => hosts.recover().await,
-            Then::GoOn => {}
+    pub(crate) async fn run(&self, hosts: &mut Hosts) -> Option<Duration> {
+        log_action(&format!("{:?} for {:?}", self.fault, self.duration));
+        self.fault.inject(hosts).await;
+        tokio::time::sleep(self.duration).await;
+        match self.follow_up {
+            FollowUp::Converge => return Some(hosts.recover_and_converge().await),
+            FollowUp::Recover => hosts.recover().await,
+            FollowUp::Overlap => {}
         }
         None
     }
 }
 
 impl Fault {
-    fn draw(rng: &mut Rng, hosts: &[usize]) -> Self {
-        let one = hosts[rng.usize(..hosts.len())];
+    fn random(rng: &mut Rng, hosts: &[usize]) -> Self {
+        let host = hosts[rng.usize(..hosts.len())];
         match rng.u8(..10) {
-            0 => Self::Kill(one),
-            1 => Self::Restart(one),
-            2 => Self::Crash(one),
-            3 => Self::LateNetwork(one),
-            4 => Self::Pause(one),
-            parted @ 5..=7 => {
-                let [some, others] = groups(rng, hosts, if parted == 7 { 3 } else { 2 });
-                Self::Part(some, others)
+            0 => Self::Kill(host),
+            1 => Self::Restart(host),
+            2 => Self::Crash(host),
+            3 => Self::LateNetwork(host),
+            4 => Self::Pause(host),
+            roll @ 5..=7 => {
+                let [left, right] = groups(rng, hosts, if roll == 7 { 3 } else { 2 });
+                Self::Partition(left, right)
             }
             8 => {
                 let [from, to] = groups(rng, hosts, 2);
-                Self::PartOneWay(from, to)
+                Self::OneWayPartition(from, to)
             }
             _ => Self::Cut((0..rng.usize(1..=3)).map(|_| pair(rng, hosts)).collect()),
         }
     }
 
-    async fn strike(&self, hosts: &mut Hosts) {
+    async fn inject(&self, hosts: &mut Hosts) {
         match self {
             Self::Kill(host) => hosts.kill(*host).await,
             Self::Restart(host) => {
@@ -118,9 +123,9 @@ impl Fault {
                 hosts.start(*host);
             }
             Self::Pause(host) => hosts.pause(*host).await,
-            Self::Part(some, others) => hosts.part(some, others),
-            Self::PartOneWay(from, to) => hosts.part_one_way(from, to),
-            Self::Cut(pairs) => pairs.iter().for_each(|(a, b)| hosts.part(&[*a], &[*b])),
+            Self::Partition(left, right) => hosts.partition(left, right),
+            Self::OneWayPartition(from, to) => hosts.partition_one_way(from, to),
+            Self::Cut(pairs) => pairs.iter().for_each(|(a, b)| hosts.partition(&[*a], &[*b])),
         }
     }
 }

@@ -21,15 +21,15 @@ use crate::driver::Hosts;
 /// Otherwise, reruns the whole test in new namespaces and returns `None`. Panics if the rerun
 /// fails.
 #[expect(clippy::print_stdout, reason = "says what happened in the namespaces")]
-pub(crate) async fn alone(test: &str, hosts: usize) -> Option<Hosts> {
-    if env::var_os(INSIDE).is_some() {
+pub(crate) async fn isolated_hosts(test: &str, hosts: usize) -> Option<Hosts> {
+    if env::var_os(INSIDE_ENV).is_some() {
         // No commands are sent. Reading standard input makes this process exit together with its
         // parent.
         drop(processes::orders());
         return Some(Hosts::new(hosts));
     }
-    let mut process = enter(test).await?.start().unwrap();
-    let status = process.ended(LONGEST).await.unwrap();
+    let mut process = namespaced_process(test).await?.start().unwrap();
+    let status = process.ended(TEST_TIMEOUT).await.unwrap();
     assert!(status.success() && has_run(&process), "{test} failed");
     println!("{}", process.output());
     None
@@ -37,33 +37,33 @@ pub(crate) async fn alone(test: &str, hosts: usize) -> Option<Hosts> {
 
 /// Returns a builder for a process that runs a test of this binary in new namespaces. If the system
 /// does not allow namespaces, prints the reason and returns `None`.
-pub(crate) async fn enter(test: &str) -> Option<ProcessBuilder> {
-    let mut refusals = String::new();
-    for rights in [&[][..], &["--map-root-user"]] {
-        let way = [rights, &NAMESPACES].concat();
-        let trial = Command::new("unshare")
-            .args(&way)
-            .args(["sh", "-c", &format!("{SETUP} && {TRIAL}")])
+pub(crate) async fn namespaced_process(test: &str) -> Option<ProcessBuilder> {
+    let mut errors = String::new();
+    for privilege_flags in [&[][..], &["--map-root-user"]] {
+        let flags = [privilege_flags, &NAMESPACE_FLAGS].concat();
+        let probe = Command::new("unshare")
+            .args(&flags)
+            .args(["sh", "-c", &format!("{SETUP} && {CAPABILITY_CHECK}")])
             .stdin(Stdio::null())
             .output();
-        match trial.await {
-            Ok(trial) if trial.status.success() => return Some(through(&way, test)),
-            Ok(trial) => refusals += &String::from_utf8_lossy(&trial.stderr),
-            Err(error) => refusals += &format!("unshare: {error}\n"),
+        match probe.await {
+            Ok(probe) if probe.status.success() => return Some(unshare_command(&flags, test)),
+            Ok(probe) => errors += &String::from_utf8_lossy(&probe.stderr),
+            Err(error) => errors += &format!("unshare: {error}\n"),
         }
     }
     // Avoid `eprintln`, because the test harness hides its output when a test passes.
-    let text = format!("{test} SKIPPED: this system gives it no network of its own\n{refusals}");
+    let text = format!("{test} SKIPPED: this system gives it no network of its own\n{errors}");
     io::stderr().write_all(text.as_bytes()).unwrap();
     None
 }
 
-fn through(way: &[&str], test: &str) -> ProcessBuilder {
+fn unshare_command(flags: &[&str], test: &str) -> ProcessBuilder {
     Process::program("unshare", test)
-        .args(way)
+        .args(flags)
         .args(["sh", "-c", &format!("{SETUP} && exec \"$0\" \"$@\"")])
         .args(this_test(test))
-        .env(INSIDE, "1")
+        .env(INSIDE_ENV, "1")
         .env("RUST_BACKTRACE", "0")
 }
 
@@ -79,13 +79,13 @@ pub(crate) fn this_test(test: &str) -> [String; 5] {
 }
 
 /// The environment variable that is set inside the test's namespaces.
-const INSIDE: &str = "HOSTS_INSIDE";
-const NAMESPACES: [&str; 6] =
+const INSIDE_ENV: &str = "HOSTS_INSIDE";
+const NAMESPACE_FLAGS: [&str; 6] =
     ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Mounts a private `/run/netns`, where `ip` stores the names of the hosts' namespaces.
 const SETUP: &str = "mount -t tmpfs none /run && mkdir /run/netns";
 /// Checks that network namespaces, bridges and veth pairs can be created.
-const TRIAL: &str =
+const CAPABILITY_CHECK: &str =
     "ip netns add trial && ip link add name bridge type bridge && ip link add name port type veth";
 /// The timeout for a whole test, which a passing test never reaches.
-const LONGEST: Duration = Duration::from_secs(600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(600);

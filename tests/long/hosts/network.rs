@@ -45,22 +45,22 @@ impl Network {
     }
 
     /// Drops every packet from one host to another.
-    pub(crate) fn lose(&self, from: usize, to: usize) {
-        reach(from, to, "02:00:00:00:00:ff");
+    pub(crate) fn drop_packets(&self, from: usize, to: usize) {
+        set_arp_entry(from, to, "02:00:00:00:00:ff");
     }
 
     /// Disconnects a host from the network, or reconnects the host.
-    pub(crate) fn wire(&self, host: usize, is: Wire) {
-        let is = if is == Wire::Plugged { "up" } else { "down" };
-        ip(&format!("-n switch link set port{host} {is}"));
+    pub(crate) fn set_cable(&self, host: usize, cable: Cable) {
+        let state = if cable == Cable::Plugged { "up" } else { "down" };
+        ip(&format!("-n switch link set port{host} {state}"));
     }
 
     /// Restores connectivity between all hosts.
     pub(crate) fn heal(&self) {
         for from in self.hosts() {
-            self.wire(from, Wire::Plugged);
+            self.set_cable(from, Cable::Plugged);
             for to in self.hosts().filter(|to| *to != from) {
-                reach(from, to, &mac(to));
+                set_arp_entry(from, to, &mac(to));
             }
         }
     }
@@ -68,7 +68,7 @@ impl Network {
 
 /// Whether a host's network cable is plugged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wire {
+pub(crate) enum Cable {
     Plugged,
     Unplugged,
 }
@@ -83,12 +83,12 @@ fn mac(host: usize) -> String {
 }
 
 /// Sets the static ARP entry for the host `to` on the host `from`.
-fn reach(from: usize, to: usize, mac: &str) {
+fn set_arp_entry(from: usize, to: usize, mac: &str) {
     let to = address(to);
     ip(&format!("-n host{from} neigh replace {to} lladdr {mac} dev eth0 nud permanent"));
 }
 
-fn ip(words: &str) {
-    let output = Command::new("ip").args(words.split(' ')).output().unwrap();
-    assert!(output.status.success(), "ip {words}: {}", String::from_utf8_lossy(&output.stderr));
+fn ip(args: &str) {
+    let output = Command::new("ip").args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "ip {args}: {}", String::from_utf8_lossy(&output.stderr));
 }

@@ -31,53 +31,53 @@ pub(crate) async fn run() {
     };
     let node = builder.start().await.unwrap();
     println!();
-    tokio::join!(tell_views(&node), tell_events(&node));
+    tokio::join!(print_views(&node), print_events(&node));
 }
 
 /// Pings a node through the admin API, and prints whether the node accepts queries from this host.
-pub(crate) async fn ask() {
-    let Ok(node) = env::var(ASKED) else { return };
-    let me = Node::builder("Ops").client().allow_plaintext().start().await.unwrap();
-    let admin = Admin::new(&me, &node.parse().unwrap()).unwrap();
+pub(crate) async fn run_operator() {
+    let Ok(node) = env::var(ADMIN_TARGET) else { return };
+    let client = Node::builder("Ops").client().allow_plaintext().start().await.unwrap();
+    let admin = Admin::new(&client, &node.parse().unwrap()).unwrap();
     let is_allowed = loop {
         match admin.ping().await {
             Ok(_) => break true,
             Err(AdminError::NotAllowed { .. }) => break false,
             // The node may not be listening yet.
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    println!("{ALLOWED}{is_allowed}");
+    println!("{ALLOWED_PREFIX}{is_allowed}");
 }
 
 /// Prints the node's view whenever the view changes. Polls the state, because a node may rejoin
 /// after the event stream of its previous membership has ended.
-async fn tell_views(node: &Node) {
-    let mut shown = None;
+async fn print_views(node: &Node) {
+    let mut last_view = None;
     loop {
         let view = View::of(node);
-        if shown.as_ref() != Some(&view) {
-            println!("{} sees {view}", clock());
-            shown = Some(view);
+        if last_view.as_ref() != Some(&view) {
+            println!("{} sees {view}", timestamp());
+            last_view = Some(view);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn tell_events(node: &Node) {
+async fn print_events(node: &Node) {
     loop {
         let mut updates = node.cluster().subscribe();
         while let Some(update) = updates.next().await {
             if let ClusterUpdate::Event(event) = update {
-                println!("{} event {}", clock(), spell(&event));
+                println!("{} event {}", timestamp(), format_event(&event));
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn spell(event: &ClusterEvent) -> String {
-    let (what, member) = match event {
+fn format_event(event: &ClusterEvent) -> String {
+    let (event_name, member) = match event {
         ClusterEvent::Joined(member) => ("Joined", member),
         ClusterEvent::WeaklyUp(member) => ("WeaklyUp", member),
         ClusterEvent::Up(member) => ("Up", member),
@@ -88,19 +88,19 @@ fn spell(event: &ClusterEvent) -> String {
         ClusterEvent::LeaderChanged(leader) => {
             return format!(
                 "LeaderChanged {}",
-                leader.as_ref().map_or("-".to_owned(), view::spell)
+                leader.as_ref().map_or("-".to_owned(), view::format_node)
             );
         }
         ClusterEvent::Island { cluster, member } => {
-            return format!("Island {cluster} of {}", view::spell(member));
+            return format!("Island {cluster} of {}", view::format_node(member));
         }
         other => return format!("{other:?}"),
     };
-    format!("{what} {}", view::spell(member.node()))
+    format!("{event_name} {}", view::format_node(member.node()))
 }
 
 /// Formats a timestamp in seconds from the wall clock, which all processes share.
-pub(crate) fn clock() -> String {
+pub(crate) fn timestamp() -> String {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     format!("{:7.2}", time.as_secs_f64() % 10_000.0)
 }
@@ -112,8 +112,8 @@ pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
 /// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
 /// The environment variable with the address of the node that the operator process queries.
-pub(crate) const ASKED: &str = "HOSTS_ASKED";
+pub(crate) const ADMIN_TARGET: &str = "HOSTS_ASKED";
 /// The prefix of the output line that reports whether the node accepts queries.
-pub(crate) const ALLOWED: &str = "allowed: ";
+pub(crate) const ALLOWED_PREFIX: &str = "allowed: ";
 /// The interval for polling and retries.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

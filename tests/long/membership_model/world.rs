@@ -30,9 +30,9 @@ pub(crate) struct Bounds {
     /// the member.
     pub(crate) crashes: u8,
     /// The number of nodes that rejoin with a new UID after leaving or crashing.
-    pub(crate) returns: u8,
+    pub(crate) rejoins: u8,
     /// The maximum number of gossip messages in flight at a time.
-    pub(crate) under_way: usize,
+    pub(crate) max_in_flight: usize,
 }
 
 /// A transition of the model. In variants with two node indices, the first node acts on the second.
@@ -55,19 +55,19 @@ pub(crate) enum Step {
     /// A node crashes.
     Crash(usize),
     /// A node marks a stopped node as unreachable.
-    Miss(usize, usize),
+    MarkUnreachable(usize, usize),
     /// A leader downs an unreachable member.
     Down(usize, usize),
 }
 
 /// The state of a single node.
 #[derive(Debug, Clone, PartialEq, Default)]
-struct Place {
+struct NodeState {
     /// The number of times that the node has restarted.
     incarnation: u8,
     /// The node's gossip state; `None` before the node joins and after it stops.
     gossip: Option<Arc<Gossip>>,
-    has_ended: bool,
+    has_stopped: bool,
     /// Whether the node stopped by leaving gracefully.
     has_left: bool,
     /// The exiting nodes that have confirmed to this node that their exit tasks are done.
@@ -78,15 +78,15 @@ struct Place {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct World {
     bounds: Bounds,
-    places: [Place; 3],
+    nodes: [NodeState; 3],
     /// The messages in flight: the sender, the receiver, and the sender's state at the time of
     /// sending.
-    under_way: Vec<(UniqueAddress, UniqueAddress, Arc<Gossip>)>,
+    in_flight: Vec<(UniqueAddress, UniqueAddress, Arc<Gossip>)>,
     /// Whether a node that left gracefully was downed by a node that had not seen the `Exiting`
     /// status.
-    has_mistaken: bool,
+    leaver_was_downed: bool,
     /// The first invariant violation, if any.
-    pub(crate) fault: Option<String>,
+    pub(crate) violation: Option<String>,
 }
 
 impl World {
@@ -94,218 +94,228 @@ impl World {
     pub(crate) fn new(bounds: Bounds) -> Self {
         let mut world = Self {
             bounds,
-            places: Default::default(),
-            under_way: Vec::new(),
-            has_mistaken: false,
-            fault: None,
+            nodes: Default::default(),
+            in_flight: Vec::new(),
+            leaver_was_downed: false,
+            violation: None,
         };
-        let own = node(0, 0);
+        let address = node(0, 0);
         let mut gossip = Gossip::default();
-        gossip.add(Member::joining(own.clone(), Profile::default())).unwrap();
-        gossip.stamp(&own, OwnMark::Give);
-        world.places[0].gossip = Some(Arc::new(gossip));
-        world.take(Step::Lead(0));
+        gossip.add(Member::joining(address.clone(), Profile::default())).unwrap();
+        gossip.stamp(&address, OwnMark::Give);
+        world.nodes[0].gossip = Some(Arc::new(gossip));
+        world.apply(Step::Lead(0));
         world
     }
 
     /// Appends all enabled steps to `steps`.
     pub(crate) fn steps(&self, steps: &mut Vec<Step>) {
-        for (at, place) in self.places.iter().enumerate() {
-            let others = (0..self.places.len()).filter(|other| *other != at);
-            match &place.gossip {
-                None => self.steps_of_stranger(at, others, steps),
-                Some(gossip) => self.steps_of_member(at, gossip, others, steps),
+        for (index, node_state) in self.nodes.iter().enumerate() {
+            let others = (0..self.nodes.len()).filter(|other| *other != index);
+            match &node_state.gossip {
+                None => self.non_member_steps(index, others, steps),
+                Some(gossip) => self.member_steps(index, gossip, others, steps),
             }
         }
-        for place in 0..self.under_way.len() {
+        for position in 0..self.in_flight.len() {
             // Messages with the same sender and receiver arrive in order.
-            let is_first = !self.under_way[..place].iter().any(|(from, to, _)| {
-                (from, to) == (&self.under_way[place].0, &self.under_way[place].1)
+            let is_first = !self.in_flight[..position].iter().any(|(from, to, _)| {
+                (from, to) == (&self.in_flight[position].0, &self.in_flight[position].1)
             });
-            steps.extend(is_first.then_some(Step::Deliver(place)));
-            steps.extend(is_first.then_some(Step::Lose(place)));
+            steps.extend(is_first.then_some(Step::Deliver(position)));
+            steps.extend(is_first.then_some(Step::Lose(position)));
         }
     }
 
-    fn steps_of_stranger(
+    fn non_member_steps(
         &self,
-        at: usize,
+        index: usize,
         others: impl Iterator<Item = usize>,
         steps: &mut Vec<Step>,
     ) {
-        let may_join = if self.places[at].has_ended {
-            self.bounds.returns > 0
+        let may_join = if self.nodes[index].has_stopped {
+            self.bounds.rejoins > 0
         } else {
-            at <= usize::from(self.bounds.joins)
+            index <= usize::from(self.bounds.joins)
         };
         if may_join {
-            steps.extend(others.filter(|to| self.is_member(*to)).map(|to| Step::Join(at, to)));
+            steps.extend(others.filter(|to| self.is_member(*to)).map(|to| Step::Join(index, to)));
         }
     }
 
-    fn steps_of_member(
+    fn member_steps(
         &self,
-        at: usize,
+        index: usize,
         gossip: &Gossip,
         others: impl Iterator<Item = usize>,
         steps: &mut Vec<Step>,
     ) {
-        let own = self.own(at);
+        let address = self.unique_address(index);
         let status = |node: &UniqueAddress| gossip.member(node).map(Member::status);
-        if self.has_duty(at) {
-            steps.push(Step::Lead(at));
+        if self.has_leader_actions(index) {
+            steps.push(Step::Lead(index));
         }
         if self.bounds.crashes > 0 {
-            steps.push(Step::Crash(at));
+            steps.push(Step::Crash(index));
         }
         // An exiting node waits until a remaining member has seen its status.
-        let is_exit_known = gossip
-            .seen()
-            .any(|seer| *seer != own && status(seer).is_some_and(|status| !status.is_ending()));
-        for other in others.chain([at]) {
-            let node = self.own(other);
-            let is_other = other != at;
-            let may_leave = status(&node).is_some_and(|it| it.may_become(MemberStatus::Leaving));
+        let is_exit_known = gossip.seen().any(|observer| {
+            *observer != address && status(observer).is_some_and(|status| !status.is_ending())
+        });
+        for other in others.chain([index]) {
+            let node = self.unique_address(other);
+            let is_other = other != index;
+            let may_leave =
+                status(&node).is_some_and(|current| current.may_become(MemberStatus::Leaving));
             if self.bounds.leaves > 0 && may_leave {
-                steps.push(Step::Leave(at, other));
+                steps.push(Step::Leave(index, other));
             }
             if !is_other || status(&node).is_none() {
                 continue;
             }
-            let may_send = self.under_way.len() < self.bounds.under_way && self.is_member(other);
-            let is_there = |(from, to, state): &(_, _, Arc<Gossip>)| {
-                *from == own && *to == node && state.as_ref() == gossip
+            let may_send =
+                self.in_flight.len() < self.bounds.max_in_flight && self.is_member(other);
+            let is_duplicate = |(from, to, state): &(_, _, Arc<Gossip>)| {
+                *from == address && *to == node && state.as_ref() == gossip
             };
-            if may_send && !self.under_way.iter().any(is_there) {
-                steps.push(Step::Send(at, other));
+            if may_send && !self.in_flight.iter().any(is_duplicate) {
+                steps.push(Step::Send(index, other));
             }
             let may_lead = status(&node).is_some_and(MemberStatus::takes_part);
-            if status(&own) == Some(MemberStatus::Exiting) && may_lead && is_exit_known {
-                steps.push(Step::Confirm(at, other));
+            if status(&address) == Some(MemberStatus::Exiting) && may_lead && is_exit_known {
+                steps.push(Step::Confirm(index, other));
             }
-            let is_missed = !gossip.reachability().is_reachable_from(&own, &node);
-            if self.places[other].has_ended && !is_missed {
-                steps.push(Step::Miss(at, other));
+            let is_unreachable = !gossip.reachability().is_reachable_from(&address, &node);
+            if self.nodes[other].has_stopped && !is_unreachable {
+                steps.push(Step::MarkUnreachable(index, other));
             }
-            let may_down = status(&node).is_some_and(|it| it.may_become(MemberStatus::Down));
-            if is_missed && may_down && self.leads(at) {
-                steps.push(Step::Down(at, other));
+            let may_down =
+                status(&node).is_some_and(|current| current.may_become(MemberStatus::Down));
+            if is_unreachable && may_down && self.leads(index) {
+                steps.push(Step::Down(index, other));
             }
         }
     }
 
     /// Applies a step.
-    pub(crate) fn take(&mut self, step: Step) {
-        let before = self.places.clone();
+    pub(crate) fn apply(&mut self, step: Step) {
+        let before = self.nodes.clone();
         match step {
-            Step::Join(at, to) => self.join(at, to),
-            Step::Send(at, to) => self.send(at, to),
-            Step::Deliver(place) => self.deliver(place),
-            Step::Lose(place) => drop(self.under_way.remove(place)),
-            Step::Lead(at) => self.change(at, |world, gossip| {
-                world.plan(at).apply(gossip, REMOVED).unwrap();
+            Step::Join(index, to) => self.join(index, to),
+            Step::Send(index, to) => self.send(index, to),
+            Step::Deliver(position) => self.deliver(position),
+            Step::Lose(position) => drop(self.in_flight.remove(position)),
+            Step::Lead(index) => self.change(index, |world, gossip| {
+                world.plan(index).apply(gossip, REMOVAL_TIME).unwrap();
             }),
-            Step::Leave(at, node) => {
+            Step::Leave(index, node) => {
                 self.bounds.leaves -= 1;
-                let node = self.own(node);
-                self.change(at, |_, gossip| gossip.advance(&node, MemberStatus::Leaving).unwrap());
-            }
-            Step::Confirm(at, to) => {
-                let own = self.own(at);
-                self.places[to].confirmed.insert(own);
-                self.places[at].has_left = true;
-                self.end(at);
-            }
-            Step::Crash(at) => {
-                self.bounds.crashes -= 1;
-                self.end(at);
-            }
-            Step::Miss(at, node) => {
-                let (own, node) = (self.own(at), self.own(node));
-                self.change(at, |_, gossip| {
-                    gossip.observe(&own, &node, ReachabilityStatus::Unreachable).unwrap();
+                let node = self.unique_address(node);
+                self.change(index, |_, gossip| {
+                    gossip.advance(&node, MemberStatus::Leaving).unwrap()
                 });
             }
-            Step::Down(at, node) => {
-                self.has_mistaken |= self.places[node].has_left;
-                let node = self.own(node);
-                self.change(at, |_, gossip| gossip.advance(&node, MemberStatus::Down).unwrap());
+            Step::Confirm(index, to) => {
+                let address = self.unique_address(index);
+                self.nodes[to].confirmed.insert(address);
+                self.nodes[index].has_left = true;
+                self.stop(index);
+            }
+            Step::Crash(index) => {
+                self.bounds.crashes -= 1;
+                self.stop(index);
+            }
+            Step::MarkUnreachable(index, node) => {
+                let (address, node) = (self.unique_address(index), self.unique_address(node));
+                self.change(index, |_, gossip| {
+                    gossip.observe(&address, &node, ReachabilityStatus::Unreachable).unwrap();
+                });
+            }
+            Step::Down(index, node) => {
+                self.leaver_was_downed |= self.nodes[node].has_left;
+                let node = self.unique_address(node);
+                self.change(index, |_, gossip| gossip.advance(&node, MemberStatus::Down).unwrap());
             }
         }
-        self.fault = self.fault.take().or_else(|| self.backward(&before));
+        self.violation = self.violation.take().or_else(|| self.find_regression(&before));
     }
 
-    /// Adds the node `at` to the state of the member `to`, unless the state still contains another
+    /// Adds the node `index` to the state of the member `to`, unless the state still contains another
     /// incarnation of the node.
-    fn join(&mut self, at: usize, to: usize) {
-        let place = &mut self.places[at];
-        if place.has_ended {
-            self.bounds.returns -= 1;
-            *place = Place { incarnation: place.incarnation + 1, ..Place::default() };
+    fn join(&mut self, index: usize, to: usize) {
+        let node_state = &mut self.nodes[index];
+        if node_state.has_stopped {
+            self.bounds.rejoins -= 1;
+            *node_state =
+                NodeState { incarnation: node_state.incarnation + 1, ..NodeState::default() };
         }
-        let joiner = self.own(at);
+        let joiner = self.unique_address(index);
         let mut is_added = false;
         self.change(to, |_, gossip| {
             is_added = gossip.add(Member::joining(joiner.clone(), Profile::default())).is_ok();
         });
         if is_added {
-            let mut welcome = self.places[to].gossip.as_deref().unwrap().clone();
+            let mut welcome = self.nodes[to].gossip.as_deref().unwrap().clone();
             welcome.mark_seen(&joiner, OwnMark::Give);
-            self.places[at].gossip = Some(Arc::new(welcome));
+            self.nodes[index].gossip = Some(Arc::new(welcome));
         }
     }
 
-    fn send(&mut self, at: usize, to: usize) {
-        let gossip = self.places[at].gossip.clone().unwrap();
-        if self.under_way.len() < self.bounds.under_way {
-            self.under_way.push((self.own(at), self.own(to), gossip));
+    fn send(&mut self, index: usize, to: usize) {
+        let gossip = self.nodes[index].gossip.clone().unwrap();
+        if self.in_flight.len() < self.bounds.max_in_flight {
+            self.in_flight.push((self.unique_address(index), self.unique_address(to), gossip));
         }
     }
 
-    fn deliver(&mut self, place: usize) {
-        let (from, to, gossip) = self.under_way.remove(place);
-        let at = usize::from(to.address().port()) - 1;
-        let Some(local) = self.places[at].gossip.clone().filter(|_| self.own(at) == to) else {
+    fn deliver(&mut self, position: usize) {
+        let (from, to, gossip) = self.in_flight.remove(position);
+        let index = usize::from(to.address().port()) - 1;
+        let Some(local) =
+            self.nodes[index].gossip.clone().filter(|_| self.unique_address(index) == to)
+        else {
             return;
         };
-        let receiver = Receiver { own: &to, local: &local, mark: self.mark(at) };
+        let receiver = Receiver { own: &to, local: &local, mark: self.mark(index) };
         let sender = usize::from(from.address().port()) - 1;
         let gossip = Box::new(GossipForm::from(gossip.as_ref()));
         let envelope = Envelope { from, to: to.clone(), cluster: CLUSTER, gossip };
         // Refused gossip, such as the state of a removed member, changes nothing.
         let Ok(Received { gossip, reply, .. }) = receiver.receive(envelope) else { return };
-        self.places[at].gossip = Some(Arc::new(gossip));
+        self.nodes[index].gossip = Some(Arc::new(gossip));
         if reply == Exchange::SendState {
-            self.send(at, sender);
+            self.send(index, sender);
         }
     }
 
-    fn end(&mut self, at: usize) {
-        let place = &mut self.places[at];
-        place.has_ended = true;
-        place.gossip = None;
+    fn stop(&mut self, index: usize) {
+        let node_state = &mut self.nodes[index];
+        node_state.has_stopped = true;
+        node_state.gossip = None;
     }
 
     /// Modifies a node's gossip state, and increments the version if the state has changed.
-    fn change(&mut self, at: usize, change: impl FnOnce(&Self, &mut Gossip)) {
-        let Some(old) = self.places[at].gossip.clone() else { return };
+    fn change(&mut self, index: usize, change: impl FnOnce(&Self, &mut Gossip)) {
+        let Some(old) = self.nodes[index].gossip.clone() else { return };
         let mut gossip = old.as_ref().clone();
         change(self, &mut gossip);
         if !gossip.agrees_with(&old) {
-            gossip.stamp(&self.own(at), self.mark(at));
+            gossip.stamp(&self.unique_address(index), self.mark(index));
         }
-        self.places[at].gossip = Some(Arc::new(gossip));
+        self.nodes[index].gossip = Some(Arc::new(gossip));
     }
 
     /// Describes a member whose status has moved backward, or that has returned after its removal.
-    fn backward(&self, before: &[Place; 3]) -> Option<String> {
-        self.places.iter().zip(before).find_map(|(place, old)| {
-            let (new, old) = (place.gossip.as_ref()?, old.gossip.as_ref()?);
-            let is_back = |member: &&Member| {
+    fn find_regression(&self, before: &[NodeState; 3]) -> Option<String> {
+        self.nodes.iter().zip(before).find_map(|(node_state, old)| {
+            let (new, old) = (node_state.gossip.as_ref()?, old.gossip.as_ref()?);
+            let has_regressed = |member: &&Member| {
                 old.has_tombstone(member.node())
                     || old.member(member.node()).is_some_and(|old| old.status() > member.status())
             };
-            new.members().find(is_back).map(|member| format!("{member:?} in {:?}", place.gossip))
+            new.members()
+                .find(has_regressed)
+                .map(|member| format!("{member:?} in {:?}", node_state.gossip))
         })
     }
 
@@ -319,11 +329,13 @@ impl World {
     /// Returns whether there are no two leaders of converged views that each regard the other as an
     /// active member.
     pub(crate) fn leaders_agree(&self) -> bool {
-        let leads = |at: &usize| self.leads(*at) && self.perspective(*at, |it| it.is_converged());
-        let leaders: Vec<_> = (0..self.places.len()).filter(leads).collect();
-        let counts = |at: usize, other: usize| {
-            let gossip = self.places[at].gossip.as_ref();
-            let member = gossip.and_then(|gossip| gossip.member(&self.own(other)));
+        let leads = |index: &usize| {
+            self.leads(*index) && self.perspective(*index, |view| view.is_converged())
+        };
+        let leaders: Vec<_> = (0..self.nodes.len()).filter(leads).collect();
+        let counts = |index: usize, other: usize| {
+            let gossip = self.nodes[index].gossip.as_ref();
+            let member = gossip.and_then(|gossip| gossip.member(&self.unique_address(other)));
             member.is_some_and(|member| member.status().takes_part())
         };
         let mut pairs = leaders.iter().flat_map(|a| leaders.iter().map(move |b| (*a, *b)));
@@ -336,8 +348,8 @@ impl World {
     /// having learned of its last actions from other members. Both leaders may then assign the same
     /// number, and the address order breaks the tie. In practice, the delay before downing is
     /// longer than gossip takes to spread.
-    pub(crate) fn ages_differ(&self) -> bool {
-        self.has_mistaken
+    pub(crate) fn up_numbers_are_unique(&self) -> bool {
+        self.leaver_was_downed
             || self.gossips().all(|gossip| {
                 let numbers: Vec<_> = gossip.members().filter_map(Member::up_number).collect();
                 numbers.iter().collect::<BTreeSet<_>>().len() == numbers.len()
@@ -351,7 +363,7 @@ impl World {
                 gossip.member(node).is_some_and(|member| member.status() == MemberStatus::Up)
             })
         };
-        (0..self.places.len()).filter(|at| is_up(&self.own(*at))).count()
+        (0..self.nodes.len()).filter(|index| is_up(&self.unique_address(*index))).count()
     }
 
     /// Returns whether every remaining node has a tombstone.
@@ -361,51 +373,53 @@ impl World {
     }
 
     fn gossips(&self) -> impl Iterator<Item = &Gossip> {
-        self.places.iter().filter_map(|place| place.gossip.as_deref())
+        self.nodes.iter().filter_map(|node_state| node_state.gossip.as_deref())
     }
 
-    fn own(&self, at: usize) -> UniqueAddress {
-        node(at, self.places[at].incarnation)
+    fn unique_address(&self, index: usize) -> UniqueAddress {
+        node(index, self.nodes[index].incarnation)
     }
 
-    fn is_member(&self, at: usize) -> bool {
-        self.places[at].gossip.is_some()
+    fn is_member(&self, index: usize) -> bool {
+        self.nodes[index].gossip.is_some()
     }
 
     /// Returns whether the node marks states as seen. An `Exiting` node withholds its mark while it
     /// runs its exit tasks.
-    fn mark(&self, at: usize) -> OwnMark {
-        let gossip = self.places[at].gossip.as_ref();
-        let status = gossip.and_then(|gossip| gossip.member(&self.own(at))).map(Member::status);
+    fn mark(&self, index: usize) -> OwnMark {
+        let gossip = self.nodes[index].gossip.as_ref();
+        let status = gossip
+            .and_then(|gossip| gossip.member(&self.unique_address(index)))
+            .map(Member::status);
         match status {
             Some(MemberStatus::Exiting) => OwnMark::Withhold,
             _ => OwnMark::Give,
         }
     }
 
-    fn leads(&self, at: usize) -> bool {
-        let own = self.own(at);
-        self.is_member(at) && self.perspective(at, |view| leader(view) == Some(&own))
+    fn leads(&self, index: usize) -> bool {
+        let address = self.unique_address(index);
+        self.is_member(index) && self.perspective(index, |view| leader(view) == Some(&address))
     }
 
-    fn has_duty(&self, at: usize) -> bool {
-        self.leads(at)
-            && self.perspective(at, |view| view.is_converged())
-            && !self.plan(at).is_empty()
+    fn has_leader_actions(&self, index: usize) -> bool {
+        self.leads(index)
+            && self.perspective(index, |view| view.is_converged())
+            && !self.plan(index).is_empty()
     }
 
-    fn plan(&self, at: usize) -> tellwire::membership::leader::Plan {
-        self.perspective(at, |view| plan(view, &Minimum::default()))
+    fn plan(&self, index: usize) -> tellwire::membership::leader::Plan {
+        self.perspective(index, |view| plan(view, &Minimum::default()))
     }
 
-    fn perspective<R>(&self, at: usize, look: impl FnOnce(&Perspective<'_>) -> R) -> R {
-        let place = &self.places[at];
+    fn perspective<R>(&self, index: usize, inspect: impl FnOnce(&Perspective<'_>) -> R) -> R {
+        let node_state = &self.nodes[index];
         let data_centre = Profile::default().data_centre().clone();
-        look(&Perspective {
-            gossip: place.gossip.as_ref().unwrap(),
-            own: &self.own(at),
+        inspect(&Perspective {
+            gossip: node_state.gossip.as_ref().unwrap(),
+            own: &self.unique_address(index),
             data_centre: &data_centre,
-            exiting_confirmed: &place.confirmed,
+            exiting_confirmed: &node_state.confirmed,
         })
     }
 }
@@ -413,16 +427,16 @@ impl World {
 impl Hash for World {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.bounds.hash(state);
-        for place in &self.places {
-            let Place { incarnation, has_ended, has_left, confirmed, .. } = place;
-            (incarnation, has_ended, has_left, confirmed).hash(state);
-            place.gossip.as_deref().map(|gossip| hash(gossip, state)).is_some().hash(state);
+        for node_state in &self.nodes {
+            let NodeState { incarnation, has_stopped, has_left, confirmed, .. } = node_state;
+            (incarnation, has_stopped, has_left, confirmed).hash(state);
+            node_state.gossip.as_deref().map(|gossip| hash(gossip, state)).is_some().hash(state);
         }
-        for (from, to, gossip) in &self.under_way {
+        for (from, to, gossip) in &self.in_flight {
             (from, to).hash(state);
             hash(gossip, state);
         }
-        (self.has_mistaken, &self.fault).hash(state);
+        (self.leaver_was_downed, &self.violation).hash(state);
     }
 }
 
@@ -442,13 +456,13 @@ fn hash<H: Hasher>(gossip: &Gossip, state: &mut H) {
     gossip.tombstones().for_each(|tombstone| tombstone.hash(state));
 }
 
-fn node(at: usize, incarnation: u8) -> UniqueAddress {
-    let port = u16::try_from(at).unwrap() + 1;
+fn node(index: usize, incarnation: u8) -> UniqueAddress {
+    let port = u16::try_from(index).unwrap() + 1;
     let uid = Uid::new(u64::from(port) << 32 | u64::from(incarnation));
     UniqueAddress::new(Address::new("mem", "Test", "node", port).unwrap(), uid)
 }
 
 /// The removal time of every member. The value is irrelevant to the model.
-const REMOVED: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1_000));
+const REMOVAL_TIME: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1_000));
 /// The id of the model's only cluster.
 const CLUSTER: ClusterId = ClusterId::new(1);

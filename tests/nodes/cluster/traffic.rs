@@ -16,46 +16,47 @@ use crate::common::{Text, collector};
 #[tokio::test(start_paused = true)]
 async fn tells_count_as_heartbeats() {
     let net = Net::Mem(InProcessNetwork::new());
-    let ada = quick(&net).start().await.unwrap();
-    let (ear, mut heard) = collector::<Text>();
-    ada.register("/user/ear", ear).unwrap();
-    let mut puppet = Puppet::start(&net).await;
-    puppet.join(&ada).await;
+    let ada = fast_builder(&net).start().await.unwrap();
+    let (mailbox, mut received) = collector::<Text>();
+    ada.register("/user/ear", mailbox).unwrap();
+    let mut manual = ManualNode::start(&net).await;
+    manual.join(&ada).await;
     let mut updates = ada.cluster().subscribe();
     // The test no longer drives the puppet's state machine, so the puppet sends only tells.
-    let ear = puppet.node.resolve(ada.path("/user/ear")).unwrap();
-    let talking = tokio::spawn(async move {
+    let target = manual.node.resolve(ada.path("/user/ear")).unwrap();
+    let sending = tokio::spawn(async move {
         loop {
-            ear.tell(&Text("still here".into())).unwrap();
+            target.tell(&Text("still here".into())).unwrap();
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     });
     let unreachable =
         |event| matches!(event, ClusterEvent::Unreachable(_)).then_some(Instant::now());
-    let accused = tokio::time::timeout(TALKING, next_event(&mut updates, unreachable)).await;
-    assert!(accused.is_err(), "{:?}", ada.cluster().state());
-    assert!(heard.drain().len() > 30);
-    talking.abort();
-    drop(puppet);
+    let outcome =
+        tokio::time::timeout(TELLS_ONLY_PERIOD, next_event(&mut updates, unreachable)).await;
+    assert!(outcome.is_err(), "{:?}", ada.cluster().state());
+    assert!(received.drain().len() > 30);
+    sending.abort();
+    drop(manual);
     next_event(&mut updates, unreachable).await;
 }
 
 /// A node whose membership state machine is driven by the test, so that the test can stop the
 /// heartbeats.
-struct Puppet {
+struct ManualNode {
     node: Node,
     machine: Membership,
     gossip: mpsc::UnboundedReceiver<(UniqueAddress, Vec<u8>)>,
 }
 
-impl Puppet {
+impl ManualNode {
     async fn start(net: &Net) -> Self {
         let (sink, gossip) = mpsc::unbounded_channel();
-        let node = quick(net).gossip(Ear(sink)).start().await.unwrap();
+        let node = fast_builder(net).gossip(ChannelGossipSink(sink)).start().await.unwrap();
         let setup = Setup {
             own: node.unique_address(),
             profile: Profile::default(),
-            settings: brisk(),
+            settings: fast_settings(),
             strategy: Box::new(KeepMajority::default()),
             seed: 7,
             started: (Self::now(), RemovalTime::since_1970(Duration::from_secs(1))),
@@ -68,18 +69,18 @@ impl Puppet {
     async fn join(&mut self, seed: &Node) {
         self.machine.handle_join(Self::now(), vec![seed.address()]).unwrap();
         let is_up = |state: &ClusterState| {
-            let up = state.members().iter().filter(|it| it.status() == MemberStatus::Up);
+            let up = state.members().iter().filter(|member| member.status() == MemberStatus::Up);
             up.count() == 2
         };
         // Run for at least 10 s, so that some heartbeats have been answered.
-        let (begun, settled) = (Self::now(), Duration::from_secs(10));
-        while !is_up(&self.machine.state()) || Self::now() < begun + settled {
-            self.turn().await;
+        let (started, min_duration) = (Self::now(), Duration::from_secs(10));
+        while !is_up(&self.machine.state()) || Self::now() < started + min_duration {
+            self.step().await;
         }
-        when_state(&seed.cluster(), is_up).await;
+        wait_for_state(&seed.cluster(), is_up).await;
     }
 
-    async fn turn(&mut self) {
+    async fn step(&mut self) {
         while let Some(transmit) = self.machine.poll_transmit() {
             let mut bytes = Vec::new();
             pdu::encode(&transmit.pdu, &mut bytes).unwrap();
@@ -99,9 +100,9 @@ impl Puppet {
     }
 }
 
-struct Ear(mpsc::UnboundedSender<(UniqueAddress, Vec<u8>)>);
+struct ChannelGossipSink(mpsc::UnboundedSender<(UniqueAddress, Vec<u8>)>);
 
-impl GossipSink for Ear {
+impl GossipSink for ChannelGossipSink {
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
         drop(self.0.send((from.clone(), pdu.to_vec())));
     }
@@ -109,4 +110,4 @@ impl GossipSink for Ear {
 
 /// How long the puppet sends only tells. Far longer than the failure detector needs to detect
 /// silence.
-const TALKING: Duration = Duration::from_secs(20);
+const TELLS_ONLY_PERIOD: Duration = Duration::from_secs(20);

@@ -19,11 +19,11 @@ use super::relay::Relay;
 use crate::common::diagnostics::wait_for;
 use crate::store_fixtures::{database, server};
 
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The message that takes an entity a second to handle.
 const SLOW: u64 = 1_000;
 /// The number of messages that the entities of this process have started to handle.
-static BEGUN: AtomicU64 = AtomicU64::new(0);
+static STARTED: AtomicU64 = AtomicU64::new(0);
 
 async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
     let node = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
@@ -33,7 +33,7 @@ async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
     node.cluster().join([seed.unwrap_or(node.address())]).await.unwrap();
     node.cluster().when_up().await.unwrap();
     let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
-        BEGUN.fetch_add(1, Ordering::Relaxed);
+        STARTED.fetch_add(1, Ordering::Relaxed);
         if number == SLOW {
             sleep(Duration::from_secs(1)).await;
         }
@@ -55,7 +55,7 @@ async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
     let process = Process::this_test("postgres::entities::host_main", "host");
     let process = process.env(SEED, seed.to_string()).env(URL, url);
     let mut process = process.start().unwrap();
-    let line = process.line(|line| line.starts_with("at "), WAIT).await.unwrap();
+    let line = process.line(|line| line.starts_with("at "), TIMEOUT).await.unwrap();
     let there: Address = line["at ".len()..].parse().unwrap();
     for key in (0..).map(|key| key.to_string()).cycle() {
         if here[0].0.entity("sum", &key).home().as_ref() == Some(&there) {
@@ -74,24 +74,24 @@ async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
 #[ignore = "is no test but a process of one"]
 async fn host_main() {
     let (Ok(seed), Ok(url)) = (env::var(SEED), env::var(URL)) else { return };
-    let mut orders = processes::orders();
+    let mut commands = processes::orders();
     let (node, entities) = start(Some(seed.parse().unwrap()), &url).await;
     println!("\nat {}", node.address());
-    while let Some(key) = orders.recv().await {
-        let (entity, stays) = (node.entity("sum", &key), entities.shards());
-        let asked = entity.clone();
-        let asking = tokio::spawn(async move { asked.ask::<u64, u64>(&SLOW, WAIT).await });
-        while BEGUN.load(Ordering::Relaxed) == 0 {
+    while let Some(key) = commands.recv().await {
+        let (entity, epochs) = (node.entity("sum", &key), entities.shards());
+        let target = entity.clone();
+        let asking = tokio::spawn(async move { target.ask::<u64, u64>(&SLOW, TIMEOUT).await });
+        while STARTED.load(Ordering::Relaxed) == 0 {
             sleep(Duration::from_millis(1)).await;
         }
         (0..100).for_each(|_| entity.tell(&1_u64).unwrap());
         println!("\nbegun");
         let answer = asking.await.unwrap();
-        while stays.iter().any(|stay| entities.shards().contains(stay)) {
+        while epochs.iter().any(|epoch| entities.shards().contains(epoch)) {
             sleep(Duration::from_millis(1)).await;
         }
-        let begun = BEGUN.load(Ordering::Relaxed);
-        println!("\nended: {begun} begun, answered: {}", answer.is_ok());
+        let started = STARTED.load(Ordering::Relaxed);
+        println!("\nended: {started} begun, answered: {}", answer.is_ok());
     }
 }
 
@@ -99,7 +99,7 @@ async fn add_to_all(node: &Node) -> Vec<u64> {
     let mut sums = Vec::new();
     for key in 0..40 {
         let entity = node.entity("sum", &format!("key \0{key}"));
-        sums.push(entity.ask::<u64, u64>(&1, WAIT).await.unwrap());
+        sums.push(entity.ask::<u64, u64>(&1, TIMEOUT).await.unwrap());
     }
     sums
 }
@@ -114,7 +114,7 @@ async fn states_go_on_wherever_their_entities_run() {
         sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(add_to_all(&second).await, [2; 40]);
-    entities.stop(WAIT).await;
+    entities.stop(TIMEOUT).await;
     assert_eq!(add_to_all(&first).await, [3; 40]);
     first.shutdown(Duration::from_secs(5)).await;
     second.shutdown(Duration::from_secs(5)).await;
@@ -129,10 +129,10 @@ async fn what_was_answered_outlives_the_process_that_has_answered() {
     let (here, mut process, key) = start_three(&url).await;
     let entity = here[0].0.entity("sum", &key);
     for sum in 1..=50 {
-        assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(sum));
+        assert_eq!(entity.ask::<u64, u64>(&1, TIMEOUT).await, Ok(sum));
     }
     process.kill().await.unwrap();
-    assert_eq!(entity.repeat_lost_asks().ask::<u64, u64>(&1, WAIT).await, Ok(51));
+    assert_eq!(entity.repeat_lost_asks().ask::<u64, u64>(&1, TIMEOUT).await, Ok(51));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,20 +141,20 @@ async fn who_was_paused_for_long_overwrites_nothing_and_begins_nothing_more() {
     let (here, mut process, key) = start_three(&url).await;
     let entity = here[0].0.entity("sum", &key).repeat_lost_asks();
     process.say(&key).await.unwrap();
-    process.line(|line| line == "begun", WAIT).await.unwrap();
+    process.line(|line| line == "begun", TIMEOUT).await.unwrap();
     process.pause().await.unwrap();
-    assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(1), "at its next home");
+    assert_eq!(entity.ask::<u64, u64>(&1, TIMEOUT).await, Ok(1), "at its next home");
     process.resume().await.unwrap();
-    let ended = process.line(|line| line.starts_with("ended"), WAIT).await.unwrap();
+    let ended = process.line(|line| line.starts_with("ended"), TIMEOUT).await.unwrap();
     assert_eq!(ended, "ended: 1 begun, answered: false");
-    assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(2));
+    assert_eq!(entity.ask::<u64, u64>(&1, TIMEOUT).await, Ok(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_cluster_on_a_database_waits_until_the_first_has_stopped() {
     let Some(url) = database() else { return };
     let (first, _entities) = start(None, &url).await;
-    let ask = async |node: &Node| node.entity("sum", "a").ask::<u64, u64>(&1, WAIT).await;
+    let ask = async |node: &Node| node.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await;
     assert_eq!(ask(&first).await, Ok(1));
     let (second, others) = start(None, &url).await;
     wait_for(&second, Code::EntityStoreConflict, |problem| {
@@ -174,7 +174,7 @@ async fn host_that_loses_its_connection_hands_off_its_shards() {
     let (first, connected) = start(None, &url).await;
     let (_second, cut_off) = start(Some(first.address()), relay.url()).await;
     let owns = async |entities: &Entities, shards: usize| {
-        let deadline = Instant::now() + WAIT;
+        let deadline = Instant::now() + TIMEOUT;
         while entities.shards().len() != shards {
             assert!(Instant::now() < deadline, "{:?}", entities.shards());
             sleep(Duration::from_millis(10)).await;
@@ -194,7 +194,7 @@ async fn host_that_loses_its_connection_hands_off_its_shards() {
 async fn a_home_that_a_failover_has_forgotten_is_noted_again_with_the_next_state() {
     let Some(url) = database() else { return };
     let (node, _entities) = start(None, &url).await;
-    let ask = async || node.entity("sum", "a").ask::<u64, u64>(&1, WAIT).await;
+    let ask = async || node.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await;
     let run = |sql| server().unwrap().run(&url, sql).unwrap();
     assert_eq!(ask().await, Ok(1));
     run("DELETE FROM tellwire.shards");
@@ -206,8 +206,8 @@ async fn a_home_that_a_failover_has_forgotten_is_noted_again_with_the_next_state
 async fn host_without_the_database_runs_no_entities_while_the_others_are_away() {
     let Some(url) = database() else { return };
     let (node, entities) = start(None, &url).await;
-    let ask = async |wait| node.entity("sum", "a").ask::<u64, u64>(&1, wait).await;
-    assert_eq!(ask(WAIT).await, Ok(1));
+    let ask = async |timeout| node.entity("sum", "a").ask::<u64, u64>(&1, timeout).await;
+    assert_eq!(ask(TIMEOUT).await, Ok(1));
     let other = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
     let other = other.seeds([node.address()]).start().await.unwrap();
     let add = async |sum: &mut u64, _: u64, cx: &mut Context| cx.reply(sum);
@@ -217,24 +217,24 @@ async fn host_without_the_database_runs_no_entities_while_the_others_are_away() 
     })
     .await;
     assert!(problem.message.contains(other.address().as_str()), "{problem}");
-    entities.stop(WAIT).await;
+    entities.stop(TIMEOUT).await;
     assert!(ask(Duration::from_secs(3)).await.is_err());
     assert_eq!(in_memory.shards(), []);
-    let _again = start(Some(node.address()), &url).await;
-    assert_eq!(ask(WAIT).await, Ok(2));
+    let _restarted = start(Some(node.address()), &url).await;
+    assert_eq!(ask(TIMEOUT).await, Ok(2));
 }
 
-/// Stops the database server for `time`, and checks that asks wait during a short outage and fail
+/// Stops the database server for `duration`, and checks that asks wait during a short outage and fail
 /// during a long outage.
-async fn is_away_for(time: Duration) {
+async fn check_outage(duration: Duration) {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let (node, _entities) = start(None, &url).await;
-    let ask = async |key: &str| node.entity("sum", key).ask::<u64, u64>(&1, 2 * WAIT).await;
+    let ask = async |key: &str| node.entity("sum", key).ask::<u64, u64>(&1, 2 * TIMEOUT).await;
     assert_eq!((ask("active").await, ask("other").await), (Ok(1), Ok(1)));
     server.crash().unwrap();
-    let begun = Instant::now();
-    let away = async {
+    let started = Instant::now();
+    let outage = async {
         #[cfg(feature = "admin")]
         {
             let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
@@ -248,16 +248,16 @@ async fn is_away_for(time: Duration) {
                 sleep(Duration::from_millis(10)).await;
             }
         }
-        sleep(time).await;
+        sleep(duration).await;
         server.start_again().unwrap();
     };
-    let ((), active, new) = tokio::join!(away, ask("active"), ask("new"));
-    let next = if time < Duration::from_secs(30) {
-        assert_eq!((active, new), (Ok(2), Ok(1)), "after {:?}", begun.elapsed());
+    let ((), active, new) = tokio::join!(outage, ask("active"), ask("new"));
+    let next = if duration < Duration::from_secs(30) {
+        assert_eq!((active, new), (Ok(2), Ok(1)), "after {:?}", started.elapsed());
         3
     } else {
-        let why = active.unwrap_err().to_string();
-        assert!(why.contains("the store postgres:"), "{why}");
+        let error = active.unwrap_err().to_string();
+        assert!(error.contains("the store postgres:"), "{error}");
         2
     };
     assert_eq!((ask("active").await, ask("other").await), (Ok(next), Ok(2)));
@@ -265,12 +265,12 @@ async fn is_away_for(time: Duration) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn asks_wait_for_a_database_that_is_away() {
-    is_away_for(Duration::from_secs(3)).await;
+    check_outage(Duration::from_secs(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn asks_fail_with_a_database_that_is_away_for_long_and_lose_nothing() {
-    is_away_for(Duration::from_secs(40)).await;
+    check_outage(Duration::from_secs(40)).await;
 }
 
 const SEED: &str = "ENTITIES_SEED";

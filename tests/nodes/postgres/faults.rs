@@ -15,28 +15,32 @@ use tellwire::testkit::Postgres;
 use tokio::sync::mpsc;
 
 use super::relay::{Fault, Relay};
-use super::{Held, node, numbers, rounds};
+use super::{OpenTransaction, node, numbers, rounds};
 #[cfg(feature = "admin")]
 use crate::common::diagnostics::single;
 use crate::common::{LONG, until, within};
 use crate::store_fixtures::server;
 
-async fn all(journal: &Journal<u64>) -> Vec<u64> {
-    let (mut all, mut records) = (Vec::new(), journal.records(1));
+async fn read_all(journal: &Journal<u64>) -> Vec<u64> {
+    let (mut messages, mut records) = (Vec::new(), journal.records(1));
     while let Some(record) = records.next().await.unwrap() {
-        all.push(record.message);
-        assert_eq!(record.number, all.len() as u64, "no gap");
+        messages.push(record.message);
+        assert_eq!(record.number, messages.len() as u64, "no gap");
     }
-    all
+    messages
 }
 
 /// Locks the row of the journal `numbers` in a transaction of another client.
-async fn lock(url: &str) -> Held {
-    Held::begin(url, "BEGIN; SELECT FROM tellwire.journals WHERE name = 'numbers' FOR UPDATE").await
+async fn lock(url: &str) -> OpenTransaction {
+    OpenTransaction::begin(
+        url,
+        "BEGIN; SELECT FROM tellwire.journals WHERE name = 'numbers' FOR UPDATE",
+    )
+    .await
 }
 
 /// Waits until a query is blocked on a lock.
-async fn until_locked_out(url: &str) {
+async fn wait_for_blocked_query(url: &str) {
     let sql = "SELECT count(*) > 0 FROM pg_stat_activity \
         WHERE datname = current_database() AND wait_event_type = 'Lock'";
     until("a call to wait", || server().unwrap().run(url, sql).unwrap() == "t").await;
@@ -54,18 +58,18 @@ async fn an_append_whose_answer_is_lost_is_done_once_and_has_its_number() {
         let is_broken = number % 2 == 1;
         let locked = if number % 3 == 0 { Some(lock(&url).await) } else { None };
         let calls = relay.calls();
-        relay.next(if is_broken { Fault::BrokenSoon } else { Fault::LostAnswer });
-        let let_go = async {
+        relay.inject(if is_broken { Fault::BrokenDuringCall } else { Fault::LostResponse });
+        let unlock = async {
             let Some(locked) = locked else { return };
             // The retry arrives while the first call is still blocked on the server.
             until("the calls", || relay.calls() > calls + usize::from(is_broken)).await;
-            until_locked_out(&url).await;
+            wait_for_blocked_query(&url).await;
             locked.end().await;
         };
-        let (appended, ()) = tokio::join!(within("it", journal.append(&number)), let_go);
+        let (appended, ()) = tokio::join!(within("it", journal.append(&number)), unlock);
         assert_eq!(appended, Ok(number));
     }
-    assert_eq!(all(&journal).await, (1..=last).collect::<Vec<_>>());
+    assert_eq!(read_all(&journal).await, (1..=last).collect::<Vec<_>>());
 }
 
 #[tokio::test]
@@ -82,10 +86,10 @@ async fn append_is_retried_when_the_session_ends_with_an_error_after_the_commit(
         "SPANIK\0VPANIC\0C58030\0Mcould not write\0\0",
     ];
     for (number, fields) in (2..).zip(errors) {
-        relay.next(Fault::Ended(fields));
+        relay.inject(Fault::SessionError(fields));
         assert_eq!(journal.append(&number).await, Ok(number));
     }
-    assert_eq!(all(&journal).await, [1, 2, 3, 4]);
+    assert_eq!(read_all(&journal).await, [1, 2, 3, 4]);
 }
 
 /// An operating system may transmit the buffered data of a closed connection once the network
@@ -98,12 +102,12 @@ async fn a_write_that_was_given_up_is_never_done_behind_a_later_one() {
     let (_node, journal) = numbers(relay.url()).await;
     journal.append(&1).await.unwrap();
     relay.set_closed(true);
-    relay.next(Fault::Late);
+    relay.inject(Fault::Delayed);
     tokio::time::timeout(LONG, journal.append(&2)).await.unwrap().unwrap_err();
     relay.set_closed(false);
     assert_eq!(within("the next one", journal.append(&3)).await, Ok(2));
-    relay.let_arrive().await;
-    assert_eq!(all(&journal).await, [1, 3]);
+    relay.deliver_delayed().await;
+    assert_eq!(read_all(&journal).await, [1, 3]);
 }
 
 #[tokio::test]
@@ -114,7 +118,7 @@ async fn who_is_cut_off_without_a_word_holds_up_nobody() {
     let other = numbers(&url).await.1;
     for number in 1..=u64::from(rounds(4)) {
         let (_node, journal) = numbers(relay.url()).await;
-        relay.next(Fault::Silence);
+        relay.inject(Fault::Silence);
         let silent = tokio::spawn(async move { journal.append(&0).await });
         until("it to be written", || {
             server.run(&url, "SELECT count(*) FROM tellwire.records").unwrap()
@@ -136,14 +140,14 @@ async fn a_locked_journal_waits_and_another_one_goes_on() {
     first.1.append(&1).await.unwrap();
     other.append(&1).await.unwrap();
     let locked = lock(&url).await;
-    let waits = tokio::spawn(async move { (first.1.append(&2).await, first) });
-    until_locked_out(&url).await;
+    let blocked = tokio::spawn(async move { (first.1.append(&2).await, first) });
+    wait_for_blocked_query(&url).await;
     for number in 2..=20 {
         assert_eq!(other.append(&number).await, Ok(number));
     }
-    assert!(!waits.is_finished());
+    assert!(!blocked.is_finished());
     locked.end().await;
-    assert_eq!(waits.await.unwrap().0, Ok(2));
+    assert_eq!(blocked.await.unwrap().0, Ok(2));
 }
 
 #[tokio::test]
@@ -151,11 +155,11 @@ async fn two_orders_of_the_same_journals_do_not_wait_for_each_other() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let mut writers = tokio::task::JoinSet::new();
-    for is_turned in [false, true] {
+    for is_reversed in [false, true] {
         let (node, store) = (node().await, Store::connect(&url).await.unwrap());
         let [a, b] = ["a", "b"].map(|name| node.journal::<u64>(name, &store).unwrap());
         writers.spawn(async move {
-            let (first, last) = if is_turned { (&b, &a) } else { (&a, &b) };
+            let (first, last) = if is_reversed { (&b, &a) } else { (&a, &b) };
             for number in 0..300 {
                 let both = store.transaction().append(first, &number).unwrap();
                 both.append(last, &number).unwrap().commit().await.unwrap();
@@ -190,19 +194,19 @@ async fn a_follower_is_known_though_another_node_makes_its_journal_at_that_momen
     let (node, journal) = numbers(&url).await;
     let wait = "SELECT pg_sleep(0.01) WHERE NOT EXISTS \
         (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
-    let make = format!(
+    let create = format!(
         "DO $$ BEGIN INSERT INTO tellwire.journals (name) VALUES ('numbers'); \
          LOOP PERFORM FROM ({wait}) it; EXIT WHEN NOT FOUND; END LOOP; END $$"
     );
-    let of_task = url.clone();
-    let making = tokio::task::spawn_blocking(move || server.run(&of_task, &make));
+    let task_url = url.clone();
+    let creating = tokio::task::spawn_blocking(move || server.run(&task_url, &create));
     let sleeps = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND query LIKE 'DO %' AND backend_xid IS NOT NULL";
     until("the other one", || server.run(&url, sleeps).unwrap() == "1").await;
     let _follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
-    making.await.unwrap().unwrap();
-    let known = "SELECT count(*) FROM tellwire.confirmed";
-    until("it to be known", || server.run(&url, known).unwrap() == "1").await;
+    creating.await.unwrap().unwrap();
+    let registered = "SELECT count(*) FROM tellwire.confirmed";
+    until("it to be known", || server.run(&url, registered).unwrap() == "1").await;
 }
 
 #[tokio::test]
@@ -213,9 +217,9 @@ async fn one_of_many_has_a_lease_and_its_numbers_grow() {
     for _ in 0..3 {
         leases.push(Store::connect(&url).await.unwrap().leases());
     }
-    let (time, mut last) = (Duration::from_secs(15), 0);
+    let (ttl, mut last) = (Duration::from_secs(15), 0);
     for _ in 0..rounds(100) {
-        let take = |index: usize| leases[index].take("it", ["a", "b", "c"][index], time);
+        let take = |index: usize| leases[index].take("it", ["a", "b", "c"][index], ttl);
         let taken = tokio::join!(take(0), take(1), take(2));
         let taken = [taken.0.unwrap(), taken.1.unwrap(), taken.2.unwrap()];
         let mut holders = (0..3).filter_map(|index| match taken[index] {
@@ -235,16 +239,16 @@ async fn what_was_acknowledged_outlives_crashes_of_the_server() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
-    let (leases, time) = (store.leases(), Duration::from_millis(500));
-    let Ok(Taken::Yours { number }) = leases.take("it", "ada", time).await else { panic!() };
-    let is_over = Arc::new(AtomicBool::new(false));
+    let (leases, ttl) = (store.leases(), Duration::from_millis(500));
+    let Ok(Taken::Yours { number }) = leases.take("it", "ada", ttl).await else { panic!() };
+    let should_stop = Arc::new(AtomicBool::new(false));
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..4_u64 {
         let journal = node.journal::<u64>("numbers", &store).unwrap();
-        let is_over = Arc::clone(&is_over);
+        let should_stop = Arc::clone(&should_stop);
         writers.spawn(async move {
             let mut numbers = BTreeSet::new();
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 numbers.insert(within("it", journal.append(&writer)).await.unwrap());
             }
             numbers
@@ -258,15 +262,15 @@ async fn what_was_acknowledged_outlives_crashes_of_the_server() {
         server.start_again().unwrap();
     }
     // The lease has expired, but its holder has priority for 15 s after the server starts.
-    let is_others = matches!(leases.take("it", "bob", time).await, Ok(Taken::Others { .. }));
+    let is_held_by_other = matches!(leases.take("it", "bob", ttl).await, Ok(Taken::Others { .. }));
     let is_early = started.elapsed() < Duration::from_secs(15);
-    assert!(is_others || !is_early);
-    let again = leases.take("it", "ada", time).await;
-    assert!(!is_others || again == Ok(Taken::Yours { number }), "{again:?}");
-    is_over.store(true, Ordering::Relaxed);
+    assert!(is_held_by_other || !is_early);
+    let again = leases.take("it", "ada", ttl).await;
+    assert!(!is_held_by_other || again == Ok(Taken::Yours { number }), "{again:?}");
+    should_stop.store(true, Ordering::Relaxed);
     let acknowledged: Vec<_> = writers.join_all().await.into_iter().flatten().collect();
-    let there = all(&node.journal("numbers", &store).unwrap()).await.len();
-    assert_eq!(there, acknowledged.len(), "each once");
+    let stored = read_all(&node.journal("numbers", &store).unwrap()).await.len();
+    assert_eq!(stored, acknowledged.len(), "each once");
 }
 
 #[tokio::test]
@@ -274,11 +278,11 @@ async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost(
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (node, journal) = numbers(&url).await;
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
-        heard.send(number)
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        sender.send(number)
     };
-    let actor = node.spawn_with("/user/listener", heard, pass_on).unwrap();
+    let actor = node.spawn_with("/user/listener", sender, forward).unwrap();
     let follower = journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
     journal.append_all(&(1..=200).collect::<Vec<_>>()).await.unwrap();
     assert!(within("all", follower.when_confirmed(200)).await);
@@ -295,8 +299,8 @@ async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost(
     let mut reader = journal.records(300);
     assert_eq!(reader.next().await.unwrap().unwrap().message, 1_200);
     // Once the offset is persisted, this node makes no further write that would wake its follower.
-    let noted = "SELECT number FROM tellwire.confirmed";
-    until("that to be noted", || server.run(&url, noted).unwrap() == "300").await;
+    let offset_query = "SELECT number FROM tellwire.confirmed";
+    until("that to be noted", || server.run(&url, offset_query).unwrap() == "300").await;
     server.run(&url, lose).unwrap();
     numbers(&url).await.1.append_all(&(2_001..=2_050).collect::<Vec<_>>()).await.unwrap();
     for expected in 2_001..=2_050 {
@@ -329,11 +333,11 @@ async fn a_write_ends_after_half_a_minute_without_an_answer() {
     let (_node, journal) = numbers(&url).await;
     journal.append(&1).await.unwrap();
     let locked = lock(&url).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let appended = async { tokio::join!(journal.append(&2), journal.append(&3)).1 };
     let appended = tokio::time::timeout(LONG, appended).await.unwrap();
     assert!(matches!(appended, Err(JournalError::Store(StoreError::Away { .. }))), "{appended:?}");
-    assert!(begun.elapsed() > Duration::from_secs(29), "{:?}", begun.elapsed());
+    assert!(started.elapsed() > Duration::from_secs(29), "{:?}", started.elapsed());
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()";
     assert!(server.run(&url, sql).unwrap().parse::<u32>().unwrap() < 7);
     locked.end().await;
@@ -345,7 +349,7 @@ async fn queries_that_are_given_up_do_not_stay_on_the_server() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let leases = Store::connect(&url).await.unwrap().leases();
-    let locked = Held::begin(&url, "BEGIN; LOCK TABLE tellwire.leases").await;
+    let locked = OpenTransaction::begin(&url, "BEGIN; LOCK TABLE tellwire.leases").await;
     assert!(leases.give_back("lease", "holder").await.is_err());
     let waiting = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND wait_event_type = 'Lock'";
@@ -359,22 +363,22 @@ async fn store_failure_is_resolved_without_a_write_once_access_is_restored() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
-    let (node, journal) = numbers_of(server, &url, "locked_out").await;
+    let (node, journal) = numbers_as_role(server, &url, "locked_out").await;
     // The first append to a journal starts with a read, so `login` is tested twice.
     let login = ("ALTER ROLE locked_out NOLOGIN", "ALTER ROLE locked_out LOGIN");
-    let rights = (
+    let privileges = (
         "ALTER ROLE locked_out NOSUPERUSER; REVOKE INSERT ON tellwire.records FROM locked_out",
         "GRANT INSERT ON tellwire.records TO locked_out",
     );
-    for (harm, cure) in [login, login, rights] {
-        run(harm);
+    for (revoke, restore) in [login, login, privileges] {
+        run(revoke);
         run(
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'locked_out'",
         );
         journal.append(&1).await.unwrap_err();
         let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
         single(&admin.diagnostics().await.unwrap(), Code::StoreWriteFailed, &node.address());
-        run(cure);
+        run(restore);
         within("the problem to be resolved", async {
             while !admin.diagnostics().await.unwrap().is_empty() {
                 tokio::time::sleep(Duration::from_millis(200)).await;
@@ -391,7 +395,7 @@ async fn missing_read_privilege_is_reported_although_writes_succeed() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
-    let (node, journal) = numbers_of(server, &url, "blind").await;
+    let (node, journal) = numbers_as_role(server, &url, "blind").await;
     journal.append(&1).await.unwrap();
     run("ALTER ROLE blind NOSUPERUSER; REVOKE SELECT ON tellwire.aside FROM blind");
     journal.set_aside().await.unwrap_err();
@@ -404,11 +408,15 @@ async fn missing_read_privilege_is_reported_although_writes_succeed() {
 
 /// Opens the journal `numbers` as a new database role, on a node that accepts admin queries.
 #[cfg(feature = "admin")]
-async fn numbers_of(server: &Postgres, url: &str, user: &str) -> (tellwire::Node, Journal<u64>) {
+async fn numbers_as_role(
+    server: &Postgres,
+    url: &str,
+    user: &str,
+) -> (tellwire::Node, Journal<u64>) {
     server.run(url, &format!("CREATE ROLE {user} SUPERUSER LOGIN")).unwrap();
-    let own = server.url(user, &server.run(url, "SELECT current_database()").unwrap());
+    let role_url = server.url(user, &server.run(url, "SELECT current_database()").unwrap());
     let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
-    let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
+    let (node, store) = (node.start().await.unwrap(), Store::connect(&role_url).await.unwrap());
     let journal = node.journal("numbers", &store).unwrap();
     (node, journal)
 }

@@ -26,11 +26,11 @@ struct Ledger {
     entries: Journal<u64>,
     /// The node's port. Each entry is `port * 1_000` plus the received number.
     port: u64,
-    heard: mpsc::UnboundedSender<Committed>,
+    sender: mpsc::UnboundedSender<Committed>,
 }
 
 /// Starts a node with a `Ledger` actor.
-async fn ledger(url: &str, port: u16, heard: &mpsc::UnboundedSender<Committed>) -> Node {
+async fn ledger(url: &str, port: u16, sender: &mpsc::UnboundedSender<Committed>) -> Node {
     let store = Store::connect(url).await.unwrap();
     // Retry, because another test may briefly occupy the port.
     let start = async {
@@ -45,12 +45,12 @@ async fn ledger(url: &str, port: u16, heard: &mpsc::UnboundedSender<Committed>) 
     let node = within("the port", start).await;
     let entries = node.journal("entries", &store).unwrap();
     let port = node.listens_on().port().into();
-    let ledger = Ledger { store, entries, port, heard: heard.clone() };
+    let ledger = Ledger { store, entries, port, sender: sender.clone() };
     let enter = async |ledger: &mut Ledger, number: u64, cx: &mut Context| {
         let entry =
             ledger.store.transaction().append(&ledger.entries, &(ledger.port * 1_000 + number))?;
         let committed = entry.handled(cx).commit().await?;
-        ledger.heard.send(committed).ok();
+        ledger.sender.send(committed).ok();
         Ok::<_, JournalError>(())
     };
     node.spawn_with("/user/ledger", ledger, enter).unwrap();
@@ -63,8 +63,8 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
     let Some(url) = database() else { return };
     let rounds = rounds(6);
     let last = 70 * u64::from(rounds);
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let mut ledgers = [ledger(&url, 0, &heard).await, ledger(&url, 0, &heard).await];
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let mut ledgers = [ledger(&url, 0, &sender).await, ledger(&url, 0, &sender).await];
     let ports = ledgers.each_ref().map(|node| node.listens_on().port());
     let (mut here, mut journal) = numbers(&url).await;
     let follow = |here: &Node, journal: &Journal<u64>| {
@@ -83,10 +83,10 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
                 (here, journal) = numbers(&url).await;
                 followers = follow(&here, &journal);
             }
-            place => {
-                let place = usize::from(place > 0);
-                ledgers[place].shutdown(Duration::ZERO).await;
-                ledgers[place] = ledger(&url, ports[place], &heard).await;
+            index => {
+                let index = usize::from(index > 0);
+                ledgers[index].shutdown(Duration::ZERO).await;
+                ledgers[index] = ledger(&url, ports[index], &sender).await;
             }
         }
     }
@@ -105,18 +105,18 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_again_and_again() {
     let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
-    let (server, (heard, mut inbox)) = (Arc::new(server), mpsc::unbounded_channel());
+    let (server, (sender, mut inbox)) = (Arc::new(server), mpsc::unbounded_channel());
     let url = server.database().unwrap();
-    let there = ledger(&url, 0, &heard).await;
+    let there = ledger(&url, 0, &sender).await;
     let (here, journal) = numbers(&url).await;
     let ledger = here.resolve(there.path("/user/ledger").unwrap()).unwrap();
     let follower = journal.follow(&ledger).start().unwrap();
-    let (is_over, mut writers) = (CancellationToken::new(), JoinSet::new());
+    let (stop, mut writers) = (CancellationToken::new(), JoinSet::new());
     for writer in 0..4 {
-        let (journal, is_over) = (journal.clone(), is_over.clone());
+        let (journal, stop) = (journal.clone(), stop.clone());
         writers.spawn(async move {
             let mut acknowledged = Vec::new();
-            for message in (writer..).step_by(4).take_while(|_| !is_over.is_cancelled()) {
+            for message in (writer..).step_by(4).take_while(|_| !stop.is_cancelled()) {
                 acknowledged.push((journal.append(&message).await.unwrap(), message));
                 // Throttle the writers so that the ledger, which commits once per record, can keep
                 // up.
@@ -133,7 +133,7 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
         let server = Arc::clone(&server);
         spawn_blocking(move || server.crash().and(server.start_again())).await.unwrap().unwrap();
     }
-    is_over.cancel();
+    stop.cancel();
     let mut acknowledged = writers.join_all().await.concat();
     acknowledged.sort_unstable();
     while follower.confirmed() < acknowledged.len() as u64 {
@@ -154,11 +154,11 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
 /// The failover preserves the records, but loses the ledger's transactions for the latest records.
 #[tokio::test]
 async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
-    for (left, is_restarted) in [(15, false), (15, true), (0, false)] {
+    for (surviving, is_restarted) in [(15, false), (15, true), (0, false)] {
         let Some(url) = database() else { return };
-        let (heard, _inbox) = mpsc::unbounded_channel();
-        let of_ledger = format!("{url}?application_name=ledger");
-        let mut there = ledger(&of_ledger, 0, &heard).await;
+        let (sender, _inbox) = mpsc::unbounded_channel();
+        let ledger_url = format!("{url}?application_name=ledger");
+        let mut there = ledger(&ledger_url, 0, &sender).await;
         let port = there.listens_on().port();
         let (here, journal) = numbers(&url).await;
         let path = format!("tcp://{}@127.0.0.1:{port}/user/ledger", here.address().system());
@@ -166,24 +166,26 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
         journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
         assert!(within("all", follower.when_confirmed(20)).await);
         let run = |sql: &str| server().unwrap().run(&url, sql).unwrap();
-        let of_it = "FROM pg_stat_activity \
+        let ledger_sessions = "FROM pg_stat_activity \
             WHERE datname = current_database() AND application_name = 'ledger'";
         if is_restarted {
             there.shutdown(Duration::ZERO).await;
             there = node().await;
-            until("its connections to end", || run(&format!("SELECT count(*) {of_it}")) == "0")
-                .await;
+            until("its connections to end", || {
+                run(&format!("SELECT count(*) {ledger_sessions}")) == "0"
+            })
+            .await;
         }
         run(&format!(
-            "DELETE FROM tellwire.records it USING tellwire.journals journal \
-                WHERE it.journal = journal.id AND journal.name = 'entries' AND it.number > {left}; \
-            UPDATE tellwire.handled it SET time = record.time, number = record.number \
-                FROM tellwire.records record JOIN tellwire.journals journal ON record.journal = journal.id \
-                WHERE journal.name = 'numbers' AND record.number = {left}; \
-            DELETE FROM tellwire.handled WHERE {left} = 0"
+            "DELETE FROM tellwire.records it USING tellwire.journals journal WHERE it.journal = \
+             journal.id AND journal.name = 'entries' AND it.number > {surviving}; UPDATE \
+             tellwire.handled it SET time = record.time, number = record.number FROM \
+             tellwire.records record JOIN tellwire.journals journal ON record.journal = \
+             journal.id WHERE journal.name = 'numbers' AND record.number = {surviving}; DELETE \
+             FROM tellwire.handled WHERE {surviving} = 0"
         ));
         if is_restarted {
-            there = ledger(&of_ledger, port, &heard).await;
+            there = ledger(&ledger_url, port, &sender).await;
         }
         journal.append(&21).await.unwrap();
         assert!(within("all", follower.when_confirmed(21)).await);
@@ -192,7 +194,11 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
         let mut records = entries.records(1);
         for number in 1..=21 {
             let record = records.next().await.unwrap().unwrap();
-            assert_eq!(record.message, u64::from(port) * 1_000 + number, "{left} {is_restarted}");
+            assert_eq!(
+                record.message,
+                u64::from(port) * 1_000 + number,
+                "{surviving} {is_restarted}"
+            );
         }
         assert_eq!(records.next().await, Ok(None));
     }
@@ -202,11 +208,11 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
 async fn a_group_gets_what_takes_the_place_of_records_that_a_failover_has_lost() {
     let Some(url) = database() else { return };
     let (node, journal) = numbers(&url).await;
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
-        heard.send(number)
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        sender.send(number)
     };
-    node.spawn_with("/user/worker", heard, pass_on).unwrap();
+    node.spawn_with("/user/worker", sender, forward).unwrap();
     node.group("workers").join("/user/worker").unwrap();
     let follower = journal.share(&node.group("workers")).start().unwrap();
     journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
@@ -230,14 +236,14 @@ async fn a_node_that_stands_by_knows_how_far_the_follower_is_and_counts_nothing_
     let follow = |(node, journal): &(Node, Journal<u64>)| {
         journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap()
     };
-    let feeding = follow(&first);
+    let active = follow(&first);
     first.1.append(&1).await.unwrap();
-    assert!(within("the first one", feeding.when_confirmed(1)).await);
-    let standing_by = follow(&second);
+    assert!(within("the first one", active.when_confirmed(1)).await);
+    let standby = follow(&second);
     second.1.append_all(&[2, 3]).await.unwrap();
-    assert!(within("the others", standing_by.when_confirmed(3)).await);
-    assert!(format!("{standing_by:?}").ends_with("waiting: 0 }"), "{standing_by:?}");
-    assert_eq!(standing_by.trouble(), None);
+    assert!(within("the others", standby.when_confirmed(3)).await);
+    assert!(format!("{standby:?}").ends_with("waiting: 0 }"), "{standby:?}");
+    assert_eq!(standby.trouble(), None);
 }
 
 #[cfg(feature = "admin")]
@@ -250,22 +256,22 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
     let _follower = journal.share(&node.group("workers")).start().unwrap();
     server.crash().unwrap();
     let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-    let is_named = |problem: &Diagnostic| {
+    let is_outage = |problem: &Diagnostic| {
         problem.code == Code::StoreWriteFailed && problem.message.contains("postgres:")
     };
-    let named = async {
+    let reported = async {
         // Every admin query must be answered within its timeout, which is shorter than the timeout
         // of a store read.
-        while !admin.diagnostics().await.unwrap().iter().any(is_named) {
+        while !admin.diagnostics().await.unwrap().iter().any(is_outage) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::select! {
-        () = named => {}
+        () = reported => {}
         appended = journal.append(&1) => panic!("it is not named before {appended:?}"),
     }
-    let why = admin.set_aside().await.unwrap_err().to_string();
-    assert!(why.contains("the store postgres:"), "{why}");
+    let error = admin.set_aside().await.unwrap_err().to_string();
+    assert!(error.contains("the store postgres:"), "{error}");
 }
 
 #[tokio::test]
@@ -287,18 +293,18 @@ async fn a_state_is_folded_on_and_forgotten_followers_stop_on_all_nodes() {
 async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
     let Some(url) = database() else { return };
     let there = node().await;
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
-        heard.send(number)
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        sender.send(number)
     };
-    there.spawn_with("/user/listener", heard, pass_on).unwrap();
+    there.spawn_with("/user/listener", sender, forward).unwrap();
     let path = there.path("/user/listener").unwrap();
     // Shutting down this runtime kills the node's tasks without notifying any peer.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let (of_first, at) = (url.clone(), path.clone());
+    let (first_url, target) = (url.clone(), path.clone());
     let first = runtime.spawn(async move {
-        let (node, journal) = numbers(&of_first).await;
-        let follower = journal.follow(&node.resolve(at).unwrap()).start().unwrap();
+        let (node, journal) = numbers(&first_url).await;
+        let follower = journal.follow(&node.resolve(target).unwrap()).start().unwrap();
         journal.append(&1).await.unwrap();
         (node, journal, follower)
     });
@@ -309,9 +315,9 @@ async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
     runtime.shutdown_background();
     std::mem::forget(first);
     journal.append_all(&[2, 3]).await.unwrap();
-    let mut heard = BTreeSet::new();
-    while heard.len() < 2 {
-        heard.extend(within("the next ones", inbox.recv()).await.filter(|number| *number > 1));
+    let mut received = BTreeSet::new();
+    while received.len() < 2 {
+        received.extend(within("the next ones", inbox.recv()).await.filter(|number| *number > 1));
     }
 }
 
@@ -332,18 +338,18 @@ async fn a_node_that_shuts_down_with_nothing_to_do_has_given_back_its_turn() {
 #[tokio::test]
 async fn a_member_goes_on_when_the_one_that_feeds_a_group_has_left_and_runs_on() {
     let Some(url) = database() else { return };
-    let ((first, journal), (second, of_second)) = (numbers(&url).await, numbers(&url).await);
+    let ((first, journal), (second, second_journal)) = (numbers(&url).await, numbers(&url).await);
     for node in [&first, &second] {
         node.cluster().join([second.address()]).await.unwrap();
     }
     let worker = second.spawn("/user/worker", async |_: u64, _: &mut Context| {}).unwrap();
     second.group("workers").join(worker.path().clone()).unwrap();
-    let feeding = journal.share(&first.group("workers")).start().unwrap();
-    assert!(within("the first", feeding.when_confirmed(journal.append(&1).await.unwrap())).await);
-    let follower = of_second.share(&second.group("workers")).start().unwrap();
+    let active = journal.share(&first.group("workers")).start().unwrap();
+    assert!(within("the first", active.when_confirmed(journal.append(&1).await.unwrap())).await);
+    let follower = second_journal.share(&second.group("workers")).start().unwrap();
     first.cluster().leave().await.unwrap();
     second.quarantine(&first.unique_address()).await.unwrap();
-    let last = of_second.append(&2).await.unwrap();
+    let last = second_journal.append(&2).await.unwrap();
     assert!(within("the next one", follower.when_confirmed(last)).await);
 }
 
@@ -353,21 +359,22 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     use tellwire::{admin::Admin, node::Peers};
 
     let Some(url) = database() else { return };
-    let (feeder, fed) = numbers(&url).await;
+    let (writer, journal) = numbers(&url).await;
     let refuse = async |_: u64, _: &mut Context| Err::<(), _>("no paper");
-    feeder.spawn("/user/printer", refuse).unwrap();
-    let printer = fed.follow(&feeder.resolve("/user/printer").unwrap()).tries(1).start().unwrap();
+    writer.spawn("/user/printer", refuse).unwrap();
+    let printer =
+        journal.follow(&writer.resolve("/user/printer").unwrap()).tries(1).start().unwrap();
     // The group has no members, so records wait for this follower too.
-    let _tills = fed.share(&feeder.group("tills")).start().unwrap();
-    assert!(within("it", printer.when_confirmed(fed.append(&1).await.unwrap())).await);
+    let _tills = journal.share(&writer.group("tills")).start().unwrap();
+    assert!(within("it", printer.when_confirmed(journal.append(&1).await.unwrap())).await);
     printer.stop();
     assert!(!within("its end", printer.when_confirmed(2)).await);
 
     let here = Net::Tcp.builder().admin(Peers::Any).start().await.unwrap();
     let _journal = here.journal::<u64>("numbers", &Store::connect(&url).await.unwrap()).unwrap();
-    fed.append_all(&[2, 3]).await.unwrap();
+    journal.append_all(&[2, 3]).await.unwrap();
     let admin = Admin::new(&here, &here.address()).unwrap();
-    let named = async {
+    let reported = async {
         loop {
             let mut problems = admin.diagnostics().await.unwrap();
             problems.retain(|problem| problem.code == Code::JournalFollowerStalled);
@@ -377,8 +384,8 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     };
-    let named = tokio::time::timeout(Duration::from_secs(90), named).await.unwrap();
-    let [problem] = &named[..] else { panic!("{named:?}") };
+    let reported = tokio::time::timeout(Duration::from_secs(90), reported).await.unwrap();
+    let [problem] = &reported[..] else { panic!("{reported:?}") };
     assert_eq!(problem.subject, Subject::journal("numbers"));
     assert!(problem.message.starts_with(printer.name()), "{problem}");
     // No diagnostic code distinguishes a stopped follower from a failing follower, so check the

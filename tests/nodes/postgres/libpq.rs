@@ -63,7 +63,7 @@ const ROLES: &str = "CREATE ROLE secure SUPERUSER LOGIN PASSWORD 'hunter2'; \
     CREATE ROLE odd SUPERUSER LOGIN PASSWORD 'p@ s/?#&%:''é' IN ROLE secure";
 
 /// The environment variable that passes the connection string to the child process.
-const STRING: &str = "TELLWIRE_TEST_CONNECTION";
+const CONNECTION_STRING_VAR: &str = "TELLWIRE_TEST_CONNECTION";
 const URL: &str = "postgresql://secure:hunter2@localhost:PORT/postgres";
 const PAIRS: &str = "host=localhost port=PORT dbname=postgres user=secure password=hunter2";
 
@@ -83,9 +83,9 @@ impl Fixture {
         let settings = ["listen_addresses=127.0.0.1", &format!("port={port}")];
         let server = Postgres::start_with(&settings).unwrap()?;
         let files = tempfile::tempdir().unwrap();
-        let made = Command::new("sh").args(["-c", CERTIFICATES]).current_dir(&files).output();
-        let made = made.unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let output = Command::new("sh").args(["-c", CERTIFICATES]).current_dir(&files).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let mut fixture = Self { server, port, files, psql: PathBuf::new(), failures: Vec::new() };
         let programs = fixture.sql("SELECT setting FROM pg_config WHERE name = 'BINDIR'");
         fixture.psql = PathBuf::from(programs).join("psql");
@@ -150,9 +150,9 @@ impl Fixture {
     }
 
     /// Checks that the store connects or, if `expected` is an error, fails with the expected text.
-    fn store(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
+    fn check_store(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
         let mut child = Command::new("/usr/bin/env");
-        child.arg(format!("{STRING}={}", self.expand(string)));
+        child.arg(format!("{CONNECTION_STRING_VAR}={}", self.expand(string)));
         child.arg(std::env::current_exe().unwrap());
         child.args(["--exact", "postgres::libpq::child", "--ignored", "--nocapture"]);
         let output = self.run(&mut child, variables);
@@ -167,9 +167,9 @@ impl Fixture {
         }
     }
 
-    /// Runs the `store` check, and also checks that `psql` has the same outcome.
-    fn both(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
-        self.store(variables, string, expected);
+    /// Runs the `check_store` check, and also checks that `psql` has the same outcome.
+    fn check_both(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
+        self.check_store(variables, string, expected);
         let mut psql = Command::new(&self.psql);
         let output = self.run(psql.args(["-Xwc", "SELECT", &self.expand(string)]), variables);
         if output.status.success() != expected.is_ok() {
@@ -186,7 +186,7 @@ impl Fixture {
 #[tokio::test]
 #[ignore = "the other tests run it as a child process"]
 async fn child() {
-    let Ok(string) = std::env::var(STRING) else { return };
+    let Ok(string) = std::env::var(CONNECTION_STRING_VAR) else { return };
     match Store::connect(&string).await {
         Ok(_) => eprintln!("outcome: connected"),
         Err(error) => eprintln!("outcome: {error}"),
@@ -199,81 +199,81 @@ async fn server_certificates_are_verified_as_psql_verifies_them() {
     let full = "URL?sslmode=verify-full&sslrootcert=root.crt";
     let chain_only = "URL?sslmode=verify-ca&sslrootcert=root.crt";
     let named = |host: &str| format!("{full}&hostaddr=127.0.0.1&host={host}");
-    fixture.both("", "URL?sslmode=verify-full&sslrootcert=the%20root.crt", Ok(()));
-    fixture.both("", &named("127.0.0.1"), Ok(()));
-    fixture.both("", &named("one.db.test"), Ok(()));
-    fixture.both("", &named("one.two.db.test"), Err("not valid for"));
-    fixture.both("", &named("unused"), Err("not valid for"));
-    fixture.both("", "URL?sslmode=require&sslrootcert=self.crt", Err("not signed by"));
-    fixture.both("", "URL?sslmode=verify-ca", Err("sslrootcert"));
-    fixture.both("", &format!("{full}&sslcrl=empty.crl"), Ok(()));
-    fixture.both("", &format!("{full}&sslcrl=named.crl"), Err("revoked"));
-    fixture.both("HOME=home", "URL?sslmode=verify-full", Ok(()));
+    fixture.check_both("", "URL?sslmode=verify-full&sslrootcert=the%20root.crt", Ok(()));
+    fixture.check_both("", &named("127.0.0.1"), Ok(()));
+    fixture.check_both("", &named("one.db.test"), Ok(()));
+    fixture.check_both("", &named("one.two.db.test"), Err("not valid for"));
+    fixture.check_both("", &named("unused"), Err("not valid for"));
+    fixture.check_both("", "URL?sslmode=require&sslrootcert=self.crt", Err("not signed by"));
+    fixture.check_both("", "URL?sslmode=verify-ca", Err("sslrootcert"));
+    fixture.check_both("", &format!("{full}&sslcrl=empty.crl"), Ok(()));
+    fixture.check_both("", &format!("{full}&sslcrl=named.crl"), Err("revoked"));
+    fixture.check_both("HOME=home", "URL?sslmode=verify-full", Ok(()));
     // libpq supports `system` only since version 16, so these cases are not compared with `psql`.
-    fixture.store("SSL_CERT_FILE=root.crt", "URL?sslrootcert=system", Ok(()));
-    fixture.store("SSL_CERT_FILE=self.crt", "URL?sslrootcert=system", Err("not signed by"));
+    fixture.check_store("SSL_CERT_FILE=root.crt", "URL?sslrootcert=system", Ok(()));
+    fixture.check_store("SSL_CERT_FILE=self.crt", "URL?sslrootcert=system", Err("not signed by"));
 
     fixture.serve("v1").await;
-    fixture.both("", "URL", Ok(()));
-    fixture.both("", "URL?sslmode=require&channel_binding=require", Ok(()));
-    fixture.both("", full, Ok(()));
-    fixture.both("", &format!("{full}&ssl_max_protocol_version=TLSv1.2"), Ok(()));
-    fixture.both("", &named("other.test"), Err("not valid for"));
-    fixture.both("", "URL?sslmode=verify-ca&sslrootcert=impostor.crt", Err("not signed by"));
+    fixture.check_both("", "URL", Ok(()));
+    fixture.check_both("", "URL?sslmode=require&channel_binding=require", Ok(()));
+    fixture.check_both("", full, Ok(()));
+    fixture.check_both("", &format!("{full}&ssl_max_protocol_version=TLSv1.2"), Ok(()));
+    fixture.check_both("", &named("other.test"), Err("not valid for"));
+    fixture.check_both("", "URL?sslmode=verify-ca&sslrootcert=impostor.crt", Err("not signed by"));
 
     fixture.serve("self").await;
-    fixture.both("", "URL?sslmode=verify-full&sslrootcert=self.crt", Ok(()));
-    fixture.both("", full, Err("not signed by"));
+    fixture.check_both("", "URL?sslmode=verify-full&sslrootcert=self.crt", Ok(()));
+    fixture.check_both("", full, Err("not signed by"));
 
     fixture.serve("cloud").await;
-    fixture.both("", chain_only, Ok(()));
-    fixture.both("", "URL?sslmode=require&sslrootcert=root.crt", Ok(()));
-    fixture.both("", &named("project:instance"), Ok(()));
-    fixture.both("", full, Err("not valid for"));
+    fixture.check_both("", chain_only, Ok(()));
+    fixture.check_both("", "URL?sslmode=require&sslrootcert=root.crt", Ok(()));
+    fixture.check_both("", &named("project:instance"), Ok(()));
+    fixture.check_both("", full, Err("not valid for"));
 
     fixture.serve("chained").await;
-    fixture.both("", full, Ok(()));
+    fixture.check_both("", full, Ok(()));
     for invalid in ["below_leaf", "expired", "for_clients"] {
         fixture.serve(invalid).await;
-        fixture.both("", chain_only, Err("certificate"));
+        fixture.check_both("", chain_only, Err("certificate"));
     }
     // OpenSSL does not apply name constraints to a common name without a dot.
     fixture.serve("outside").await;
-    fixture.store("", full, Err("certificate"));
+    fixture.check_store("", full, Err("certificate"));
     fixture.finish();
 }
 
 #[tokio::test]
 async fn modes_and_client_certificates_work_as_in_psql() {
     let Some(mut fixture) = Fixture::start().await else { return };
-    fixture.both("", "URL?sslmode=allow", Ok(()));
-    fixture.both("", "URL?sslmode=allow&user=plain", Ok(()));
-    fixture.both("", "URL?sslmode=prefer&user=plain", Ok(()));
-    fixture.both("", "URL?sslmode=prefer&user=plain&sslrootcert=self.crt", Ok(()));
-    fixture.both("", "URL?sslmode=disable&user=plain&sslrootcert=/nowhere", Ok(()));
-    fixture.both("", "URL?sslmode=require&user=plain", Err("pg_hba.conf"));
-    fixture.both("", "URL?ssl=true&user=plain", Err("pg_hba.conf"));
-    fixture.both("", "URL?sslmode=disable", Err("pg_hba.conf"));
-    fixture.both(
+    fixture.check_both("", "URL?sslmode=allow", Ok(()));
+    fixture.check_both("", "URL?sslmode=allow&user=plain", Ok(()));
+    fixture.check_both("", "URL?sslmode=prefer&user=plain", Ok(()));
+    fixture.check_both("", "URL?sslmode=prefer&user=plain&sslrootcert=self.crt", Ok(()));
+    fixture.check_both("", "URL?sslmode=disable&user=plain&sslrootcert=/nowhere", Ok(()));
+    fixture.check_both("", "URL?sslmode=require&user=plain", Err("pg_hba.conf"));
+    fixture.check_both("", "URL?ssl=true&user=plain", Err("pg_hba.conf"));
+    fixture.check_both("", "URL?sslmode=disable", Err("pg_hba.conf"));
+    fixture.check_both(
         "",
         "postgres://secure@/postgres?host=SOCKETS&port=PORT&sslmode=verify-full",
         Ok(()),
     );
 
     let certified = "PAIRS user=certified sslmode=require";
-    fixture.both("", &format!("{certified} sslcert=client.crt sslkey=client.key"), Ok(()));
-    fixture.both("", &format!("{certified} sslcert=client.crt sslkey=client.der"), Ok(()));
-    fixture.both("", &format!("{certified} sslcert=client.crt sslkey=v1.key"), Err("sslkey"));
-    fixture.both("", certified, Err("certificate"));
-    fixture.both("HOME=home", certified, Ok(()));
+    fixture.check_both("", &format!("{certified} sslcert=client.crt sslkey=client.key"), Ok(()));
+    fixture.check_both("", &format!("{certified} sslcert=client.crt sslkey=client.der"), Ok(()));
+    fixture.check_both("", &format!("{certified} sslcert=client.crt sslkey=v1.key"), Err("sslkey"));
+    fixture.check_both("", certified, Err("certificate"));
+    fixture.check_both("HOME=home", certified, Ok(()));
     let locked = format!("{certified} sslcert=client.crt sslkey=locked.key sslpassword=hunter2");
-    fixture.store("", &locked, Err("sslpassword"));
+    fixture.check_store("", &locked, Err("sslpassword"));
 
     fixture.set("ssl_max_protocol_version", "TLSv1.2").await;
-    fixture.both("", "URL?sslmode=require&ssl_min_protocol_version=TLSv1.3", Err("TLS"));
+    fixture.check_both("", "URL?sslmode=require&ssl_min_protocol_version=TLSv1.3", Err("TLS"));
     fixture.set("ssl", "off").await;
-    fixture.both("", "URL?user=plain", Ok(()));
-    fixture.both("", "URL?user=plain&sslmode=require", Err("sslmode"));
+    fixture.check_both("", "URL?user=plain", Ok(()));
+    fixture.check_both("", "URL?user=plain&sslmode=require", Err("sslmode"));
     fixture.finish();
 }
 
@@ -290,33 +290,33 @@ async fn strings_variables_and_files_are_read_as_psql_reads_them() {
         "URL?client_encoding=utf8&keepalives_count=5&sslcompression=0&sslsni=0&krbsrvname=x",
         "URL?fallback_application_name=shop&options=-c%20search_path%3Dnowhere&sslcert=/nowhere",
     ] {
-        fixture.both("", string, Ok(()));
+        fixture.check_both("", string, Ok(()));
     }
     for option in ["gssencmode=require", "requirepeer=postgres", "replication=database"] {
         let name = option.split('=').next().unwrap();
-        fixture.store("", &format!("PAIRS {option}"), Err(name));
+        fixture.check_store("", &format!("PAIRS {option}"), Err(name));
     }
 
     let all = "PGHOST=localhost PGPORT=PORT PGDATABASE=postgres PGUSER=secure PGPASSWORD=hunter2";
-    fixture.both(all, "postgres://", Ok(()));
-    fixture.both(all, "", Ok(()));
-    fixture.both("PGUSER=nobody PGSSLMODE=disable", "URL?sslmode=require", Ok(()));
-    fixture.both("PGSSLMODE=verify-full PGSSLROOTCERT=root.crt", "URL", Ok(()));
-    fixture.both("PGSSLMODE=verify-full PGSSLROOTCERT=self.crt", "URL", Err("not signed by"));
-    fixture.both("PGSSLMODE=verify", "URL", Err("PGSSLMODE"));
-    fixture.both("PGSSLROOTCERT=/nowhere", "URL?sslmode=require", Ok(()));
+    fixture.check_both(all, "postgres://", Ok(()));
+    fixture.check_both(all, "", Ok(()));
+    fixture.check_both("PGUSER=nobody PGSSLMODE=disable", "URL?sslmode=require", Ok(()));
+    fixture.check_both("PGSSLMODE=verify-full PGSSLROOTCERT=root.crt", "URL", Ok(()));
+    fixture.check_both("PGSSLMODE=verify-full PGSSLROOTCERT=self.crt", "URL", Err("not signed by"));
+    fixture.check_both("PGSSLMODE=verify", "URL", Err("PGSSLMODE"));
+    fixture.check_both("PGSSLROOTCERT=/nowhere", "URL?sslmode=require", Ok(()));
 
     let odd = "postgres://odd@localhost:PORT/postgres";
     let passwords = "# comment\nlocalhost:1:*:odd:wrong\nlocalhost:PORT:*:odd:p@ s/?#&%\\:'é\n";
     fixture.write(".pgpass", passwords, 0o600);
     fixture.write("readable", passwords, 0o644);
-    fixture.both("", odd, Ok(()));
-    fixture.both("PGPASSFILE=readable", odd, Err("password"));
+    fixture.check_both("", odd, Ok(()));
+    fixture.check_both("PGPASSFILE=readable", odd, Err("password"));
     let services = "[other]\nuser=nobody\n\n[shop]\nhost=localhost\nport=PORT\nuser=odd\n";
     fixture.write(".pg_service.conf", services, 0o644);
-    fixture.both("PGUSER=nobody", "service=shop dbname=postgres", Ok(()));
-    fixture.both("PGSERVICE=shop", "dbname=postgres", Ok(()));
-    fixture.both("PGSYSCONFDIR=home", "PAIRS service=missing", Err("missing"));
+    fixture.check_both("PGUSER=nobody", "service=shop dbname=postgres", Ok(()));
+    fixture.check_both("PGSERVICE=shop", "dbname=postgres", Ok(()));
+    fixture.check_both("PGSYSCONFDIR=home", "PAIRS service=missing", Err("missing"));
     fixture.finish();
 }
 

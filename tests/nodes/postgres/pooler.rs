@@ -10,7 +10,7 @@ use tellwire::node::Context;
 use tellwire::service::journal::{Committed, JournalError, Store};
 use tokio::sync::mpsc;
 
-use super::{node, rounds, writers};
+use super::{check_concurrent_writers, node, rounds};
 use crate::common::within;
 use crate::store_fixtures::server;
 
@@ -51,12 +51,12 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     pooler.args(is_root.then_some(["-u", "postgres"]).into_iter().flatten()).arg(file);
     pooler.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
     let pooler = Pooler(pooler.spawn().unwrap(), log);
-    let listens = async {
+    let listening = async {
         while tokio::net::UnixStream::connect(folder.join(".s.PGSQL.5432")).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within("the pooler", listens).await;
+    within("the pooler", listening).await;
     let (host, database) = (folder.to_str()?.replace('/', "%2F"), url.rsplit('/').next()?);
     Some((pooler, format!("postgres://postgres@{host}/{database}")))
 }
@@ -64,29 +64,30 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
 #[tokio::test]
 async fn a_pooler_may_stand_in_between() {
     for _ in 0..rounds(1) {
-        use_through_a_pooler().await;
+        check_through_pooler().await;
     }
 }
 
-async fn use_through_a_pooler() {
+async fn check_through_pooler() {
     let Some(server) = server() else { return };
     let (url, folder) = (server.database().unwrap(), tempfile::tempdir().unwrap());
     let Some((_pooler, url)) = start(&url, folder.path()).await else { return };
-    writers(&url, 25).await;
+    check_concurrent_writers(&url, 25).await;
 
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     let entries = node.journal::<u64>("entries", &store).unwrap();
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let books = (store, entries.clone(), heard);
-    type Books =
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let state = (store, entries.clone(), sender);
+    type LedgerState =
         (Store, tellwire::service::journal::Journal<u64>, mpsc::UnboundedSender<Committed>);
-    let enter = async |(store, entries, heard): &mut Books, number: u64, cx: &mut Context| {
-        let entry = store.transaction().append(entries, &number)?.handled(cx);
-        heard.send(entry.commit().await?).ok();
-        Ok::<_, JournalError>(())
-    };
-    let ledger = node.spawn_with("/user/ledger", books, enter).unwrap();
+    let enter =
+        async |(store, entries, sender): &mut LedgerState, number: u64, cx: &mut Context| {
+            let entry = store.transaction().append(entries, &number)?.handled(cx);
+            sender.send(entry.commit().await?).ok();
+            Ok::<_, JournalError>(())
+        };
+    let ledger = node.spawn_with("/user/ledger", state, enter).unwrap();
     let last = numbers.newest().await.unwrap();
     let follower = numbers.follow(&node.resolve(ledger.path().clone()).unwrap()).start().unwrap();
     assert!(within("all", follower.when_confirmed(last)).await);

@@ -15,7 +15,7 @@ use crate::store_fixtures::database;
 
 /// Returns the path of libfaketime, which shifts the clock of a process, or `None` if the library
 /// is not installed.
-fn library() -> Option<PathBuf> {
+fn faketime_library() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").ok()?.filter_map(|folder| Some(folder.ok()?.path()));
     let mut files = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
     let library = files.find(|file| file.is_file());
@@ -25,7 +25,7 @@ fn library() -> Option<PathBuf> {
     library
 }
 
-fn seconds() -> u64 {
+fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
 }
 
@@ -35,14 +35,14 @@ fn seconds() -> u64 {
 #[ignore = "is no test but a process of one"]
 async fn holder_main() {
     let Ok(url) = env::var(URL) else { return };
-    let mut orders = processes::orders();
+    let mut commands = processes::orders();
     let leases = Store::connect(&url).await.unwrap().leases();
-    println!("\nclock {}", seconds());
-    while let Some(order) = orders.recv().await {
-        match *order.split(' ').collect::<Vec<_>>() {
-            ["take", name, holder, time] => {
-                let time = Duration::from_millis(time.parse().unwrap());
-                match leases.take(name, holder, time).await.unwrap() {
+    println!("\nclock {}", unix_seconds());
+    while let Some(command) = commands.recv().await {
+        match *command.split(' ').collect::<Vec<_>>() {
+            ["take", name, holder, ttl] => {
+                let ttl = Duration::from_millis(ttl.parse().unwrap());
+                match leases.take(name, holder, ttl).await.unwrap() {
                     Taken::Yours { number } => println!("has {number}"),
                     Taken::Others { .. } => println!("has not"),
                 }
@@ -51,32 +51,34 @@ async fn holder_main() {
                 leases.give_back(name, holder).await.unwrap();
                 println!("gave");
             }
-            _ => panic!("{order}"),
+            _ => panic!("{command}"),
         }
     }
 }
 
 /// Sends a command to the child process, and returns its response.
-async fn tell(process: &mut Process, order: &str) -> String {
-    process.say(order).await.unwrap();
+async fn send_command(process: &mut Process, command: &str) -> String {
+    process.say(command).await.unwrap();
     let answer = process.line(|line| line.starts_with("has ") || line == "gave", LONG).await;
     answer.unwrap()
 }
 
 #[tokio::test]
 async fn a_node_whose_clock_is_an_hour_ahead_has_leases_for_as_long_as_others() {
-    let (Some(url), Some(library)) = (database(), library()) else { return };
+    let (Some(url), Some(library)) = (database(), faketime_library()) else { return };
     let leases = Store::connect(&url).await.unwrap().leases();
     let ahead = Process::this_test("postgres::processes::holder_main", "ahead").env(URL, &url);
     let ahead = ahead.env("LD_PRELOAD", library).env("FAKETIME", "+3600");
     let mut ahead = ahead.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").start().unwrap();
     let clock = ahead.line(|line| line.starts_with("clock "), LONG).await.unwrap();
-    assert!(clock["clock ".len()..].parse::<u64>().unwrap() > seconds() + 3_000, "{clock}");
+    assert!(clock["clock ".len()..].parse::<u64>().unwrap() > unix_seconds() + 3_000, "{clock}");
 
     let (long, mut last) = (Duration::from_secs(600), 0);
     for _ in 0..rounds(10) {
-        let (here, there) =
-            tokio::join!(leases.take("it", "ada", long), tell(&mut ahead, "take it bob 600000"));
+        let (here, there) = tokio::join!(
+            leases.take("it", "ada", long),
+            send_command(&mut ahead, "take it bob 600000")
+        );
         let (here, there) = (here.unwrap(), there.strip_prefix("has ").unwrap().parse().ok());
         let number = match (here, there) {
             (Taken::Yours { number }, None) | (Taken::Others { .. }, Some(number)) => number,
@@ -85,16 +87,16 @@ async fn a_node_whose_clock_is_an_hour_ahead_has_leases_for_as_long_as_others() 
         assert!(number > last, "{number} after {last}");
         last = number;
         leases.give_back("it", "ada").await.unwrap();
-        assert_eq!(tell(&mut ahead, "give it bob").await, "gave");
+        assert_eq!(send_command(&mut ahead, "give it bob").await, "gave");
     }
     // A lease that the child process does not release expires on time, despite the clock skew.
-    assert_ne!(tell(&mut ahead, "take it bob 100").await, "has not");
-    let over = async {
+    assert_ne!(send_command(&mut ahead, "take it bob 100").await, "has not");
+    let expiry = async {
         while let Taken::Others { .. } = leases.take("it", "ada", long).await.unwrap() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    within("its time to be over", over).await;
+    within("its time to be over", expiry).await;
 }
 
 #[cfg(feature = "entities")]
@@ -114,34 +116,34 @@ mod paused {
     #[ignore = "is no test but a process of one"]
     async fn member_main() {
         let (Ok(url), Ok(seed)) = (env::var(URL), env::var(SEED)) else { return };
-        let mut orders = processes::orders();
+        let mut commands = processes::orders();
         let store = Store::connect(&url).await.unwrap();
         let node = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
         let node = node.lease(store.leases()).start().await.unwrap();
-        let own = node.address().to_string();
-        node.cluster().join([if seed.is_empty() { &own } else { &seed }]).await.unwrap();
+        let address = node.address().to_string();
+        node.cluster().join([if seed.is_empty() { &address } else { &seed }]).await.unwrap();
         node.cluster().when_up().await.unwrap();
         let echo = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
-        let only = node.singleton::<u32, _>("only", echo).leased().start().unwrap();
+        let singleton = node.singleton::<u32, _>("only", echo).leased().start().unwrap();
         let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
             *sum += number;
             cx.reply(sum)
         };
         let entities = node.entities_with("sum", 0_u64, add).shards(16).kept_in(&store);
         let _entities = entities.start().unwrap();
-        println!("\nat {own}");
-        let mut runs = None;
+        println!("\nat {address}");
+        let mut run_number = None;
         loop {
             tokio::select! { biased;
-                Some(order) = orders.recv() => {
-                    assert_eq!(order, "add");
+                Some(command) = commands.recv() => {
+                    assert_eq!(command, "add");
                     println!("sums {}", add_to_all(&node).await);
                 }
                 () = tokio::time::sleep(Duration::from_millis(20)) => {}
             }
-            if only.runs_here() != runs {
-                runs = only.runs_here();
-                println!("runs {}", runs.unwrap_or(0));
+            if singleton.runs_here() != run_number {
+                run_number = singleton.runs_here();
+                println!("runs {}", run_number.unwrap_or(0));
             }
         }
     }
@@ -156,15 +158,15 @@ mod paused {
             tokio::spawn(async move { entity.ask::<u64, u64>(&1, Duration::from_secs(20)).await })
         };
         let mut sums = Vec::new();
-        for asked in (0..20).map(ask).collect::<Vec<_>>() {
-            sums.push(asked.await.unwrap().unwrap_or(0).to_string());
+        for task in (0..20).map(ask).collect::<Vec<_>>() {
+            sums.push(task.await.unwrap().unwrap_or(0).to_string());
         }
         sums.join(" ")
     }
 
-    async fn hear(process: &mut Process, what: &str) -> String {
-        let line = process.line(|line| line.starts_with(what), LONG).await.unwrap();
-        line[what.len()..].trim().to_owned()
+    async fn read_line(process: &mut Process, prefix: &str) -> String {
+        let line = process.line(|line| line.starts_with(prefix), LONG).await.unwrap();
+        line[prefix.len()..].trim().to_owned()
     }
 
     #[tokio::test]
@@ -175,23 +177,23 @@ mod paused {
             process.env(URL, &url).env(SEED, seed).start().unwrap()
         };
         let mut first = start("first", "");
-        let seed = hear(&mut first, "at ").await;
-        let before: u64 = hear(&mut first, "runs ").await.parse().unwrap();
+        let seed = read_line(&mut first, "at ").await;
+        let before: u64 = read_line(&mut first, "runs ").await.parse().unwrap();
         first.say("add").await.unwrap();
-        assert_eq!(hear(&mut first, "sums ").await, ["1"; 20].join(" "));
+        assert_eq!(read_line(&mut first, "sums ").await, ["1"; 20].join(" "));
         let mut second = start("second", &seed);
-        hear(&mut second, "at ").await;
+        read_line(&mut second, "at ").await;
 
         first.pause().await.unwrap();
         first.say("add").await.unwrap();
-        let after: u64 = hear(&mut second, "runs ").await.parse().unwrap();
+        let after: u64 = read_line(&mut second, "runs ").await.parse().unwrap();
         assert!(after > before, "{after} after {before}");
         second.say("add").await.unwrap();
-        assert_eq!(hear(&mut second, "sums ").await, ["2"; 20].join(" "));
+        assert_eq!(read_line(&mut second, "sums ").await, ["2"; 20].join(" "));
         first.resume().await.unwrap();
         // The resumed process adds to its stale in-memory states, and the results must not be
         // persisted.
-        let mut lines = [hear(&mut first, "").await, hear(&mut first, "").await];
+        let mut lines = [read_line(&mut first, "").await, read_line(&mut first, "").await];
         lines.sort();
         let [runs, late] = lines;
         assert!(late.split(' ').all(|sum| ["sums", "0", "3"].contains(&sum)), "{late}");

@@ -6,30 +6,30 @@ use tellwire::service::journal::Store;
 use tellwire::testkit::Postgres;
 
 use super::relay::Relay;
-use super::{Held, node, numbers, rounds};
+use super::{OpenTransaction, node, numbers, rounds};
 use crate::common::{LONG, until, within};
 use crate::store_fixtures::server;
 
 /// Appends `records` records individually, and returns the number of pages that the server
 /// accessed.
-async fn pages(server: &Postgres, url: &str, records: u64) -> u64 {
-    let looked = || {
+async fn pages_accessed(server: &Postgres, url: &str, records: u64) -> u64 {
+    let page_count = || {
         let sql =
             "SELECT blks_hit + blks_read FROM pg_stat_database WHERE datname = current_database()";
         server.run(url, sql).unwrap().parse::<u64>().unwrap()
     };
-    let before = looked();
+    let before = page_count();
     let (node, journal) = numbers(url).await;
     for number in 0..records {
         journal.append(&number).await.unwrap();
     }
     drop((node, journal));
-    counted(server, url).await;
-    looked() - before
+    wait_for_statistics(server, url).await;
+    page_count() - before
 }
 
 /// Waits until all store connections have closed. A connection flushes its statistics on closing.
-async fn counted(server: &Postgres, url: &str) {
+async fn wait_for_statistics(server: &Postgres, url: &str) {
     let open = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'tellwire'";
     until("its connections to end", || server.run(url, open).unwrap() == "0").await;
@@ -48,7 +48,7 @@ async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_
     within("all records", follower.when_confirmed(RECORDS)).await;
     node.shutdown(LONG).await;
     drop((follower, actor, texts, node));
-    counted(server, &url).await;
+    wait_for_statistics(server, &url).await;
     let sql =
         "SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_user_tables WHERE relname = 'records'";
     let read: u64 = server.run(&url, sql).unwrap().parse().unwrap();
@@ -57,15 +57,15 @@ async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_
 
 #[tokio::test]
 async fn appends_cost_the_same_while_an_old_transaction_is_open() {
-    const AT_A_TIME: u64 = 500;
+    const RECORDS_PER_ROUND: u64 = 500;
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     drop(Store::connect(&url).await.unwrap());
     let old = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM tellwire.records";
-    let old = Held::begin(&url, old).await;
-    let first = pages(server, &url, AT_A_TIME).await;
-    pages(server, &url, u64::from(rounds(3)) * AT_A_TIME).await;
-    let last = pages(server, &url, AT_A_TIME).await;
+    let old = OpenTransaction::begin(&url, old).await;
+    let first = pages_accessed(server, &url, RECORDS_PER_ROUND).await;
+    pages_accessed(server, &url, u64::from(rounds(3)) * RECORDS_PER_ROUND).await;
+    let last = pages_accessed(server, &url, RECORDS_PER_ROUND).await;
     old.end().await;
     assert!(last <= 2 * first, "{first} pages at first, {last} at last");
 }
@@ -87,8 +87,8 @@ async fn two_large_records_are_in_memory_at_most() {
         let record = within("a record", records.next()).await.unwrap().unwrap();
         assert_eq!(record.message.len(), SIZE);
         // Records already returned belong to the caller, and do not count toward the limit.
-        let (came, returned) = (relay.said(), number * SIZE);
-        assert!(came < returned + 2 * SIZE, "{came} bytes came for {number} records");
+        let (received, returned) = (relay.bytes_from_server(), number * SIZE);
+        assert!(received < returned + 2 * SIZE, "{received} bytes came for {number} records");
     }
     assert_eq!(records.next().await, Ok(None));
 }

@@ -39,17 +39,17 @@ async fn a_server_has_to_show_a_certificate_for_its_name_if_the_url_says_so() {
     };
     let (right, wrong) = (pem("ca.pem", &authority), pem("other.pem", &Authority::new("Others")));
     let database = url.rsplit('/').next().unwrap();
-    let at = |host: &str, settings: &str| {
+    let url_for = |host: &str, settings: &str| {
         format!("postgres://postgres@{host}:{port}/{database}?{settings}")
     };
     let verified =
-        |host: &str, file: &str| at(host, &format!("sslmode=verify-full&sslrootcert={file}"));
-    for url in [at("127.0.0.1", "sslmode=require"), verified("127.0.0.1", &right)] {
+        |host: &str, file: &str| url_for(host, &format!("sslmode=verify-full&sslrootcert={file}"));
+    for url in [url_for("127.0.0.1", "sslmode=require"), verified("127.0.0.1", &right)] {
         let (node, store) = (node().await, Store::connect(&url).await.unwrap());
         node.journal::<u64>("numbers", &store).unwrap().append(&1).await.unwrap();
         let encrypted = "SELECT count(*) > 0 AND bool_and(s.ssl) FROM pg_stat_ssl s \
             JOIN pg_stat_activity a USING (pid) WHERE a.application_name = 'tellwire'";
-        assert_eq!(server.run(&at("127.0.0.1", ""), encrypted).unwrap(), "t");
+        assert_eq!(server.run(&url_for("127.0.0.1", ""), encrypted).unwrap(), "t");
     }
     for url in [verified("127.0.0.1", &wrong), verified("localhost", &right)] {
         let refused = Store::connect(&url).await.unwrap_err().to_string();

@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use rcgen::{BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, Issuer, KeyPair};
 use tellwire::transport::{Identity, Tls, Transport};
 
-const DAY: i64 = 24 * 60 * 60;
-const LASTING: [i64; 2] = [-90 * DAY, 90 * DAY];
-const ENDING: [i64; 2] = [-90 * DAY, DAY];
+const DAY_SECS: i64 = 24 * 60 * 60;
+const LONG_LIVED: [i64; 2] = [-90 * DAY_SECS, 90 * DAY_SECS];
+const EXPIRING: [i64; 2] = [-90 * DAY_SECS, DAY_SECS];
 
 /// The parameters and key pair of a certificate subject.
 struct Subject(CertificateParams, KeyPair);
@@ -29,17 +29,17 @@ impl Subject {
     /// Returns a certificate signed by `by`. `times` gives the start and end of the validity
     /// period, in seconds from now.
     fn signed(&self, by: &Self, times: [i64; 2]) -> String {
-        let at = |time: i64| match Duration::from_secs(time.unsigned_abs()) {
+        let from_now = |time: i64| match Duration::from_secs(time.unsigned_abs()) {
             ago if time < 0 => (SystemTime::now() - ago).into(),
             ahead => (SystemTime::now() + ahead).into(),
         };
         let mut params = self.0.clone();
-        [params.not_before, params.not_after] = times.map(at);
+        [params.not_before, params.not_after] = times.map(from_now);
         params.signed_by(&self.1, &Issuer::from_params(&by.0, &by.1)).unwrap().pem()
     }
 
-    fn showing(&self, certificates: &[String], root: &Self) -> Tls {
-        let (key, root) = (self.1.serialize_pem(), root.signed(root, LASTING));
+    fn presenting(&self, certificates: &[String], root: &Self) -> Tls {
+        let (key, root) = (self.1.serialize_pem(), root.signed(root, LONG_LIVED));
         Tls::new(Identity::from_pem(certificates.concat(), key, root).unwrap())
     }
 }
@@ -51,10 +51,12 @@ fn concerns(tls: &Tls) -> String {
 #[test]
 fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
-    let twice = |it: &Subject, by| it.signed(by, ENDING) + &it.signed(by, [2, 90 * DAY]);
+    let twice = |subject: &Subject, issuer| {
+        subject.signed(issuer, EXPIRING) + &subject.signed(issuer, [2, 90 * DAY_SECS])
+    };
     let both = [
-        node.showing(&[node.signed(&mid, LASTING), twice(&mid, &root)], &root),
-        node.showing(&[twice(&node, &root)], &root),
+        node.presenting(&[node.signed(&mid, LONG_LIVED), twice(&mid, &root)], &root),
+        node.presenting(&[twice(&node, &root)], &root),
     ];
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(both.each_ref().map(concerns), [""; 2]);
@@ -64,25 +66,25 @@ fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
 fn a_certificate_with_a_short_life_expires_soon_in_its_last_quarter() {
     let (node, root) = (Subject::node(), Subject::authority("root"));
     let is_soon = |days: [i64; 2]| {
-        let own = node.signed(&root, days.map(|days| days * DAY));
-        concerns(&node.showing(&[own], &root)).contains("expires soon")
+        let certificate = node.signed(&root, days.map(|days| days * DAY_SECS));
+        concerns(&node.presenting(&[certificate], &root)).contains("expires soon")
     };
-    let lives = [[0, 1], [-4, 2], [-4, 1], [-350, 15], [-350, 13]];
-    assert_eq!(lives.map(is_soon), [false, false, true, false, true]);
+    let validity_periods = [[0, 1], [-4, 2], [-4, 1], [-350, 15], [-350, 13]];
+    assert_eq!(validity_periods.map(is_soon), [false, false, true, false, true]);
 }
 
 #[test]
 fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     for unknown in ["root", "other"].map(Subject::authority) {
-        let above = node.signed(&mid, LASTING) + &mid.signed(&unknown, LASTING);
-        for (beside, right, words) in [
-            (&above, mid.signed(&root, ENDING), "expires soon"),
-            (&above, mid.signed(&root, [-2 * DAY, -DAY]), "has expired"),
-            (&node.signed(&unknown, LASTING), node.signed(&root, ENDING), "expires soon"),
+        let untrusted_chain = node.signed(&mid, LONG_LIVED) + &mid.signed(&unknown, LONG_LIVED);
+        for (untrusted, trusted, expected) in [
+            (&untrusted_chain, mid.signed(&root, EXPIRING), "expires soon"),
+            (&untrusted_chain, mid.signed(&root, [-2 * DAY_SECS, -DAY_SECS]), "has expired"),
+            (&node.signed(&unknown, LONG_LIVED), node.signed(&root, EXPIRING), "expires soon"),
         ] {
-            let said = concerns(&node.showing(&[beside.clone(), right], &root));
-            assert!(said.contains(words), "{words}: {said}");
+            let warnings = concerns(&node.presenting(&[untrusted.clone(), trusted], &root));
+            assert!(warnings.contains(expected), "{expected}: {warnings}");
         }
     }
 }
@@ -90,10 +92,10 @@ fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
 #[test]
 fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
     let (node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
-    let former = node.signed(&mid, LASTING) + &mid.signed(&root, ENDING);
+    let former = node.signed(&mid, LONG_LIVED) + &mid.signed(&root, EXPIRING);
     mid.0.is_ca = IsCa::ExplicitNoCa;
-    let said = concerns(&node.showing(&[former, mid.signed(&root, LASTING)], &root));
-    assert!(said.contains("expires soon") && said.contains("CA:TRUE"), "{said}");
+    let warnings = concerns(&node.presenting(&[former, mid.signed(&root, LONG_LIVED)], &root));
+    assert!(warnings.contains("expires soon") && warnings.contains("CA:TRUE"), "{warnings}");
 }
 
 #[test]
@@ -101,25 +103,33 @@ fn what_is_wrong_with_an_intermediate_is_said_of_that() {
     let (mut node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     let mut unknown = CustomExtension::from_oid_content(&[1, 3, 9999, 1], vec![5, 0]);
     unknown.set_criticality(true);
-    let said = |node: &Subject, mid: &Subject| {
-        concerns(&node.showing(&[node.signed(mid, LASTING), mid.signed(&root, LASTING)], &root))
+    let warnings = |node: &Subject, mid: &Subject| {
+        concerns(
+            &node.presenting(&[node.signed(mid, LONG_LIVED), mid.signed(&root, LONG_LIVED)], &root),
+        )
     };
     mid.0.custom_extensions.push(unknown);
-    let of_mid = said(&node, &mid);
-    assert!(of_mid.contains("intermediate authority whose certificate has an ext"), "{of_mid}");
+    let mid_warnings = warnings(&node, &mid);
+    assert!(
+        mid_warnings.contains("intermediate authority whose certificate has an ext"),
+        "{mid_warnings}"
+    );
     mid.0.custom_extensions.clear();
     node.0.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let of_node = said(&node, &mid);
-    assert!(of_node.contains("this node is one of an authority"), "{of_node}");
+    let node_warnings = warnings(&node, &mid);
+    assert!(node_warnings.contains("this node is one of an authority"), "{node_warnings}");
 }
 
 #[test]
 fn a_renewed_certificate_that_is_passed_over_is_named() {
     let (mut node, root) = (Subject::node(), Subject::authority("root"));
-    let former = node.signed(&root, ENDING);
+    let former = node.signed(&root, EXPIRING);
     node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
-    let tls = node.showing(&[former, node.signed(&root, [2, 90 * DAY])], &root);
+    let tls = node.presenting(&[former, node.signed(&root, [2, 90 * DAY_SECS])], &root);
     std::thread::sleep(Duration::from_secs(3));
-    let said = concerns(&tls);
-    assert!(said.contains("is passed over: it names") && said.contains("expires soon"), "{said}");
+    let warnings = concerns(&tls);
+    assert!(
+        warnings.contains("is passed over: it names") && warnings.contains("expires soon"),
+        "{warnings}"
+    );
 }

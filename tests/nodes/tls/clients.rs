@@ -24,8 +24,8 @@ use tokio::time::timeout;
 use super::{ask, builder, double, node};
 use crate::common::diagnostics::{explained, not_joined, single, wait_for};
 use crate::common::pki::Authority;
-use crate::common::sample_pdus::Words;
-use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, patient, until, within};
+use crate::common::sample_pdus::SamplePdus;
+use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, long_link_timeouts, until, within};
 
 #[tokio::test]
 async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
@@ -34,7 +34,8 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
     let seeds = [&ada];
     let (bob, cyd) = (member(&authority, &seeds).await, member(&authority, &seeds).await);
     let members = [&ada, &bob, &cyd];
-    until("all to know all", || members.iter().all(|it| it.cluster().members().len() == 3)).await;
+    until("all to know all", || members.iter().all(|peer| peer.cluster().members().len() == 3))
+        .await;
     let incarnations = members.map(Node::unique_address);
     let pay = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
     let pay = ada.actor::<Double, _>("/user/pay", pay).accept::<Double>();
@@ -44,7 +45,7 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
     let laptop = Node::builder(SYSTEM).client().settings(Settings::local()).transport(laptop);
     let laptop = laptop.start().await.unwrap();
     for node in members {
-        say_all(&laptop, node, &incarnations);
+        send_forged_gossip(&laptop, node, &incarnations);
         // The reply to a later ask proves that the node has read the forged messages.
         assert_eq!(ask(&laptop, &double(node)).await, Ok(Doubled(8)));
     }
@@ -52,7 +53,7 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
     // A new node can still join after the forged messages, and all members see the new node.
     let dan = member(&authority, &seeds).await;
     let all = [&ada, &bob, &cyd, &dan];
-    until("all to know all", || all.iter().all(|it| it.cluster().members().len() == 4)).await;
+    until("all to know all", || all.iter().all(|peer| peer.cluster().members().len() == 4)).await;
     assert_eq!(members.map(Node::unique_address), incarnations);
     let paid = ask(&laptop, &ada.path("/user/pay").unwrap().to_string()).await;
     assert_eq!(paid, Err(AskError::Failed(Reason::NotAccepted)));
@@ -62,16 +63,18 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
 async fn client_certificate_that_names_the_host_cannot_join() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let mut events = ada.events();
     let bob = builder(authority.identity_of(&issued)).seeds([ada.address()]);
     let bob = bob.start().await.unwrap();
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { peer, why, .. } if peer == Some(bob.address()) => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
+            Some(reason)
+        }
         _ => None,
     });
-    let why = why.await;
-    assert!(why.contains("wants to be a member") && why.contains("serverAuth"), "{why}");
+    let reason = reason.await;
+    assert!(reason.contains("wants to be a member") && reason.contains("serverAuth"), "{reason}");
     assert!(ada.cluster().members().is_empty(), "nobody has asked for a cluster who may");
     let problem = not_joined(&bob).await;
     assert_eq!(problem.cause, Some(Code::NodeCertificate), "{problem}");
@@ -85,9 +88,10 @@ async fn client_link_does_not_resolve_a_refusal_of_its_host() {
     let mut events = ada.events();
     let stranger = builder(authority.identity_of(&other.issue(&["127.0.0.1"])));
     let stranger = stranger.seeds([ada.address()]).start().await.unwrap();
-    event(&mut events, |it| matches!(it, NodeEvent::HandshakeRefused { .. }).then_some(())).await;
+    event(&mut events, |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(()))
+        .await;
     stranger.shutdown(Duration::ZERO).await;
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let laptop = builder(authority.identity_of(&issued)).standalone().start().await.unwrap();
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
     let host = Subject::new(SubjectKind::Host, "127.0.0.1");
@@ -100,7 +104,7 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let bob = member(&authority, &[&ada]).await;
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     assert_eq!(laptop.address(), bob.address());
@@ -108,17 +112,17 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     bob.shutdown(Duration::ZERO).await;
     let mut events = ada.events();
     laptop.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
-    let is_let_in = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { uid, why, .. }
+    let is_admitted = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { uid, why: reason, .. }
             if uid == Some(laptop.unique_address().uid()) =>
         {
-            assert!(why.contains("for clients alone"), "{why}");
+            assert!(reason.contains("for clients alone"), "{reason}");
             Some(false)
         }
         NodeEvent::AssociationUp { peer, .. } if peer == laptop.unique_address() => Some(true),
         _ => None,
     });
-    assert!(!is_let_in.await);
+    assert!(!is_admitted.await);
 }
 
 #[tokio::test]
@@ -131,12 +135,12 @@ async fn a_client_that_wants_in_under_another_address_is_named_by_where_it_calls
     let mut events = ada.events();
     let laptop = builder(authority.identity_of(&issued)).advertise("tls://127.0.0.2:1");
     let _laptop = laptop.seeds([ada.address()]).start().await.unwrap();
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    let why = why.await;
-    assert!(why.ends_with("it calls from 127.0.0.1"), "{why}");
+    let reason = reason.await;
+    assert!(reason.ends_with("it calls from 127.0.0.1"), "{reason}");
 }
 
 #[cfg(feature = "admin")]
@@ -146,7 +150,7 @@ async fn downed_member_is_reported_although_a_client_uses_its_address() {
     let ada = builder(authority.identity(&["127.0.0.1"])).admin(Peers::Any).start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     let bob = member(&authority, &[&ada]).await;
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     ada.cluster().down(&bob.address()).await.unwrap();
@@ -167,29 +171,29 @@ async fn downed_member_is_reported_although_a_client_uses_its_address() {
 async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_claims() {
     let authority = Authority::new("the shop");
     let seed = member(&authority, &[]).await;
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(seed.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     // The client connects before the seed does, and keeps reconnecting.
     let ada = member(&authority, &[]).await;
     let (path, mut events) = (double(&ada), ada.events());
     assert_eq!(ask(&laptop, &path).await, Ok(Doubled(8)));
-    let to = laptop.resolve(path).unwrap();
-    let telling = tokio::spawn(async move {
+    let target = laptop.resolve(path).unwrap();
+    let sending = tokio::spawn(async move {
         loop {
-            drop(to.tell(&Double(4)));
+            drop(target.tell(&Double(4)));
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
     ada.cluster().join([seed.address()]).await.unwrap();
     within("its cluster", ada.cluster().when_up()).await.unwrap();
-    let is_it = |why: String| why.contains("but is for clients alone").then_some(());
+    let match_reason = |reason: String| reason.contains("but is for clients alone").then_some(());
     event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => is_it(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => match_reason(reason),
         _ => None,
     })
     .await;
-    telling.abort();
+    sending.abort();
 }
 
 #[tokio::test]
@@ -199,13 +203,14 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
     let seed = gone.listens_on().to_string();
     gone.shutdown(Duration::ZERO).await;
     let ada = builder(authority.identity(&["127.0.0.1"])).seeds([&seed]).start().await.unwrap();
-    let issued = for_clients(&authority);
+    let issued = client_certificate(&authority);
     let mut events = ada.events();
     let laptop = builder(authority.identity_of(&issued)).advertise(seed).seeds([ada.address()]);
     let _laptop = laptop.start().await.unwrap();
-    let is_it = |why: String| why.contains("a member or seed has that address").then_some(());
+    let match_reason =
+        |reason: String| reason.contains("a member or seed has that address").then_some(());
     event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => is_it(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => match_reason(reason),
         _ => None,
     })
     .await;
@@ -214,32 +219,37 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
 #[tokio::test]
 async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away_or_gone() {
     // With a zero deadline the node does not leave, and so remains a member for a few seconds.
-    for time in [Duration::ZERO, LONG] {
-        assert!(!takes_the_place_of_who_shuts_down(time).await, "{time:?}");
+    for deadline in [Duration::ZERO, LONG] {
+        assert!(!is_admitted_in_place_of_stopped_member(deadline).await, "{deadline:?}");
     }
 }
 
-async fn takes_the_place_of_who_shuts_down(time: Duration) -> bool {
+async fn is_admitted_in_place_of_stopped_member(deadline: Duration) -> bool {
     let authority = Authority::new("the shop");
     let open = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
-    let ada = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(patient()).transport(open);
+    let ada = Node::builder(SYSTEM)
+        .listen("tls://127.0.0.1:0")
+        .settings(long_link_timeouts())
+        .transport(open);
     let ada = ada.start().await.unwrap();
     let bob = member(&authority, &[&ada]).await;
     let stranger = authority.identity_of(&Authority::new("another").issue(&["127.0.0.1"]));
     let stranger = builder(stranger).advertise(bob.listens_on().to_string());
     let stranger = stranger.standalone().start().await.unwrap();
-    bob.shutdown(time).await;
-    until("it to be gone", || time.is_zero() || ada.cluster().members().len() == 1).await;
+    bob.shutdown(deadline).await;
+    until("it to be gone", || deadline.is_zero() || ada.cluster().members().len() == 1).await;
     let mut events = ada.events();
     stranger.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
-    let is_let_in = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } if why.contains("does not answer there") => {
+    let is_admitted = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why: reason, .. }
+            if reason.contains("does not answer there") =>
+        {
             Some(false)
         }
         NodeEvent::AssociationUp { peer, .. } if peer == stranger.unique_address() => Some(true),
         _ => None,
     });
-    is_let_in.await
+    is_admitted.await
 }
 
 #[tokio::test]
@@ -247,16 +257,16 @@ async fn unauthenticated_first_seed_forms_no_second_cluster() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let _bob = member(&authority, &[&ada]).await;
-    let of_client = for_clients(&authority);
-    let unfit = [
-        builder(authority.identity_of(&of_client)),
+    let issued = client_certificate(&authority);
+    let misconfigured = [
+        builder(authority.identity_of(&issued)),
         builder(authority.identity(&["elsewhere"])),
         builder(Authority::new("another shop").identity(&["127.0.0.1"])),
         builder(authority.identity(&["127.0.0.1"]))
             .shared_secret("6f1ed002ab5595859014ebf0951522d9"),
     ];
     let mut nodes = Vec::new();
-    for first in unfit {
+    for first in misconfigured {
         let first = first.cluster_settings(ClusterSettings::local()).start().await.unwrap();
         first.cluster().join([first.address(), ada.address()]).await.unwrap();
         nodes.push(first);
@@ -276,17 +286,18 @@ async fn unauthenticated_first_seed_forms_no_second_cluster() {
 async fn a_first_seed_with_the_certificate_of_a_client_forms_no_cluster_until_that_is_mended() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let [certificate, key, ca] = ["pem", "key", "ca"].map(|name| folder.path().join(name));
-    let write = |uses| {
-        let own = authority.issue_with(&["127.0.0.1"], |params| params.extended_key_usages = uses);
-        std::fs::write(&certificate, own.certificate).unwrap();
-        std::fs::write(&key, own.key).unwrap();
+    let write = |usages| {
+        let issued =
+            authority.issue_with(&["127.0.0.1"], |params| params.extended_key_usages = usages);
+        std::fs::write(&certificate, issued.certificate).unwrap();
+        std::fs::write(&key, issued.key).unwrap();
     };
     write(vec![ExtendedKeyUsagePurpose::ClientAuth]);
     std::fs::write(&ca, authority.pem()).unwrap();
     let identity = Identity::from_pem_files(&certificate, &key, ca).unwrap();
     let first = builder(identity.clone()).cluster_settings(ClusterSettings::local());
-    let (first, off) = (first.start().await.unwrap(), Net::Tcp.nobody());
-    let seeds = [first.address().to_string(), format!("tls://127.0.0.1:{}", off.address.port())];
+    let (first, absent) = (first.start().await.unwrap(), Net::Tcp.unused_address());
+    let seeds = [first.address().to_string(), format!("tls://127.0.0.1:{}", absent.address.port())];
     first.cluster().join(seeds).await.unwrap();
     tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
     assert!(first.cluster().members().is_empty());
@@ -302,12 +313,21 @@ async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
         let node = builder(identity.clone()).listen(format!("{scheme}://127.0.0.1:0"));
         node.cluster_settings(ClusterSettings::local()).start().await.unwrap()
     };
-    let by = |scheme, node: &Node| format!("{scheme}://127.0.0.1:{}", node.address().port());
+    let endpoint = |scheme, node: &Node| format!("{scheme}://127.0.0.1:{}", node.address().port());
     let mut nodes = Vec::new();
-    for [own, other] in [["tls", "tcp"], ["tcp", "tls"]] {
-        let (first, seed, alone) = (start(own).await, start(other).await, start(own).await);
-        first.cluster().join([by(own, &first), by(own, &seed)]).await.unwrap();
-        alone.cluster().join([by(own, &alone), by(other, &alone)]).await.unwrap();
+    for [own_scheme, other_scheme] in [["tls", "tcp"], ["tcp", "tls"]] {
+        let (first, seed, alone) =
+            (start(own_scheme).await, start(other_scheme).await, start(own_scheme).await);
+        first
+            .cluster()
+            .join([endpoint(own_scheme, &first), endpoint(own_scheme, &seed)])
+            .await
+            .unwrap();
+        alone
+            .cluster()
+            .join([endpoint(own_scheme, &alone), endpoint(other_scheme, &alone)])
+            .await
+            .unwrap();
         nodes.push((first, alone, seed));
     }
     tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
@@ -326,18 +346,18 @@ async fn who_does_not_answer_at_its_own_address_is_no_member() {
     let elsewhere = builder(authority.identity(&["127.0.0.1"])).start().await.unwrap();
     let bob = builder(authority.identity(&["localhost"])).seeds([ada.address()]);
     let bob = bob.advertise(format!("tls://localhost:{}", elsewhere.address().port()));
-    stays_out(&ada, &bob.start().await.unwrap()).await;
+    assert_not_admitted(&ada, &bob.start().await.unwrap()).await;
 }
 
 /// A custom transport that claims the `tls` scheme, but dials a node's plaintext port.
 #[derive(Debug)]
-struct Plain {
+struct FakeTls {
     tcp: TcpTransport,
     port: u16,
 }
 
 #[async_trait]
-impl Transport for Plain {
+impl Transport for FakeTls {
     fn scheme(&self) -> &'static str {
         "tls"
     }
@@ -346,9 +366,9 @@ impl Transport for Plain {
         Privacy::Encrypted
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
-        let at = Endpoint::new("tcp", at.host(), at.port()).unwrap();
-        self.tcp.listen(&at).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        let endpoint = Endpoint::new("tcp", endpoint.host(), endpoint.port()).unwrap();
+        self.tcp.listen(&endpoint).await
     }
 
     async fn dial(&self, _: &Address) -> Result<Link, TransportError> {
@@ -363,24 +383,29 @@ async fn who_has_no_certificate_is_no_member_by_way_of_the_plain_port_either() {
     let ada = ada.start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     within("ada to be up", ada.cluster().when_up()).await.unwrap();
-    let plain = Plain { tcp: TcpTransport::new(), port: ada.also_listens_on()[0].port() };
+    let fake_tls = FakeTls { tcp: TcpTransport::new(), port: ada.also_listens_on()[0].port() };
     let elsewhere = node(authority.identity(&["127.0.0.1"])).await;
     let bob = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(Settings::local());
     let bob = bob.advertise(format!("tls://localhost:{}", elsewhere.address().port()));
-    let bob = bob.transport(plain).seeds([ada.address()]).start().await.unwrap();
-    stays_out(&ada, &bob).await;
+    let bob = bob.transport(fake_tls).seeds([ada.address()]).start().await.unwrap();
+    assert_not_admitted(&ada, &bob).await;
 }
 
 /// Waits until the member `ada` has refused `bob`, which can connect to `ada` but cannot be dialled
 /// back. Checks that both nodes report the problem.
-async fn stays_out(ada: &Node, bob: &Node) {
+async fn assert_not_admitted(ada: &Node, bob: &Node) {
     let mut events = ada.events();
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { peer, why, .. } if peer == Some(bob.address()) => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
+            Some(reason)
+        }
         _ => None,
     });
-    let why = why.await;
-    assert!(why.contains("does not answer at its address") && why.contains("advertise"), "{why}");
+    let reason = reason.await;
+    assert!(
+        reason.contains("does not answer at its address") && reason.contains("advertise"),
+        "{reason}"
+    );
     assert_eq!(ada.cluster().members().len(), 1);
     let refusal = single(&explained(ada).await, Code::HandshakeRefused, &bob.address());
     // No diagnostic code identifies this refusal or its advice, so check the text.
@@ -412,7 +437,7 @@ async fn to_be_dialled_before_it_is_let_in_disturbs_no_node() {
 }
 
 /// Issues a client-only certificate that names the host of the nodes.
-fn for_clients(authority: &Authority) -> crate::common::pki::Issued {
+fn client_certificate(authority: &Authority) -> crate::common::pki::Issued {
     authority.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     })
@@ -429,10 +454,10 @@ async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
 
 /// Sends forged membership messages of every kind, claiming for example that another cluster
 /// exists, that all members are down, and that the client is joining.
-fn say_all(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
+fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     let from = laptop.unique_address();
     let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
-    let card =
+    let summary =
         Card { cluster: ClusterId::new(1), speaker: from.clone(), size: 9, contacts, stance };
     let mut state = Gossip::default();
     for member in members.iter().chain([&from]) {
@@ -441,8 +466,8 @@ fn say_all(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     members.iter().for_each(|node| state.advance(node, MemberStatus::Down).unwrap());
     state.stamp(&from, OwnMark::Give);
     let cluster = to.cluster().state().cluster().unwrap();
-    let words = Words { from, to: to.unique_address(), cluster, card, state, number: 1 };
-    for pdu in words.say() {
+    let forged = SamplePdus { from, to: to.unique_address(), cluster, summary, state, number: 1 };
+    for pdu in forged.into_pdus() {
         let mut bytes = Vec::new();
         encode(&pdu, &mut bytes).unwrap();
         laptop.gossip(&to.address(), &bytes).unwrap();
@@ -457,46 +482,52 @@ async fn nobody_takes_the_place_of_a_client() {
     let admin = Tls::new(authority.identity(&["spiffe://shop/admin"]));
     let admin = Node::builder(SYSTEM).client().transport(admin).start().await.unwrap();
     assert_eq!(ask(&admin, &path).await, Ok(Doubled(8)));
-    let way_back = ada.resolve(double(&admin)).unwrap();
-    let is_let_in = async |name: &str| {
-        let poser = builder(authority.identity(&[name]));
-        let poser = poser.advertise(admin.address().endpoint().to_string()).start().await.unwrap();
-        let (uid, mut events) = (poser.unique_address().uid(), ada.events());
-        poser.resolve(&path).unwrap().tell(&Double(4)).unwrap();
-        let is_let_in = event(&mut events, |event| match event {
-            NodeEvent::HandshakeRefused { uid: of, .. } if of == Some(uid) => Some(false),
+    let client_actor = ada.resolve(double(&admin)).unwrap();
+    let is_admitted = async |name: &str| {
+        let impostor = builder(authority.identity(&[name]));
+        let impostor =
+            impostor.advertise(admin.address().endpoint().to_string()).start().await.unwrap();
+        let (uid, mut events) = (impostor.unique_address().uid(), ada.events());
+        impostor.resolve(&path).unwrap().tell(&Double(4)).unwrap();
+        let is_admitted = event(&mut events, |event| match event {
+            NodeEvent::HandshakeRefused { uid: refused_uid, .. } if refused_uid == Some(uid) => {
+                Some(false)
+            }
             NodeEvent::AssociationUp { peer, .. } if peer.uid() == uid => Some(true),
             _ => None,
         });
-        let is_let_in = is_let_in.await;
-        poser.shutdown(Duration::ZERO).await;
-        is_let_in
+        let is_admitted = is_admitted.await;
+        impostor.shutdown(Duration::ZERO).await;
+        is_admitted
     };
-    assert!(!is_let_in("spiffe://shop/guest").await);
-    assert!(!is_let_in("spiffe://shop/admin").await, "not with its name either, while it is there");
-    assert_eq!(way_back.ask(&Double(4), Duration::from_secs(30)).await, Ok(Doubled(8)));
+    assert!(!is_admitted("spiffe://shop/guest").await);
+    assert!(
+        !is_admitted("spiffe://shop/admin").await,
+        "not with its name either, while it is there"
+    );
+    assert_eq!(client_actor.ask(&Double(4), Duration::from_secs(30)).await, Ok(Doubled(8)));
     admin.shutdown(Duration::from_secs(5)).await;
-    assert!(!is_let_in("spiffe://shop/guest").await, "this node may still send there");
+    assert!(!is_admitted("spiffe://shop/guest").await, "this node may still send there");
 }
 
 #[tokio::test]
 async fn client_only_ca_with_the_name_of_the_root_admits_no_member() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
-    let of_clients = authority.below_with("the shop", |params| {
+    let client_ca = authority.intermediate_with("the shop", |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     });
-    let mut issued = of_clients.issue(&["127.0.0.1"]);
-    issued.certificate += &of_clients.pem();
+    let mut issued = client_ca.issue(&["127.0.0.1"]);
+    issued.certificate += &client_ca.pem();
     let (tls, mut events) = (Tls::new(authority.identity_of(&issued)), ada.events());
     let bob = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").transport(tls);
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
-    let why = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+    let reason = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    let why = why.await;
-    assert!(why.contains("for clients alone"), "{why}");
+    let reason = reason.await;
+    assert!(reason.contains("for clients alone"), "{reason}");
     assert!(bob.cluster().members().is_empty());
     let problem = not_joined(&bob).await;
     assert!(problem.cause.is_some_and(Code::is_authentication), "{problem:?}");

@@ -22,9 +22,9 @@ use crate::common::pki::{Authority, Issued};
 use crate::common::{Doubled, event};
 
 /// A temporary directory that is deleted on drop.
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name =
@@ -55,21 +55,21 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
-impl AsRef<Path> for Folder {
+impl AsRef<Path> for TempDir {
     fn as_ref(&self) -> &Path {
         &self.0
     }
 }
 
 /// Returns a directory with the files of an identity, and the issuing CA.
-fn folder() -> (Folder, Authority) {
-    let (folder, authority) = (Folder::new(), Authority::new("the shop"));
+fn folder() -> (TempDir, Authority) {
+    let (folder, authority) = (TempDir::new(), Authority::new("the shop"));
     let issued = authority.issue(&["127.0.0.1"]);
     folder.write("node.pem", &issued.certificate);
     folder.write("node.key", &issued.key);
@@ -87,7 +87,7 @@ fn files_are_read_as_editors_and_shells_save_them() {
     for name in ["node.pem", "node.key", "ca.pem"] {
         let text = fs::read_to_string(folder.0.join(name)).unwrap();
         let indented: String = text.lines().map(|line| format!("  {line} \n")).collect();
-        for odd in [
+        for variant in [
             format!("\u{feff}{text}").into_bytes(),
             text.replace('\n', "\r\n").into_bytes(),
             utf_16(&text.replace('\n', "\r\n")),
@@ -95,7 +95,7 @@ fn files_are_read_as_editors_and_shells_save_them() {
             text.trim_end().replace('\n', "\\n").into_bytes(),
             format!("subject=CN = a node\n0 s:é\n{text}\nthe end").into_bytes(),
         ] {
-            folder.write(name, &odd);
+            folder.write(name, &variant);
             assert!(folder.identity().is_ok(), "{name}: {:?}", folder.identity());
         }
     }
@@ -103,8 +103,8 @@ fn files_are_read_as_editors_and_shells_save_them() {
 
 #[test]
 fn keys_of_openssl_are_read_in_each_of_its_forms() {
-    let folder = Folder::new();
-    for (make, old_form) in [
+    let folder = TempDir::new();
+    for (generate, convert) in [
         (
             "req -x509 -newkey rsa:2048 -nodes -keyout node.key -out node.pem -subj /CN=a",
             "rsa -traditional -in node.key -out old.key",
@@ -118,10 +118,10 @@ fn keys_of_openssl_are_read_in_each_of_its_forms() {
             "pkey -in node.key -out old.key",
         ),
     ] {
-        folder.openssl(make);
+        folder.openssl(generate);
         folder.write("ca.pem", fs::read(folder.0.join("node.pem")).unwrap());
         folder.identity().unwrap();
-        folder.openssl(old_form);
+        folder.openssl(convert);
         fs::rename(folder.0.join("old.key"), folder.0.join("node.key")).unwrap();
         folder.identity().unwrap();
         // The binary DER encoding is accepted too.
@@ -139,16 +139,17 @@ fn a_key_that_is_given_in_place_of_its_path_is_not_shown() {
     let (folder, authority) = folder();
     let key = authority.issue(&["127.0.0.1"]).key;
     let [certificate, authorities] = ["node.pem", "ca.pem"].map(|name| folder.0.join(name));
-    let why = Identity::from_pem_files(certificate, &key, authorities).unwrap_err().to_string();
-    assert!(why.contains("in place of a path") && !why.contains("PRIVATE"), "{why}");
+    let error = Identity::from_pem_files(certificate, &key, authorities).unwrap_err().to_string();
+    assert!(error.contains("in place of a path") && !error.contains("PRIVATE"), "{error}");
     // Repeat the check without the PEM header and footer, for each of the three paths.
     let bare: String = key.lines().filter(|line| !line.starts_with('-')).collect();
-    for place in 0..3 {
+    for index in 0..3 {
         let mut files = ["node.pem", "node.key", "ca.pem"].map(|name| folder.0.join(name));
-        files[place] = bare.clone().into();
+        files[index] = bare.clone().into();
         let [certificate, key, authorities] = files;
-        let why = Identity::from_pem_files(certificate, key, authorities).unwrap_err().to_string();
-        assert!(why.contains("in place of a path") && !why.contains(&bare[..8]), "{why}");
+        let error =
+            Identity::from_pem_files(certificate, key, authorities).unwrap_err().to_string();
+        assert!(error.contains("in place of a path") && !error.contains(&bare[..8]), "{error}");
     }
 }
 
@@ -156,7 +157,7 @@ fn a_key_that_is_given_in_place_of_its_path_is_not_shown() {
 async fn the_commands_of_the_manual_make_an_identity() {
     let manual = include_str!("../../../docs/guides/security.md");
     let commands = manual.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let run = Command::new("sh").args(["-ec", commands]).current_dir(&folder.0).output().unwrap();
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     let identity = folder.identity().unwrap();
@@ -191,14 +192,14 @@ fn certificate_and_key_may_be_swapped_or_together() {
 #[tokio::test]
 async fn the_way_to_the_authority_may_be_in_any_file_and_order() {
     let root = Authority::new("the shop");
-    let (folder, between) = (Folder::new(), root.below("its nodes"));
+    let (folder, intermediate) = (TempDir::new(), root.intermediate("its nodes"));
     let host = node(root.identity(&["127.0.0.1"])).await;
     let path = double(&host);
-    let issued = between.issue(&["127.0.0.1"]);
+    let issued = intermediate.issue(&["127.0.0.1"]);
     for (certificate, authorities) in [
-        (issued.certificate.clone() + &between.pem(), root.pem()),
-        (between.pem() + &root.pem() + &issued.certificate, root.pem()),
-        (issued.certificate.clone(), between.pem() + &root.pem()),
+        (issued.certificate.clone() + &intermediate.pem(), root.pem()),
+        (intermediate.pem() + &root.pem() + &issued.certificate, root.pem()),
+        (issued.certificate.clone(), intermediate.pem() + &root.pem()),
     ] {
         folder.write("node.pem", certificate);
         folder.write("node.key", &issued.key);
@@ -223,7 +224,7 @@ fn a_file_of_no_use_is_named_with_what_is_wrong() {
         params.custom_extensions = vec![unknown];
     });
     let half = &certificate[..certificate.len() / 2];
-    for (name, contents, said) in [
+    for (name, contents, expected) in [
         ("node.pem", &b""[..], "holds no certificate; it holds nothing of the kind"),
         ("node.pem", &key, "holds no certificate; it holds a PRIVATE KEY"),
         ("node.pem", half, "is damaged"),
@@ -241,7 +242,7 @@ fn a_file_of_no_use_is_named_with_what_is_wrong() {
         folder.write("ca.pem", &authorities);
         folder.write(name, contents);
         let error = folder.identity().unwrap_err().to_string();
-        assert!(error.contains(name) && error.contains(said), "{error}: {said}");
+        assert!(error.contains(name) && error.contains(expected), "{error}: {expected}");
     }
     fs::remove_file(folder.0.join("ca.pem")).unwrap();
     let error = folder.identity().unwrap_err().to_string();
@@ -263,7 +264,7 @@ fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
         })
     };
     let (server, client) = (only_for(Usage::ServerAuth), only_for(Usage::ClientAuth));
-    for (issued, why) in [
+    for (issued, expected) in [
         (&expired, "has expired"),
         (&foreign, "is signed by no authority that this node knows"),
         (&server, "it needs serverAuth and clientAuth"),
@@ -272,7 +273,7 @@ fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
         folder.write("node.pem", &issued.certificate);
         folder.write("node.key", &issued.key);
         let refused = identity.reload().unwrap_err().to_string();
-        assert!(refused.contains(why), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
         assert!(!format!("{identity:?}").contains("new.shop"), "{identity:?}");
     }
     let good = authority.issue(&["127.0.0.1", "new.shop"]);
@@ -286,15 +287,15 @@ fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
 fn a_certificate_that_has_expired_gives_way_to_none_that_takes_its_use_away() {
     let authority = Authority::new("the shop");
     let yesterday = SystemTime::now() - Duration::from_secs(24 * 60 * 60);
-    let issue = |of: &Authority, name: &str, usages: &[Usage], is_over: bool| {
-        of.issue_with(&["127.0.0.1", name], |params| {
+    let issue = |issuer: &Authority, name: &str, usages: &[Usage], is_expired: bool| {
+        issuer.issue_with(&["127.0.0.1", name], |params| {
             params.extended_key_usages = usages.to_vec();
-            if is_over {
+            if is_expired {
                 params.not_after = yesterday.into();
             }
         })
     };
-    let (folder, other) = (Folder::new(), Authority::new("another shop"));
+    let (folder, other) = (TempDir::new(), Authority::new("another shop"));
     let write = |issued: &Issued| {
         folder.write("node.pem", &issued.certificate);
         folder.write("node.key", &issued.key);
@@ -302,23 +303,26 @@ fn a_certificate_that_has_expired_gives_way_to_none_that_takes_its_use_away() {
     folder.write("ca.pem", authority.pem());
     let [any, client, server, both]: [&[Usage]; 4] =
         [&[], &[Usage::ClientAuth], &[Usage::ServerAuth], &[Usage::ServerAuth, Usage::ClientAuth]];
-    for (former, useless) in
+    for (former, insufficient) in
         [(any, &[client, server][..]), (both, &[client, server]), (client, &[server])]
     {
         write(&issue(&authority, "old.shop", former, true));
         let identity = folder.identity().unwrap();
-        let stays = |issued: &Issued, why: &str| {
+        let assert_rejected = |issued: &Issued, expected: &str| {
             write(issued);
             let refused = identity.reload().unwrap_err().to_string();
-            assert!(refused.contains(why), "{refused}");
+            assert!(refused.contains(expected), "{refused}");
             assert!(format!("{identity:?}").contains("old.shop"), "{identity:?}");
         };
-        for usages in useless {
+        for usages in insufficient {
             let issued = issue(&authority, "new.shop", usages, false);
-            stays(&issued, "it needs serverAuth and clientAuth");
+            assert_rejected(&issued, "it needs serverAuth and clientAuth");
         }
-        stays(&issue(&other, "new.shop", former, false), "no authority that this node knows");
-        stays(&issue(&authority, "new.shop", former, true), "has expired");
+        assert_rejected(
+            &issue(&other, "new.shop", former, false),
+            "no authority that this node knows",
+        );
+        assert_rejected(&issue(&authority, "new.shop", former, true), "has expired");
         write(&issue(&authority, "new.shop", former, false));
         identity.reload().unwrap();
         assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
@@ -366,7 +370,7 @@ async fn expiring_certificate_is_reported_once_for_all_transports() {
     assert_eq!((all.len(), problem.cause), (1, None), "{all:?}");
     assert!(problem.message.contains("expires soon"), "{problem}");
     event(&mut events, |event| match event {
-        NodeEvent::Certificate { why } => (why == problem.message).then_some(()),
+        NodeEvent::Certificate { why: reason } => (reason == problem.message).then_some(()),
         _ => None,
     })
     .await;
@@ -396,8 +400,8 @@ fn a_client_may_renew_a_certificate_that_is_for_clients_only() {
 
 /// Uses `openssl` to create a CA with the key type `authority`, and a node certificate signed with
 /// the options `signing`. Returns the directory and the node's identity.
-pub(crate) fn made_by_openssl(authority: &str, signing: &str) -> (Folder, Identity) {
-    let folder = Folder::new();
+pub(crate) fn openssl_identity(authority: &str, signing: &str) -> (TempDir, Identity) {
+    let folder = TempDir::new();
     let new = format!("req -x509 -newkey {authority} -nodes -subj /CN=old");
     folder.openssl(&format!("{new} -keyout ca.key -out ca.pem"));
     folder.openssl(
@@ -441,32 +445,33 @@ fn weak_ca_is_logged_when_the_identity_is_loaded() {
 #[tokio::test]
 async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
     let root = Authority::new("the shop");
-    let of = |authority: &Authority, issued: &Issued| {
-        let above = authority.pem();
-        Identity::from_pem(issued.certificate.clone() + &above, &issued.key, root.pem()).unwrap()
+    let identity_from = |authority: &Authority, issued: &Issued| {
+        let chain = authority.pem();
+        Identity::from_pem(issued.certificate.clone() + &chain, &issued.key, root.pem()).unwrap()
     };
-    let special =
-        |change: fn(&mut CertificateParams)| of(&root, &root.issue_with(&["127.0.0.1"], change));
-    let below = |change: fn(&mut CertificateParams)| {
-        let between = root.below_with("its nodes", change);
-        of(&between, &between.issue(&["127.0.0.1"]))
+    let with_leaf = |change: fn(&mut CertificateParams)| {
+        identity_from(&root, &root.issue_with(&["127.0.0.1"], change))
+    };
+    let with_intermediate = |change: fn(&mut CertificateParams)| {
+        let intermediate = root.intermediate_with("its nodes", change);
+        identity_from(&intermediate, &intermediate.issue(&["127.0.0.1"]))
     };
     let mut nodes = Vec::new();
-    for (identity, why) in [
-        (made_by_openssl("rsa:1024", "-sha256").1, "whose RSA key has fewer than 2048 bits"),
-        (made_by_openssl("rsa:2048", "-sha1").1, "is signed with SHA-1"),
-        (made_by_openssl("ec -pkeyopt ec_paramgen_curve:prime256v1", "-sha1").1, "with SHA-1"),
+    for (identity, expected) in [
+        (openssl_identity("rsa:1024", "-sha256").1, "whose RSA key has fewer than 2048 bits"),
+        (openssl_identity("rsa:2048", "-sha1").1, "is signed with SHA-1"),
+        (openssl_identity("ec -pkeyopt ec_paramgen_curve:prime256v1", "-sha1").1, "with SHA-1"),
         (
-            made_by_openssl("ec -pkeyopt ec_paramgen_curve:secp256k1", "-sha256").1,
+            openssl_identity("ec -pkeyopt ec_paramgen_curve:secp256k1", "-sha256").1,
             "a kind of key that nodes do not take",
         ),
         (
-            special(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+            with_leaf(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
             "is one of an authority",
         ),
-        (below(|params| params.is_ca = IsCa::ExplicitNoCa), "is none of an authority"),
+        (with_intermediate(|params| params.is_ca = IsCa::ExplicitNoCa), "is none of an authority"),
         (
-            below(|params| {
+            with_intermediate(|params| {
                 let permitted_subtrees = vec![GeneralSubtree::DnsName("elsewhere".to_owned())];
                 let excluded_subtrees =
                     vec![GeneralSubtree::IpAddress(CidrSubnet::V4([127, 0, 0, 0], [255, 0, 0, 0]))];
@@ -477,52 +482,61 @@ async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
         ),
         (
             {
-                let between = root.below_with("its nodes", |params| {
+                let intermediate = root.intermediate_with("its nodes", |params| {
                     let permitted_subtrees = vec![GeneralSubtree::DnsName("shop".to_owned())];
                     params.name_constraints =
                         Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
                 });
                 let name = rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap());
-                of(&between, &between.issue_with(&[], |it| it.subject_alt_names = vec![name]))
+                identity_from(
+                    &intermediate,
+                    &intermediate.issue_with(&[], |params| params.subject_alt_names = vec![name]),
+                )
             },
             "has a DNS name that is none",
         ),
     ] {
         let node = node(identity).await;
-        nodes.push((node.events(), node, why));
+        nodes.push((node.events(), node, expected));
     }
     for (mut events, _node, expected) in nodes {
-        let said = event(&mut events, |event| match event {
-            NodeEvent::Certificate { why } => why.contains(expected).then_some(why),
+        let warning = event(&mut events, |event| match event {
+            NodeEvent::Certificate { why: reason } => reason.contains(expected).then_some(reason),
             _ => None,
         });
-        assert!(said.await.starts_with("the certificate of this node "));
+        assert!(warning.await.starts_with("the certificate of this node "));
     }
 }
 
 #[tokio::test]
 async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_both_sides() {
     let (root, now) = (Authority::new("the shop"), SystemTime::now());
-    let day = Duration::from_secs(super::DAY);
-    let until = |end: SystemTime| root.below_with("its nodes", |it| it.not_after = end.into());
-    let below = |between: &Authority, beside: &str| {
-        let issued = between.issue(&["127.0.0.1"]);
-        let all = issued.certificate + beside + &between.pem();
+    let day = Duration::from_secs(super::DAY_SECS);
+    let valid_until = |end: SystemTime| {
+        root.intermediate_with("its nodes", |params| params.not_after = end.into())
+    };
+    let identity_below = |intermediate: &Authority, extra_pem: &str| {
+        let issued = intermediate.issue(&["127.0.0.1"]);
+        let all = issued.certificate + extra_pem + &intermediate.pem();
         Identity::from_pem(all, &issued.key, root.pem()).unwrap()
     };
-    let by = "is signed by an intermediate authority whose certificate";
-    for (end, age) in [(now + 3 * day, "expires soon: CN=its nodes"), (now - day, "has expired")] {
-        let ada = node(below(&until(end), "")).await;
+    let signed_by = "is signed by an intermediate authority whose certificate";
+    for (end, status) in [(now + 3 * day, "expires soon: CN=its nodes"), (now - day, "has expired")]
+    {
+        let ada = node(identity_below(&valid_until(end), "")).await;
         let mut events = ada.events();
-        let said = event(&mut events, |event| match event {
-            NodeEvent::Certificate { why } => Some(why),
+        let warning = event(&mut events, |event| match event {
+            NodeEvent::Certificate { why: reason } => Some(reason),
             _ => None,
         });
-        let said = said.await;
-        assert!(said.starts_with(&format!("the certificate of this node {by} {age}")), "{said}");
+        let warning = warning.await;
+        assert!(
+            warning.starts_with(&format!("the certificate of this node {signed_by} {status}")),
+            "{warning}"
+        );
     }
 
-    let ended = until(now - day);
+    let expired = valid_until(now - day);
     for scheme in ["tls", "quic"] {
         let start = async |identity: Identity| {
             let builder = tellwire::Node::builder("Test").listen(format!("{scheme}://127.0.0.1:0"));
@@ -530,37 +544,40 @@ async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_bot
             builder.transport(Tls::new(identity)).start().await.unwrap()
         };
         let (ada, bob) =
-            (start(root.identity(&["127.0.0.1"])).await, start(below(&ended, "")).await);
+            (start(root.identity(&["127.0.0.1"])).await, start(identity_below(&expired, "")).await);
         let mut events = [ada.events(), bob.events()];
         bob.resolve(ada.path("/user/till").unwrap()).unwrap().tell(&7_u64).unwrap();
         for events in &mut events {
-            let said = event(events, |event| match event {
-                NodeEvent::HandshakeRefused { why, .. } => Some(why),
+            let refusal = event(events, |event| match event {
+                NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
                 _ => None,
             });
-            let said = said.await;
-            assert!(said.contains(&format!("{by} has expired: it was valid until 2")), "{said}");
-            assert!(said.ends_with('Z'), "{said}");
+            let refusal = refusal.await;
+            assert!(
+                refusal.contains(&format!("{signed_by} has expired: it was valid until 2")),
+                "{refusal}"
+            );
+            assert!(refusal.ends_with('Z'), "{refusal}");
         }
     }
 
     // A CA in the list of trusted CAs is accepted regardless of its validity dates.
-    let ada = node(ended.identity(&["127.0.0.1"])).await;
-    let bob = node(ended.identity(&["127.0.0.1"])).await;
+    let ada = node(expired.identity(&["127.0.0.1"])).await;
+    let bob = node(expired.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 
     // The renewed intermediate certificate follows the expired certificate in the file.
     let ada = node(root.identity(&["127.0.0.1"])).await;
-    let bob = node(below(&until(now + 90 * day), &ended.pem())).await;
+    let bob = node(identity_below(&valid_until(now + 90 * day), &expired.pem())).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 }
 
 #[tokio::test]
 async fn the_certificate_of_a_client_among_the_authorities_signs_nothing() {
     let root = Authority::new("the shop");
-    let client = root.below_with("a client", |params| params.is_ca = IsCa::ExplicitNoCa);
-    let identity = |by: &Authority, trusted: String| {
-        let issued = by.issue(&["127.0.0.1"]);
+    let client = root.intermediate_with("a client", |params| params.is_ca = IsCa::ExplicitNoCa);
+    let identity = |issuer: &Authority, trusted: String| {
+        let issued = issuer.issue(&["127.0.0.1"]);
         Identity::from_pem(issued.certificate, issued.key, trusted)
     };
     let ada = node(identity(&root, root.pem() + &client.pem()).unwrap()).await;
@@ -570,8 +587,8 @@ async fn the_certificate_of_a_client_among_the_authorities_signs_nothing() {
     let double = double(&ada);
     ask(&forger, &double).await.unwrap_err();
     assert_eq!(ask(&node(root.identity(&["127.0.0.1"])).await, &double).await, Ok(Doubled(8)));
-    let alone = identity(&root, client.pem()).unwrap_err().to_string();
-    assert!(alone.contains("certificates of nodes or clients"), "{alone}");
+    let error = identity(&root, client.pem()).unwrap_err().to_string();
+    assert!(error.contains("certificates of nodes or clients"), "{error}");
 }
 
 #[test]
@@ -593,9 +610,9 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
             assert!(refused.contains("is not valid yet"), "{refused}");
         }
     }
-    let patience = std::time::Instant::now() + crate::common::LONG;
+    let deadline = std::time::Instant::now() + crate::common::LONG;
     while identity.reload().is_err() {
-        assert!(std::time::Instant::now() < patience, "it is never taken");
+        assert!(std::time::Instant::now() < deadline, "it is never taken");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
@@ -619,27 +636,30 @@ async fn a_running_client_takes_a_certificate_for_clients_of_an_authority_of_the
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_fault_of_one() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
     folder.write("names", "subjectAltName=IP:127.0.0.1");
-    let issue = |name: &str, bits: u32, by: &str, more: &str| {
+    let issue = |name: &str, bits: u32, issuer: &str, more: &str| {
         let request = format!("req -newkey rsa:{bits} -nodes -subj /CN={name} -out it.csr");
         folder.openssl(&format!("{request} -keyout {name}.key"));
-        let sign = format!("x509 -req -in it.csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        let sign =
+            format!("x509 -req -in it.csr -set_serial 7 -CA {issuer}.pem -CAkey {issuer}.key");
         folder.openssl(&format!("{sign} -out {name}.pem{more}"));
     };
     issue("bare", 2048, "ca", "");
     issue("shop", 2048, "ca", "");
     issue("namesake", 2048, "shop", " -extfile names");
-    for (name, bits, by) in [("node", 2048, "ca"), ("made", 2048, "bare"), ("short", 1024, "ca")] {
-        issue(name, bits, by, " -extfile names");
+    for (name, bits, issuer) in
+        [("node", 2048, "ca"), ("made", 2048, "bare"), ("short", 1024, "ca")]
+    {
+        issue(name, bits, issuer, " -extfile names");
     }
     let read = |name| fs::read(folder.0.join(name)).unwrap();
     folder.write("ca.pem", [read("ca.pem"), read("bare.pem"), read("shop.pem")].concat());
     let tls = tellwire::transport::Tls::new(folder.identity().unwrap());
     let node = tellwire::Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.start().await.unwrap();
-    for (name, why) in [
+    for (name, expected) in [
         ("made", "no authority that this node knows"),
         ("namesake", "of the same name"),
         ("short", "has an RSA key"),
@@ -650,8 +670,8 @@ async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_f
              -cipher DEFAULT@SECLEVEL=0"
         );
         Command::new("openssl").args(dial.split(' ')).current_dir(&folder.0).output().unwrap();
-        let said = format!("{:?}", crate::common::within("a refusal", events.next()).await);
-        assert!(said.contains(why), "{said}");
+        let refusal = format!("{:?}", crate::common::within("a refusal", events.next()).await);
+        assert!(refusal.contains(expected), "{refusal}");
     }
 }
 
@@ -670,15 +690,15 @@ fn an_old_authority_that_has_signed_for_itself_need_not_say_that_it_is_one() {
 #[cfg(unix)]
 #[test]
 fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
     let read = |name| fs::read(folder.0.join(name)).unwrap();
-    let issue = |name: &str, by: &str, hash: &str, extension: &str| {
+    let issue = |name: &str, issuer: &str, hash: &str, extension: &str| {
         folder.write("ext", extension);
         folder.openssl(&format!(
             "req -newkey rsa:2048 -nodes -subj /CN=shop -out csr -keyout {name}.key"
         ));
-        let sign = format!("x509 -req -in csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        let sign = format!("x509 -req -in csr -set_serial 7 -CA {issuer}.pem -CAkey {issuer}.key");
         folder.openssl(&format!("{sign} {hash} -extfile ext -out {name}.pem"));
     };
     issue("node", "ca", "-sha256", "subjectAltName=IP:127.0.0.1");
@@ -696,7 +716,7 @@ fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so
 #[cfg(unix)]
 #[test]
 fn the_order_of_certificates_with_one_name_does_not_matter() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let new = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     for root in ["ca", "unknown"] {
         folder.openssl(&format!("{new} -x509 -subj /CN={root} -keyout {root}.key -out {root}.pem"));
@@ -704,25 +724,27 @@ fn the_order_of_certificates_with_one_name_does_not_matter() {
     for (key, name) in [("mid", "mid"), ("rekeyed", "mid"), ("node", "node")] {
         folder.openssl(&format!("{new} -subj /CN={name} -keyout {key}.key -out {key}.csr"));
     }
-    let (of_signer, of_node) = ("basicConstraints=CA:TRUE", "subjectAltName=IP:127.0.0.1");
-    let sign = |key: &str, by: &str, extension: &str, days: i32| {
+    let (ca_extension, node_extension) =
+        ("basicConstraints=CA:TRUE", "subjectAltName=IP:127.0.0.1");
+    let sign = |key: &str, issuer: &str, extension: &str, days: i32| {
         folder.write("ext", extension);
-        let sign = format!("x509 -req -in {key}.csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        let sign =
+            format!("x509 -req -in {key}.csr -set_serial 7 -CA {issuer}.pem -CAkey {issuer}.key");
         folder.openssl(&format!("{sign} -days {days} -extfile ext -out {key}.pem"));
         fs::read_to_string(folder.0.join(format!("{key}.pem"))).unwrap()
     };
-    let right = sign("mid", "ca", of_signer, 90) + &sign("node", "mid", of_node, 90);
+    let right = sign("mid", "ca", ca_extension, 90) + &sign("node", "mid", node_extension, 90);
     let others = [
-        sign("rekeyed", "ca", of_signer, 90),
-        sign("mid", "unknown", of_signer, 90),
-        sign("mid", "ca", of_signer, 1),
-        sign("node", "mid", of_node, 1),
+        sign("rekeyed", "ca", ca_extension, 90),
+        sign("mid", "unknown", ca_extension, 90),
+        sign("mid", "ca", ca_extension, 1),
+        sign("node", "mid", node_extension, 1),
     ];
-    let own = "tls://Shop@127.0.0.1:1".parse().unwrap();
+    let address = "tls://Shop@127.0.0.1:1".parse().unwrap();
     let mut concerns = Vec::new();
     for both in others.iter().flat_map(|other| [[&**other, &*right], [&*right, &**other]]) {
         folder.write("node.pem", both.concat());
-        concerns.extend(Tls::new(folder.identity().unwrap()).concerns(&own));
+        concerns.extend(Tls::new(folder.identity().unwrap()).concerns(&address));
     }
     assert_eq!(concerns, [""; 0]);
 }
@@ -734,14 +756,14 @@ fn a_file_that_does_not_answer_is_named_and_holds_up_nothing() {
     let (tls, key) = (Tls::new(folder.identity().unwrap()), folder.0.join("node.key"));
     fs::remove_file(&key).unwrap();
     assert!(Command::new("mkfifo").arg(&key).status().unwrap().success());
-    let (done, said) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let own = "tls://Shop@127.0.0.1:1".parse().unwrap();
-        while tls.concerns(&own).is_empty() {
+        let address = "tls://Shop@127.0.0.1:1".parse().unwrap();
+        while tls.concerns(&address).is_empty() {
             std::thread::sleep(Duration::from_millis(100));
         }
-        done.send(tls.concerns(&own).concat()).unwrap();
+        sender.send(tls.concerns(&address).concat()).unwrap();
     });
-    let said = said.recv_timeout(Duration::from_secs(30)).unwrap();
-    assert!(said.contains("node.key") && said.contains("does not answer"), "{said}");
+    let warning = receiver.recv_timeout(Duration::from_secs(30)).unwrap();
+    assert!(warning.contains("node.key") && warning.contains("does not answer"), "{warning}");
 }

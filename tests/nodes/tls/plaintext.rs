@@ -22,10 +22,10 @@ use crate::common::pki::Authority;
 use crate::common::{Double, Doubled, LONG, Net, Note, SYSTEM, Text, event, until, within};
 
 #[derive(Debug, Clone, Default)]
-struct Notebook(Arc<Mutex<Vec<String>>>);
+struct DialRecorder(Arc<Mutex<Vec<String>>>);
 
 #[async_trait::async_trait]
-impl Transport for Notebook {
+impl Transport for DialRecorder {
     fn scheme(&self) -> &'static str {
         "tcp"
     }
@@ -44,48 +44,48 @@ impl Transport for Notebook {
     }
 }
 
-impl Notebook {
-    fn has(&self, endpoint: &str) -> bool {
+impl DialRecorder {
+    fn contains(&self, endpoint: &str) -> bool {
         self.0.lock().unwrap().iter().any(|dialled| dialled == endpoint)
     }
 }
 
-fn tls(authority: &Authority) -> (NodeBuilder, Notebook) {
-    let notebook = Notebook::default();
-    (builder(authority.identity(&["127.0.0.1"])).transport(notebook.clone()), notebook)
+fn tls(authority: &Authority) -> (NodeBuilder, DialRecorder) {
+    let dials = DialRecorder::default();
+    (builder(authority.identity(&["127.0.0.1"])).transport(dials.clone()), dials)
 }
 
-const TILL: &str = "tcp://Test@till.shop:2551/user/till";
+const REMOTE_ACTOR: &str = "tcp://Test@till.shop:2551/user/till";
 
 #[tokio::test]
 async fn another_machine_is_not_told_in_the_clear_and_the_reason_names_the_setting() {
-    let (ada, notebook) = tls(&Authority::new("the shop"));
+    let (ada, dials) = tls(&Authority::new("the shop"));
     let ada = ada.start().await.unwrap();
     let mut events = ada.events();
-    let till = ada.resolve(TILL).unwrap();
+    let till = ada.resolve(REMOTE_ACTOR).unwrap();
     till.tell(&Note { from: 0, seq: 0 }).unwrap();
     let refused = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    let why = refused.await;
-    assert!(why.contains("till.shop") && why.contains("allow_plaintext"), "{why}");
+    let reason = refused.await;
+    assert!(reason.contains("till.shop") && reason.contains("allow_plaintext"), "{reason}");
     // Every further dial fails with the same error.
     for _ in 0..2 {
-        let asked = till.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
-        assert!(asked.to_string().contains("allow_plaintext"), "{asked}");
+        let error = till.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
+        assert!(error.to_string().contains("allow_plaintext"), "{error}");
     }
     // Plaintext is allowed on the loopback interface.
-    let here = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
-    here.tell(&Note { from: 0, seq: 0 }).unwrap();
-    until("the dial", || notebook.has("tcp://127.0.0.1:7")).await;
-    assert!(!notebook.has("tcp://till.shop:2551"));
+    let loopback = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
+    loopback.tell(&Note { from: 0, seq: 0 }).unwrap();
+    until("the dial", || dials.contains("tcp://127.0.0.1:7")).await;
+    assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
 async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
     let authority = Authority::new("the shop");
-    let (ada, notebook) = tls(&authority);
+    let (ada, dials) = tls(&authority);
     let refused = ada.encrypted_only().also_listen("tcp://127.0.0.1:0").start().await.unwrap_err();
     assert!(matches!(refused, StartError::Unencrypted { .. }), "{refused}");
     let (ada, _) = tls(&authority);
@@ -95,21 +95,21 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
     let (ada, _) = tls(&authority);
     let ada = ada.encrypted_only().start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
-    let here = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
-    let asked = here.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
-    assert!(asked.to_string().contains("encrypted_only"), "{asked}");
-    assert!(!notebook.has("tcp://127.0.0.1:7"));
+    let loopback = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
+    let error = loopback.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
+    assert!(error.to_string().contains("encrypted_only"), "{error}");
+    assert!(!dials.contains("tcp://127.0.0.1:7"));
 
     // A node with a plaintext address cannot become a member, even with a valid certificate.
     let mut events = ada.events();
     let bob = builder(authority.identity(&["127.0.0.1"])).listen("tcp://127.0.0.1:0");
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
     let refused = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    let why = refused.await;
-    assert!(why.contains("encrypted_only") && !why.contains("firewall"), "{why}");
+    let reason = refused.await;
+    assert!(reason.contains("encrypted_only") && !reason.contains("firewall"), "{reason}");
     assert_eq!(ada.cluster().members().len(), 1);
     wait_for(&bob, Code::NodeNotJoined, |problem| problem.message.contains("`encrypted_only`"))
         .await;
@@ -129,10 +129,10 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
         if let tellwire::node::Observed::Item(NodeEvent::HandshakeRefused {
             peer,
             uid: None,
-            why,
+            why: reason,
         }) = event
         {
-            assert_ne!(peer, Some(bob.address()), "{why}");
+            assert_ne!(peer, Some(bob.address()), "{reason}");
         }
     }
 }
@@ -140,7 +140,7 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
 #[tokio::test]
 async fn who_would_have_to_be_dialled_in_the_clear_on_another_machine_is_no_member() {
     let authority = Authority::new("the shop");
-    let (ada, notebook) = tls(&authority);
+    let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     within("ada to be up", ada.cluster().when_up()).await.unwrap();
@@ -149,41 +149,46 @@ async fn who_would_have_to_be_dialled_in_the_clear_on_another_machine_is_no_memb
     let bob = bob.listen("tcp://127.0.0.1:0").advertise("tcp://till.shop:2551");
     let bob = bob.start().await.unwrap();
     let refused = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { peer, why, .. } if peer == Some(bob.address()) => Some(why),
+        NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
+            Some(reason)
+        }
         _ => None,
     });
     let cluster = bob.cluster();
-    let why = tokio::select! {
-        why = refused => why,
+    let reason = tokio::select! {
+        reason = refused => reason,
         up = cluster.when_up() => panic!("{up:?}"),
     };
-    assert!(why.contains("may not be dialled") && why.contains("allow_plaintext"), "{why}");
+    assert!(
+        reason.contains("may not be dialled") && reason.contains("allow_plaintext"),
+        "{reason}"
+    );
     assert_eq!(ada.cluster().members().len(), 1);
-    assert!(!notebook.has("tcp://till.shop:2551"));
+    assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
 async fn a_seed_on_another_machine_is_not_asked_in_the_clear() {
-    let (ada, notebook) = tls(&Authority::new("the shop"));
+    let (ada, dials) = tls(&Authority::new("the shop"));
     let ada = ada.seeds(["tcp://till.shop:2551"]).start().await.unwrap();
-    let why = within("the reason", ada.cluster().when_up()).await.unwrap_err().to_string();
-    assert!(why.contains("allow_plaintext"), "{why}");
-    assert!(!notebook.has("tcp://till.shop:2551"));
+    let error = within("the reason", ada.cluster().when_up()).await.unwrap_err().to_string();
+    assert!(error.contains("allow_plaintext"), "{error}");
+    assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
 async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request() {
     let authority = Authority::new("the shop");
-    let first_of = async |others: &[&str]| {
+    let start_first_seed = async |others: &[&str]| {
         let node = tls(&authority).0.cluster_settings(ClusterSettings::local());
         let node = node.start().await.unwrap();
-        let own = node.address().endpoint().to_string();
-        node.cluster().join([&[&*own], others].concat()).await.unwrap();
+        let endpoint = node.address().endpoint().to_string();
+        node.cluster().join([&[&*endpoint], others].concat()).await.unwrap();
         node
     };
-    let ada = first_of(&["tcp://till.shop:2551"]).await;
+    let ada = start_first_seed(&["tcp://till.shop:2551"]).await;
     // Bob also has a seed that may be dialled but does not answer.
-    let bob = first_of(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
+    let bob = start_first_seed(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
     within("a cluster", bob.cluster().when_up()).await.unwrap();
     tokio::time::sleep(2 * ClusterSettings::local().join.seed_timeout).await;
     let problem = not_joined(&ada).await;
@@ -197,42 +202,42 @@ async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request(
 #[tokio::test]
 async fn what_a_peer_has_passed_on_is_not_told_in_the_clear() {
     let authority = Authority::new("the shop");
-    let (ada, notebook) = tls(&authority);
+    let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
-    let pass_on = async |Text(to): Text, cx: &mut Context| {
-        let named = cx.resolve(to).unwrap();
-        cx.forward(&named, &Note { from: 0, seq: 0 }).unwrap();
+    let forward = async |Text(to): Text, cx: &mut Context| {
+        let target = cx.resolve(to).unwrap();
+        cx.forward(&target, &Note { from: 0, seq: 0 }).unwrap();
     };
-    ada.spawn("/user/relay", pass_on).unwrap();
+    ada.spawn("/user/relay", forward).unwrap();
     let bob = super::node(authority.identity(&["127.0.0.1"])).await;
     let relay = bob.resolve(ada.path("/user/relay").unwrap()).unwrap();
-    relay.tell(&Text(TILL.to_owned())).unwrap();
+    relay.tell(&Text(REMOTE_ACTOR.to_owned())).unwrap();
     let till = "tcp://Test@till.shop:2551".parse().unwrap();
     let refused = || {
         let mut known = ada.associations().into_iter();
-        known.any(|it| it.address == till && it.last_failure.is_some())
+        known.any(|association| association.address == till && association.last_failure.is_some())
     };
     until("the refusal", refused).await;
-    assert!(!notebook.has("tcp://till.shop:2551"));
+    assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
 async fn who_claims_the_uid_of_another_is_not_called_back_in_the_clear() {
     let authority = Authority::new("the shop");
-    let (ada, notebook) = tls(&authority);
+    let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
     let till = "tcp://Test@till.shop:2551".parse().unwrap();
-    let claims = UniqueAddress::new(till, ada.unique_address().uid());
+    let claimed = UniqueAddress::new(till, ada.unique_address().uid());
     let till = Tls::new(authority.identity(&["till.shop"]));
-    let mut till = RawPeer::dial(&till, &ada.address(), claims).await.unwrap();
+    let mut till = RawPeer::dial(&till, &ada.address(), claimed).await.unwrap();
     let mut events = ada.events();
     till.send_hello().await;
     let refused = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
     assert!(refused.await.contains("same uid"));
-    assert!(!notebook.has("tcp://till.shop:2551"));
+    assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
@@ -241,8 +246,8 @@ async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
     let node = || super::node(authority.identity(&["127.0.0.1"]));
     let (ada, bob) = (node().await, node().await);
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", bob.address().port()).unwrap();
-    let asked = ada.resolve(format!("{as_tcp}/user/double")).unwrap();
-    asked.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
+    let target = ada.resolve(format!("{as_tcp}/user/double")).unwrap();
+    target.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
     let refusal = single(&explained(&ada).await, Code::HandshakeRefused, &as_tcp);
     assert_eq!(refusal.cause, Some(Code::TlsMismatch), "{refusal}");
     assert_eq!(ask(&ada, &double(&bob)).await, Ok(Doubled(8)));
@@ -251,13 +256,14 @@ async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
 
 #[tokio::test]
 async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
-    let (ada, by_ada) = tls(&Authority::new("the shop"));
+    let (ada, ada_dials) = tls(&Authority::new("the shop"));
     let ada = ada.allow_plaintext().start().await.unwrap();
-    let by_client = Notebook::default();
-    let client = Node::builder(SYSTEM).client().transport(by_client.clone()).start().await.unwrap();
-    for (node, notebook) in [(&ada, by_ada), (&client, by_client)] {
-        node.resolve(TILL).unwrap().tell(&Note { from: 0, seq: 0 }).unwrap();
-        until("the dial", || notebook.has("tcp://till.shop:2551")).await;
+    let client_dials = DialRecorder::default();
+    let client =
+        Node::builder(SYSTEM).client().transport(client_dials.clone()).start().await.unwrap();
+    for (node, dials) in [(&ada, ada_dials), (&client, client_dials)] {
+        node.resolve(REMOTE_ACTOR).unwrap().tell(&Note { from: 0, seq: 0 }).unwrap();
+        until("the dial", || dials.contains("tcp://till.shop:2551")).await;
     }
     assert_eq!(ask(&ada, &double(&ada)).await, Ok(Doubled(8)));
 }
@@ -272,16 +278,16 @@ async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
     for (path, peers) in [("/user/trusted", Peers::Trusted), ("/user/local", Peers::Local)] {
         ada.actor::<u32, _>(path, reply).accept::<u32>().only_from(peers).spawn().unwrap();
     }
-    let own = Tls::new(Authority::new("anybody").identity(&["127.0.0.1"]));
-    let anybody = Net::Tcp.builder().transport(own).start().await.unwrap();
-    let helper = anybody.spawn("/user/helper", reply).unwrap();
+    let untrusted_tls = Tls::new(Authority::new("anybody").identity(&["127.0.0.1"]));
+    let untrusted = Net::Tcp.builder().transport(untrusted_tls).start().await.unwrap();
+    let helper = untrusted.spawn("/user/helper", reply).unwrap();
     let ask = async |from: &Node, path: String| {
         from.resolve(path).unwrap().ask::<u32, u32>(&7, LONG).await
     };
     assert_eq!(ask(&ada, helper.path().to_string()).await, Ok(7));
-    assert_eq!(ask(&anybody, format!("{}/user/local", ada.address())).await, Ok(7));
+    assert_eq!(ask(&untrusted, format!("{}/user/local", ada.address())).await, Ok(7));
     let mut letters = ada.dead_letters();
-    let refused = ask(&anybody, format!("{}/user/trusted", ada.address())).await;
+    let refused = ask(&untrusted, format!("{}/user/trusted", ada.address())).await;
     assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
     let letter = format!("{:?}", letters.next().await);
     assert!(letter.contains("that it has dialled in the clear"), "{letter}");

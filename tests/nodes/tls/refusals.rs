@@ -15,43 +15,43 @@ use tellwire::transport::{Identity, Tls};
 use tellwire::{ActorPath, Address, Node};
 use tokio::io::AsyncReadExt;
 
-use super::{DAY, ask, builder, double, node};
+use super::{DAY_SECS, ask, builder, double, node};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{Double, Doubled, LONG, Note, SYSTEM, association, event, until};
 
 /// The errors reported by each side when `guest` dials `host`.
-struct Heard {
+struct RefusalReasons {
     by_guest: String,
     by_host: String,
 }
 
-async fn heard(host: &Node, guest: &Node, asked: &str) -> Heard {
+async fn refusal_reasons(host: &Node, guest: &Node, target: &str) -> RefusalReasons {
     let mut events = host.events();
-    let by_guest = refused(guest, asked).await;
+    let by_guest = guest_refusal(guest, target).await;
     let by_host = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    Heard { by_guest, by_host: by_host.await }
+    RefusalReasons { by_guest, by_host: by_host.await }
 }
 
 /// Sends an ask that must fail in the handshake, and returns the reason reported by `guest`.
-async fn refused(guest: &Node, asked: &str) -> String {
-    let path: ActorPath = asked.parse().unwrap();
-    let asked = guest.resolve(&path).unwrap();
-    asked.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
+async fn guest_refusal(guest: &Node, target: &str) -> String {
+    let path: ActorPath = target.parse().unwrap();
+    let target = guest.resolve(&path).unwrap();
+    target.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
     association(guest, path.address().unwrap()).last_failure.unwrap()
 }
 
-fn aged(authority: &Authority, from: i64, until: i64) -> Issued {
-    let at = |days: i64| {
-        let distance = Duration::from_secs(days.unsigned_abs() * DAY);
+fn valid_between(authority: &Authority, from: i64, until: i64) -> Issued {
+    let days_from_now = |days: i64| {
+        let distance = Duration::from_secs(days.unsigned_abs() * DAY_SECS);
         let now = SystemTime::now();
         if days < 0 { now - distance } else { now + distance }
     };
     authority.issue_with(&["127.0.0.1"], |params| {
-        params.not_before = at(from).into();
-        params.not_after = at(until).into();
+        params.not_before = days_from_now(from).into();
+        params.not_after = days_from_now(until).into();
     })
 }
 
@@ -74,32 +74,33 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
         format!("{}{}", twin.pem(), ours.pem()),
     )
     .unwrap();
-    let again = Authority::new("the shop").issue(&["127.0.0.1"]);
-    let again = Identity::from_pem(&again.certificate, &again.key, ours.pem()).unwrap();
+    let recreated_ca = Authority::new("the shop").issue(&["127.0.0.1"]);
+    let recreated_ca =
+        Identity::from_pem(&recreated_ca.certificate, &recreated_ca.key, ours.pem()).unwrap();
     let server = ours.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (identity, by_guest, by_host) in [
         (stranger, "does not know the authority", "is signed by no authority that this node knows"),
         (client, "another authority of the same name", "is signed by another authority"),
-        (again, "another authority of the same name", "is signed by another authority"),
+        (recreated_ca, "another authority of the same name", "is signed by another authority"),
         (ours.identity(&["10.0.0.7"]), "names 10.0.0.7", "names 10.0.0.7"),
         (
-            ours.identity_of(&aged(&ours, -9, -2)),
+            ours.identity_of(&valid_between(&ours, -9, -2)),
             "the certificate of this node has expired: it was valid until",
             "has expired: it was valid until",
         ),
         (
-            ours.identity_of(&aged(&ours, 2, 9)),
+            ours.identity_of(&valid_between(&ours, 2, 9)),
             "the certificate of this node is not valid yet: it will be from",
             "is not valid yet: it will be from",
         ),
         (ours.identity_of(&server), "refuses the handshake", "needs serverAuth and clientAuth"),
     ] {
         let guest = node(identity).await;
-        let heard = heard(&host, &guest, &path).await;
-        assert!(heard.by_guest.contains(by_guest), "{by_guest}: {}", heard.by_guest);
-        assert!(heard.by_host.contains(by_host), "{by_host}: {}", heard.by_host);
+        let reasons = refusal_reasons(&host, &guest, &path).await;
+        assert!(reasons.by_guest.contains(by_guest), "{by_guest}: {}", reasons.by_guest);
+        assert!(reasons.by_host.contains(by_host), "{by_host}: {}", reasons.by_host);
     }
     assert_eq!(host.stats().tells_received, 0);
 }
@@ -114,11 +115,11 @@ async fn a_weak_signature_is_called_so_by_both_sides() {
             .settings(tellwire::Settings::local())
             .transport(tellwire::transport::Quic::new(identity))
     };
-    for (authority, signing, why) in [
+    for (authority, signing, expected) in [
         ("rsa:1024", "-sha256", "whose RSA key has fewer than 2048 bits"),
         ("rsa:2048", "-sha1", "is signed with SHA-1"),
     ] {
-        let (folder, weak) = super::files::made_by_openssl(authority, signing);
+        let (folder, weak) = super::files::openssl_identity(authority, signing);
         // The host trusts the weak CA, but has a valid certificate from another CA.
         let good = Authority::new("the shop");
         let issued = good.issue(&["127.0.0.1"]);
@@ -129,9 +130,9 @@ async fn a_weak_signature_is_called_so_by_both_sides() {
         for (host, guest) in [(tls(host()), tls(weak.clone())), (quic(host()), quic(weak.clone()))]
         {
             let (host, guest) = (host.start().await.unwrap(), guest.start().await.unwrap());
-            let heard = heard(&host, &guest, &double(&host)).await;
-            assert!(heard.by_host.contains(why), "{}", heard.by_host);
-            assert!(heard.by_guest.contains(why), "{}", heard.by_guest);
+            let reasons = refusal_reasons(&host, &guest, &double(&host)).await;
+            assert!(reasons.by_host.contains(expected), "{}", reasons.by_host);
+            assert!(reasons.by_guest.contains(expected), "{}", reasons.by_guest);
         }
     }
 }
@@ -155,8 +156,8 @@ async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
     let impostor = node(authority.identity(&["db.shop"])).await;
     let path = double(&impostor);
     let guest = node(authority.identity(&["127.0.0.1"])).await;
-    let why = refused(&guest, &path).await;
-    assert!(why.contains("names db.shop"), "{why}");
+    let reason = guest_refusal(&guest, &path).await;
+    assert!(reason.contains("names db.shop"), "{reason}");
     assert_eq!(impostor.stats().tells_received, 0);
 
     let trusting = authority.identity(&["127.0.0.1"]).allow(["db.*"]);
@@ -168,13 +169,13 @@ async fn a_peer_that_shows_no_certificate_is_refused() {
     let authority = Authority::new("the shop");
     let host = node(authority.identity(&["127.0.0.1"])).await;
     let path = double(&host);
-    let folder = super::files::Folder::new();
+    let folder = super::files::TempDir::new();
     let anonymous = Identity::anonymous(folder.write("ca.pem", authority.pem())).unwrap();
     let guest =
         Node::builder(SYSTEM).client().transport(Tls::new(anonymous)).start().await.unwrap();
-    let heard = heard(&host, &guest, &path).await;
-    assert!(heard.by_guest.contains("this node has none"), "{}", heard.by_guest);
-    assert!(heard.by_host.contains("shows no certificate"), "{}", heard.by_host);
+    let reasons = refusal_reasons(&host, &guest, &path).await;
+    assert!(reasons.by_guest.contains("this node has none"), "{}", reasons.by_guest);
+    assert!(reasons.by_host.contains("shows no certificate"), "{}", reasons.by_host);
 }
 
 #[tokio::test]
@@ -183,12 +184,12 @@ async fn plain_text_and_tls_tell_each_other_apart() {
     let tls = node(authority.identity(&["127.0.0.1"])).await;
     let tcp = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").start().await.unwrap();
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", tls.address().port()).unwrap();
-    let plain = heard(&tls, &tcp, &format!("{as_tcp}/user/double")).await;
+    let plain = refusal_reasons(&tls, &tcp, &format!("{as_tcp}/user/double")).await;
     assert!(plain.by_guest.contains("speaks TLS"), "{}", plain.by_guest);
     assert!(plain.by_host.contains("plain text"), "{}", plain.by_host);
 
     let as_tls = Address::new("tls", SYSTEM, "127.0.0.1", tcp.address().port()).unwrap();
-    let encrypted = heard(&tcp, &tls, &format!("{as_tls}/user/double")).await;
+    let encrypted = refusal_reasons(&tcp, &tls, &format!("{as_tls}/user/double")).await;
     assert!(encrypted.by_guest.contains("plain text"), "{}", encrypted.by_guest);
     assert!(encrypted.by_host.contains("speaks TLS"), "{}", encrypted.by_host);
 }
@@ -199,10 +200,14 @@ async fn who_ends_one_handshake_in_the_middle_may_be_stopping_and_is_not_refused
     let mut events = guest.events();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let at = Address::new("tls", SYSTEM, "127.0.0.1", port).unwrap();
-    guest.resolve(format!("{at}/user/notes")).unwrap().tell(&Note { from: 0, seq: 0 }).unwrap();
-    let ended = std::cell::Cell::new(0);
-    let ending = async {
+    let address = Address::new("tls", SYSTEM, "127.0.0.1", port).unwrap();
+    guest
+        .resolve(format!("{address}/user/notes"))
+        .unwrap()
+        .tell(&Note { from: 0, seq: 0 })
+        .unwrap();
+    let aborted = std::cell::Cell::new(0);
+    let aborting = async {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             // Read the whole `ClientHello`, because closing with unread data would reset the
@@ -211,18 +216,22 @@ async fn who_ends_one_handshake_in_the_middle_may_be_stopping_and_is_not_refused
             stream.read_exact(&mut header).await.unwrap();
             let mut body = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];
             stream.read_exact(&mut body).await.unwrap();
-            ended.set(ended.get() + 1);
+            aborted.set(aborted.get() + 1);
         }
     };
     let refused = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    let why = tokio::select! {
-        why = refused => why,
-        () = ending => unreachable!(),
+    let reason = tokio::select! {
+        reason = refused => reason,
+        () = aborting => unreachable!(),
     };
-    assert!(why.contains("may speak plain text") && ended.get() > 1, "{why}, {}", ended.get());
+    assert!(
+        reason.contains("may speak plain text") && aborted.get() > 1,
+        "{reason}, {}",
+        aborted.get()
+    );
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tellwire::service::group::AskAnyError;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use super::{WAIT, add, add_to, counts, host, join, settle, start};
+use super::{WAIT, add, add_to, host, join, settle, shard_counts, start};
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
@@ -18,12 +18,12 @@ async fn a_node_in_no_cluster_runs_none() {
     let network = Network::builder(1).start().await.unwrap();
     let node = network.node(0).unwrap();
     let _host = host(&node);
-    let begun = Instant::now();
-    let asked = node.entity("k", "a").ask::<u64, u64>(&1, Duration::from_secs(1)).await;
-    assert_eq!(asked, Err(AskAnyError::NoHost { kind: "k".to_owned() }));
-    assert!(begun.elapsed() >= Duration::from_secs(1));
-    let why = node.cluster().explain().await.unwrap().to_string();
-    assert!(why.contains("it is told to join"), "{why}");
+    let started_at = Instant::now();
+    let result = node.entity("k", "a").ask::<u64, u64>(&1, Duration::from_secs(1)).await;
+    assert_eq!(result, Err(AskAnyError::NoHost { kind: "k".to_owned() }));
+    assert!(started_at.elapsed() >= Duration::from_secs(1));
+    let explanation = node.cluster().explain().await.unwrap().to_string();
+    assert!(explanation.contains("it is told to join"), "{explanation}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -37,7 +37,7 @@ async fn one_node_runs_all() {
 async fn hosts_that_start_together_have_even_shares_within_two_seconds() {
     let (_network, hosts) = start(3).await;
     sleep(Duration::from_secs(2)).await;
-    let mut counts = counts(&hosts);
+    let mut counts = shard_counts(&hosts);
     counts.sort_unstable();
     assert_eq!(counts, [21, 21, 22]);
 }
@@ -54,8 +54,8 @@ async fn a_node_that_joins_gets_its_share_and_no_sum_is_lost() {
         let before: BTreeMap<_, _> = hosts.iter().flat_map(|host| host.shards()).collect();
         hosts.push(join(&network, 3).await);
         settle(&hosts, &[16; 4]).await;
-        let stays = hosts.iter().flat_map(|host| host.shards());
-        let moved = stays.filter(|(shard, number)| before[shard] != *number).count();
+        let assignments = hosts.iter().flat_map(|host| host.shards());
+        let moved = assignments.filter(|(shard, epoch)| before[shard] != *epoch).count();
         assert_eq!(moved, 16);
         assert!(add_to(&network.node(3).unwrap(), active, 0).await.iter().all(|sum| *sum == 1));
     }
@@ -88,7 +88,7 @@ async fn host_with_another_shard_count_runs_none_and_is_reported() {
     settle(&hosts, &[32, 32]).await;
     hosts.push(nodes[2].entities_with("k", 0_u64, add).shards(128).start().unwrap());
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(counts(&hosts), [32, 32, 0]);
+    assert_eq!(shard_counts(&hosts), [32, 32, 0]);
     let all = explained(&nodes[2]).await;
     let mismatch = expect_one(&all, Code::EntityHostMismatch, "k");
     for value in [nodes[2].address().as_str(), "128", "64"] {
@@ -108,8 +108,8 @@ async fn what_cannot_be_is_refused() {
     assert_eq!(start("a", 100), EntitiesError::Shards { shards: 100 });
     let long = "x".repeat(513);
     for key in ["", &long] {
-        let told = node.entity("k", key).tell(&1_u64).unwrap_err().to_string();
-        assert!(told.contains("1 to 512"), "{told}");
+        let error = node.entity("k", key).tell(&1_u64).unwrap_err().to_string();
+        assert!(error.contains("1 to 512"), "{error}");
     }
 }
 
@@ -140,7 +140,7 @@ async fn short_standstills_do_not_let_entities_go_on_behind_a_cut() {
     let node = network.node(0).unwrap();
     add_to(&node, 20, 1).await;
     network.isolate(0).unwrap();
-    let mut goes_on = Vec::new();
+    let mut is_running = Vec::new();
     for _ in 0..5 {
         tokio::time::advance(Duration::from_secs(3)).await;
         sleep(Duration::from_millis(300)).await;
@@ -149,9 +149,9 @@ async fn short_standstills_do_not_let_entities_go_on_behind_a_cut() {
             let entity = node.entity("k", &key.to_string());
             has_answered |= entity.ask::<u64, u64>(&0, Duration::from_millis(1)).await.is_ok();
         }
-        goes_on.push(has_answered);
+        is_running.push(has_answered);
     }
-    assert_eq!(goes_on, [true, true, true, false, false]);
+    assert_eq!(is_running, [true, true, true, false, false]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,15 +12,15 @@ use tellwire::testkit::network::Conditions;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::{SLOW, WAIT, add_to, dead_letters, forget_all, host, settle, start};
+use super::{DELAY_MS, WAIT, add_to, dead_letters, host, reset_checker, settle, start};
 
 const BACKLOG: u64 = 500;
-const TURN: Duration = Duration::from_millis(40);
+const TURN_DURATION: Duration = Duration::from_millis(40);
 
 /// Counts consecutive numbers from 1 and echoes each to its sender. An ask returns the count.
 async fn count_in_order(count: &mut u64, number: u64, cx: &mut Context) {
     if !cx.is_ask() {
-        sleep(TURN).await;
+        sleep(TURN_DURATION).await;
         *count += u64::from(number == *count + 1);
     }
     drop(cx.reply(count));
@@ -57,7 +57,7 @@ fn entity_on(sender: &Node, kind: &str, owner: &Node) -> EntityRef {
     entities.find(|entity| entity.home() == Some(owner.address())).unwrap()
 }
 
-fn refused(sender: &Node) -> u64 {
+fn refused_count(sender: &Node) -> u64 {
     sender.stats().refused_by_peers.iter().map(|(_, count)| count).sum()
 }
 
@@ -106,9 +106,9 @@ async fn join_moves_backlogs_that_outlast_the_handoff_timeout() {
             }
         }
         hosts.push(storage.host(&nodes[1]));
-        let begun = Instant::now();
+        let started_at = Instant::now();
         settle(&hosts, &[8, 8]).await;
-        assert!(begun.elapsed() < 2 * WAIT, "{storage:?}: {:?}", begun.elapsed());
+        assert!(started_at.elapsed() < 2 * WAIT, "{storage:?}: {:?}", started_at.elapsed());
         assert!(hot.iter().any(|entity| entity.home() == Some(nodes[1].address())));
         for entity in &hot {
             assert_eq!(entity.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS), "{storage:?}");
@@ -136,7 +136,7 @@ async fn last_host_reports_the_rest_of_a_moved_backlog_to_its_sender() {
         let report = nodes[1].shutdown(Duration::from_secs(10)).await;
         sleep(WAIT).await;
         assert!(report.unhandled > 0, "{storage:?}: {report}");
-        assert_eq!(echoes.len() as u64 + refused(&nodes[0]), BACKLOG, "{storage:?}");
+        assert_eq!(echoes.len() as u64 + refused_count(&nodes[0]), BACKLOG, "{storage:?}");
     }
 }
 
@@ -175,12 +175,12 @@ async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     sleep(Duration::from_secs(1)).await;
     let leaving = nodes[1].clone();
     let leaving = tokio::spawn(async move { leaving.shutdown(20 * WAIT).await });
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while new.here() == 0 {
-        assert!(begun.elapsed() < WAIT, "the backlog delays the handoff");
+        assert!(started_at.elapsed() < WAIT, "the backlog delays the handoff");
         sleep(Duration::from_millis(1)).await;
     }
-    sleep(2 * TURN).await;
+    sleep(2 * TURN_DURATION).await;
     network.crash(2).await.unwrap();
     let _third = Storage::Memory.host(&nodes[0]);
     assert!(!leaving.await.unwrap().is_whole());
@@ -191,7 +191,7 @@ async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     let lost = nodes[0].stats().refused_by_peers;
     assert!(lost.iter().all(|(reason, _)| *reason == Reason::LinkLost), "{lost:?}");
     assert!(!lost.is_empty());
-    assert_eq!(handled.len() as u64 + refused(&nodes[0]), BACKLOG);
+    assert_eq!(handled.len() as u64 + refused_count(&nodes[0]), BACKLOG);
 }
 
 /// Asks each entity in turn for `duration`, and returns the longest wait for a reply.
@@ -200,9 +200,9 @@ async fn slowest_reply(entities: &[EntityRef], duration: Duration) -> Duration {
     let mut slowest = Duration::ZERO;
     while Instant::now() < end {
         for entity in entities {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             assert_eq!(entity.ask::<u64, u64>(&0, 10 * WAIT).await, Ok(1), "{entity:?}");
-            slowest = slowest.max(begun.elapsed());
+            slowest = slowest.max(started_at.elapsed());
             sleep(Duration::from_millis(10)).await;
         }
     }
@@ -225,11 +225,11 @@ async fn idle_entities_keep_their_state_and_answer_beside_a_long_turn_at_shutdow
     let nodes = network.nodes();
     let busy = entity_on(&nodes[0], "k", &nodes[1]);
     entities.retain(|entity| entity.key() != busy.key());
-    busy.tell(&(60_000 * SLOW)).unwrap();
+    busy.tell(&(60_000 * DELAY_MS)).unwrap();
     busy.tell(&7_u64).unwrap();
     sleep(Duration::from_millis(300)).await;
     // The cancelled turn never records its end in `Books`.
-    forget_all();
+    reset_checker();
     let (slowest, report) =
         tokio::join!(slowest_reply(&entities, 4 * WAIT), nodes[1].shutdown(6 * WAIT));
     assert!(slowest < Duration::from_millis(500), "{slowest:?}");
@@ -243,7 +243,7 @@ async fn idle_entities_answer_beside_long_turns_at_a_join() {
     hosts.pop().unwrap().stop(WAIT).await;
     // Start enough long turns that some of their shards have to move.
     for busy in entities.split_off(500) {
-        busy.tell(&(9_000 * SLOW)).unwrap();
+        busy.tell(&(9_000 * DELAY_MS)).unwrap();
     }
     hosts.push(host(&network.node(1).unwrap()));
     let slowest = slowest_reply(&entities, 4 * WAIT).await;
@@ -257,13 +257,13 @@ async fn rebalancing_prefers_shards_without_a_long_turn() {
     let nodes = network.nodes();
     hosts.pop().unwrap().stop(WAIT).await;
     for busy in &entities[..10] {
-        busy.tell(&(60_000 * SLOW)).unwrap();
+        busy.tell(&(60_000 * DELAY_MS)).unwrap();
     }
     sleep(Duration::from_secs(2)).await;
     hosts.push(host(&nodes[1]));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     settle(&hosts, &[32, 32]).await;
-    assert!(begun.elapsed() < 2 * WAIT, "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < 2 * WAIT, "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -273,7 +273,7 @@ async fn shard_with_overlapping_slow_turns_still_moves() {
     // The turns within a shard overlap, so the shard is never idle.
     for (offset, entity) in (0..).zip(&entities) {
         for _ in 0..20 {
-            entity.tell(&((1_500 + 3 * offset) * SLOW + 1)).unwrap();
+            entity.tell(&((1_500 + 3 * offset) * DELAY_MS + 1)).unwrap();
         }
     }
     sleep(Duration::from_secs(3)).await;
@@ -291,7 +291,7 @@ async fn asks_that_expired_in_the_queue_are_skipped() {
     let mut burst = tokio::task::JoinSet::new();
     for _ in 0..500 {
         let entity = entity.clone();
-        let slow = 20 * SLOW + 1;
+        let slow = 20 * DELAY_MS + 1;
         burst.spawn(async move { entity.ask::<u64, u64>(&slow, Duration::from_secs(1)).await });
     }
     burst.join_all().await;
@@ -317,8 +317,8 @@ async fn entity_that_asks_itself_fails_at_once() {
     let ask =
         async |key: &str| node.entity("r", "a").ask::<_, u64>(&key.to_owned(), 2 * WAIT).await;
     assert_eq!(ask("b").await, Ok(1));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let error = ask("a").await.unwrap_err().to_string();
-    assert!(error.ends_with("may have run: false") && begun.elapsed() < WAIT, "{error}");
+    assert!(error.ends_with("may have run: false") && started_at.elapsed() < WAIT, "{error}");
     assert_eq!(ask("").await, Ok(3));
 }

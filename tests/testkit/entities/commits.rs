@@ -17,21 +17,24 @@ use tokio::time::{sleep, timeout};
 use super::{WAIT, start};
 
 /// The balance that cannot be encoded, which makes the commit fail.
-const UNLUCKY: u64 = 13;
+const UNENCODABLE_BALANCE: u64 = 13;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Account {
-    #[serde(serialize_with = "unless_unlucky")]
+    #[serde(serialize_with = "serialize_balance")]
     balance: u64,
     #[serde(skip)]
     subscriber: Arc<Mutex<Option<ReplyTo>>>,
 }
 
-fn unless_unlucky<S: serde::Serializer>(balance: &u64, to: S) -> Result<S::Ok, S::Error> {
-    if *balance == UNLUCKY {
+fn serialize_balance<S: serde::Serializer>(
+    balance: &u64,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if *balance == UNENCODABLE_BALANCE {
         return Err(serde::ser::Error::custom("unlucky"));
     }
-    to.serialize_u64(*balance)
+    serializer.serialize_u64(*balance)
 }
 
 tellwire::remote_messages! {
@@ -93,7 +96,7 @@ async fn ask(node: &Node, key: &str, cents: u64) -> Result<u64, AskAnyError> {
 
 /// Returns the error of an ask whose commit fails.
 async fn commit_error(node: &Node) -> Result<u64, AskAnyError> {
-    let error = ask(node, "reply", UNLUCKY).await;
+    let error = ask(node, "reply", UNENCODABLE_BALANCE).await;
     assert!(error.is_err());
     error
 }
@@ -123,11 +126,11 @@ async fn failure_of_the_handler_waits_for_the_commit() {
 async fn reply_in_a_later_turn_waits_for_the_commit_of_that_turn() {
     let (_network, _host, [_, caller]) = start_bank().await;
     for (cents, expected) in [(12, Ok(12)), (1, commit_error(&caller).await)] {
-        let (answer, ()) = tokio::join!(ask(&caller, "later turn", 0), async {
+        let (reply, ()) = tokio::join!(ask(&caller, "later turn", 0), async {
             sleep(WAIT).await;
             caller.entity("account", "later turn").tell::<u64>(&cents).unwrap();
         });
-        assert_eq!(answer, expected);
+        assert_eq!(reply, expected);
     }
 }
 
@@ -135,7 +138,7 @@ async fn reply_in_a_later_turn_waits_for_the_commit_of_that_turn() {
 async fn reply_and_forward_of_a_tell_wait_for_the_commit_and_a_plain_tell_does_not() {
     let (_network, _host, [host, _]) = start_bank().await;
     assert_eq!(ask(&host, "task", 1).await, Ok(1));
-    let (mailbox, mut heard) = mpsc::channel::<u64>(8);
+    let (mailbox, mut inbox) = mpsc::channel::<u64>(8);
     let listener = host.register("/user/heard", mailbox).unwrap();
     let committed = &[12, 14][..];
     for (key, expected) in
@@ -146,7 +149,7 @@ async fn reply_and_forward_of_a_tell_wait_for_the_commit_and_a_plain_tell_does_n
             account.tell(&cents).unwrap();
         }
         let mut balances = Vec::new();
-        while let Ok(balance) = timeout(WAIT, heard.recv()).await {
+        while let Ok(balance) = timeout(WAIT, inbox.recv()).await {
             balances.extend(balance);
         }
         assert_eq!(balances, expected, "{key}");

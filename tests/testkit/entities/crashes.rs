@@ -10,7 +10,7 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use super::{SLOW, WAIT, add, add_to, counts, forget_all, host, join, settle, start};
+use super::{DELAY_MS, WAIT, add, add_to, host, join, reset_checker, settle, shard_counts, start};
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
@@ -21,26 +21,26 @@ async fn what_a_crashed_node_had_begins_anew_and_all_else_goes_on() {
     assert!(add_to(&nodes[0], 1_000, 1).await.iter().all(|sum| *sum == 1));
     // The coordinator runs on node 0, the oldest member.
     for crashed in [4, 0] {
-        let home = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
-        let lost = (0..).find(|key| home(key) == Some(nodes[crashed].address())).unwrap();
-        let kept = (0..).find(|key| home(key) == Some(nodes[2].address())).unwrap();
+        let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+        let lost = (0..).find(|key| owner_of(key) == Some(nodes[crashed].address())).unwrap();
+        let unaffected = (0..).find(|key| owner_of(key) == Some(nodes[2].address())).unwrap();
         network.crash(crashed).await.unwrap();
-        let begun = Instant::now();
-        let asking = nodes[1].entity("k", &lost.to_string());
-        let asking = tokio::spawn(async move { asking.ask::<u64, u64>(&1, 20 * WAIT).await });
-        while !asking.is_finished() {
-            let asked = Instant::now();
-            let sum = nodes[1].entity("k", &kept.to_string()).ask::<u64, u64>(&0, WAIT).await;
+        let started_at = Instant::now();
+        let entity = nodes[1].entity("k", &lost.to_string());
+        let pending = tokio::spawn(async move { entity.ask::<u64, u64>(&1, 20 * WAIT).await });
+        while !pending.is_finished() {
+            let asked_at = Instant::now();
+            let sum = nodes[1].entity("k", &unaffected.to_string()).ask::<u64, u64>(&0, WAIT).await;
             assert_eq!(sum, Ok(1));
-            assert!(asked.elapsed() < Duration::from_millis(10), "{:?}", asked.elapsed());
+            assert!(asked_at.elapsed() < Duration::from_millis(10), "{:?}", asked_at.elapsed());
             sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(asking.await.unwrap(), Ok(1), "anew");
-        assert!(begun.elapsed() > Duration::from_secs(5), "not before it must have noticed");
-        assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
+        assert_eq!(pending.await.unwrap(), Ok(1), "anew");
+        assert!(started_at.elapsed() > Duration::from_secs(5), "not before it must have noticed");
+        assert!(started_at.elapsed() < Duration::from_secs(60), "{:?}", started_at.elapsed());
     }
-    let left = [hosts.remove(1), hosts.remove(1), hosts.remove(1)];
-    settle(&left, &[21, 21, 22]).await;
+    let survivors = [hosts.remove(1), hosts.remove(1), hosts.remove(1)];
+    settle(&survivors, &[21, 21, 22]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -48,27 +48,27 @@ async fn an_ask_under_way_ends_as_soon_as_its_entity_has_another_home() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
-    let home = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
     // The coordinator also runs on node 0.
-    let key = (0..).find(|key| home(key) == Some(nodes[0].address())).unwrap();
+    let key = (0..).find(|key| owner_of(key) == Some(nodes[0].address())).unwrap();
     let entity = nodes[1].entity("k", &key.to_string());
     let ask = |entity: EntityRef| {
         tokio::spawn(async move {
-            let asked = entity.ask::<u64, u64>(&(3_600_000 * SLOW), 100 * WAIT).await;
-            (asked, Instant::now())
+            let result = entity.ask::<u64, u64>(&(3_600_000 * DELAY_MS), 100 * WAIT).await;
+            (result, Instant::now())
         })
     };
-    let asking = ask(entity.clone());
+    let pending = ask(entity.clone());
     sleep(Duration::from_millis(100)).await;
     network.crash(0).await.unwrap();
-    let crashed = Instant::now();
-    let (asked, at) = asking.await.unwrap();
-    assert!(asked.unwrap_err().may_have_run());
+    let crashed_at = Instant::now();
+    let (result, failed_at) = pending.await.unwrap();
+    assert!(result.unwrap_err().may_have_run());
     // The crashed turn never recorded its end in `Books`.
-    forget_all();
-    let again = entity.ask::<u64, u64>(&1, 20 * WAIT).await;
-    assert_eq!(again, Ok(1));
-    let (failed, answered) = (at - crashed, crashed.elapsed());
+    reset_checker();
+    let retry = entity.ask::<u64, u64>(&1, 20 * WAIT).await;
+    assert_eq!(retry, Ok(1));
+    let (failed, answered) = (failed_at - crashed_at, crashed_at.elapsed());
     assert!(
         answered < Duration::from_secs(30) && failed < Duration::from_secs(25),
         "{failed:?} {answered:?}"
@@ -80,8 +80,8 @@ async fn tells_wait_for_a_home_that_their_sender_alone_cannot_reach() {
     let (network, hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
-    let home = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
-    let key = (0..).find(|key| home(key) == Some(nodes[4].address())).unwrap().to_string();
+    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+    let key = (0..).find(|key| owner_of(key) == Some(nodes[4].address())).unwrap().to_string();
     assert_eq!(nodes[1].entity("k", &key).ask::<u64, u64>(&1, WAIT).await, Ok(1));
     network.cut(1, 4).unwrap();
     sleep(Duration::from_secs(3)).await;
@@ -99,15 +99,15 @@ async fn of_two_sides_one_ends_its_entities_before_they_run_on_the_other() {
     let nodes = network.nodes();
     add_to(&nodes[0], 300, 1).await;
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    let (first, begun) = (hosts[2].shards().len(), Instant::now());
-    while counts(&hosts[2..]).iter().sum::<usize>() < 64 {
-        if counts(&hosts[2..]).iter().sum::<usize>() > 3 * first {
-            assert_eq!(counts(&hosts[..2]), [0, 0], "they have ended before");
+    let (first, started_at) = (hosts[2].shards().len(), Instant::now());
+    while shard_counts(&hosts[2..]).iter().sum::<usize>() < 64 {
+        if shard_counts(&hosts[2..]).iter().sum::<usize>() > 3 * first {
+            assert_eq!(shard_counts(&hosts[..2]), [0, 0], "they have ended before");
         }
-        assert!(begun.elapsed() < Duration::from_secs(90));
+        assert!(started_at.elapsed() < Duration::from_secs(90));
         sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(counts(&hosts[..2]), [0, 0]);
+    assert_eq!(shard_counts(&hosts[..2]), [0, 0]);
     // `Books` fails the test if a key runs on both sides.
     add_to(&nodes[2], 300, 1).await;
     network.recover();
@@ -130,7 +130,7 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
     settle(&hosts[3..], &[32, 32]).await;
     // Each cluster runs its own instance of every key, so clear `Books` between the clusters.
     assert!(add_to(&nodes[3], 300, 5).await.iter().all(|sum| *sum == 5));
-    forget_all();
+    reset_checker();
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));
     nodes[4].cluster().join([nodes[0].address()]).await.unwrap();
     while nodes[0].cluster().members().len() == 3 {
@@ -139,11 +139,11 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
     network.members().all_up(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     // The states of either cluster may survive the merge.
-    forget_all();
+    reset_checker();
     let sum = add_to(&nodes[0], 1, 0).await[0];
     assert!([1, 5].contains(&sum), "{sum}");
     for node in &nodes {
-        assert!(add_to(node, 300, 0).await.iter().all(|it| *it == sum));
+        assert!(add_to(node, 300, 0).await.iter().all(|value| *value == sum));
     }
 }
 
@@ -174,7 +174,7 @@ async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of
     network.recover();
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     sleep(4 * WAIT).await;
-    assert!(hosts[0].shards().iter().all(|stay| before.contains(stay)));
+    assert!(hosts[0].shards().iter().all(|assignment| before.contains(assignment)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,18 +189,18 @@ async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running(
         node.entities_with("n", 0_u64, add).shards(64).data_centre("north").start().unwrap()
     };
     let (in_north, everywhere): (Vec<_>, Vec<_>) =
-        nodes.iter().map(|it| (north(it), host(it))).unzip();
+        nodes.iter().map(|node| (north(node), host(node))).unzip();
     settle(&in_north, &[0, 0, 32, 32]).await;
     settle(&everywhere, &[16; 4]).await;
     add_to(&nodes[0], 100, 1).await;
-    let home = |key: usize| nodes[0].entity("k", &key.to_string()).home().unwrap();
-    let is_lost = |key: &usize| nodes[2..].iter().any(|node| node.address() == home(*key));
-    let (lost, kept): (Vec<_>, Vec<_>) = (0..100).partition(is_lost);
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home().unwrap();
+    let is_lost = |key: &usize| nodes[2..].iter().any(|node| node.address() == owner_of(*key));
+    let (lost, unaffected): (Vec<_>, Vec<_>) = (0..100).partition(is_lost);
     network.split(&[&[0, 1], &[2, 3]]).unwrap();
     sleep(Duration::from_secs(120)).await;
     for node in &nodes[..2] {
         assert_eq!(node.entity("n", "a").ask::<u64, u64>(&0, WAIT).await, Ok(0));
-        for key in &kept {
+        for key in &unaffected {
             let entity = node.entity("k", &key.to_string());
             assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(1));
         }
@@ -230,8 +230,11 @@ async fn a_node_that_comes_back_at_its_address_at_once_gets_new_entities() {
     hosts[2] = join(&network, 2).await;
     settle(&hosts, &[21, 21, 22]).await;
     let sums = add_to(&network.node(0).unwrap(), 300, 1).await;
-    let (anew, kept) = sums.iter().partition::<Vec<u64>, _>(|sum| **sum == 1);
-    assert!(kept.iter().all(|sum| *sum == 2) && anew.len() > 50, "{anew:?} {kept:?}");
+    let (restarted, unaffected) = sums.iter().partition::<Vec<u64>, _>(|sum| **sum == 1);
+    assert!(
+        unaffected.iter().all(|sum| *sum == 2) && restarted.len() > 50,
+        "{restarted:?} {unaffected:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,11 +243,11 @@ async fn who_asks_an_entity_whose_node_is_lost_is_not_told_that_nobody_runs_its_
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     let mut all = (0..100).map(|key| nodes[0].entity("k", &key.to_string()));
-    let entity = all.find(|it| it.home() == Some(nodes[2].address())).unwrap();
+    let entity = all.find(|entity| entity.home() == Some(nodes[2].address())).unwrap();
     network.crash(2).await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    let failed = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();
-    assert!(failed.to_string().contains("its node is lost") && !failed.may_have_run(), "{failed}");
+    let error = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();
+    assert!(error.to_string().contains("its node is lost") && !error.may_have_run(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -252,5 +255,5 @@ async fn the_shards_of_a_node_that_crashes_again_and_again_get_other_homes() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let moving = settle(&hosts[..2], &[32, 32]);
-    crate::singletons::beside_crash_loop(&network, 2, Duration::from_secs(2), moving).await;
+    crate::singletons::during_crash_loop(&network, 2, Duration::from_secs(2), moving).await;
 }

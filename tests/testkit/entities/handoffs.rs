@@ -14,14 +14,14 @@ use super::{WAIT, add_to, host, settle, start};
 
 const KEYS: usize = 1_000;
 /// The size in bytes of a state that fills one part of a shard transfer.
-const LARGE: u64 = 1_100_000;
+const LARGE_STATE_BYTES: u64 = 1_100_000;
 
 /// Adds a third host to two existing hosts, and returns as soon as the new host has its first
 /// shards.
 ///
 /// The transfer is still unconfirmed, because the new host's outgoing links are slow. Also returns
 /// the previous epoch of each shard.
-async fn arriving() -> (Network, Vec<Entities>, BTreeMap<u16, u64>) {
+async fn start_unconfirmed_handoff() -> (Network, Vec<Entities>, BTreeMap<u16, u64>) {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     hosts.pop().unwrap().stop(WAIT).await;
@@ -41,19 +41,19 @@ async fn arriving() -> (Network, Vec<Entities>, BTreeMap<u16, u64>) {
 
 #[tokio::test(start_paused = true)]
 async fn what_a_new_home_has_not_confirmed_before_it_crashes_is_there_again() {
-    let (network, mut hosts, before) = arriving().await;
-    let (arrived, crashed) = (hosts.pop().unwrap().shards(), Instant::now());
+    let (network, mut hosts, before) = start_unconfirmed_handoff().await;
+    let (arrived, crashed_at) = (hosts.pop().unwrap().shards(), Instant::now());
     network.crash(2).await.unwrap();
-    assert!(arrived.iter().all(|(shard, number)| before[shard] < *number));
+    assert!(arrived.iter().all(|(shard, epoch)| before[shard] < *epoch));
     // The old owners keep the states for the new owner until the shards are reopened with a higher
     // epoch.
-    let is_back = |(shard, number): &(u16, u64)| {
-        hosts.iter().flat_map(Entities::shards).any(|it| it.0 == *shard && it.1 > *number)
+    let is_restored = |(shard, epoch): &(u16, u64)| {
+        hosts.iter().flat_map(Entities::shards).any(|held| held.0 == *shard && held.1 > *epoch)
     };
-    while !arrived.iter().all(is_back) {
+    while !arrived.iter().all(is_restored) {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(crashed.elapsed() > Duration::from_secs(5), "{:?}", crashed.elapsed());
+    assert!(crashed_at.elapsed() > Duration::from_secs(5), "{:?}", crashed_at.elapsed());
     settle(&hosts, &[32, 32]).await;
     let sums = add_to(&network.node(0).unwrap(), KEYS, 0).await;
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
@@ -61,11 +61,11 @@ async fn what_a_new_home_has_not_confirmed_before_it_crashes_is_there_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_link_that_breaks_before_a_cargo_is_confirmed_changes_nothing() {
-    let (network, hosts, before) = arriving().await;
+    let (network, hosts, before) = start_unconfirmed_handoff().await;
     (0..2).for_each(|old| network.reset(2, old).unwrap());
     settle(&hosts, &[21, 21, 22]).await;
     let after = hosts.iter().flat_map(|host| host.shards());
-    let moved = after.filter(|(shard, number)| before[shard] != *number).count();
+    let moved = after.filter(|(shard, epoch)| before[shard] != *epoch).count();
     assert_eq!(moved, hosts[2].shards().len(), "none but these has moved");
     let sums = add_to(&network.node(0).unwrap(), KEYS, 0).await;
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
@@ -85,11 +85,11 @@ async fn count(counts: &mut Vec<u64>, _: u64, cx: &mut Context) {
 async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
     const KEYS: usize = 100;
     // The link must outlast the partition.
-    let patient = |_, node: NodeBuilder| {
+    let with_long_timeout = |_, node: NodeBuilder| {
         node.preset(Preset::Lan).setting("association.liveness_timeout", "60s").unwrap()
     };
     let network = Network::builder(4).seeds([0, 1]).latency(Duration::from_millis(1));
-    let network = network.each(patient).start().await.unwrap();
+    let network = network.each(with_long_timeout).start().await.unwrap();
     network.members().all_up(4).await;
     let nodes = network.nodes();
     let host = |node: usize| {
@@ -105,21 +105,21 @@ async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
     for key in 0..KEYS {
         assert_eq!(ask(2, key).await, [0, 0]);
     }
-    let teller = nodes[2].path("/user/teller").unwrap();
+    let sender = nodes[2].path("/user/teller").unwrap();
     network.cut_one_way(2, 1).unwrap();
     for key in 0..KEYS {
-        nodes[2].entity("c", &key.to_string()).sent_by(&teller).tell(&1_u64).unwrap();
+        nodes[2].entity("c", &key.to_string()).sent_by(&sender).tell(&1_u64).unwrap();
     }
-    let begun = Instant::now();
-    let here = (0..KEYS).filter(|key| is_at(&nodes[1], *key)).collect::<Vec<_>>();
+    let started_at = Instant::now();
+    let old_keys = (0..KEYS).filter(|key| owns_key(&nodes[1], *key)).collect::<Vec<_>>();
     hosts.push(host(3));
-    let has_moved = |key: &usize| is_at(&nodes[3], *key);
-    while !here.iter().any(has_moved) {
+    let has_moved = |key: &usize| owns_key(&nodes[3], *key);
+    while !old_keys.iter().any(has_moved) {
         sleep(Duration::from_millis(10)).await;
     }
-    let waited = begun.elapsed();
+    let waited = started_at.elapsed();
     assert!((1..12).contains(&waited.as_secs()), "{waited:?}");
-    let moved: Vec<_> = here.into_iter().filter(has_moved).collect();
+    let moved: Vec<_> = old_keys.into_iter().filter(has_moved).collect();
     sleep(Duration::from_secs(12).saturating_sub(waited)).await;
     network.recover();
     for key in 0..KEYS {
@@ -135,7 +135,7 @@ async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
     }
 }
 
-fn is_at(node: &tellwire::Node, key: usize) -> bool {
+fn owns_key(node: &tellwire::Node, key: usize) -> bool {
     node.entity("c", &key.to_string()).home() == Some(node.address())
 }
 
@@ -147,9 +147,9 @@ async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     add_to(&nodes[1], KEYS, 1).await;
-    let home = |key: usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).home();
     // The coordinator runs on the oldest member.
-    let lost: Vec<_> = (0..KEYS).filter(|key| home(*key) == Some(nodes[0].address())).collect();
+    let lost: Vec<_> = (0..KEYS).filter(|key| owner_of(*key) == Some(nodes[0].address())).collect();
     assert!((100..500).contains(&lost.len()));
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(500);
@@ -158,18 +158,18 @@ async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
     network.set_conditions(3, 1, slow.clone()).unwrap();
     network.set_conditions(3, 2, slow).unwrap();
     hosts.push(host(&nodes[3]));
-    let moves = || (0..KEYS).any(|key| !lost.contains(&key) && home(key).is_none());
-    while !moves() {
+    let is_moving = || (0..KEYS).any(|key| !lost.contains(&key) && owner_of(key).is_none());
+    while !is_moving() {
         sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(hosts[3].shards(), []);
     network.crash(0).await.unwrap();
-    let crashed = Instant::now();
+    let crashed_at = Instant::now();
     drop(hosts.remove(0));
     while hosts[2].shards().is_empty() {
         sleep(Duration::from_millis(1)).await;
     }
-    assert!(crashed.elapsed() < Duration::from_secs(12), "{:?}", crashed.elapsed());
+    assert!(crashed_at.elapsed() < Duration::from_secs(12), "{:?}", crashed_at.elapsed());
     settle(&hosts, &[21, 21, 22]).await;
     for (key, sum) in add_to(&nodes[1], KEYS, 0).await.into_iter().enumerate() {
         assert_eq!(sum, u64::from(!lost.contains(&key)), "{key}");
@@ -182,21 +182,23 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     add_to(&nodes[0], KEYS, 1).await;
-    let home = |key: usize| nodes[0].entity("k", &key.to_string()).home();
-    let own: Vec<_> = (0..KEYS).filter(|key| home(*key) == Some(nodes[2].address())).collect();
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home();
+    let owned_keys: Vec<_> =
+        (0..KEYS).filter(|key| owner_of(*key) == Some(nodes[2].address())).collect();
     // The states of the leaving node reach node 1 long after node 0.
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(300);
     network.set_conditions(2, 1, slow).unwrap();
-    let (leaving, had) = (nodes[2].clone(), hosts[0].shards().len());
+    let (leaving, initial_shards) = (nodes[2].clone(), hosts[0].shards().len());
     tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
-    while hosts[0].shards().len() == had {
+    while hosts[0].shards().len() == initial_shards {
         sleep(Duration::from_millis(1)).await;
     }
     sleep(Duration::from_millis(10)).await;
     network.crash(2).await.unwrap();
-    let (crashed, first) = (Instant::now(), Some(nodes[0].address()));
-    let (moved, lost): (Vec<_>, Vec<_>) = own.into_iter().partition(|key| home(*key) == first);
+    let (crashed_at, first) = (Instant::now(), Some(nodes[0].address()));
+    let (moved, lost): (Vec<_>, Vec<_>) =
+        owned_keys.into_iter().partition(|key| owner_of(*key) == first);
     assert!(moved.len() > 50 && lost.len() > 50, "{} and {}", moved.len(), lost.len());
     let ask = async |key: &usize| {
         nodes[0].entity("k", &key.to_string()).ask::<u64, u64>(&0, 10 * WAIT).await
@@ -204,10 +206,10 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
     for key in &moved {
         assert_eq!(ask(key).await, Ok(1), "{key}");
     }
-    assert!(crashed.elapsed() < Duration::from_secs(1), "{:?}", crashed.elapsed());
+    assert!(crashed_at.elapsed() < Duration::from_secs(1), "{:?}", crashed_at.elapsed());
     for key in &lost {
         assert_eq!(ask(key).await, Ok(0), "{key}");
-        assert!(crashed.elapsed() > WAIT, "{key} after {:?}", crashed.elapsed());
+        assert!(crashed_at.elapsed() > WAIT, "{key} after {:?}", crashed_at.elapsed());
     }
     hosts.pop();
     settle(&hosts, &[32, 32]).await;
@@ -217,8 +219,8 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
 /// arrived.
 ///
 /// The test uses 500 entities per round, so `TELLWIRE_ROUNDS=200` gives 100,000 entities.
-async fn time_to_leave(is_another_one_silent: bool) -> Duration {
-    let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |it| it.parse().unwrap_or(1));
+async fn time_to_leave(isolates_another_node: bool) -> Duration {
+    let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |text| text.parse().unwrap_or(1));
     let (network, _hosts) = start(5).await;
     let nodes = network.nodes();
     let grow = async |text: &mut String, size: u64, cx: &mut Context| {
@@ -230,14 +232,14 @@ async fn time_to_leave(is_another_one_silent: bool) -> Duration {
     };
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
-    let all = async |size: u64| {
+    let ask_all = async |size: u64| {
         for key in 0..keys {
             let entity = nodes[0].entity("t", &key.to_string());
             assert_eq!(entity.ask::<u64, u64>(&size, 10 * WAIT).await, Ok(1_024), "{key}");
         }
     };
-    all(1_024).await;
-    if is_another_one_silent {
+    ask_all(1_024).await;
+    if isolates_another_node {
         network.isolate(3).unwrap();
         // Until the isolated node is marked unreachable, handoffs to the node would wait for an
         // answer.
@@ -245,22 +247,22 @@ async fn time_to_leave(is_another_one_silent: bool) -> Duration {
             sleep(Duration::from_millis(10)).await;
         }
     }
-    let (leaving, begun) = (nodes[4].clone(), Instant::now());
+    let (leaving, started_at) = (nodes[4].clone(), Instant::now());
     let leaving = tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
     while !hosts[4].shards().is_empty() {
         sleep(Duration::from_millis(1)).await;
     }
-    let took = begun.elapsed();
+    let elapsed = started_at.elapsed();
     network.recover();
     leaving.await.unwrap();
-    all(0).await;
-    took
+    ask_all(0).await;
+    elapsed
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_stands_still_hardly_delays_another_one_that_leaves() {
-    let (usual, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
-    assert!(delayed < usual + Duration::from_secs(2), "{delayed:?} in place of {usual:?}");
+    let (baseline, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
+    assert!(delayed < baseline + Duration::from_secs(2), "{delayed:?} in place of {baseline:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,7 +282,7 @@ async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
         assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     }
     let first_to_move = async || loop {
-        let moving: Vec<_> = all.iter().filter(|it| it.home().is_none()).collect();
+        let moving: Vec<_> = all.iter().filter(|entity| entity.home().is_none()).collect();
         if !moving.is_empty() {
             return moving;
         }
@@ -293,17 +295,17 @@ async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
     sleep(Duration::from_millis(100)).await;
     new.stop(WAIT).await;
     for entity in &large {
-        assert_eq!(entity.ask::<u64, u64>(&LARGE, WAIT).await, Ok(LARGE));
+        assert_eq!(entity.ask::<u64, u64>(&LARGE_STATE_BYTES, WAIT).await, Ok(LARGE_STATE_BYTES));
     }
     sleep(WAIT).await;
     let _new = host(&nodes[1]);
     first_to_move().await;
     sleep(Duration::from_millis(3)).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     old.stop(WAIT).await;
     // The first transfer is answered before the second begins. A backoff would add one second.
-    assert!(begun.elapsed() < Duration::from_millis(900), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_millis(900), "{:?}", started_at.elapsed());
     for entity in &large {
-        assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(LARGE));
+        assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(LARGE_STATE_BYTES));
     }
 }

@@ -16,7 +16,7 @@ async fn survivors_log_the_start_and_the_end_of_a_failover_once() {
     settle(&hosts, &[21, 21, 22]).await;
     sleep(WAIT).await;
     let lost = hosts.remove(2).shards().len();
-    let log = Log::down_to(Level::INFO);
+    let log = Log::with_level(Level::INFO);
     network.crash(2).await.unwrap();
     settle(&hosts, &[32, 32]).await;
     sleep(WAIT).await;
@@ -44,7 +44,7 @@ async fn graceful_shutdown_of_a_host_logs_no_failover() {
 async fn log_of_rolling_restart(level: Level) -> String {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
-    let log = Log::down_to(level);
+    let log = Log::with_level(level);
     for (node, entities) in hosts.iter_mut().enumerate() {
         assert!(network.node(node).unwrap().shutdown(6 * WAIT).await.is_whole());
         *entities = host(&network.restart(node).await.unwrap());

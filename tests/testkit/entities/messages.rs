@@ -11,12 +11,12 @@ use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
-use super::{SLOW, WAIT, add, add_to, dead_letters, host, join, settle, start};
+use super::{DELAY_MS, WAIT, add, add_to, dead_letters, host, join, settle, start};
 
 /// Expects tells with consecutive numbers from 1. An ask returns the first number that was missing,
 /// or 0 if there was no gap.
 #[expect(clippy::ptr_arg, reason = "it is the state")]
-async fn follow(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
+async fn check_sequence(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
     let [last, missing] = &mut seen[..] else { unreachable!() };
     if cx.is_ask() {
         cx.reply(missing).unwrap();
@@ -30,31 +30,32 @@ async fn follow(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
 
 #[tokio::test(start_paused = true)]
 async fn tells_stay_in_order_while_their_entity_moves() {
-    const TOLD: u64 = 10_000;
+    const TELL_COUNT: u64 = 10_000;
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
-    let host =
-        |node: usize| nodes[node].entities_with("f", vec![0_u64, 0], follow).shards(16).start();
-    let mut present = host(0).unwrap();
-    let (teller, mut at) = (nodes[2].entity("f", "a"), 0);
-    teller.send(&1_u64).await.unwrap();
-    let telling = tokio::spawn(async move {
-        for number in 2..=TOLD {
-            teller.send(&number).await.unwrap();
+    let host = |node: usize| {
+        nodes[node].entities_with("f", vec![0_u64, 0], check_sequence).shards(16).start()
+    };
+    let mut current = host(0).unwrap();
+    let (entity, mut host_index) = (nodes[2].entity("f", "a"), 0);
+    entity.send(&1_u64).await.unwrap();
+    let sender = tokio::spawn(async move {
+        for number in 2..=TELL_COUNT {
+            entity.send(&number).await.unwrap();
             if number % 10 == 0 {
                 sleep(Duration::from_millis(1)).await;
             }
         }
-        teller.ask::<u64, u64>(&0, 10 * WAIT).await.unwrap()
+        entity.ask::<u64, u64>(&0, 10 * WAIT).await.unwrap()
     });
     for _ in 0..5 {
-        at = 1 - at;
-        let next = host(at).unwrap();
+        host_index = 1 - host_index;
+        let next = host(host_index).unwrap();
         sleep(Duration::from_millis(100)).await;
-        present.stop(WAIT).await;
-        present = next;
+        current.stop(WAIT).await;
+        current = next;
     }
-    assert_eq!(telling.await.unwrap(), 0, "is missing, or late");
+    assert_eq!(sender.await.unwrap(), 0, "is missing, or late");
     assert_eq!(dead_letters(&network), 0);
 }
 
@@ -77,13 +78,13 @@ async fn every_tell_arrives_while_a_node_joins_and_leaves() {
             }
         })
     };
-    let telling: Vec<_> = nodes.iter().map(tell).collect();
+    let senders: Vec<_> = nodes.iter().map(tell).collect();
     let fifth = join(&network, 4).await;
     sleep(Duration::from_secs(5)).await;
     assert!(!fifth.shards().is_empty());
     network.node(4).unwrap().shutdown(Duration::from_secs(20)).await;
-    for told in telling {
-        told.await.unwrap();
+    for sender in senders {
+        sender.await.unwrap();
     }
     let sums = add_to(&nodes[0], KEYS, 0).await;
     assert!(sums.iter().all(|sum| *sum == 200), "{sums:?}");
@@ -106,9 +107,9 @@ async fn a_slow_entity_holds_up_no_other_and_what_it_cannot_take_is_refused() {
     for _ in 0..1_100 {
         a.send(&10_u64).await.unwrap();
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(b.ask::<u64, u64>(&0, WAIT).await, Ok(0));
-    assert!(begun.elapsed() < Duration::from_millis(20), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_millis(20), "{:?}", started_at.elapsed());
     sleep(Duration::from_secs(12)).await;
     // The queue holds 1,024 messages, and one more message was already being handled.
     assert_eq!(HANDLED.load(Ordering::Relaxed), 1_025);
@@ -130,25 +131,25 @@ async fn senders_are_held_back_when_too_much_waits_on_a_node() {
         HANDLED.fetch_add(text.len(), Ordering::Relaxed);
     };
     let _host = nodes[0].entities_with("s", (), slow).shards(16).start().unwrap();
-    let (text, mut most) = ("x".repeat(8 << 10), 0);
+    let (text, mut peak) = ("x".repeat(8 << 10), 0);
     let entities: Vec<_> = (0..100).map(|key| nodes[1].entity("s", &key.to_string())).collect();
     for message in 0..64 * MIB / text.len() {
         entities[message % entities.len()].send(&text).await.unwrap();
         let sent = SENT.fetch_add(text.len(), Ordering::Relaxed) + text.len();
-        most = most.max(sent - HANDLED.load(Ordering::Relaxed));
+        peak = peak.max(sent - HANDLED.load(Ordering::Relaxed));
     }
     // The bound covers 1 MiB queued for entities, about as much being handled, and the link and
     // mailbox buffers that any sender can fill.
-    assert!((2 * MIB..32 * MIB).contains(&most), "{most} bytes were under way");
+    assert!((2 * MIB..32 * MIB).contains(&peak), "{peak} bytes were under way");
     while HANDLED.load(Ordering::Relaxed) < 64 * MIB {
         sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(dead_letters(&network), 0);
 }
 
-async fn client(network: &Network, place: usize) -> tellwire::Node {
+async fn client(network: &Network, slot: usize) -> tellwire::Node {
     let client = tellwire::Node::builder("Test").preset(Preset::Lan).client();
-    client.transport(network.transport(place).unwrap()).start().await.unwrap()
+    client.transport(network.transport(slot).unwrap()).start().await.unwrap()
 }
 
 /// Returns a key of `kind` that `node` owns.
@@ -159,11 +160,11 @@ fn key_at(node: &tellwire::Node, kind: &str) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_home() {
-    const TOLD: u64 = 30_000;
+    const CLIENT_TELLS: u64 = 30_000;
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
-        node.entities_with("o", vec![0_u64, 0], follow).shards(16).start().unwrap()
+        node.entities_with("o", vec![0_u64, 0], check_sequence).shards(16).start().unwrap()
     };
     settle(&[host(&nodes[1]), host(&nodes[2])], &[8, 8]).await;
     let client = client(&network, 0).await;
@@ -171,7 +172,7 @@ async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(200);
     network.set_conditions(1, 2, slow).unwrap();
-    for number in 1..=TOLD {
+    for number in 1..=CLIENT_TELLS {
         entity.send(&number).await.unwrap();
         if number % 100 == 0 {
             sleep(Duration::from_millis(2)).await;
@@ -186,20 +187,20 @@ async fn tells_of_a_client_stay_in_order_while_their_entity_moves_to_their_host(
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
-        node.entities_with("o", vec![0_u64, 0], follow).shards(16).start().unwrap()
+        node.entities_with("o", vec![0_u64, 0], check_sequence).shards(16).start().unwrap()
     };
     let hosts = [host(&nodes[0]), host(&nodes[1])];
     settle(&hosts, &[8, 8]).await;
     let client = client(&network, 0).await;
     let entity = client.entity("o", &key_at(&nodes[0], "o")).via(&nodes[1].address());
     let [leaving, _staying] = hosts;
-    let telling = async {
+    let sending = async {
         for number in 1..=1_000_u64 {
             entity.send(&number).await.unwrap();
             sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::join!(telling, async {
+    tokio::join!(sending, async {
         sleep(Duration::from_millis(100)).await;
         leaving.stop(WAIT).await;
     });
@@ -216,7 +217,7 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     sleep(Duration::from_secs(60)).await;
     settle(&hosts[..3], &[21, 21, 22]).await;
     let (nodes, client) = (network.nodes(), client(&network, 3).await);
-    let [own, lost] = [0, 2].map(|node| key_at(&nodes[node], "k"));
+    let [local, lost] = [0, 2].map(|node| key_at(&nodes[node], "k"));
     let via = |key: &str| client.entity("k", key).via(&nodes[0].address());
     network.crash(2).await.unwrap();
     while nodes[0].cluster().state().unreachable().is_empty() {
@@ -227,7 +228,7 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     for _ in 0..TELLS {
         lost.send(&1_u64).await.unwrap();
     }
-    assert_eq!(via(&own).ask::<u64, u64>(&1, WAIT).await, Ok(1));
+    assert_eq!(via(&local).ask::<u64, u64>(&1, WAIT).await, Ok(1));
     sleep(Duration::from_secs(1)).await;
     let refused = nodes[0].stats().dead_letters_for(Reason::MailboxFull);
     assert!(refused >= TELLS - 65_536, "{refused}");
@@ -246,13 +247,13 @@ async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment
     assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     network.cut(2, 1).unwrap();
     (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
-    let mended = async {
+    let heal = async {
         // Long enough for the node to be marked unreachable, but too short for the link to time
         // out.
         sleep(Duration::from_secs(7)).await;
         network.recover();
     };
-    tokio::join!(nodes[1].shutdown(6 * WAIT), mended);
+    tokio::join!(nodes[1].shutdown(6 * WAIT), heal);
     assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(10));
 }
 
@@ -264,8 +265,8 @@ async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
     left.cluster().leave().await.unwrap();
     sleep(WAIT).await;
     let entity = client.entity("k", "ada").via(&left.address());
-    let asked = entity.ask::<u64, u64>(&1, WAIT).await;
-    assert!(matches!(asked, Err(AskAnyError::NoHost { .. })), "{asked:?}");
+    let result = entity.ask::<u64, u64>(&1, WAIT).await;
+    assert!(matches!(result, Err(AskAnyError::NoHost { .. })), "{result:?}");
     entity.tell(&1_u64).unwrap();
     sleep(WAIT).await;
     assert_eq!(client.stats().refused_by_peers, [(Reason::UnknownPath, 1)]);
@@ -297,15 +298,15 @@ async fn they_are_told_and_asked_in_bytes_also_before_they_have_a_home() {
         let sum = Encoded { wire_name: NUMBER.to_owned(), payload: vec![8] };
         assert_eq!(entity.ask_encoded(NUMBER, &[1], WAIT).await, Ok(sum), "{key}");
     }
-    let nowhere = network.nodes()[0].entity("l", "a");
-    assert!(matches!(nowhere.tell_encoded(NUMBER, &[3]), Err(AnyError::NoHost { .. })));
-    let sending = async { nowhere.send_encoded(NUMBER, &[3]).await.unwrap() };
+    let unhosted = network.nodes()[0].entity("l", "a");
+    assert!(matches!(unhosted.tell_encoded(NUMBER, &[3]), Err(AnyError::NoHost { .. })));
+    let sending = async { unhosted.send_encoded(NUMBER, &[3]).await.unwrap() };
     let starting = async {
         sleep(Duration::from_secs(1)).await;
         network.nodes()[1].entities_with("l", 0_u64, add).shards(16).start().unwrap()
     };
     let ((), _host) = tokio::join!(sending, starting);
-    assert_eq!(nowhere.ask::<u64, u64>(&0, WAIT).await, Ok(3));
+    assert_eq!(unhosted.ask::<u64, u64>(&0, WAIT).await, Ok(3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -323,13 +324,17 @@ async fn those_that_ask_each_other_do_not_hold_up_a_move() {
     };
     NODE.with(|node| *node.borrow_mut() = Some(nodes[0].clone()));
     let first = nodes[0].entities_with("r", (), relay).shards(16).start().unwrap();
-    let asking = ["a", "b"].map(|key| {
+    let tasks = ["a", "b"].map(|key| {
         let (entity, other) = (nodes[1].entity("r", key), if key == "a" { "c" } else { "d" });
         tokio::spawn(async move {
             for _ in 0..1_000 {
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 entity.ask::<_, String>(&other.to_owned(), WAIT).await.unwrap();
-                assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
+                assert!(
+                    started_at.elapsed() < Duration::from_millis(500),
+                    "{:?}",
+                    started_at.elapsed()
+                );
             }
         })
     });
@@ -337,8 +342,8 @@ async fn those_that_ask_each_other_do_not_hold_up_a_move() {
     let _second = nodes[1].entities_with("r", (), relay).shards(16).start().unwrap();
     sleep(Duration::from_millis(500)).await;
     first.stop(WAIT).await;
-    for asked in asking {
-        asked.await.unwrap();
+    for task in tasks {
+        task.await.unwrap();
     }
     NODE.with(|node| *node.borrow_mut() = None);
 }
@@ -352,14 +357,14 @@ async fn tells_for_a_home_that_has_crashed_wait_for_the_next_one_within_their_bo
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
-    let home = |key: &usize| nodes[0].entity("k", &key.to_string()).home();
-    let key = (0..).find(|key| home(key) == Some(nodes[2].address())).unwrap();
+    let owner_of = |key: &usize| nodes[0].entity("k", &key.to_string()).home();
+    let key = (0..).find(|key| owner_of(key) == Some(nodes[2].address())).unwrap();
     let entity = nodes[0].entity("k", &key.to_string());
-    assert_eq!(entity.ask::<u64, u64>(&SLOW, WAIT).await, Ok(0));
+    assert_eq!(entity.ask::<u64, u64>(&DELAY_MS, WAIT).await, Ok(0));
     network.crash(2).await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    let told = (0..100_000).take_while(|_| entity.tell(&1_u64).is_ok()).count();
-    assert_eq!(told, 65_536, "`max_held_frames`");
+    let accepted = (0..100_000).take_while(|_| entity.tell(&1_u64).is_ok()).count();
+    assert_eq!(accepted, 65_536, "`max_held_frames`");
     assert_eq!(entity.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(65_536));
     let _ = (add, host);
 }
@@ -374,7 +379,7 @@ async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
     settle(&hosts, &[32, 32]).await;
     let (nodes, client) = (network.nodes(), client(&network, 1).await);
     let entity = client.entity("k", &key_at(&nodes[1], "k")).via(&nodes[0].address());
-    let (slow, wait) = (100_000 * SLOW + 1, Duration::from_secs(120));
+    let (slow, wait) = (100_000 * DELAY_MS + 1, Duration::from_secs(120));
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Ok(1));
     let wait = Duration::from_micros(1_000_900);
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Err(AskError::Timeout(wait).into()));
@@ -382,22 +387,22 @@ async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
 
 #[tokio::test(start_paused = true)]
 async fn an_ask_that_may_be_repeated_ends_with_its_node_and_says_that_it_may_have_run() {
-    for is_of_host in [true, false] {
+    for sender_is_host in [true, false] {
         let (network, mut hosts) = start(2).await;
         settle(&hosts, &[32, 32]).await;
         let nodes = network.nodes();
-        if !is_of_host {
+        if !sender_is_host {
             hosts.remove(0).stop(WAIT).await;
         }
         let entity = nodes[0].entity("k", &key_at(&nodes[1], "k")).repeat_lost_asks();
-        let (slow, begun) = (30_000 * SLOW, Instant::now());
-        let ended = async {
+        let (slow, started_at) = (30_000 * DELAY_MS, Instant::now());
+        let shutdown = async {
             sleep(Duration::from_millis(100)).await;
             nodes[0].shutdown(WAIT).await
         };
-        let (asked, _) = tokio::join!(entity.ask::<u64, u64>(&slow, 10 * WAIT), ended);
-        assert!(asked.as_ref().is_err_and(AskAnyError::may_have_run), "{asked:?}");
-        assert!(begun.elapsed() < 2 * WAIT, "{:?}", begun.elapsed());
-        super::forget_all();
+        let (result, _) = tokio::join!(entity.ask::<u64, u64>(&slow, 10 * WAIT), shutdown);
+        assert!(result.as_ref().is_err_and(AskAnyError::may_have_run), "{result:?}");
+        assert!(started_at.elapsed() < 2 * WAIT, "{:?}", started_at.elapsed());
+        super::reset_checker();
     }
 }

@@ -41,40 +41,40 @@ const WAIT: Duration = Duration::from_secs(5);
 /// The invariant checker shared by all entities of a test. No entity may run on two nodes at once,
 /// and the epoch of an entity must never decrease.
 #[derive(Debug, Default)]
-struct Books {
+struct OwnershipChecker {
     /// For each key, the latest epoch and whether a turn is in progress.
-    stays: Mutex<HashMap<String, (u64, bool)>>,
+    epochs: Mutex<HashMap<String, (u64, bool)>>,
 }
 
-impl Books {
-    fn begin(&self, key: &str, number: u64) {
-        let before = self.stays.lock().unwrap().insert(key.to_owned(), (number, true));
-        let (last, is_at_work) = before.unwrap_or_default();
-        assert!(!is_at_work, "`{key}` runs twice, as {last} and {number}");
-        assert!(last <= number, "`{key}` has number {number} after {last}");
+impl OwnershipChecker {
+    fn begin_turn(&self, key: &str, epoch: u64) {
+        let before = self.epochs.lock().unwrap().insert(key.to_owned(), (epoch, true));
+        let (last, is_running) = before.unwrap_or_default();
+        assert!(!is_running, "`{key}` runs twice, as {last} and {epoch}");
+        assert!(last <= epoch, "`{key}` has number {epoch} after {last}");
     }
 
-    fn end(&self, key: &str) {
-        // `forget_all` may have cleared the map during the turn.
-        if let Some(stay) = self.stays.lock().unwrap().get_mut(key) {
-            stay.1 = false;
+    fn end_turn(&self, key: &str) {
+        // `reset_checker` may have cleared the map during the turn.
+        if let Some(entry) = self.epochs.lock().unwrap().get_mut(key) {
+            entry.1 = false;
         }
     }
 }
 
-/// The unit of delay in a message to `add`. The handler sleeps for `number / SLOW` milliseconds,
-/// and adds `number % SLOW` to the total.
-const SLOW: u64 = 1 << 32;
+/// The unit of delay in a message to `add`. The handler sleeps for `number / DELAY_MS` milliseconds,
+/// and adds `number % DELAY_MS` to the total.
+const DELAY_MS: u64 = 1 << 32;
 
 async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), String> {
     let entity = cx.entity().unwrap().clone();
-    let books = BOOKS.with(Arc::clone);
-    books.begin(&entity.key, entity.number);
-    if number >= SLOW {
-        sleep(Duration::from_millis(number / SLOW)).await;
+    let checker = CHECKER.with(Arc::clone);
+    checker.begin_turn(&entity.key, entity.number);
+    if number >= DELAY_MS {
+        sleep(Duration::from_millis(number / DELAY_MS)).await;
     }
-    *total += number % SLOW;
-    books.end(&entity.key);
+    *total += number % DELAY_MS;
+    checker.end_turn(&entity.key);
     if cx.is_ask() {
         cx.reply(total).map_err(|error| error.to_string())?;
     }
@@ -83,12 +83,12 @@ async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), Strin
 
 thread_local! {
     /// The checker of the current test. Each test runs on its own thread.
-    static BOOKS: Arc<Books> = Arc::default();
+    static CHECKER: Arc<OwnershipChecker> = Arc::default();
 }
 
-/// Clears `Books`, for example before the test uses another cluster.
-fn forget_all() {
-    BOOKS.with(|books| books.stays.lock().unwrap().clear());
+/// Clears `OwnershipChecker`, for example before the test uses another cluster.
+fn reset_checker() {
+    CHECKER.with(|checker| checker.epochs.lock().unwrap().clear());
 }
 
 fn host(node: &Node) -> Entities {
@@ -106,20 +106,23 @@ async fn start(nodes: usize) -> (Network, Vec<Entities>) {
     (network, hosts)
 }
 
-fn counts(hosts: &[Entities]) -> Vec<usize> {
+fn shard_counts(hosts: &[Entities]) -> Vec<usize> {
     hosts.iter().map(|host| host.shards().len()).collect()
 }
 
 /// Waits until the shard counts of the hosts, sorted in ascending order, equal `expected`.
 async fn settle(hosts: &[Entities], expected: &[usize]) {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let mut counts = counts(hosts);
+        let mut counts = shard_counts(hosts);
         counts.sort_unstable();
         if counts == expected {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(90), "{counts:?} instead of {expected:?}");
+        assert!(
+            started_at.elapsed() < Duration::from_secs(90),
+            "{counts:?} instead of {expected:?}"
+        );
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -138,8 +141,8 @@ async fn add_to(node: &Node, keys: usize, number: u64) -> Vec<u64> {
         tokio::spawn(async move { entity.ask::<u64, u64>(&number, 10 * WAIT).await.unwrap() })
     });
     let mut sums = Vec::new();
-    for asked in asks.collect::<Vec<_>>() {
-        sums.push(asked.await.unwrap());
+    for task in asks.collect::<Vec<_>>() {
+        sums.push(task.await.unwrap());
     }
     sums
 }

@@ -55,10 +55,10 @@ async fn host_without_its_database_hands_off_its_shards_and_queues() {
     let (network, hosts, connections) = start_two().await;
     let nodes = network.nodes();
     connections[1].cut();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     tell_all(&nodes[0], 10);
     settle(&hosts, &[0, 16]).await;
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(15), "{:?}", started_at.elapsed());
     expect_one(&explained(&nodes[1]).await, Code::EntityStoreUnreachable, "s");
 
     // Only the turns that were waiting for their commit have failed.
@@ -133,10 +133,10 @@ async fn second_cluster_waits_until_the_first_has_stopped() {
             blue_connection.cut();
             blue.crash(0).await.unwrap();
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(add_to_all(&green_node, 1).await, [3; KEYS]);
         let limit = Duration::from_secs(if is_graceful { 3 } else { 9 });
-        assert!(begun.elapsed() < limit, "{:?}", begun.elapsed());
+        assert!(started_at.elapsed() < limit, "{:?}", started_at.elapsed());
         green_node.shutdown(2 * WAIT).await;
     }
 }

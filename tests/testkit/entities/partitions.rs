@@ -8,16 +8,16 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::sleep;
 
-use super::{WAIT, add, add_to, counts, host, settle, start};
+use super::{WAIT, add, add_to, host, settle, shard_counts, start};
 use crate::diagnostics::explained;
 
 /// Starts three nodes in the data centre `north` and two in `south`, where node 3 is the older
 /// member.
 async fn north_and_south() -> Network {
-    let place = |number, node: NodeBuilder| {
+    let configure = |number, node: NodeBuilder| {
         node.preset(Preset::Lan).data_centre(if number < 3 { "north" } else { "south" })
     };
-    let network = Network::builder(5).seeds([0, 1]).each(place).start().await.unwrap();
+    let network = Network::builder(5).seeds([0, 1]).each(configure).start().await.unwrap();
     network.members().all_up(5).await;
     network.restart(4).await.unwrap();
     sleep(4 * WAIT).await;
@@ -29,14 +29,14 @@ async fn the_only_one_that_is_left_of_a_data_centre_reaches_the_entities_of_othe
     let network = north_and_south().await;
     let hosts = Vec::from_iter(network.nodes()[..3].iter().map(host));
     settle(&hosts, &[21, 21, 22]).await;
-    let guest = network.node(4).unwrap();
-    assert_eq!(add_to(&guest, 50, 1).await, [1; 50]);
+    let sender = network.node(4).unwrap();
+    assert_eq!(add_to(&sender, 50, 1).await, [1; 50]);
     network.crash(3).await.unwrap();
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(add_to(&guest, 50, 1).await, [2; 50]);
+    assert_eq!(add_to(&sender, 50, 1).await, [2; 50]);
     network.restart(3).await.unwrap();
     network.members().all_up(5).await;
-    assert_eq!(add_to(&guest, 50, 1).await, [3; 50]);
+    assert_eq!(add_to(&sender, 50, 1).await, [3; 50]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
     sleep(Duration::from_secs(7)).await;
     network.isolate(4).unwrap();
     network.isolate(5).unwrap();
-    while counts(&hosts)[6] > 0 {
+    while shard_counts(&hosts)[6] > 0 {
         sleep(Duration::from_millis(10)).await;
     }
     network.recover();
@@ -104,10 +104,10 @@ async fn shards_waiting_for_their_only_host_to_come_up_are_reported() {
 async fn shards_waiting_after_power_cut_are_reported_until_assigned() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();
-    let remember = move |number: usize, node: NodeBuilder| {
+    let with_members_file = move |number: usize, node: NodeBuilder| {
         node.preset(Preset::Lan).members_file(path.join(number.to_string()))
     };
-    let network = Network::builder(3).seeds([0]).each(remember).start().await.unwrap();
+    let network = Network::builder(3).seeds([0]).each(with_members_file).start().await.unwrap();
     network.members().all_up(3).await;
     sleep(WAIT).await;
     for node in 0..3 {
@@ -132,13 +132,14 @@ async fn shards_waiting_after_power_cut_are_reported_until_assigned() {
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_while_its_shutdown_waits_to_hand_them_over() {
-    let open = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(tellwire::node::Peers::Any);
-    let network = Network::builder(4).seeds([0]).each(open).start().await.unwrap();
+    let with_admin =
+        |_, node: NodeBuilder| node.preset(Preset::Lan).admin(tellwire::node::Peers::Any);
+    let network = Network::builder(4).seeds([0]).each(with_admin).start().await.unwrap();
     let hosts = Vec::from_iter(network.nodes().iter().map(host));
     settle(&hosts, &[16; 4]).await;
     let node = network.node(1).unwrap();
     for key in 0..50 {
-        node.entity("k", &key.to_string()).tell(&(3_000 * super::SLOW)).unwrap();
+        node.entity("k", &key.to_string()).tell(&(3_000 * super::DELAY_MS)).unwrap();
     }
     let is_ready = async {
         sleep(Duration::from_secs(1)).await;

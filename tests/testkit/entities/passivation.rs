@@ -14,7 +14,7 @@ use super::{WAIT, add, start};
 
 /// Adds `number` to the total, except that 100 stops the entity, 200 panics, and 300 sleeps for a
 /// minute.
-async fn act(total: &mut u64, number: u64, cx: &mut Context) {
+async fn handle(total: &mut u64, number: u64, cx: &mut Context) {
     match number {
         100 => cx.stop(),
         200 => panic!("by order"),
@@ -28,7 +28,7 @@ async fn ask(entity: &EntityRef, number: u64) -> Result<u64, AskAnyError> {
     entity.ask(&number, 20 * WAIT).await
 }
 
-async fn one() -> (tellwire::testkit::Network, Node) {
+async fn start_single_node() -> (tellwire::testkit::Network, Node) {
     let (network, _) = start(1).await;
     let node = network.node(0).unwrap();
     (network, node)
@@ -36,8 +36,8 @@ async fn one() -> (tellwire::testkit::Network, Node) {
 
 #[tokio::test(start_paused = true)]
 async fn who_rests_for_too_long_ends_and_who_is_busy_does_not() {
-    let (_network, node) = one().await;
-    let builder = node.entities_with("i", 0_u64, act).shards(16);
+    let (_network, node) = start_single_node().await;
+    let builder = node.entities_with("i", 0_u64, handle).shards(16);
     let host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
     let entity = node.entity("i", "a");
     for number in 1..60 {
@@ -54,10 +54,10 @@ async fn who_rests_for_too_long_ends_and_who_is_busy_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn each_message_is_handled_once_however_close_to_the_end_it_comes() {
-    let (_network, node) = one().await;
+    let (_network, node) = start_single_node().await;
     let builder = node.entities_with("i", 0_u64, add).shards(16);
     let _host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
-    let asking = (0..100_u64).map(|key| {
+    let tasks = (0..100_u64).map(|key| {
         let (entity, mut random) =
             (node.entity("i", &key.to_string()), fastrand::Rng::with_seed(key));
         tokio::spawn(async move {
@@ -67,16 +67,16 @@ async fn each_message_is_handled_once_however_close_to_the_end_it_comes() {
             }
         })
     });
-    for asked in asking.collect::<Vec<_>>() {
-        asked.await.unwrap();
+    for task in tasks.collect::<Vec<_>>() {
+        task.await.unwrap();
     }
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn of_too_many_those_end_that_have_rested_for_longest() {
-    let (_network, node) = one().await;
-    let host = node.entities_with("i", 0_u64, act).shards(16).at_most(1_000).start().unwrap();
+    let (_network, node) = start_single_node().await;
+    let host = node.entities_with("i", 0_u64, handle).shards(16).at_most(1_000).start().unwrap();
     for key in 0..1_500 {
         assert_eq!(ask(&node.entity("i", &key.to_string()), 1).await, Ok(1));
         assert!(host.here() <= 1_000);
@@ -90,10 +90,10 @@ async fn of_too_many_those_end_that_have_rested_for_longest() {
 async fn who_watches_an_entity_learns_of_its_end() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
-    let host = nodes[1].entities_with("i", 0_u64, act).shards(16).start().unwrap();
+    let host = nodes[1].entities_with("i", 0_u64, handle).shards(16).start().unwrap();
     let entity = |key: &str| nodes[0].entity("i", key);
-    let nobody = entity("nobody").watch().await.unwrap();
-    assert_eq!(nobody.cause, Cause::Unknown);
+    let unknown = entity("nobody").watch().await.unwrap();
+    assert_eq!(unknown.cause, Cause::Unknown);
     let watch = |key: &str| {
         let entity = entity(key);
         tokio::spawn(async move { entity.watch().await.unwrap().cause })
@@ -106,7 +106,7 @@ async fn who_watches_an_entity_learns_of_its_end() {
     assert!(!stops.is_finished() && !moves.is_finished());
     assert_eq!(ask(&entity("stops"), 100).await, Ok(1));
     assert_eq!(stops.await.unwrap(), Cause::Stopped);
-    let _next = nodes[0].entities_with("i", 0_u64, act).shards(16).start().unwrap();
+    let _next = nodes[0].entities_with("i", 0_u64, handle).shards(16).start().unwrap();
     // Let the first host learn about the new host.
     sleep(Duration::from_millis(100)).await;
     host.stop(WAIT).await;
@@ -116,8 +116,8 @@ async fn who_watches_an_entity_learns_of_its_end() {
 
 #[tokio::test(start_paused = true)]
 async fn who_stops_or_panics_is_followed_by_another_one_that_gets_the_rest() {
-    let (_network, node) = one().await;
-    let _host = node.entities_with("i", 0_u64, act).shards(16).start().unwrap();
+    let (_network, node) = start_single_node().await;
+    let _host = node.entities_with("i", 0_u64, handle).shards(16).start().unwrap();
     let entity = node.entity("i", "a");
     assert_eq!(ask(&entity, 1).await, Ok(1));
     for number in [100_u64, 1, 1] {

@@ -92,7 +92,7 @@ async fn entities_wait_while_the_node_with_their_file_is_away() {
     let other = host(&nodes[1], &Store::in_memory());
     sleep(Duration::from_secs(1)).await;
     nodes[0].shutdown(Duration::from_secs(10)).await;
-    let asking = tokio::spawn({
+    let pending = tokio::spawn({
         let node = nodes[1].clone();
         async move { add(&node, 1, 1).await }
     });
@@ -101,7 +101,7 @@ async fn entities_wait_while_the_node_with_their_file_is_away() {
     expect_one(&explained(&nodes[1]).await, Code::EntityStoreUnreachable, "s");
     network.crash(0).await.unwrap();
     let _first = host(&network.restart(0).await.unwrap(), &store);
-    assert_eq!(asking.await.unwrap(), 2);
+    assert_eq!(pending.await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,8 +165,9 @@ async fn start_ten(store: &Store) -> (Network, Vec<Entities>) {
 /// Returns the index of the oldest node, which runs the coordinator.
 fn oldest(nodes: &[Node]) -> usize {
     let state = nodes[0].cluster().state();
-    let oldest = state.members().iter().min_by_key(|it| it.up_number()).unwrap().node().clone();
-    nodes.iter().position(|it| it.unique_address() == oldest).unwrap()
+    let oldest =
+        state.members().iter().min_by_key(|member| member.up_number()).unwrap().node().clone();
+    nodes.iter().position(|node| node.unique_address() == oldest).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,24 +176,27 @@ async fn others_take_over_from_who_cannot_be_reached_and_what_that_one_still_wri
     let (network, _hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
     let mut others = (0..10).filter(|node| *node != first);
-    let [crashed, cut, asker] = [(); 3].map(|()| others.next().unwrap());
+    let [crashed, isolated, asker] = [(); 3].map(|()| others.next().unwrap());
     let entity = |node: usize, key: usize| nodes[node].entity("s", &key.to_string());
     let key_at = |node: usize| {
-        let home = Some(nodes[node].address());
-        (0..100).find(|key| entity(asker, *key).home() == home).unwrap()
+        let owner = Some(nodes[node].address());
+        (0..100).find(|key| entity(asker, *key).home() == owner).unwrap()
     };
-    let keys = [key_at(crashed), key_at(cut)];
+    let keys = [key_at(crashed), key_at(isolated)];
     network.crash(crashed).await.unwrap();
-    network.isolate(cut).unwrap();
-    let begun = Instant::now();
+    network.isolate(isolated).unwrap();
+    let started_at = Instant::now();
     for key in keys {
         // The isolated node receives no messages, so a lost ask is safe to retry.
         let sum = entity(asker, key).repeat_lost_asks().ask::<u64, u64>(&1, 10 * WAIT).await;
         assert_eq!(sum, Ok(2));
     }
-    let time = begun.elapsed();
-    assert!(time > WAIT && time < Duration::from_secs(16), "{time:?}, and removed after 20 s");
-    let refused = entity(cut, keys[1]).ask::<u64, u64>(&1, WAIT).await;
+    let elapsed = started_at.elapsed();
+    assert!(
+        elapsed > WAIT && elapsed < Duration::from_secs(16),
+        "{elapsed:?}, and removed after 20 s"
+    );
+    let refused = entity(isolated, keys[1]).ask::<u64, u64>(&1, WAIT).await;
     assert!(refused.is_err(), "{refused:?}");
     assert_eq!(add(&nodes[asker], keys[1], 1).await, 3);
 }
@@ -202,19 +206,19 @@ async fn who_is_back_soon_gets_even_shares_again() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
-    let cut = (first + 1) % 10;
-    network.isolate(cut).unwrap();
-    let is_whole = || {
-        let others = hosts.iter().enumerate().filter(|(node, _)| *node != cut);
+    let isolated = (first + 1) % 10;
+    network.isolate(isolated).unwrap();
+    let is_taken_over = || {
+        let others = hosts.iter().enumerate().filter(|(node, _)| *node != isolated);
         others.map(|(_, host)| host.shards().len()).sum::<usize>() == 64
     };
-    while !is_whole() {
+    while !is_taken_over() {
         sleep(Duration::from_millis(10)).await;
     }
     network.recover();
     settle(&hosts, &[6, 6, 6, 6, 6, 6, 7, 7, 7, 7]).await;
     for key in 0..100 {
-        assert_eq!(add(&nodes[cut], key, 1).await, 2);
+        assert_eq!(add(&nodes[isolated], key, 1).await, 2);
     }
 }
 
@@ -223,21 +227,21 @@ async fn a_coordinator_that_is_cut_off_alone_takes_nothing_over() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
-    let (asker, had) = (&nodes[(first + 1) % 10], hosts[first].shards());
-    let is_there = |key: &usize| {
-        let home = asker.entity("s", &key.to_string()).home();
-        home.is_some_and(|home| home != nodes[first].address())
+    let (asker, before) = (&nodes[(first + 1) % 10], hosts[first].shards());
+    let is_elsewhere = |key: &usize| {
+        let owner = asker.entity("s", &key.to_string()).home();
+        owner.is_some_and(|owner| owner != nodes[first].address())
     };
-    let keys: Vec<_> = (0..100).filter(is_there).collect();
+    let keys: Vec<_> = (0..100).filter(is_elsewhere).collect();
     network.isolate(first).unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for sum in 2.. {
         for key in &keys {
             assert_eq!(add(asker, *key, 1).await, sum);
         }
-        let has = hosts[first].shards();
-        assert!(has.iter().all(|it| had.contains(it)), "{has:?} after {had:?}");
-        if begun.elapsed() > Duration::from_secs(30) {
+        let current = hosts[first].shards();
+        assert!(current.iter().all(|shard| before.contains(shard)), "{current:?} after {before:?}");
+        if started_at.elapsed() > Duration::from_secs(30) {
             return;
         }
         sleep(Duration::from_millis(500)).await;
@@ -278,17 +282,17 @@ async fn full_restart_keeps_states_and_reports_no_conflict() {
     for node in 0..3 {
         network.crash(node).await.unwrap();
     }
-    let mut again = Vec::new();
+    let mut restarted = Vec::new();
     for node in 0..3 {
-        again.push(host(&network.restart(node).await.unwrap(), &store));
+        restarted.push(host(&network.restart(node).await.unwrap(), &store));
     }
     let node = network.node(0).unwrap();
     node.cluster().when_up().await.unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for key in 0..30 {
         assert_eq!(add(&node, key, 1).await, 2);
     }
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(4), "{:?}", started_at.elapsed());
     let all = explained(&node).await;
     assert!(!has(&all, Code::EntityStoreConflict) && !has(&all, Code::ClusterSeparate), "{all:#?}");
 }
@@ -303,25 +307,29 @@ async fn who_is_remembered_begins_again_without_a_message() {
     };
     let node = network.node(0).unwrap();
     let first = host(&node);
-    let asks = (0..KEYS).map(|key| {
+    let tasks = (0..KEYS).map(|key| {
         let node = node.clone();
         tokio::spawn(async move { add(&node, key, 1).await })
     });
-    for asked in asks.collect::<Vec<_>>() {
-        assert_eq!(asked.await.unwrap(), 1);
+    for task in tasks.collect::<Vec<_>>() {
+        assert_eq!(task.await.unwrap(), 1);
     }
     assert_eq!(first.here(), KEYS);
     network.crash(0).await.unwrap();
     let node = network.restart(0).await.unwrap();
-    let again = host(&node);
-    settle(std::slice::from_ref(&again), &[64]).await;
-    let begun = Instant::now();
+    let restarted = host(&node);
+    settle(std::slice::from_ref(&restarted), &[64]).await;
+    let started_at = Instant::now();
     assert_eq!(add(&node, KEYS - 1, 1).await, 2);
-    assert!(again.here() < KEYS / 2, "before its turn");
-    while again.here() < KEYS {
+    assert!(restarted.here() < KEYS / 2, "before its turn");
+    while restarted.here() < KEYS {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(begun.elapsed() > Duration::from_secs(4), "not all at once: {:?}", begun.elapsed());
+    assert!(
+        started_at.elapsed() > Duration::from_secs(4),
+        "not all at once: {:?}",
+        started_at.elapsed()
+    );
 }
 
 /// For an entity created by a factory, only the key is stored, and the factory is called again
@@ -329,10 +337,10 @@ async fn who_is_remembered_begins_again_without_a_message() {
 #[tokio::test(start_paused = true)]
 async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
     let ((network, _hosts), store) = (start(1).await, Store::in_memory());
-    let host = |node: &Node, made: &Arc<Mutex<BTreeSet<String>>>| {
-        let made = Arc::clone(made);
-        let factory = move |it: Entity| {
-            made.lock().unwrap().insert(it.key.to_string());
+    let host = |node: &Node, created: &Arc<Mutex<BTreeSet<String>>>| {
+        let created = Arc::clone(created);
+        let factory = move |entity: Entity| {
+            created.lock().unwrap().insert(entity.key.to_string());
             async |forgets: bool, cx: &mut Context| {
                 if forgets {
                     cx.forget();
@@ -343,47 +351,52 @@ async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
         let entities: EntitiesBuilder<bool, _> = node.entities("a", factory);
         entities.shards(64).kept_in(&store).remembered().start().unwrap()
     };
-    let (node, made) = (network.node(0).unwrap(), Arc::default());
-    let _first = host(&node, &made);
+    let (node, created) = (network.node(0).unwrap(), Arc::default());
+    let _first = host(&node, &created);
     for (key, forgets) in [("a", false), ("b", false), ("c", false), ("b", true)] {
         assert_eq!(node.entity("a", key).ask(&forgets, 10 * WAIT).await, Ok(forgets));
     }
     network.crash(0).await.unwrap();
-    let made = Arc::default();
-    let again = host(&network.restart(0).await.unwrap(), &made);
-    while again.here() < 2 {
+    let created = Arc::default();
+    let restarted = host(&network.restart(0).await.unwrap(), &created);
+    while restarted.here() < 2 {
         sleep(Duration::from_millis(10)).await;
     }
     sleep(WAIT).await;
-    assert_eq!(*made.lock().unwrap(), ["a", "c"].map(str::to_owned).into());
+    assert_eq!(*created.lock().unwrap(), ["a", "c"].map(str::to_owned).into());
 }
 
 /// A sum that fails to serialize when its value is 13.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct Fussy(#[serde(serialize_with = "but_13")] u64);
+struct UnencodableAt13(#[serde(serialize_with = "serialize_unless_13")] u64);
 
-fn but_13<S: serde::Serializer>(sum: &u64, to: S) -> Result<S::Ok, S::Error> {
-    if *sum == 13 { Err(serde::ser::Error::custom("unlucky")) } else { to.serialize_u64(*sum) }
+fn serialize_unless_13<S: serde::Serializer>(sum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    if *sum == 13 {
+        Err(serde::ser::Error::custom("unlucky"))
+    } else {
+        serializer.serialize_u64(*sum)
+    }
 }
 
 tellwire::remote_messages! {
     table FUSSY, codec = tellwire::codec::Bincode;
-    "kept.v1.Fussy" => Fussy,
+    "kept.v1.Fussy" => UnencodableAt13,
 }
 
 #[tokio::test(start_paused = true)]
 async fn unencodable_state_fails_its_message_and_keeps_the_last_state() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
-    let count = async |Fussy(sum): &mut Fussy, number: u64, cx: &mut Context| {
-        *sum += number;
-        cx.reply(sum)
-    };
-    let entities = node.entities_with("s", Fussy(0), count).shards(16);
+    let count =
+        async |UnencodableAt13(sum): &mut UnencodableAt13, number: u64, cx: &mut Context| {
+            *sum += number;
+            cx.reply(sum)
+        };
+    let entities = node.entities_with("s", UnencodableAt13(0), count).shards(16);
     let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
     assert_eq!(add(&node, 1, 12).await, 12);
-    let failed = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
-    assert!(failed.contains("its state cannot be kept"), "{failed}");
+    let error = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
+    assert!(error.contains("its state cannot be kept"), "{error}");
     assert_eq!(add(&node, 1, 2).await, 14);
     expect_one(&explained(&node).await, Code::EntityStateFailed, "s");
     sleep(Duration::from_secs(61)).await;

@@ -9,40 +9,34 @@ use tellwire::testkit::Network;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{WAIT, add_to, forget_all, host, settle};
+use super::{WAIT, add_to, host, reset_checker, settle};
 
 const NODES: usize = 5;
 const KEYS: usize = 100;
 
-struct Storm {
+struct Scenario {
     seed: u64,
     random: fastrand::Rng,
     network: Network,
     hosts: Vec<Option<Entities>>,
-    disturbing: JoinSet<()>,
+    load: JoinSet<()>,
 }
 
-impl Storm {
-    async fn begin(seed: u64) -> Self {
-        forget_all();
+impl Scenario {
+    async fn start(seed: u64) -> Self {
+        reset_checker();
         let network = Network::builder(NODES).seed(seed).seeds([0, 1, 2]);
         let network = network.latency(Duration::from_millis(1)).start().await.unwrap();
         network.members().all_up(NODES).await;
         let hosts = network.nodes().iter().map(|node| Some(host(node))).collect();
-        Self {
-            seed,
-            random: fastrand::Rng::with_seed(seed),
-            network,
-            hosts,
-            disturbing: JoinSet::new(),
-        }
+        Self { seed, random: fastrand::Rng::with_seed(seed), network, hosts, load: JoinSet::new() }
     }
 
     /// Applies a random fault or recovery, and returns a description.
-    async fn strike(&mut self) -> String {
+    async fn inject_fault(&mut self) -> String {
         let node = self.random.usize(..NODES);
         let other = (node + self.random.usize(1..NODES)) % NODES;
-        let live = (0..NODES).filter(|it| self.network.is_live(*it)).count();
+        let live = (0..NODES).filter(|node| self.network.is_live(*node)).count();
         match (self.network.is_live(node), self.random.u8(..8)) {
             (false, _) => {
                 self.hosts[node] = Some(host(&self.network.restart(node).await.unwrap()));
@@ -54,8 +48,8 @@ impl Storm {
                 format!("{node} crashes")
             }
             (true, 2) if live > 3 => {
-                let ended = self.network.node(node).unwrap();
-                ended.shutdown(Duration::from_secs(self.random.u64(1..20))).await;
+                let leaving = self.network.node(node).unwrap();
+                leaving.shutdown(Duration::from_secs(self.random.u64(1..20))).await;
                 self.hosts[node] = None;
                 self.network.crash(node).await.unwrap();
                 format!("{node} has shut down")
@@ -85,8 +79,8 @@ impl Storm {
     }
 
     /// Spawns a task that keeps adding to all sums from `node` until the task is aborted.
-    fn disturb(&mut self, node: Node) {
-        self.disturbing.spawn(async move {
+    fn spawn_load(&mut self, node: Node) {
+        self.load.spawn(async move {
             let entities: Vec<_> =
                 (0..KEYS).map(|key| node.entity("k", &key.to_string())).collect();
             loop {
@@ -99,7 +93,7 @@ impl Storm {
         });
     }
 
-    async fn calm_down(&mut self) {
+    async fn recover_and_verify(&mut self) {
         self.network.recover();
         for node in 0..NODES {
             if !self.network.is_live(node) {
@@ -108,9 +102,9 @@ impl Storm {
         }
         self.network.members().all_up(NODES).await;
         let hosts: Vec<_> = self.hosts.iter().flatten().cloned().collect();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         settle(&hosts, &[12, 13, 13, 13, 13]).await;
-        eprintln!("seed {}: even after {:?}", self.seed, begun.elapsed());
+        eprintln!("seed {}: even after {:?}", self.seed, started_at.elapsed());
         for node in self.network.nodes() {
             add_to(&node, KEYS, 1).await;
         }
@@ -123,18 +117,18 @@ async fn no_key_runs_twice_and_all_answer_in_the_end() {
     let first = std::env::var("TELLWIRE_SEED").ok().and_then(|text| text.parse().ok());
     let (first, count) = (first.unwrap_or(0), seeds.unwrap_or(3_u64));
     for seed in first..first + count {
-        let mut storm = Storm::begin(seed).await;
-        for node in storm.network.nodes() {
-            storm.disturb(node);
+        let mut scenario = Scenario::start(seed).await;
+        for node in scenario.network.nodes() {
+            scenario.spawn_load(node);
         }
         for _ in 0..12 {
-            let what = storm.strike().await;
-            eprintln!("seed {seed}: {what}");
-            sleep(Duration::from_millis(storm.random.u64(..4_000))).await;
+            let description = scenario.inject_fault().await;
+            eprintln!("seed {seed}: {description}");
+            sleep(Duration::from_millis(scenario.random.u64(..4_000))).await;
         }
-        storm.calm_down().await;
-        storm.disturbing.shutdown().await;
-        for node in storm.network.nodes() {
+        scenario.recover_and_verify().await;
+        scenario.load.shutdown().await;
+        for node in scenario.network.nodes() {
             node.shutdown(Duration::from_secs(1)).await;
         }
     }

@@ -9,7 +9,9 @@ use tellwire::node::{AskError, Context};
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use super::{SLOW, WAIT, add, add_to, counts, dead_letters, forget_all, host, settle, start};
+use super::{
+    DELAY_MS, WAIT, add, add_to, dead_letters, host, reset_checker, settle, shard_counts, start,
+};
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_hands_all_over_at_once() {
@@ -18,13 +20,13 @@ async fn a_node_that_shuts_down_hands_all_over_at_once() {
     let nodes = network.nodes();
     assert!(add_to(&nodes[0], 6_400, 1).await.iter().all(|sum| *sum == 1));
     for leaving in [0, 1] {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let report = nodes[leaving].shutdown(Duration::from_secs(30)).await;
         assert!(report.in_time && report.has_left, "{report}");
-        assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
+        assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
         assert!(add_to(&nodes[2], 6_400, 0).await.iter().all(|sum| *sum == 1), "{leaving}");
     }
-    assert_eq!(counts(&hosts), [0, 0, 64]);
+    assert_eq!(shard_counts(&hosts), [0, 0, 64]);
     assert_eq!(dead_letters(&network), 0);
 }
 
@@ -34,27 +36,27 @@ async fn no_key_waits_for_long_while_its_shard_moves() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     add_to(&nodes[0], 1_000, 1).await;
-    let asking = (0..100).map(|key: usize| {
+    let tasks = (0..100).map(|key: usize| {
         let entity = nodes[0].entity("k", &key.to_string());
         tokio::spawn(async move {
-            let mut longest = Duration::ZERO;
+            let mut max_latency = Duration::ZERO;
             for _ in 0..1_000 {
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(1));
-                longest = longest.max(begun.elapsed());
+                max_latency = max_latency.max(started_at.elapsed());
                 sleep(Duration::from_millis(5)).await;
             }
-            longest
+            max_latency
         })
     });
-    let asking: Vec<_> = asking.collect();
+    let tasks: Vec<_> = tasks.collect();
     sleep(Duration::from_millis(500)).await;
     hosts.pop().unwrap().stop(WAIT).await;
     sleep(Duration::from_millis(500)).await;
     hosts.push(host(&nodes[2]));
-    for asked in asking {
-        let longest = asked.await.unwrap();
-        assert!(longest < Duration::from_millis(100), "{longest:?}");
+    for task in tasks {
+        let max_latency = task.await.unwrap();
+        assert!(max_latency < Duration::from_millis(100), "{max_latency:?}");
     }
 }
 
@@ -63,9 +65,9 @@ async fn the_only_host_waits_for_nobody() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     add_to(&node, 100, 1).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert!(node.shutdown(Duration::from_secs(30)).await.in_time);
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(2), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -76,18 +78,20 @@ async fn a_message_that_takes_long_keeps_its_shard_and_no_other() {
     settle(&hosts, &[64]).await;
     let node = network.node(0).unwrap();
     let slow: Vec<_> = (0..64).map(|key| node.entity("k", &key.to_string())).collect();
-    let asking = slow.iter().map(|entity| {
+    let tasks = slow.iter().map(|entity| {
         let entity = entity.clone();
-        tokio::spawn(async move { entity.ask::<u64, u64>(&(20_000 * SLOW + 1), 10 * WAIT).await })
+        tokio::spawn(
+            async move { entity.ask::<u64, u64>(&(20_000 * DELAY_MS + 1), 10 * WAIT).await },
+        )
     });
-    let asking: Vec<_> = asking.collect();
+    let tasks: Vec<_> = tasks.collect();
     hosts.push(host(&network.node(1).unwrap()));
     sleep(Duration::from_secs(2)).await;
-    let early = counts(&hosts)[1];
+    let early = shard_counts(&hosts)[1];
     // About a third of the 32 shards that must move have no entities.
     assert!(early > 7, "shards without entities have moved: {early}");
-    for asked in asking {
-        assert_eq!(asked.await.unwrap(), Ok(1));
+    for task in tasks {
+        assert_eq!(task.await.unwrap(), Ok(1));
     }
     settle(&hosts, &[32, 32]).await;
     assert!(add_to(&node, 64, 0).await.iter().all(|sum| *sum == 1));
@@ -100,15 +104,15 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));
-    let home = |key: usize| nodes[0].entity("k", &key.to_string()).home();
-    let stuck = (0..300).find(|key| home(*key) == Some(nodes[2].address())).unwrap();
-    nodes[0].entity("k", &stuck.to_string()).tell(&(3_600_000 * SLOW)).unwrap();
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home();
+    let stuck = (0..300).find(|key| owner_of(*key) == Some(nodes[2].address())).unwrap();
+    nodes[0].entity("k", &stuck.to_string()).tell(&(3_600_000 * DELAY_MS)).unwrap();
     sleep(Duration::from_millis(100)).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     nodes[2].shutdown(Duration::from_secs(4)).await;
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     // The cancelled turn never recorded its end in `Books`.
-    forget_all();
+    reset_checker();
     let sums = add_to(&nodes[0], 300, 0).await;
     let lost = sums.iter().filter(|sum| **sum != 1).count();
     assert!(sums[stuck] == 0 && lost < 20, "{lost} of its shard alone");
@@ -116,28 +120,29 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
 
 #[tokio::test(start_paused = true)]
 async fn an_ask_that_is_broken_off_is_left_undone_and_not_asked_again() {
-    for is_of_entity in [true, false] {
+    for asks_entity in [true, false] {
         let (network, hosts) = start(3).await;
         settle(&hosts, &[21, 21, 22]).await;
         let nodes = network.nodes();
         let never = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
         let actor = nodes[2].spawn("/user/never", never).unwrap();
         let entities = (0..300).map(|key| nodes[0].entity("k", &key.to_string()));
-        let entity = entities.into_iter().find(|it| it.home() == Some(nodes[2].address())).unwrap();
-        let asked = async {
-            match is_of_entity {
-                true => entity.ask::<u64, u64>(&(30_000 * SLOW), 20 * WAIT).await,
+        let entity =
+            entities.into_iter().find(|entity| entity.home() == Some(nodes[2].address())).unwrap();
+        let request = async {
+            match asks_entity {
+                true => entity.ask::<u64, u64>(&(30_000 * DELAY_MS), 20 * WAIT).await,
                 false => Ok(nodes[0].resolve(actor.path()).unwrap().ask(&0_u64, 20 * WAIT).await?),
             }
         };
-        let ended = async {
+        let shutdown = async {
             sleep(Duration::from_millis(100)).await;
             let report = nodes[2].shutdown(2 * WAIT).await;
-            forget_all();
+            reset_checker();
             report
         };
-        let (asked, report) = tokio::join!(asked, ended);
-        assert_eq!((asked, report.unhandled), (Err(AskError::Failed(Reason::NoReply).into()), 1));
+        let (result, report) = tokio::join!(request, shutdown);
+        assert_eq!((result, report.unhandled), (Err(AskError::Failed(Reason::NoReply).into()), 1));
     }
 }
 
@@ -194,7 +199,7 @@ async fn a_state_that_fits_into_no_message_keeps_its_shard() {
     let large = nodes[0].entity("g", "large");
     hosts.push(host(1));
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(counts(&hosts), [8, 8]);
+    assert_eq!(shard_counts(&hosts), [8, 8]);
     assert_eq!(large.home(), Some(nodes[0].address()));
     assert_eq!(ask("large", 0).await, 20 << 20);
     for key in 0..100 {
@@ -208,8 +213,8 @@ async fn a_node_hands_all_over_though_that_of_the_coordinator_has_just_crashed()
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
     add_to(&nodes[1], 500, 1).await;
-    let home = |key: usize| nodes[1].entity("k", &key.to_string()).home();
-    let lost: Vec<_> = (0..500).filter(|key| home(*key) == Some(nodes[0].address())).collect();
+    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).home();
+    let lost: Vec<_> = (0..500).filter(|key| owner_of(*key) == Some(nodes[0].address())).collect();
     network.crash(0).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let report = nodes[2].shutdown(Duration::from_secs(20)).await;
@@ -222,7 +227,7 @@ async fn a_node_hands_all_over_though_that_of_the_coordinator_has_just_crashed()
 #[tokio::test(start_paused = true)]
 async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_deadline() {
     for (seconds, deadline) in [(7, 20), (25, 120)] {
-        forget_all();
+        reset_checker();
         let (network, _hosts) = start(2).await;
         let nodes = network.nodes();
         let hosts = [0, 1].map(|node| nodes[node].entities_with("w", 0_u64, add).start().unwrap());
@@ -233,7 +238,7 @@ async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_de
         }
         // Put some slow entities into each batch of shards.
         for key in 0..60 {
-            entity(key).tell(&(seconds * 1_000 * SLOW)).unwrap();
+            entity(key).tell(&(seconds * 1_000 * DELAY_MS)).unwrap();
         }
         sleep(Duration::from_millis(100)).await;
         let leaving = nodes[1].shutdown(Duration::from_secs(deadline));
@@ -253,19 +258,20 @@ async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has
     // Node 0 runs the coordinator. The other hosts still reach the coordinator and follow its
     // commands.
     for lost in [0, 1] {
-        forget_all();
+        reset_checker();
         let (network, hosts) = start(4).await;
         settle(&hosts, &[16; 4]).await;
         let nodes = network.nodes();
         add_to(&nodes[3], 300, 1).await;
-        let home = |key: usize| nodes[3].entity("k", &key.to_string()).home();
-        let own: Vec<_> = (0..300).filter(|key| home(*key) == Some(nodes[2].address())).collect();
+        let owner_of = |key: usize| nodes[3].entity("k", &key.to_string()).home();
+        let owned_keys: Vec<_> =
+            (0..300).filter(|key| owner_of(*key) == Some(nodes[2].address())).collect();
         network.cut(2, lost).unwrap();
         sleep(Duration::from_secs(1)).await;
         let report = nodes[2].shutdown(Duration::from_secs(30)).await;
         network.recover();
         let sums = add_to(&nodes[3], 300, 0).await;
-        let has_all = own.iter().all(|key| sums[*key] == 1);
+        let has_all = owned_keys.iter().all(|key| sums[*key] == 1);
         assert!(has_all || lost == 0 && !report.in_time, "without {lost}: {report}");
     }
 }
@@ -278,14 +284,14 @@ async fn an_actor_without_a_state_to_carry_is_dropped_before_the_next_one_begins
     let (nodes, alive) = (network.nodes(), Arc::new(()));
     let host = |node: &tellwire::Node| {
         let alive = Arc::downgrade(&alive);
-        let begin = move |_| {
+        let factory = move |_| {
             let alive = alive.upgrade();
             move |_: u32, _: &mut Context| {
                 assert!(alive.is_some());
                 std::future::ready(())
             }
         };
-        node.entities::<u32, _>("k", begin).shards(16).start().unwrap()
+        node.entities::<u32, _>("k", factory).shards(16).start().unwrap()
     };
     let hosts = [host(&nodes[0])];
     settle(&hosts, &[16]).await;

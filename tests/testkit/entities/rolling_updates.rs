@@ -23,8 +23,8 @@ async fn a_shard_moves_once_while_all_programs_are_replaced() {
         let before: BTreeMap<_, _> = hosts.iter().flat_map(|host| host.shards()).collect();
         hosts.push(host(new));
         hosts.remove(0).stop(WAIT).await;
-        for (shard, number) in hosts.iter().flat_map(|host| host.shards()) {
-            *moves.entry(shard).or_default() += usize::from(before[&shard] != number);
+        for (shard, epoch) in hosts.iter().flat_map(|host| host.shards()) {
+            *moves.entry(shard).or_default() += usize::from(before[&shard] != epoch);
         }
     }
     assert!(moves.len() == 64 && moves.values().all(|moves| *moves == 1), "{moves:?}");
@@ -51,8 +51,8 @@ async fn an_update_that_is_taken_back_moves_no_shard_more_than_twice() {
         hosts.push(host(node));
         let leaving = if next < 5 { 0 } else { 1 };
         hosts.remove(leaving).stop(WAIT).await;
-        for (shard, number) in hosts.iter().flat_map(|host| host.shards()) {
-            *moves.entry(shard).or_default() += usize::from(before[&shard] != number);
+        for (shard, epoch) in hosts.iter().flat_map(|host| host.shards()) {
+            *moves.entry(shard).or_default() += usize::from(before[&shard] != epoch);
         }
     }
     assert!(moves.values().all(|moves| *moves <= 2), "{moves:?}");

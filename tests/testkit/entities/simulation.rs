@@ -109,14 +109,14 @@ impl Simulation {
         let other = HOSTS[(index + self.random.usize(1..3)) % 3];
         let is_join = self.random.bool();
         if is_join {
-            self.begin_to_leave(moving).await.unwrap();
+            self.start_leaving(moving).await.unwrap();
         }
         self.ledger.tell_backlogs(&self.node(SENDER), &mut self.random).await;
         // Slow links widen the window between a step of the handoff and its confirmation.
         let is_slow = self.random.bool();
         self.set_latency(moving, if is_slow { SLOW_LATENCY } else { self.latency });
         sleep(millis(self.random.u64(..300))).await;
-        let leaving = (!is_join).then(|| self.begin_to_leave(moving));
+        let leaving = (!is_join).then(|| self.start_leaving(moving));
         if is_join {
             self.restart_stopped().await;
         }
@@ -124,7 +124,7 @@ impl Simulation {
         self.wait_for(step).await;
         self.ledger.tell_backlogs(&self.node(SENDER), &mut self.random).await;
         let (victim, peer) = if self.random.bool() { (moving, other) } else { (other, moving) };
-        let duration = self.strike(victim, peer).await;
+        let duration = self.inject_fault(victim, peer).await;
         eprintln!("  {moving} joins: {is_join}; at {step:?}, {victim} or {peer} for {duration:?}");
         sleep(duration).await;
         self.network.recover();
@@ -148,7 +148,7 @@ impl Simulation {
     }
 
     /// Stops the entities of a host, or shuts its node down.
-    fn begin_to_leave(&mut self, host: usize) -> JoinHandle<()> {
+    fn start_leaving(&mut self, host: usize) -> JoinHandle<()> {
         let entities = self.hosts[host].entities.take().unwrap();
         // Long enough to outlast a short outage.
         let long = self.faults == Faults::Ordinary || self.random.bool();
@@ -212,7 +212,7 @@ impl Simulation {
     }
 
     /// Injects a random fault, and returns how long the fault should last.
-    async fn strike(&mut self, victim: usize, peer: usize) -> Duration {
+    async fn inject_fault(&mut self, victim: usize, peer: usize) -> Duration {
         let choices = match self.faults {
             Faults::Ordinary => 0..2,
             Faults::Database => 2..5,
@@ -222,7 +222,7 @@ impl Simulation {
         let choice = self.random.u8(choices);
         eprintln!("  fault {choice}");
         let cut_all = || self.hosts.iter().for_each(|host| host.connection.cut());
-        let longest = match choice {
+        let max_seconds = match choice {
             0 => 1,
             1 => {
                 cut_all();
@@ -249,15 +249,15 @@ impl Simulation {
                 40
             }
             _ => {
-                self.ledger.excuse_tells_on(&self.node(victim), &self.node(SENDER));
+                self.ledger.exempt_tells_on(&self.node(victim), &self.node(SENDER));
                 self.hosts[victim].entities = None;
                 self.hosts[victim].callers.shutdown().await;
                 self.network.crash(victim).await.unwrap();
                 5
             }
         };
-        let shortest = if self.faults == Faults::Partitions { 25 } else { 0 };
-        millis(self.random.u64(shortest * 1_000..longest * 1_000))
+        let min_seconds = if self.faults == Faults::Partitions { 25 } else { 0 };
+        millis(self.random.u64(min_seconds * 1_000..max_seconds * 1_000))
     }
 
     async fn wait_for_all_shards(&self) {

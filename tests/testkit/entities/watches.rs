@@ -14,7 +14,7 @@ use super::{WAIT, settle, start};
 
 /// A message to a guide, the entity used in these tests.
 #[derive(Debug, Serialize, Deserialize)]
-enum Heard {
+enum WatcherMessage {
     /// Watches the actor at this path.
     Actor(String),
     /// Watches the guide with this key.
@@ -30,50 +30,50 @@ enum Heard {
 
 tellwire::remote_messages! {
     table GUIDES, codec = tellwire::codec::Bincode;
-    "entities.v1.Heard" => Heard,
+    "entities.v1.Heard" => WatcherMessage,
 }
 
-impl From<Terminated> for Heard {
-    fn from(end: Terminated) -> Self {
-        Self::End(end)
+impl From<Terminated> for WatcherMessage {
+    fn from(terminated: Terminated) -> Self {
+        Self::End(terminated)
     }
 }
 
-fn in_words(end: &Terminated) -> String {
-    let key = end.key.as_deref().map_or_else(String::new, |key| format!(" {key}"));
-    format!("{}{key}: {:?}", end.path.local(), end.cause)
+fn describe(terminated: &Terminated) -> String {
+    let key = terminated.key.as_deref().map_or_else(String::new, |key| format!(" {key}"));
+    format!("{}{key}: {:?}", terminated.path.local(), terminated.cause)
 }
 
-async fn guide(heard: &mut Vec<String>, message: Heard, cx: &mut Context) {
+async fn record_and_watch(entries: &mut Vec<String>, message: WatcherMessage, cx: &mut Context) {
     match message {
-        Heard::Actor(path) => cx.watch(&cx.resolve(path).unwrap()).unwrap(),
-        Heard::Guide(key) => cx.watch(&cx.resolve_entity("g", &key)).unwrap(),
-        Heard::Leave(path) => cx.unwatch(&cx.resolve(path).unwrap()),
-        Heard::Stop => cx.stop(),
-        Heard::Say(word) if !cx.is_ask() => heard.push(word),
-        Heard::Say(_) => {}
-        Heard::End(end) => heard.push(in_words(&end)),
+        WatcherMessage::Actor(path) => cx.watch(&cx.resolve(path).unwrap()).unwrap(),
+        WatcherMessage::Guide(key) => cx.watch(&cx.resolve_entity("g", &key)).unwrap(),
+        WatcherMessage::Leave(path) => cx.unwatch(&cx.resolve(path).unwrap()),
+        WatcherMessage::Stop => cx.stop(),
+        WatcherMessage::Say(word) if !cx.is_ask() => entries.push(word),
+        WatcherMessage::Say(_) => {}
+        WatcherMessage::End(terminated) => entries.push(describe(&terminated)),
     }
     if cx.is_ask() {
-        cx.reply(heard).unwrap();
+        cx.reply(entries).unwrap();
     }
 }
 
 fn host(node: &Node) -> Entities {
-    let guides = node.entities_with("g", Vec::<String>::new(), guide).shards(16);
-    guides.accept::<Terminated>().start().unwrap()
+    let builder = node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16);
+    builder.accept::<Terminated>().start().unwrap()
 }
 
-async fn ask(node: &Node, key: &str, message: Heard) -> Vec<String> {
+async fn ask(node: &Node, key: &str, message: WatcherMessage) -> Vec<String> {
     node.entity("g", key).ask(&message, 10 * WAIT).await.unwrap()
 }
 
 /// Waits until a guide has recorded at least one entry, and returns the entries.
-async fn heard(node: &Node, key: &str) -> Vec<String> {
+async fn wait_for_entries(node: &Node, key: &str) -> Vec<String> {
     for _ in 0..6000 {
-        let heard = ask(node, key, Heard::Say(String::new())).await;
-        if !heard.is_empty() {
-            return heard;
+        let entries = ask(node, key, WatcherMessage::Say(String::new())).await;
+        if !entries.is_empty() {
+            return entries;
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -87,27 +87,27 @@ async fn an_entity_is_told_once_of_the_end_of_an_actor_behind_its_last_word() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let _host = host(&nodes[0]);
-    for (at, node) in nodes.iter().enumerate() {
-        let key = at.to_string();
+    for (index, node) in nodes.iter().enumerate() {
+        let key = index.to_string();
         // The actor sends 100 words to the guide, and then stops.
         let talk = async |(): &mut (), key: String, cx: &mut Context| {
-            let guide = cx.resolve_entity("g", &key);
+            let watcher = cx.resolve_entity("g", &key);
             for word in 0..100 {
-                guide.send(&Heard::Say(word.to_string())).await.unwrap();
+                watcher.send(&WatcherMessage::Say(word.to_string())).await.unwrap();
             }
             cx.stop();
         };
         let talker = node.spawn_with("/user/talker", (), talk).unwrap().path().clone();
         for _ in 0..2 {
-            ask(&nodes[1], &key, Heard::Actor(talker.to_string())).await;
+            ask(&nodes[1], &key, WatcherMessage::Actor(talker.to_string())).await;
         }
         node.resolve(talker).unwrap().tell(&key).unwrap();
-        while ask(&nodes[1], &key, Heard::Say(String::new())).await.len() < 101 {
+        while ask(&nodes[1], &key, WatcherMessage::Say(String::new())).await.len() < 101 {
             sleep(Duration::from_millis(10)).await;
         }
         sleep(Duration::from_secs(5)).await;
-        let heard = ask(&nodes[1], &key, Heard::Say(String::new())).await;
-        assert_eq!((heard.len(), &*heard[100]), (101, "/user/talker: Stopped"), "{heard:?}");
+        let entries = ask(&nodes[1], &key, WatcherMessage::Say(String::new())).await;
+        assert_eq!((entries.len(), &*entries[100]), (101, "/user/talker: Stopped"), "{entries:?}");
     }
 }
 
@@ -121,9 +121,9 @@ async fn the_watches_of_an_entity_go_along_when_it_moves() {
     let other = nodes[2].spawn_with("/user/b", (), idle).unwrap();
     for key in 0..50 {
         let key = key.to_string();
-        ask(&nodes[2], &key, Heard::Actor(other.path().to_string())).await;
-        ask(&nodes[2], &key, Heard::Actor(actor.path().to_string())).await;
-        ask(&nodes[2], &key, Heard::Leave(other.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::Actor(other.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::Actor(actor.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::Leave(other.path().to_string())).await;
     }
     let second = host(&nodes[1]);
     first.stop(WAIT).await;
@@ -133,38 +133,44 @@ async fn the_watches_of_an_entity_go_along_when_it_moves() {
     other.stopped().await;
     actor.stop();
     for key in 0..50 {
-        assert_eq!(heard(&nodes[2], &key.to_string()).await, ["/user/a: Stopped"], "{key}");
+        assert_eq!(
+            wait_for_entries(&nodes[2], &key.to_string()).await,
+            ["/user/a: Stopped"],
+            "{key}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn entities_and_other_actors_are_told_of_the_end_of_an_entity() {
-    static TOLD: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    static NOTIFICATIONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let _host = host(&nodes[0]);
-    ask(&nodes[1], "ada", Heard::Say(String::new())).await;
-    ask(&nodes[1], "bob", Heard::Guide("ada".to_owned())).await;
-    let watch = async |message: Heard, cx: &mut Context| match message {
-        Heard::Guide(key) => {
+    ask(&nodes[1], "ada", WatcherMessage::Say(String::new())).await;
+    ask(&nodes[1], "bob", WatcherMessage::Guide("ada".to_owned())).await;
+    let watch = async |message: WatcherMessage, cx: &mut Context| match message {
+        WatcherMessage::Guide(key) => {
             for _ in 0..2 {
                 cx.watch(&cx.resolve_entity("g", &key)).unwrap();
             }
         }
-        Heard::End(end) => TOLD.lock().unwrap().push(in_words(&end)),
+        WatcherMessage::End(terminated) => {
+            NOTIFICATIONS.lock().unwrap().push(describe(&terminated))
+        }
         _ => {}
     };
-    let watcher = nodes[1].actor::<Heard, _>("/user/watcher", watch);
-    let watcher = watcher.accept::<Heard>().accept::<Terminated>().spawn().unwrap();
+    let watcher = nodes[1].actor::<WatcherMessage, _>("/user/watcher", watch);
+    let watcher = watcher.accept::<WatcherMessage>().accept::<Terminated>().spawn().unwrap();
     let watcher = nodes[1].resolve(watcher.path()).unwrap();
-    watcher.tell(&Heard::Guide("ada".to_owned())).unwrap();
-    watcher.tell(&Heard::Guide("nobody".to_owned())).unwrap();
+    watcher.tell(&WatcherMessage::Guide("ada".to_owned())).unwrap();
+    watcher.tell(&WatcherMessage::Guide("nobody".to_owned())).unwrap();
     sleep(Duration::from_secs(50)).await;
-    assert_eq!(*TOLD.lock().unwrap(), ["/entity/g nobody: Unknown"]);
-    ask(&nodes[1], "ada", Heard::Stop).await;
-    assert_eq!(heard(&nodes[1], "bob").await, ["/entity/g ada: Stopped"]);
+    assert_eq!(*NOTIFICATIONS.lock().unwrap(), ["/entity/g nobody: Unknown"]);
+    ask(&nodes[1], "ada", WatcherMessage::Stop).await;
+    assert_eq!(wait_for_entries(&nodes[1], "bob").await, ["/entity/g ada: Stopped"]);
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(TOLD.lock().unwrap()[1..], ["/entity/g ada: Stopped"]);
+    assert_eq!(NOTIFICATIONS.lock().unwrap()[1..], ["/entity/g ada: Stopped"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,16 +179,16 @@ async fn who_does_not_take_the_end_watches_nothing() {
     let node = network.node(0).unwrap();
     let refused = Arc::<Mutex<Option<WatchError>>>::default();
     let refusal = Arc::clone(&refused);
-    struct Deaf(Arc<Mutex<Option<WatchError>>>);
-    impl tellwire::node::Actor<u64> for Deaf {
+    struct WithoutTerminated(Arc<Mutex<Option<WatchError>>>);
+    impl tellwire::node::Actor<u64> for WithoutTerminated {
         async fn receive(&mut self, _: u64, cx: &mut Context) {
-            let own = cx.resolve("/user/a").unwrap();
-            *self.0.lock().unwrap() = cx.watch(&own).err();
+            let target = cx.resolve("/user/a").unwrap();
+            *self.0.lock().unwrap() = cx.watch(&target).err();
             drop(cx.reply(&0_u64));
         }
     }
     let _host = node
-        .entities::<u64, _>("d", move |_| Deaf(Arc::clone(&refusal)))
+        .entities::<u64, _>("d", move |_| WithoutTerminated(Arc::clone(&refusal)))
         .shards(16)
         .start()
         .unwrap();
@@ -197,15 +203,16 @@ async fn one_whose_state_is_kept_does_not_end_because_it_rests() {
 
     let (network, _hosts) = start(1).await;
     let (node, store) = (network.node(0).unwrap(), Store::in_memory());
-    let guides = node.entities_with("g", Vec::<String>::new(), guide).shards(16).kept_in(&store);
-    let host = guides.accept::<Terminated>().start().unwrap();
-    ask(&node, "bob", Heard::Guide("ada".to_owned())).await;
-    ask(&node, "ada", Heard::Say(String::new())).await;
+    let builder =
+        node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16).kept_in(&store);
+    let host = builder.accept::<Terminated>().start().unwrap();
+    ask(&node, "bob", WatcherMessage::Guide("ada".to_owned())).await;
+    ask(&node, "ada", WatcherMessage::Say(String::new())).await;
     sleep(Duration::from_secs(300)).await;
     assert_eq!(host.here(), 0);
-    assert_eq!(ask(&node, "bob", Heard::Say(String::new())).await, [""; 0]);
-    ask(&node, "ada", Heard::Stop).await;
-    assert_eq!(heard(&node, "bob").await, ["/entity/g ada: Stopped"]);
+    assert_eq!(ask(&node, "bob", WatcherMessage::Say(String::new())).await, [""; 0]);
+    ask(&node, "ada", WatcherMessage::Stop).await;
+    assert_eq!(wait_for_entries(&node, "bob").await, ["/entity/g ada: Stopped"]);
 }
 
 #[cfg(feature = "store")]
@@ -215,12 +222,13 @@ async fn one_whose_state_is_kept_is_told_though_it_has_ended() {
 
     let (network, _hosts) = start(1).await;
     let (node, store) = (network.node(0).unwrap(), Store::in_memory());
-    let guides = node.entities_with("g", Vec::<String>::new(), guide).shards(16).kept_in(&store);
-    let host = guides.accept::<Terminated>().start().unwrap();
+    let builder =
+        node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16).kept_in(&store);
+    let host = builder.accept::<Terminated>().start().unwrap();
     let actor = node.spawn_with("/user/a", (), idle).unwrap();
-    ask(&node, "ada", Heard::Actor(actor.path().to_string())).await;
+    ask(&node, "ada", WatcherMessage::Actor(actor.path().to_string())).await;
     sleep(Duration::from_secs(200)).await;
     assert_eq!(host.here(), 0);
     actor.stop();
-    assert_eq!(heard(&node, "ada").await, ["/user/a: Stopped"]);
+    assert_eq!(wait_for_entries(&node, "ada").await, ["/user/a: Stopped"]);
 }

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::driver::{Effect, Packet, Shell};
+use super::driver::{Effect, Packet, TestDriver};
 use super::invariants::is_dial;
-use super::pair::{Pair, Road};
+use super::pair::{DialOutcome, Pair};
 use super::{ADA, BOB, address, unique};
 use crate::address::UniqueAddress;
 use crate::association::control::{ControlPdu, Limits, Refusal, Welcome};
@@ -35,7 +35,7 @@ fn what_was_told_before_the_handshake_flows_in_order_after_it() {
         }
         pair.run_for(SECOND);
         assert_eq!(pair.states(), [AssociationState::Up; 2]);
-        assert_eq!(pair.numbers_at(1 - dialler), (1..=100).collect::<Vec<_>>());
+        assert_eq!(pair.delivered_to(1 - dialler), (1..=100).collect::<Vec<_>>());
     }
 }
 
@@ -48,11 +48,11 @@ fn the_link_of_the_smaller_address_is_chosen_when_both_dial() {
             pair.tell(ADA);
             pair.tell(BOB);
         }
-        let took = pair.run_until(Duration::from_secs(3), |pair| pair.is_quiet());
-        assert!(pair.agreed().is_some(), "{:?} after {took:?}", pair.states());
+        let elapsed = pair.run_until(Duration::from_secs(3), |pair| pair.is_quiet());
+        assert!(pair.agreed_wire().is_some(), "{:?} after {elapsed:?}", pair.states());
         for side in [ADA, BOB] {
-            assert_eq!(pair.numbers_at(side), (1..=10).collect::<Vec<_>>(), "seed {seed}");
-            assert_eq!(pair.shells[side].lost, 0);
+            assert_eq!(pair.delivered_to(side), (1..=10).collect::<Vec<_>>(), "seed {seed}");
+            assert_eq!(pair.drivers[side].lost, 0);
             assert_eq!(pair.count(side, is_dial), 1);
             assert_eq!(pair.count(side, |action| matches!(action, Action::Activate { .. })), 1);
             assert_eq!(pair.open_wires(), 1);
@@ -63,21 +63,21 @@ fn the_link_of_the_smaller_address_is_chosen_when_both_dial() {
 #[test]
 fn the_peers_link_is_taken_when_the_choosers_dial_fails() {
     let mut pair = Pair::new(1);
-    pair.roads[ADA] = Road::Refused;
+    pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.latency = 20..21;
     pair.tell(BOB);
     pair.run_for(Duration::from_millis(30));
     pair.tell(ADA);
     pair.run_for(Duration::from_millis(100));
     assert_eq!(pair.states(), [AssociationState::Up; 2]);
-    assert_eq!(pair.numbers_at(BOB), [1]);
-    assert_eq!(pair.numbers_at(ADA), [1]);
+    assert_eq!(pair.delivered_to(BOB), [1]);
+    assert_eq!(pair.delivered_to(ADA), [1]);
 }
 
 #[test]
 fn a_failed_dial_is_repeated_at_growing_distances() {
     let mut pair = Pair::new(1);
-    pair.roads[ADA] = Road::Refused;
+    pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
     let start = pair.now;
     pair.run_until(SECOND, |pair| pair.states()[ADA] == AssociationState::Backoff);
@@ -86,29 +86,29 @@ fn a_failed_dial_is_repeated_at_growing_distances() {
     pair.run_for(Duration::from_secs(10));
     let dials = pair.count(ADA, is_dial);
     assert!((6..=10).contains(&dials), "{dials} dials");
-    pair.roads[ADA] = Road::Open;
-    pair.run_until(Duration::from_secs(10), |pair| pair.agreed().is_some());
+    pair.dial_outcomes[ADA] = DialOutcome::Connected;
+    pair.run_until(Duration::from_secs(10), |pair| pair.agreed_wire().is_some());
     pair.run_for(SECOND);
-    assert_eq!(pair.numbers_at(BOB), [1]);
+    assert_eq!(pair.delivered_to(BOB), [1]);
 }
 
 #[test]
 fn the_distances_do_not_grow_from_one_restart_of_the_peer_to_the_next() {
     let mut pair = Pair::up(ADA);
     for uid in 10..20 {
-        pair.roads[ADA] = Road::Refused;
+        pair.dial_outcomes[ADA] = DialOutcome::Refused;
         pair.restart(BOB, uid);
         pair.run_for(SECOND / 2);
-        pair.roads[ADA] = Road::Open;
+        pair.dial_outcomes[ADA] = DialOutcome::Connected;
         pair.tell(ADA);
-        pair.run_until(SECOND, |pair| pair.agreed().is_some());
+        pair.run_until(SECOND, |pair| pair.agreed_wire().is_some());
     }
 }
 
 #[test]
 fn demand_does_not_cut_a_back_off_short() {
     let mut pair = Pair::new(1);
-    pair.roads[ADA] = Road::Refused;
+    pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
     pair.run_until(SECOND, |pair| pair.states()[ADA] == AssociationState::Backoff);
     let dials = pair.count(ADA, is_dial);
@@ -119,47 +119,48 @@ fn demand_does_not_cut_a_back_off_short() {
 
 #[test]
 fn a_timeout_before_its_time_changes_nothing() {
-    let (mut shell, now, link) = greeted();
-    let early = |shell: &mut Shell| {
-        let due = shell.machine.poll_timeout().unwrap();
-        assert_eq!(shell.timeout(due - Duration::from_millis(1)), []);
-        assert_eq!(shell.machine.poll_timeout(), Some(due));
+    let (mut driver, now, link) = after_hello();
+    let assert_early_timeout_ignored = |driver: &mut TestDriver| {
+        let due = driver.machine.poll_timeout().unwrap();
+        assert_eq!(driver.timeout(due - Duration::from_millis(1)), []);
+        assert_eq!(driver.machine.poll_timeout(), Some(due));
     };
-    early(&mut shell);
-    shell.packet(now, link, welcome(unique(BOB, 2)));
-    early(&mut shell);
-    shell.packet(now, link, Packet::End);
-    early(&mut shell);
-    let due = shell.machine.poll_timeout().unwrap();
-    let Some(Effect::Dial(link)) = shell.timeout(due).pop() else { panic!("no dial") };
-    early(&mut shell);
-    shell.dialled(due, link);
-    shell.packet(due, link, welcome(unique(BOB, 2)));
-    shell.stop(due);
-    assert_eq!(shell.machine.state(), AssociationState::Draining);
-    early(&mut shell);
+    assert_early_timeout_ignored(&mut driver);
+    driver.packet(now, link, welcome(unique(BOB, 2)));
+    assert_early_timeout_ignored(&mut driver);
+    driver.packet(now, link, Packet::End);
+    assert_early_timeout_ignored(&mut driver);
+    let due = driver.machine.poll_timeout().unwrap();
+    let Some(Effect::Dial(link)) = driver.timeout(due).pop() else { panic!("no dial") };
+    assert_early_timeout_ignored(&mut driver);
+    driver.dialled(due, link);
+    driver.packet(due, link, welcome(unique(BOB, 2)));
+    driver.stop(due);
+    assert_eq!(driver.machine.state(), AssociationState::Draining);
+    assert_early_timeout_ignored(&mut driver);
 }
 
 #[test]
 fn a_dial_without_an_answer_is_ended_and_repeated() {
     let mut pair = Pair::new(1);
-    pair.roads[ADA] = Road::Blackhole;
+    pair.dial_outcomes[ADA] = DialOutcome::Blackhole;
     pair.tell(ADA);
     pair.run_for(Duration::from_millis(4_999));
     assert_eq!(pair.states()[ADA], AssociationState::Dialing);
     pair.run_for(Duration::from_millis(1));
     assert_eq!(pair.states()[ADA], AssociationState::Backoff);
-    pair.roads[ADA] = Road::Open;
-    pair.run_until(SECOND, |pair| pair.agreed().is_some());
+    pair.dial_outcomes[ADA] = DialOutcome::Connected;
+    pair.run_until(SECOND, |pair| pair.agreed_wire().is_some());
 }
 
 #[test]
 fn giving_up_turns_what_waits_into_dead_letters_and_the_next_demand_starts_over() {
     let mut pair = Pair::new(1);
-    pair.roads[ADA] = Road::Refused;
+    pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
-    let took = pair.run_until(Duration::from_secs(40), |pair| !pair.shells[ADA].dead.is_empty());
-    assert_eq!(took, Duration::from_secs(30));
+    let elapsed =
+        pair.run_until(Duration::from_secs(40), |pair| !pair.drivers[ADA].dead_letters.is_empty());
+    assert_eq!(elapsed, Duration::from_secs(30));
     assert_eq!(pair.states()[ADA], AssociationState::Idle);
     assert!(pair.has_given_up(ADA, Reason::Unreachable));
     let dials = pair.count(ADA, is_dial);
@@ -173,51 +174,52 @@ fn giving_up_turns_what_waits_into_dead_letters_and_the_next_demand_starts_over(
 
 #[test]
 fn a_final_refusal_gives_up_at_once_and_waits_for_demand() {
-    for why in refusals() {
-        let is_final = !matches!(why, Refusal::Stopping | Refusal::TooManyPeers);
-        let (mut shell, now, link) = greeted();
-        let effects = shell.packet(now, link, Packet::Control(ControlPdu::Refuse(why.clone())));
+    for refusal in refusals() {
+        let is_final = !matches!(refusal, Refusal::Stopping | Refusal::TooManyPeers);
+        let (mut driver, now, link) = after_hello();
+        let effects =
+            driver.packet(now, link, Packet::Control(ControlPdu::Refuse(refusal.clone())));
         assert_eq!(effects, [Effect::Close(link)]);
-        assert!(shell.log.contains(&Action::Refused { uid: None, why: why.clone() }));
-        assert_eq!(shell.dead, if is_final { vec![1] } else { vec![] }, "{why}");
-        assert_eq!(shell.machine.poll_timeout().is_none(), is_final, "{why}");
-        let at_rest = shell.machine.state() == AssociationState::Idle;
-        assert_eq!(at_rest, is_final, "{why}: nothing waits, so the peer may be forgotten");
-        shell.tell(now);
-        let due = shell.machine.poll_timeout().unwrap();
-        assert!(due <= now + Duration::from_millis(100), "{why}");
-        assert!(matches!(shell.timeout(due)[..], [Effect::Dial(_)]), "{why}");
+        assert!(driver.log.contains(&Action::Refused { uid: None, why: refusal.clone() }));
+        assert_eq!(driver.dead_letters, if is_final { vec![1] } else { vec![] }, "{refusal}");
+        assert_eq!(driver.machine.poll_timeout().is_none(), is_final, "{refusal}");
+        let is_idle = driver.machine.state() == AssociationState::Idle;
+        assert_eq!(is_idle, is_final, "{refusal}: nothing waits, so the peer may be forgotten");
+        driver.tell(now);
+        let due = driver.machine.poll_timeout().unwrap();
+        assert!(due <= now + Duration::from_millis(100), "{refusal}");
+        assert!(matches!(driver.timeout(due)[..], [Effect::Dial(_)]), "{refusal}");
     }
 }
 
 #[test]
 fn a_dial_that_succeeds_after_the_choice_is_closed() {
-    let mut shell = Shell::new(Settings::lan().association, unique(BOB, 2), &unique(ADA, 1));
+    let mut driver = TestDriver::new(Settings::lan().association, unique(BOB, 2), &unique(ADA, 1));
     let now = Instant::now();
-    let effects = shell.tell(now);
-    let [Effect::Dial(own)] = effects[..] else { panic!("{effects:?}") };
-    let hello = Pair::new(1).shells[ADA].identity.hello(address(BOB), None);
-    let (parked, _) = shell.hello(now, &hello);
-    assert_eq!(shell.machine.state(), AssociationState::Handshaking);
-    shell.packet(now, parked, activate(1));
-    assert_eq!(shell.machine.state(), AssociationState::Up);
-    assert_eq!(shell.dialled(now, own), [Effect::Close(own)]);
-    assert_eq!(shell.dial_failed(now, own), []);
-    assert_eq!(shell.wrong(), None);
+    let effects = driver.tell(now);
+    let [Effect::Dial(outgoing)] = effects[..] else { panic!("{effects:?}") };
+    let hello = Pair::new(1).drivers[ADA].identity.hello(address(BOB), None);
+    let (incoming, _) = driver.hello(now, &hello);
+    assert_eq!(driver.machine.state(), AssociationState::Handshaking);
+    driver.packet(now, incoming, activate(1));
+    assert_eq!(driver.machine.state(), AssociationState::Up);
+    assert_eq!(driver.dialled(now, outgoing), [Effect::Close(outgoing)]);
+    assert_eq!(driver.dial_failed(now, outgoing), []);
+    assert_eq!(driver.violation(), None);
 }
 
 #[test]
 fn the_failed_handshake_of_a_peer_is_no_reason_to_dial() {
     let mut pair = Pair::new(1);
-    let hello = pair.shells[ADA].identity.hello(address(BOB), None);
+    let hello = pair.drivers[ADA].identity.hello(address(BOB), None);
     let now = pair.now;
-    let (link, _) = pair.shells[BOB].hello(now, &hello);
-    pair.shells[BOB].packet(now, link, Packet::End);
+    let (link, _) = pair.drivers[BOB].hello(now, &hello);
+    pair.drivers[BOB].packet(now, link, Packet::End);
     pair.run_for(Duration::from_secs(60));
     assert_eq!(pair.count(BOB, is_dial), 0);
-    let (link, _) = pair.shells[BOB].hello(pair.now, &hello);
+    let (link, _) = pair.drivers[BOB].hello(pair.now, &hello);
     pair.tell(BOB);
-    pair.shells[BOB].packet(pair.now, link, Packet::End);
+    pair.drivers[BOB].packet(pair.now, link, Packet::End);
     pair.run_for(SECOND);
     assert_eq!(pair.count(BOB, is_dial), 1, "demand was told while the peer's link was open");
 }
@@ -226,7 +228,7 @@ fn the_failed_handshake_of_a_peer_is_no_reason_to_dial() {
 fn silence_is_bridged_by_pings() {
     let mut pair = Pair::up(ADA);
     pair.run_for(Duration::from_secs(60));
-    assert_eq!(pair.agreed(), Some(0));
+    assert_eq!(pair.agreed_wire(), Some(0));
 }
 
 #[test]
@@ -235,29 +237,29 @@ fn waits_without_end_do_not_overflow() {
     settings.give_up_after = Duration::MAX;
     settings.liveness_timeout = Duration::MAX;
     settings.drain_timeout = Duration::MAX;
-    let mut shell = Shell::new(settings, unique(ADA, 1), &unique(BOB, 2));
+    let mut driver = TestDriver::new(settings, unique(ADA, 1), &unique(BOB, 2));
     let now = Instant::now();
-    let link = greet(&mut shell, now);
-    shell.packet(now, link, welcome(unique(BOB, 2)));
-    assert!(shell.machine.poll_timeout() > Some(now));
-    shell.timeout(now + SECOND);
-    shell.stop(now);
-    assert_eq!(shell.machine.state(), AssociationState::Draining);
+    let link = dial_and_send_hello(&mut driver, now);
+    driver.packet(now, link, welcome(unique(BOB, 2)));
+    assert!(driver.machine.poll_timeout() > Some(now));
+    driver.timeout(now + SECOND);
+    driver.stop(now);
+    assert_eq!(driver.machine.state(), AssociationState::Draining);
 }
 
 /// Returns the shell of `ADA` with a single queued frame and a link on which the `Hello` has been
 /// sent.
-pub(super) fn greeted() -> (Shell, Instant, LinkId) {
-    let mut shell = Shell::new(Settings::lan().association, unique(ADA, 1), &unique(BOB, 2));
+pub(super) fn after_hello() -> (TestDriver, Instant, LinkId) {
+    let mut driver = TestDriver::new(Settings::lan().association, unique(ADA, 1), &unique(BOB, 2));
     let now = Instant::now();
-    let link = greet(&mut shell, now);
-    (shell, now, link)
+    let link = dial_and_send_hello(&mut driver, now);
+    (driver, now, link)
 }
 
-fn greet(shell: &mut Shell, now: Instant) -> LinkId {
-    let effects = shell.tell(now);
+fn dial_and_send_hello(driver: &mut TestDriver, now: Instant) -> LinkId {
+    let effects = driver.tell(now);
     let [Effect::Dial(link)] = effects[..] else { panic!("{effects:?}") };
-    let effects = shell.dialled(now, link);
+    let effects = driver.dialled(now, link);
     assert!(matches!(effects[..], [Effect::Send(_, Packet::Hello(_))]), "{effects:?}");
     link
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-use super::invariants::Settlement;
+use super::invariants::LossReport;
 use crate::address::{Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Hello, Identity, Limits};
 use crate::association::quarantine::FenceCause;
@@ -37,7 +37,7 @@ pub(super) enum Effect {
 
 /// One side of a test: the machine, its links and its frame counters.
 #[derive(Debug, Clone)]
-pub(super) struct Shell {
+pub(super) struct TestDriver {
     pub(super) machine: Association,
     pub(super) identity: Identity,
     /// The links that are being dialled, or that this side considers open.
@@ -45,12 +45,12 @@ pub(super) struct Shell {
     /// The link that carries user frames, and the UID of the peer on that link.
     pub(super) active: Option<(LinkId, Uid)>,
     /// The sequence number of the most recently queued frame.
-    pub(super) told: u64,
+    pub(super) last_queued: u64,
     pub(super) outbox: VecDeque<u64>,
     /// The frames written to the peer's current incarnation.
     pub(super) written: Vec<u64>,
     /// The number of frames in `written` that precede the current activation.
-    pub(super) before: usize,
+    pub(super) written_before_activation: usize,
     /// The number of frames from before the current activation that were reported as lost.
     pub(super) lost: u64,
     /// The number of frames received from the peer's current incarnation.
@@ -58,17 +58,17 @@ pub(super) struct Shell {
     /// Every delivered frame, with the UID of the sender.
     pub(super) inbox: Vec<(Uid, u64)>,
     /// The frames that became dead letters before being written.
-    pub(super) dead: Vec<u64>,
-    pub(super) settlements: Vec<Settlement>,
+    pub(super) dead_letters: Vec<u64>,
+    pub(super) loss_reports: Vec<LossReport>,
     /// All actions that the machine has emitted.
     pub(super) log: Vec<Action>,
     /// The invariant violations detected so far.
-    pub(super) faults: Vec<String>,
+    pub(super) violations: Vec<String>,
     pub(super) has_stopped: bool,
     effects: Vec<Effect>,
 }
 
-impl Shell {
+impl TestDriver {
     pub(super) fn new(
         settings: AssociationSettings,
         local: UniqueAddress,
@@ -82,17 +82,17 @@ impl Shell {
             identity,
             open: BTreeSet::new(),
             active: None,
-            told: 0,
+            last_queued: 0,
             outbox: VecDeque::new(),
             written: Vec::new(),
-            before: 0,
+            written_before_activation: 0,
             lost: 0,
             received: 0,
             inbox: Vec::new(),
-            dead: Vec::new(),
-            settlements: Vec::new(),
+            dead_letters: Vec::new(),
+            loss_reports: Vec::new(),
             log: Vec::new(),
-            faults: Vec::new(),
+            violations: Vec::new(),
             has_stopped: false,
             effects: Vec::new(),
         }
@@ -105,28 +105,28 @@ impl Shell {
     /// Queues a frame for the peer.
     pub(super) fn tell(&mut self, now: Instant) -> Vec<Effect> {
         if !self.machine.is_stopping {
-            self.told += 1;
-            self.outbox.push_back(self.told);
+            self.last_queued += 1;
+            self.outbox.push_back(self.last_queued);
             self.machine.handle_demand(now);
         }
-        self.carry_out()
+        self.run_actions()
     }
 
-    pub(super) fn urge(&mut self, now: Instant) -> Vec<Effect> {
+    pub(super) fn reconnect_hint(&mut self, now: Instant) -> Vec<Effect> {
         self.machine.handle_urge(now);
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn dialled(&mut self, now: Instant, link: LinkId) -> Vec<Effect> {
         self.open.insert(link);
         self.machine.handle_dialled(now, link);
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn dial_failed(&mut self, now: Instant, link: LinkId) -> Vec<Effect> {
         self.open.remove(&link);
         self.machine.handle_dial_failed(now, link, "no route".to_owned());
-        self.carry_out()
+        self.run_actions()
     }
 
     /// Handles the `Hello` of a new incoming link.
@@ -135,13 +135,13 @@ impl Shell {
         self.open.insert(link);
         match self.identity.check(hello) {
             Ok(()) => self.machine.handle_hello(now, link, hello),
-            Err(why) => {
-                let refuse = Packet::Control(ControlPdu::Refuse(why));
+            Err(refusal) => {
+                let refuse = Packet::Control(ControlPdu::Refuse(refusal));
                 self.effects.push(Effect::Send(link, refuse));
                 self.close(link);
             }
         }
-        (link, self.carry_out())
+        (link, self.run_actions())
     }
 
     /// Handles any frame after the `Hello`, or the end of the link.
@@ -157,66 +157,66 @@ impl Shell {
             Packet::Control(pdu) => self.machine.handle_control(now, link, pdu),
             Packet::User { from, number } if is_active => self.deliver(from, number),
             Packet::User { .. } => {}
-            Packet::Hello(_) => self.faults.push(format!("a second Hello on {link:?}")),
+            Packet::Hello(_) => self.violations.push(format!("a second Hello on {link:?}")),
             Packet::End => {
                 self.open.remove(&link);
                 self.machine.handle_link_lost(now, link, "the link ended".to_owned());
             }
         }
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn flushed(&mut self, link: LinkId) -> Vec<Effect> {
         self.machine.handle_flushed(link);
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn quarantine(&mut self, now: Instant, uid: Uid) -> Vec<Effect> {
         self.machine.handle_quarantine(now, uid, FenceCause::Removed);
-        self.carry_out()
+        self.run_actions()
     }
 
     /// Gives the machine a new identity. The shell keeps the old identity until the old links are
     /// closed.
-    pub(super) fn renew(&mut self, now: Instant, local: UniqueAddress) -> Vec<Effect> {
+    pub(super) fn rejoin(&mut self, now: Instant, local: UniqueAddress) -> Vec<Effect> {
         let identity = Identity { local, ..self.identity.clone() };
         self.machine.handle_renewal(now, identity);
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn timeout(&mut self, now: Instant) -> Vec<Effect> {
         self.machine.handle_timeout(now);
-        self.carry_out()
+        self.run_actions()
     }
 
     pub(super) fn stop(&mut self, now: Instant) -> Vec<Effect> {
         self.machine.handle_stop(now, self.outbox.len());
-        self.carry_out()
+        self.run_actions()
     }
 
     fn deliver(&mut self, from: Uid, number: u64) {
         let expected = self.active.map(|(_, uid)| uid);
         if expected != Some(from) {
-            self.faults.push(format!("{expected:?} was said to write, {from:?} did"));
+            self.violations.push(format!("{expected:?} was said to write, {from:?} did"));
         }
         let last = self.inbox.iter().rev().find(|(uid, _)| *uid == from);
         if last.is_some_and(|(_, last)| *last >= number) {
-            self.faults.push(format!("{number} after {last:?}"));
+            self.violations.push(format!("{number} after {last:?}"));
         }
         self.received += 1;
         self.inbox.push((from, number));
     }
 
-    fn carry_out(&mut self) -> Vec<Effect> {
+    fn run_actions(&mut self) -> Vec<Effect> {
         while let Some(action) = self.machine.poll_action() {
             self.log.push(action.clone());
-            self.act(action);
+            self.execute(action);
         }
-        self.pump();
+        self.write_outbox();
         std::mem::take(&mut self.effects)
     }
 
-    fn act(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Dial { link, .. } => {
                 self.open.insert(link);
@@ -228,12 +228,12 @@ impl Shell {
                 self.activate(link, &peer, generation);
             }
             Action::Deactivate { .. } => self.deactivate(),
-            Action::Settle { received } => self.settle(received),
-            Action::Incarnation { previous, current } => self.succeed(&previous, &current),
-            Action::Renewed => self.begin_anew(),
-            Action::GiveUp { .. } => self.dead.extend(self.outbox.drain(..)),
+            Action::Settle { received } => self.account_losses(received),
+            Action::Incarnation { previous, current } => self.replace_peer(&previous, &current),
+            Action::Renewed => self.reset_counters(),
+            Action::GiveUp { .. } => self.dead_letters.extend(self.outbox.drain(..)),
             Action::Flush { link } => {
-                self.pump();
+                self.write_outbox();
                 self.effects.push(Effect::Flush(link));
             }
             Action::Close { link, .. } => self.close(link),
@@ -241,56 +241,57 @@ impl Shell {
             Action::Stopped => {
                 self.has_stopped = true;
                 self.active = None;
-                self.dead.extend(self.outbox.drain(..));
+                self.dead_letters.extend(self.outbox.drain(..));
             }
         }
     }
 
     fn activate(&mut self, link: LinkId, peer: &UniqueAddress, generation: u64) {
         if self.active.is_some() {
-            self.faults.push(format!("{link:?} beside {:?}", self.active));
+            self.violations.push(format!("{link:?} beside {:?}", self.active));
         }
         self.active = Some((link, peer.uid()));
-        self.before = self.written.len();
+        self.written_before_activation = self.written.len();
         self.transmit(link, ControlPdu::Activate { generation, received: 0 });
-        self.pump();
+        self.write_outbox();
     }
 
     fn deactivate(&mut self) {
         if self.active.take().is_none() {
-            self.faults.push("a Deactivate without an active link".to_owned());
+            self.violations.push("a Deactivate without an active link".to_owned());
         }
     }
 
-    fn settle(&mut self, received: u64) {
+    fn account_losses(&mut self, received: u64) {
         let Some((_, to)) = self.active else {
-            return self.faults.push("a Settle without an active link".to_owned());
+            return self.violations.push("a Settle without an active link".to_owned());
         };
-        match (self.before as u64).checked_sub(received) {
+        match (self.written_before_activation as u64).checked_sub(received) {
             Some(lost) if lost >= self.lost => {
                 self.lost = lost;
-                let written = self.written[..self.before].to_vec();
-                self.settlements.push(Settlement { to, written, lost });
+                let written = self.written[..self.written_before_activation].to_vec();
+                self.loss_reports.push(LossReport { to, written, lost });
             }
-            Some(_) | None => self
-                .faults
-                .push(format!("received {received} of {}, {} were lost", self.before, self.lost)),
+            Some(_) | None => self.violations.push(format!(
+                "received {received} of {}, {} were lost",
+                self.written_before_activation, self.lost
+            )),
         }
     }
 
-    fn succeed(&mut self, previous: &UniqueAddress, current: &UniqueAddress) {
+    fn replace_peer(&mut self, previous: &UniqueAddress, current: &UniqueAddress) {
         if self.active.is_some() || previous.uid() == current.uid() {
-            self.faults.push(format!("{previous} was replaced by {current} while active"));
+            self.violations.push(format!("{previous} was replaced by {current} while active"));
         }
-        self.begin_anew();
+        self.reset_counters();
     }
 
-    fn begin_anew(&mut self) {
+    fn reset_counters(&mut self) {
         self.written.clear();
-        (self.before, self.lost, self.received) = (0, 0, 0);
+        (self.written_before_activation, self.lost, self.received) = (0, 0, 0);
     }
 
-    fn pump(&mut self) {
+    fn write_outbox(&mut self) {
         let Some((link, _)) = self.active else { return };
         let from = self.uid();
         for number in std::mem::take(&mut self.outbox) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::driver::Shell;
+use super::driver::TestDriver;
 use super::pair::Pair;
 use super::{ADA, BOB, Side};
 use crate::address::Uid;
@@ -12,16 +12,16 @@ use crate::event::Reason;
 /// The result of a `Settle` action: `lost` of the frames `written` to the incarnation `to` did not
 /// arrive.
 #[derive(Debug, Clone)]
-pub(super) struct Settlement {
+pub(super) struct LossReport {
     pub(super) to: Uid,
     pub(super) written: Vec<u64>,
     pub(super) lost: u64,
 }
 
-impl Settlement {
+impl LossReport {
     /// Returns whether the reported loss matches the frames that the target incarnation actually
     /// received from `from`.
-    pub(super) fn is_true<'a>(
+    pub(super) fn is_accurate<'a>(
         &self,
         from: Uid,
         inboxes: impl Iterator<Item = (Uid, &'a Vec<(Uid, u64)>)>,
@@ -35,9 +35,9 @@ impl Settlement {
     }
 }
 
-impl Shell {
+impl TestDriver {
     /// Returns the links that the machine still tracks.
-    pub(super) fn known(&self) -> BTreeSet<LinkId> {
+    pub(super) fn tracked_links(&self) -> BTreeSet<LinkId> {
         match &self.machine.state {
             State::Idle | State::Backoff { .. } => BTreeSet::new(),
             State::Draining(draining) => BTreeSet::from([draining.link]),
@@ -50,15 +50,15 @@ impl Shell {
     }
 
     /// Describes the first violated invariant, if any. Valid only between two inputs.
-    pub(super) fn wrong(&self) -> Option<String> {
-        if let Some(fault) = self.faults.first() {
-            return Some(fault.clone());
+    pub(super) fn violation(&self) -> Option<String> {
+        if let Some(violation) = self.violations.first() {
+            return Some(violation.clone());
         }
-        let known = self.known();
-        if known != self.open {
-            return Some(format!("open links {:?}, known links {known:?}", self.open));
+        let tracked = self.tracked_links();
+        if tracked != self.open {
+            return Some(format!("open links {:?}, known links {tracked:?}", self.open));
         }
-        let carries = match &self.machine.state {
+        let machine_active = match &self.machine.state {
             State::Up(up) => Some(up.link),
             State::Draining(draining) => Some(draining.link),
             State::Idle | State::Pending(_) | State::Backoff { .. } => None,
@@ -68,10 +68,10 @@ impl Shell {
         {
             return Some(format!("{uid} is quarantined and active"));
         }
-        if self.active.map(|(link, _)| link) != carries {
-            return Some(format!("active {:?}, known as active {carries:?}", self.active));
+        if self.active.map(|(link, _)| link) != machine_active {
+            return Some(format!("active {:?}, known as active {machine_active:?}", self.active));
         }
-        let is_waiting = !self.outbox.is_empty() || !matches!(self.known().len(), 0);
+        let is_waiting = !self.outbox.is_empty() || !matches!(self.tracked_links().len(), 0);
         if is_waiting && self.machine.poll_timeout().is_none() {
             return Some(format!("nothing will happen in {:?}", self.machine.state));
         }
@@ -81,17 +81,17 @@ impl Shell {
 
 impl Pair {
     pub(super) fn states(&self) -> [AssociationState; 2] {
-        [ADA, BOB].map(|side| self.shells[side].machine.state())
+        [ADA, BOB].map(|side| self.drivers[side].machine.state())
     }
 
     /// Returns the wire that both sides consider active.
-    pub(super) fn agreed(&self) -> Option<usize> {
+    pub(super) fn agreed_wire(&self) -> Option<usize> {
         let [ada, bob] = [ADA, BOB].map(|side| self.active_wire(side));
         ada.filter(|_| ada == bob)
     }
 
     pub(super) fn active_wire(&self, side: Side) -> Option<usize> {
-        let (link, _) = self.shells[side].active?;
+        let (link, _) = self.drivers[side].active?;
         self.wire_of(side, link)
     }
 
@@ -100,18 +100,18 @@ impl Pair {
     }
 
     /// Counts the actions of a side's machine that match the predicate.
-    pub(super) fn count(&self, side: Side, is_meant: fn(&Action) -> bool) -> usize {
-        self.shells[side].log.iter().filter(|action| is_meant(action)).count()
+    pub(super) fn count(&self, side: Side, predicate: fn(&Action) -> bool) -> usize {
+        self.drivers[side].log.iter().filter(|action| predicate(action)).count()
     }
 
-    pub(super) fn has_given_up(&self, side: Side, why: Reason) -> bool {
-        let mut log = self.shells[side].log.iter();
-        log.any(|action| matches!(action, Action::GiveUp { reason, .. } if *reason == why))
+    pub(super) fn has_given_up(&self, side: Side, expected: Reason) -> bool {
+        let mut log = self.drivers[side].log.iter();
+        log.any(|action| matches!(action, Action::GiveUp { reason, .. } if *reason == expected))
     }
 
     /// Returns the sequence numbers of the frames delivered to a side.
-    pub(super) fn numbers_at(&self, side: Side) -> Vec<u64> {
-        self.shells[side].inbox.iter().map(|(_, number)| *number).collect()
+    pub(super) fn delivered_to(&self, side: Side) -> Vec<u64> {
+        self.drivers[side].inbox.iter().map(|(_, number)| *number).collect()
     }
 
     /// Counts the wires that are open at both ends.
@@ -122,15 +122,15 @@ impl Pair {
     /// Asserts the invariants that must hold between any two inputs.
     pub(super) fn check(&mut self) {
         for side in [ADA, BOB] {
-            if let Some(wrong) = self.shells[side].wrong() {
-                panic!("side {side}: {wrong}; {:#?}", self.shells[side].log);
+            if let Some(violation) = self.drivers[side].violation() {
+                panic!("side {side}: {violation}; {:#?}", self.drivers[side].log);
             }
-            let from = self.shells[side].uid();
-            for settlement in std::mem::take(&mut self.shells[side].settlements) {
-                let dead = self.graves.iter().filter(|(grave, _)| *grave == 1 - side);
-                let peers = dead.map(|(_, shell)| shell).chain([&self.shells[1 - side]]);
+            let from = self.drivers[side].uid();
+            for report in std::mem::take(&mut self.drivers[side].loss_reports) {
+                let terminated = self.terminated.iter().filter(|(owner, _)| *owner == 1 - side);
+                let peers = terminated.map(|(_, driver)| driver).chain([&self.drivers[1 - side]]);
                 let inboxes = peers.map(|peer| (peer.uid(), &peer.inbox));
-                assert!(settlement.is_true(from, inboxes), "side {side}: {settlement:?}");
+                assert!(report.is_accurate(from, inboxes), "side {side}: {report:?}");
             }
         }
     }

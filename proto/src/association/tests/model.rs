@@ -20,7 +20,7 @@ pub(super) struct Bounds {
     pub(super) restarts: u8,
     pub(super) failed_dials: u8,
     /// The number of timeouts during a dial, handshake or drain.
-    pub(super) late: u8,
+    pub(super) timeouts: u8,
     /// The number of dials after a backoff, for both sides together.
     pub(super) retries: u8,
     pub(super) stops: u8,
@@ -39,9 +39,9 @@ pub(super) enum Step {
 }
 
 /// The model of two machines, limited by the given bounds.
-struct Talk(Bounds);
+struct PairModel(Bounds);
 
-impl Model for Talk {
+impl Model for PairModel {
     type State = World;
     type Action = Step;
 
@@ -50,37 +50,39 @@ impl Model for Talk {
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        if world.fault.is_none() {
+        if world.violation.is_none() {
             world.steps(steps);
         }
     }
 
     fn next_state(&self, world: &World, step: Step) -> Option<World> {
         let mut world = world.clone();
-        world.take(step);
+        world.apply_step(step);
         Some(world)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing forbidden happens", |_, world: &World| world.fault.is_none()),
+            Property::always("nothing forbidden happens", |_, world: &World| {
+                world.violation.is_none()
+            }),
             Property::always("at rest both agree and all is accounted for", |_, world: &World| {
-                !world.is_at_rest() || world.is_settled()
+                !world.is_quiescent() || world.is_consistent()
             }),
             Property::sometimes("both are up", |_, world: &World| {
-                world.is_at_rest() && world.shells.iter().all(|shell| shell.active.is_some())
+                world.is_quiescent() && world.drivers.iter().all(|driver| driver.active.is_some())
             }),
         ]
     }
 }
 
-/// Checks every interleaving that `bounds` allows. Also requires at least `states` unique states,
+/// Checks every interleaving that `bounds` allows. Also requires at least `min_states` unique states,
 /// because a lower count would mean that interleavings are missing.
-fn explore(states: usize, bounds: Bounds) {
-    let checker = Talk(bounds).checker().threads(2).spawn_bfs().join();
+fn explore(min_states: usize, bounds: Bounds) {
+    let checker = PairModel(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
     let count = checker.unique_state_count();
-    assert!(count >= states, "{count} states of {bounds:?}");
+    assert!(count >= min_states, "{count} states of {bounds:?}");
 }
 
 #[test]
@@ -96,19 +98,19 @@ fn both_dial_in_every_order() {
 
 #[test]
 fn both_dial_and_a_dial_fails_or_is_late_in_every_order() {
-    explore(20_000, Bounds { failed_dials: 1, late: 1, ..BOUNDS });
+    explore(20_000, Bounds { failed_dials: 1, timeouts: 1, ..BOUNDS });
 }
 
 #[test]
 fn both_dial_and_a_link_breaks_in_every_order() {
     explore(40_000, Bounds { tells: [2, 2], breaks: 1, ..BOUNDS });
-    explore(20_000, Bounds { breaks: 1, late: 1, retries: 1, ..BOUNDS });
+    explore(20_000, Bounds { breaks: 1, timeouts: 1, retries: 1, ..BOUNDS });
 }
 
 #[test]
 fn both_dial_and_one_restarts_in_every_order() {
     explore(50_000, Bounds { tells: [2, 2], restarts: 1, ..BOUNDS });
-    explore(20_000, Bounds { restarts: 1, late: 1, retries: 1, ..BOUNDS });
+    explore(20_000, Bounds { restarts: 1, timeouts: 1, retries: 1, ..BOUNDS });
 }
 
 #[test]
@@ -126,7 +128,7 @@ const BOUNDS: Bounds = Bounds {
     breaks: 0,
     restarts: 0,
     failed_dials: 0,
-    late: 0,
+    timeouts: 0,
     retries: 4,
     stops: 0,
 };

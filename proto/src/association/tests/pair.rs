@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::driver::{Effect, Packet, Shell};
+use super::driver::{Effect, Packet, TestDriver};
 use super::{ADA, BOB, Side, unique};
 use crate::address::Uid;
 use crate::association::LinkId;
@@ -16,8 +16,8 @@ use crate::settings::{AssociationSettings, Settings};
 
 /// The outcome of a side's dials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Road {
-    Open,
+pub(super) enum DialOutcome {
+    Connected,
     Refused,
     /// The dial neither succeeds nor fails.
     Blackhole,
@@ -44,7 +44,7 @@ pub(super) struct End {
 
 #[derive(Debug)]
 pub(super) enum Event {
-    Dialled { side: Side, uid: Uid, link: LinkId, road: Road },
+    Dialled { side: Side, uid: Uid, link: LinkId, outcome: DialOutcome },
     Arrive { wire: usize, to: Side, packet: Packet },
     Lost { wire: usize, side: Side },
     Flushed { side: Side, uid: Uid, link: LinkId },
@@ -53,17 +53,17 @@ pub(super) enum Event {
 /// Two machines and the simulated network between them.
 pub(super) struct Pair {
     pub(super) now: Instant,
-    pub(super) shells: [Shell; 2],
+    pub(super) drivers: [TestDriver; 2],
     /// The shells of terminated incarnations.
-    pub(super) graves: Vec<(Side, Shell)>,
-    pub(super) roads: [Road; 2],
+    pub(super) terminated: Vec<(Side, TestDriver)>,
+    pub(super) dial_outcomes: [DialOutcome; 2],
     /// The latency range for new wires and dials, in milliseconds.
     pub(super) latency: std::ops::Range<u64>,
     settings: AssociationSettings,
     rng: fastrand::Rng,
     pub(super) wires: Vec<Wire>,
     pub(super) events: BTreeMap<(Instant, u64), Event>,
-    scheduled: u64,
+    event_count: u64,
     /// The number of steps since the clock last advanced, used to detect livelocks.
     idle_steps: u32,
 }
@@ -72,19 +72,19 @@ impl Pair {
     pub(super) fn new(seed: u64) -> Self {
         let settings = Settings::lan().association;
         let names = [unique(ADA, 1), unique(BOB, 2)];
-        let ada = Shell::new(settings.clone(), names[ADA].clone(), &names[BOB]);
-        let bob = Shell::new(settings.clone(), names[BOB].clone(), &names[ADA]);
+        let ada = TestDriver::new(settings.clone(), names[ADA].clone(), &names[BOB]);
+        let bob = TestDriver::new(settings.clone(), names[BOB].clone(), &names[ADA]);
         Self {
             now: Instant::now(),
-            shells: [ada, bob],
-            graves: Vec::new(),
-            roads: [Road::Open; 2],
+            drivers: [ada, bob],
+            terminated: Vec::new(),
+            dial_outcomes: [DialOutcome::Connected; 2],
             latency: 1..10,
             settings,
             rng: fastrand::Rng::with_seed(seed),
             wires: Vec::new(),
             events: BTreeMap::new(),
-            scheduled: 0,
+            event_count: 0,
             idle_steps: 0,
         }
     }
@@ -94,49 +94,49 @@ impl Pair {
         let mut pair = Self::new(1);
         pair.tell(dialler);
         pair.run_for(Duration::from_millis(100));
-        assert_eq!(pair.agreed(), Some(0));
+        assert_eq!(pair.agreed_wire(), Some(0));
         pair
     }
 
     pub(super) fn tell(&mut self, side: Side) {
-        let effects = self.shells[side].tell(self.now);
+        let effects = self.drivers[side].tell(self.now);
         self.apply(side, effects);
     }
 
     pub(super) fn stop(&mut self, side: Side) {
-        let effects = self.shells[side].stop(self.now);
+        let effects = self.drivers[side].stop(self.now);
         self.apply(side, effects);
     }
 
-    pub(super) fn urge(&mut self, side: Side) {
-        let effects = self.shells[side].urge(self.now);
+    pub(super) fn reconnect_hint(&mut self, side: Side) {
+        let effects = self.drivers[side].reconnect_hint(self.now);
         self.apply(side, effects);
     }
 
     pub(super) fn quarantine(&mut self, side: Side, uid: Uid) {
-        let effects = self.shells[side].quarantine(self.now, uid);
+        let effects = self.drivers[side].quarantine(self.now, uid);
         self.apply(side, effects);
     }
 
     /// Gives a side a new UID without restarting the side.
-    pub(super) fn renew(&mut self, side: Side, uid: u64) {
+    pub(super) fn rejoin(&mut self, side: Side, uid: u64) {
         let local = unique(side, uid);
-        let effects = self.shells[side].renew(self.now, local.clone());
+        let effects = self.drivers[side].rejoin(self.now, local.clone());
         self.apply(side, effects);
-        self.shells[side].identity.local = local;
+        self.drivers[side].identity.local = local;
     }
 
-    /// Cuts all wires. `seen` selects the sides that notice the cut immediately.
-    pub(super) fn cut(&mut self, seen: [bool; 2]) {
+    /// Cuts all wires. `notified` selects the sides that notice the cut immediately.
+    pub(super) fn cut(&mut self, notified: [bool; 2]) {
         for wire in 0..self.wires.len() {
-            self.cut_wire(wire, seen);
+            self.cut_wire(wire, notified);
         }
     }
 
-    pub(super) fn cut_wire(&mut self, wire: usize, seen: [bool; 2]) {
+    pub(super) fn cut_wire(&mut self, wire: usize, notified: [bool; 2]) {
         self.wires[wire].is_cut = true;
         for side in [ADA, BOB] {
-            if seen[side] && self.wires[wire].ends[side].is_open {
+            if notified[side] && self.wires[wire].ends[side].is_open {
                 self.schedule(Duration::ZERO, Event::Lost { wire, side });
             }
         }
@@ -146,34 +146,34 @@ impl Pair {
     /// process still arrive, followed by the end of each wire.
     pub(super) fn restart(&mut self, side: Side, uid: u64) {
         let local = unique(side, uid);
-        let remote = self.shells[1 - side].identity.local.clone();
-        let new = Shell::new(self.settings.clone(), local, &remote);
-        let old = std::mem::replace(&mut self.shells[side], new);
+        let remote = self.drivers[1 - side].identity.local.clone();
+        let new = TestDriver::new(self.settings.clone(), local, &remote);
+        let old = std::mem::replace(&mut self.drivers[side], new);
         for wire in 0..self.wires.len() {
             if self.wires[wire].ends[side].uid == old.uid() {
                 self.close_end(wire, side);
             }
         }
-        self.graves.push((side, old));
+        self.terminated.push((side, old));
     }
 
     /// Injects `packet` on `wire`, for immediate delivery to the side `to`.
-    pub(super) fn forge(&mut self, wire: usize, to: Side, packet: Packet) {
+    pub(super) fn inject(&mut self, wire: usize, to: Side, packet: Packet) {
         self.arrive(wire, to, packet);
         self.check();
     }
 
-    pub(super) fn run_for(&mut self, time: Duration) {
-        let end = self.now + time;
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.step(end) {}
         self.now = end;
     }
 
     /// Runs until `is_done` returns true, and returns the elapsed virtual time.
-    pub(super) fn run_until(&mut self, within: Duration, is_done: fn(&Self) -> bool) -> Duration {
+    pub(super) fn run_until(&mut self, timeout: Duration, is_done: fn(&Self) -> bool) -> Duration {
         let start = self.now;
         while !is_done(self) {
-            assert!(self.step(start + within), "not done within {within:?}: {:?}", self.states());
+            assert!(self.step(start + timeout), "not done within {timeout:?}: {:?}", self.states());
         }
         self.now - start
     }
@@ -183,7 +183,7 @@ impl Pair {
         let event = self.events.keys().next().copied();
         let timer = [ADA, BOB]
             .into_iter()
-            .filter_map(|side| Some((self.shells[side].machine.poll_timeout()?, side)))
+            .filter_map(|side| Some((self.drivers[side].machine.poll_timeout()?, side)))
             .min();
         let timer = timer.filter(|(at, _)| event.is_none_or(|(due, _)| *at < due));
         let Some(at) = timer.map(|(at, _)| at).or(event.map(|(due, _)| due)) else { return false };
@@ -195,7 +195,7 @@ impl Pair {
         self.now = self.now.max(at);
         match timer {
             Some((_, side)) => {
-                let effects = self.shells[side].timeout(self.now);
+                let effects = self.drivers[side].timeout(self.now);
                 self.apply(side, effects);
             }
             None => self.next_event(),
@@ -206,9 +206,9 @@ impl Pair {
 
     /// Opens a wire without a dial, so that a test can act as the dialler.
     pub(super) fn connect(&mut self) -> usize {
-        let latency = self.draw();
+        let latency = self.random_latency();
         let end = |side: Side| End {
-            uid: self.shells[side].uid(),
+            uid: self.drivers[side].uid(),
             link: None,
             is_open: true,
             not_before: self.now,
@@ -221,11 +221,11 @@ impl Pair {
     fn next_event(&mut self) {
         let Some((_, event)) = self.events.pop_first() else { return };
         match event {
-            Event::Dialled { side, uid, link, road } if self.shells[side].uid() == uid => {
-                self.dialled(side, link, road);
+            Event::Dialled { side, uid, link, outcome } if self.drivers[side].uid() == uid => {
+                self.dialled(side, link, outcome);
             }
-            Event::Flushed { side, uid, link } if self.shells[side].uid() == uid => {
-                let effects = self.shells[side].flushed(link);
+            Event::Flushed { side, uid, link } if self.drivers[side].uid() == uid => {
+                let effects = self.drivers[side].flushed(link);
                 self.apply(side, effects);
             }
             Event::Dialled { .. } | Event::Flushed { .. } => {}
@@ -237,15 +237,15 @@ impl Pair {
         }
     }
 
-    fn dialled(&mut self, side: Side, link: LinkId, road: Road) {
-        let effects = match road {
-            Road::Open => {
+    fn dialled(&mut self, side: Side, link: LinkId, outcome: DialOutcome) {
+        let effects = match outcome {
+            DialOutcome::Connected => {
                 let wire = self.connect();
                 self.wires[wire].ends[side].link = Some(link);
-                self.shells[side].dialled(self.now, link)
+                self.drivers[side].dialled(self.now, link)
             }
-            Road::Refused => self.shells[side].dial_failed(self.now, link),
-            Road::Blackhole => return,
+            DialOutcome::Refused => self.drivers[side].dial_failed(self.now, link),
+            DialOutcome::Blackhole => return,
         };
         self.apply(side, effects);
     }
@@ -261,12 +261,12 @@ impl Pair {
         }
         let effects = match (end.link, packet) {
             (None, Packet::Hello(hello)) => {
-                let (link, effects) = self.shells[to].hello(now, &hello);
+                let (link, effects) = self.drivers[to].hello(now, &hello);
                 self.wires[wire].ends[to].link = Some(link);
                 effects
             }
             (None, _) => return,
-            (Some(link), packet) => self.shells[to].packet(now, link, packet),
+            (Some(link), packet) => self.drivers[to].packet(now, link, packet),
         };
         self.apply(to, effects);
     }
@@ -275,13 +275,13 @@ impl Pair {
         for effect in effects {
             match effect {
                 Effect::Dial(link) => {
-                    let (uid, road) = (self.shells[side].uid(), self.roads[side]);
-                    let wait = self.draw();
-                    self.schedule(wait, Event::Dialled { side, uid, link, road });
+                    let (uid, outcome) = (self.drivers[side].uid(), self.dial_outcomes[side]);
+                    let wait = self.random_latency();
+                    self.schedule(wait, Event::Dialled { side, uid, link, outcome });
                 }
                 Effect::Flush(link) => {
-                    let uid = self.shells[side].uid();
-                    let wait = self.draw();
+                    let uid = self.drivers[side].uid();
+                    let wait = self.random_latency();
                     self.schedule(wait, Event::Flushed { side, uid, link });
                 }
                 Effect::Send(link, packet) => {
@@ -320,16 +320,16 @@ impl Pair {
     }
 
     fn schedule(&mut self, wait: Duration, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((self.now + wait, self.scheduled), event);
+        self.event_count += 1;
+        self.events.insert((self.now + wait, self.event_count), event);
     }
 
-    fn draw(&mut self) -> Duration {
+    fn random_latency(&mut self) -> Duration {
         Duration::from_millis(self.rng.u64(self.latency.clone()))
     }
 
     pub(super) fn wire_of(&self, side: Side, link: LinkId) -> Option<usize> {
-        let uid = self.shells[side].uid();
+        let uid = self.drivers[side].uid();
         self.wires.iter().position(|wire| {
             let end = &wire.ends[side];
             end.uid == uid && end.link == Some(link)

@@ -9,7 +9,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::time::Instant;
 
-use super::driver::{Packet, Shell};
+use super::driver::{Packet, TestDriver};
 use super::world::World;
 use super::{ADA, BOB};
 use crate::address::Uid;
@@ -28,46 +28,53 @@ impl PartialEq for World {
 }
 
 impl Hash for World {
-    fn hash<H: Hasher>(&self, into: &mut H) {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
         for side in [ADA, BOB] {
-            hash_shell(&self.shells[side], self.clocks[side], into);
+            hash_driver(&self.drivers[side], self.clocks[side], hasher);
         }
         for (id, wire) in &self.wires {
-            (id, wire.uids, wire.links, wire.is_open).hash(into);
+            (id, wire.uids, wire.links, wire.is_open).hash(hasher);
             for queue in &wire.queues {
-                queue.len().hash(into);
-                queue.iter().for_each(|packet| hash_packet(packet, into));
+                queue.len().hash(hasher);
+                queue.iter().for_each(|packet| hash_packet(packet, hasher));
             }
         }
-        (&self.dials, &self.flushes, self.left, &self.graves, &self.fault).hash(into);
+        (&self.dials, &self.flushes, self.budget, &self.terminated, &self.violation).hash(hasher);
     }
 }
 
-fn hash_shell(shell: &Shell, now: Instant, into: &mut impl Hasher) {
-    let machine = &shell.machine;
-    hash_state(&machine.state, now, into);
-    machine.peer.map(|peer| (peer.uid, peer.generation)).hash(into);
-    (machine.is_stopping, machine.away_since.is_some(), machine.next_link).hash(into);
-    [1, 2, 11, 12, 21, 22].map(|uid| machine.quarantine.contains(Uid::new(uid))).hash(into);
-    (shell.uid(), &shell.open, shell.active, shell.told, &shell.outbox).hash(into);
-    (&shell.written, shell.before, shell.lost, shell.received, &shell.inbox).hash(into);
-    (shell.dead.len(), shell.has_stopped).hash(into);
+fn hash_driver(driver: &TestDriver, now: Instant, hasher: &mut impl Hasher) {
+    let machine = &driver.machine;
+    hash_state(&machine.state, now, hasher);
+    machine.peer.map(|peer| (peer.uid, peer.generation)).hash(hasher);
+    (machine.is_stopping, machine.disconnected_since.is_some(), machine.next_link).hash(hasher);
+    [1, 2, 11, 12, 21, 22].map(|uid| machine.quarantine.contains(Uid::new(uid))).hash(hasher);
+    (driver.uid(), &driver.open, driver.active, driver.last_queued, &driver.outbox).hash(hasher);
+    (
+        &driver.written,
+        driver.written_before_activation,
+        driver.lost,
+        driver.received,
+        &driver.inbox,
+    )
+        .hash(hasher);
+    (driver.dead_letters.len(), driver.has_stopped).hash(hasher);
 }
 
-fn hash_state(state: &State, now: Instant, into: &mut impl Hasher) {
-    std::mem::discriminant(state).hash(into);
+fn hash_state(state: &State, now: Instant, hasher: &mut impl Hasher) {
+    std::mem::discriminant(state).hash(hasher);
     match state {
         State::Idle | State::Backoff { .. } => {}
         State::Pending(pending) => {
-            pending.outgoing.as_ref().map(|outgoing| project_outgoing(outgoing, now)).hash(into);
-            pending.incoming.as_ref().map(|incoming| project_incoming(incoming, now)).hash(into);
+            pending.outgoing.as_ref().map(|outgoing| project_outgoing(outgoing, now)).hash(hasher);
+            pending.incoming.as_ref().map(|incoming| project_incoming(incoming, now)).hash(hasher);
         }
         State::Up(up) => {
-            up.link.hash(into);
-            up.incoming.as_ref().map(|incoming| project_incoming(incoming, now)).hash(into);
+            up.link.hash(hasher);
+            up.incoming.as_ref().map(|incoming| project_incoming(incoming, now)).hash(hasher);
         }
         State::Draining(draining) => {
-            (draining.link, draining.has_said_goodbye, draining.has_heard_goodbye).hash(into);
+            (draining.link, draining.goodbye_sent, draining.goodbye_received).hash(hasher);
         }
     }
 }
@@ -75,8 +82,8 @@ fn hash_state(state: &State, now: Instant, into: &mut impl Hasher) {
 fn project_outgoing(outgoing: &OutgoingLink, now: Instant) -> impl Hash + use<> {
     let phase = match outgoing.phase {
         DialPhase::Dialing => 0,
-        DialPhase::Greeted => 1,
-        DialPhase::Welcomed(_) => 2,
+        DialPhase::HelloSent => 1,
+        DialPhase::WelcomeReceived(_) => 2,
     };
     (outgoing.id, phase, outgoing.known_before, outgoing.until.saturating_duration_since(now))
 }
@@ -85,28 +92,28 @@ fn project_incoming(incoming: &IncomingLink, now: Instant) -> impl Hash + use<> 
     (incoming.id, incoming.uid, incoming.until.saturating_duration_since(now))
 }
 
-fn hash_packet(packet: &Packet, into: &mut impl Hasher) {
-    std::mem::discriminant(packet).hash(into);
+fn hash_packet(packet: &Packet, hasher: &mut impl Hasher) {
+    std::mem::discriminant(packet).hash(hasher);
     match packet {
         Packet::Hello(hello) => {
-            (hello.from.uid(), hello.seen.map(|seen| (seen.uid, seen.generation))).hash(into);
+            (hello.from.uid(), hello.seen.map(|seen| (seen.uid, seen.generation))).hash(hasher);
         }
-        Packet::Control(pdu) => hash_pdu(pdu, into),
-        Packet::User { from, number } => (from, number).hash(into),
+        Packet::Control(pdu) => hash_pdu(pdu, hasher),
+        Packet::User { from, number } => (from, number).hash(hasher),
         Packet::End => {}
     }
 }
 
-fn hash_pdu(pdu: &ControlPdu, into: &mut impl Hasher) {
-    std::mem::discriminant(pdu).hash(into);
+fn hash_pdu(pdu: &ControlPdu, hasher: &mut impl Hasher) {
+    std::mem::discriminant(pdu).hash(hasher);
     match pdu {
-        ControlPdu::Welcome(welcome) => welcome.from.uid().hash(into),
-        ControlPdu::Activate { generation, received } => (generation, received).hash(into),
+        ControlPdu::Welcome(welcome) => welcome.from.uid().hash(hasher),
+        ControlPdu::Activate { generation, received } => (generation, received).hash(hasher),
         ControlPdu::Ping { nonce, received } | ControlPdu::Pong { nonce, received } => {
-            (nonce, received).hash(into);
+            (nonce, received).hash(hasher);
         }
-        ControlPdu::Received { received } => received.hash(into),
-        ControlPdu::Refuse(why) => std::mem::discriminant(why).hash(into),
+        ControlPdu::Received { received } => received.hash(hasher),
+        ControlPdu::Refuse(refusal) => std::mem::discriminant(refusal).hash(hasher),
         ControlPdu::Goodbye
         | ControlPdu::AskFailed { .. }
         | ControlPdu::Refused { .. }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::driver::{Effect, Packet, Shell};
+use super::driver::{Effect, Packet, TestDriver};
 use super::model::{Bounds, Step};
 use super::{ADA, BOB, Side, unique};
 use crate::address::Uid;
@@ -26,44 +26,44 @@ pub(super) struct Wire {
 #[derive(Debug, Clone)]
 pub(super) struct World {
     pub(super) clocks: [Instant; 2],
-    pub(super) shells: [Shell; 2],
+    pub(super) drivers: [TestDriver; 2],
     pub(super) wires: BTreeMap<WireId, Wire>,
     pub(super) dials: BTreeSet<WireId>,
     pub(super) flushes: BTreeSet<(Side, LinkId)>,
-    pub(super) left: Bounds,
+    pub(super) budget: Bounds,
     /// The inboxes of terminated incarnations, by UID.
-    pub(super) graves: Vec<(Uid, Vec<(Uid, u64)>)>,
-    pub(super) fault: Option<String>,
+    pub(super) terminated: Vec<(Uid, Vec<(Uid, u64)>)>,
+    pub(super) violation: Option<String>,
 }
 
 impl World {
-    pub(super) fn new(left: Bounds) -> Self {
+    pub(super) fn new(budget: Bounds) -> Self {
         let now = Instant::now();
-        let shells = [ADA, BOB].map(|side| {
+        let drivers = [ADA, BOB].map(|side| {
             let uid = |side: Side| 1 + side as u64;
-            Shell::new(settings(), unique(side, uid(side)), &unique(1 - side, uid(1 - side)))
+            TestDriver::new(settings(), unique(side, uid(side)), &unique(1 - side, uid(1 - side)))
         });
         Self {
             clocks: [now; 2],
-            shells,
+            drivers,
             wires: BTreeMap::new(),
             dials: BTreeSet::new(),
             flushes: BTreeSet::new(),
-            left,
-            graves: Vec::new(),
-            fault: None,
+            budget,
+            terminated: Vec::new(),
+            violation: None,
         }
     }
 
     pub(super) fn steps(&self, steps: &mut Vec<Step>) {
         for side in [ADA, BOB] {
-            if self.left.tells[side] > 0 {
+            if self.budget.tells[side] > 0 {
                 steps.push(Step::Tell(side));
             }
-            if self.left.restarts > 0 {
+            if self.budget.restarts > 0 {
                 steps.push(Step::Restart(side));
             }
-            if self.left.stops > 0 && !self.shells[side].machine.is_stopping {
+            if self.budget.stops > 0 && !self.drivers[side].machine.is_stopping {
                 steps.push(Step::Stop(side));
             }
             if self.may_time_out(side) {
@@ -72,7 +72,7 @@ impl World {
         }
         for dial in &self.dials {
             steps.push(Step::Dial(*dial, true));
-            if self.left.failed_dials > 0 {
+            if self.budget.failed_dials > 0 {
                 steps.push(Step::Dial(*dial, false));
             }
         }
@@ -80,42 +80,42 @@ impl World {
         for (id, wire) in &self.wires {
             let waiting = [ADA, BOB].into_iter().filter(|side| !wire.queues[*side].is_empty());
             steps.extend(waiting.map(|side| Step::Deliver(*id, side)));
-            if self.left.breaks > 0 {
+            if self.budget.breaks > 0 {
                 steps.push(Step::Break(*id));
             }
         }
     }
 
     fn may_time_out(&self, side: Side) -> bool {
-        match &self.shells[side].machine.state {
+        match &self.drivers[side].machine.state {
             State::Backoff { .. } => {
-                self.left.retries > 0 && self.shells[side].machine.poll_timeout().is_some()
+                self.budget.retries > 0 && self.drivers[side].machine.poll_timeout().is_some()
             }
-            State::Pending(_) | State::Draining(_) => self.left.late > 0,
-            State::Up(up) => up.incoming.is_some() && self.left.late > 0,
+            State::Pending(_) | State::Draining(_) => self.budget.timeouts > 0,
+            State::Up(up) => up.incoming.is_some() && self.budget.timeouts > 0,
             State::Idle => false,
         }
     }
 
-    pub(super) fn take(&mut self, step: Step) {
+    pub(super) fn apply_step(&mut self, step: Step) {
         match step {
             Step::Tell(side) => {
-                self.left.tells[side] -= 1;
-                self.run(side, |shell, now| shell.tell(now));
+                self.budget.tells[side] -= 1;
+                self.run(side, |driver, now| driver.tell(now));
             }
             Step::Stop(side) => {
-                self.left.stops -= 1;
-                self.run(side, |shell, now| shell.stop(now));
+                self.budget.stops -= 1;
+                self.run(side, |driver, now| driver.stop(now));
             }
             Step::Timeout(side) => self.time_out(side),
-            Step::Dial(dial, has_worked) => self.dialled(dial, has_worked),
+            Step::Dial(dial, succeeded) => self.dialled(dial, succeeded),
             Step::Flush(side, link) => {
                 self.flushes.remove(&(side, link));
-                self.run(side, |shell, _| shell.flushed(link));
+                self.run(side, |driver, _| driver.flushed(link));
             }
             Step::Deliver(id, to) => self.deliver(id, to),
             Step::Break(id) => {
-                self.left.breaks -= 1;
+                self.budget.breaks -= 1;
                 let Some(wire) = self.wires.get_mut(&id) else { return };
                 wire.queues = [ADA, BOB].map(|_| VecDeque::from([Packet::End]));
             }
@@ -126,29 +126,29 @@ impl World {
     }
 
     fn time_out(&mut self, side: Side) {
-        let shell = &self.shells[side];
-        match &shell.machine.state {
-            State::Backoff { .. } => self.left.retries -= 1,
-            _ => self.left.late -= 1,
+        let driver = &self.drivers[side];
+        match &driver.machine.state {
+            State::Backoff { .. } => self.budget.retries -= 1,
+            _ => self.budget.timeouts -= 1,
         }
-        let due = shell.machine.poll_timeout().unwrap_or(self.clocks[side]);
+        let due = driver.machine.poll_timeout().unwrap_or(self.clocks[side]);
         self.clocks[side] = self.clocks[side].max(due);
-        self.run(side, |shell, now| shell.timeout(now));
+        self.run(side, |driver, now| driver.timeout(now));
     }
 
-    fn dialled(&mut self, dial: WireId, has_worked: bool) {
+    fn dialled(&mut self, dial: WireId, succeeded: bool) {
         let (side, _, link) = dial;
         self.dials.remove(&dial);
-        if !has_worked {
-            self.left.failed_dials -= 1;
-            return self.run(side, |shell, now| shell.dial_failed(now, link));
+        if !succeeded {
+            self.budget.failed_dials -= 1;
+            return self.run(side, |driver, now| driver.dial_failed(now, link));
         }
-        let uids = [ADA, BOB].map(|side| self.shells[side].uid());
+        let uids = [ADA, BOB].map(|side| self.drivers[side].uid());
         let mut links = [None; 2];
         links[side] = Some(link);
         let queues = [VecDeque::new(), VecDeque::new()];
         self.wires.insert(dial, Wire { uids, links, is_open: [true; 2], queues });
-        self.run(side, |shell, now| shell.dialled(now, link));
+        self.run(side, |driver, now| driver.dialled(now, link));
     }
 
     fn deliver(&mut self, id: WireId, to: Side) {
@@ -161,37 +161,37 @@ impl World {
         match (wire.links[to], packet) {
             (None, Packet::Hello(hello)) => {
                 let now = self.clocks[to];
-                let (link, effects) = self.shells[to].hello(now, &hello);
+                let (link, effects) = self.drivers[to].hello(now, &hello);
                 wire.links[to] = Some(link);
                 self.apply(to, effects);
             }
             (None, _) => {}
-            (Some(link), packet) => self.run(to, |shell, now| shell.packet(now, link, packet)),
+            (Some(link), packet) => self.run(to, |driver, now| driver.packet(now, link, packet)),
         }
     }
 
     fn restart(&mut self, side: Side) {
-        self.left.restarts -= 1;
-        let uid = self.shells[side].uid().get() + 10;
-        let remote = self.shells[1 - side].identity.local.clone();
-        let new = Shell::new(settings(), unique(side, uid), &remote);
-        let old = std::mem::replace(&mut self.shells[side], new);
+        self.budget.restarts -= 1;
+        let uid = self.drivers[side].uid().get() + 10;
+        let remote = self.drivers[1 - side].identity.local.clone();
+        let new = TestDriver::new(settings(), unique(side, uid), &remote);
+        let old = std::mem::replace(&mut self.drivers[side], new);
         self.dials.retain(|(dialler, ..)| *dialler != side);
         self.flushes.retain(|(flusher, _)| *flusher != side);
         for wire in self.wires.values_mut().filter(|wire| wire.uids[side] == old.uid()) {
             wire.close(side);
         }
-        self.graves.push((old.uid(), old.inbox));
+        self.terminated.push((old.uid(), old.inbox));
     }
 
-    fn run(&mut self, side: Side, act: impl FnOnce(&mut Shell, Instant) -> Vec<Effect>) {
+    fn run(&mut self, side: Side, input: impl FnOnce(&mut TestDriver, Instant) -> Vec<Effect>) {
         let now = self.clocks[side];
-        let effects = act(&mut self.shells[side], now);
+        let effects = input(&mut self.drivers[side], now);
         self.apply(side, effects);
     }
 
     fn apply(&mut self, side: Side, effects: Vec<Effect>) {
-        let uid = self.shells[side].uid();
+        let uid = self.drivers[side].uid();
         for effect in effects {
             match effect {
                 Effect::Dial(link) => {
@@ -215,51 +215,51 @@ impl World {
     }
 
     fn wire(&mut self, side: Side, link: LinkId) -> Option<&mut Wire> {
-        let uid = self.shells[side].uid();
+        let uid = self.drivers[side].uid();
         let mut wires = self.wires.values_mut();
         wires.find(|wire| wire.uids[side] == uid && wire.links[side] == Some(link))
     }
 
     fn check(&mut self) {
         for side in [ADA, BOB] {
-            let mut fault = self.shells[side].wrong();
-            let from = self.shells[side].uid();
-            for settlement in std::mem::take(&mut self.shells[side].settlements) {
-                let peer = &self.shells[1 - side];
-                let graves = self.graves.iter().map(|(uid, inbox)| (*uid, inbox));
-                if !settlement.is_true(from, graves.chain([(peer.uid(), &peer.inbox)])) {
-                    fault = Some(format!("{settlement:?}"));
+            let mut violation = self.drivers[side].violation();
+            let from = self.drivers[side].uid();
+            for report in std::mem::take(&mut self.drivers[side].loss_reports) {
+                let peer = &self.drivers[1 - side];
+                let terminated = self.terminated.iter().map(|(uid, inbox)| (*uid, inbox));
+                if !report.is_accurate(from, terminated.chain([(peer.uid(), &peer.inbox)])) {
+                    violation = Some(format!("{report:?}"));
                 }
             }
-            self.fault = self.fault.take().or(fault);
-            self.shells[side].log.clear();
+            self.violation = self.violation.take().or(violation);
+            self.drivers[side].log.clear();
         }
     }
 
     /// Returns whether no dial, flush or packet is in flight, and only liveness timers are pending.
-    pub(super) fn is_at_rest(&self) -> bool {
-        let is_busy = |shell: &Shell| {
-            let waits = shell.machine.poll_timeout().is_some();
-            waits && shell.machine.state() != AssociationState::Up
+    pub(super) fn is_quiescent(&self) -> bool {
+        let is_busy = |driver: &TestDriver| {
+            let has_timer = driver.machine.poll_timeout().is_some();
+            has_timer && driver.machine.state() != AssociationState::Up
         };
         self.dials.is_empty()
             && self.flushes.is_empty()
             && self.wires.values().all(|wire| wire.queues.iter().all(VecDeque::is_empty))
-            && !self.shells.iter().any(is_busy)
+            && !self.drivers.iter().any(is_busy)
     }
 
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         let active = |side: Side| {
-            let link = self.shells[side].active?.0;
-            let uid = self.shells[side].uid();
+            let link = self.drivers[side].active?.0;
+            let uid = self.drivers[side].uid();
             let mut wires = self.wires.iter();
             wires.find(|(_, wire)| wire.uids[side] == uid && wire.links[side] == Some(link))
         };
         let [ada, bob] = [ADA, BOB].map(|side| active(side).map(|(id, _)| id));
         let is_accounted = |side: Side| {
-            let (shell, peer) = (&self.shells[side], &self.shells[1 - side]);
-            shell.outbox.is_empty()
-                && (ada.is_none() || peer.received + shell.lost == shell.written.len() as u64)
+            let (driver, peer) = (&self.drivers[side], &self.drivers[1 - side]);
+            driver.outbox.is_empty()
+                && (ada.is_none() || peer.received + driver.lost == driver.written.len() as u64)
         };
         ada == bob && is_accounted(ADA) && is_accounted(BOB)
     }

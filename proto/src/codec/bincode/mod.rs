@@ -13,8 +13,8 @@ mod write;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 
-pub(super) use self::read::Unread;
-use self::read::{Flaw, Reader};
+pub(super) use self::read::ReadError;
+use self::read::{FormatError, Reader};
 use self::write::Writer;
 use super::guard::{Budget, Guard};
 use super::{Codec, CodecFault, Part};
@@ -62,7 +62,7 @@ impl Values<'_> {
     #[inline]
     pub(super) fn decode<M>(
         bytes: &[u8],
-        read: impl FnOnce(&mut Values<'_>) -> Result<M, Unread>,
+        read: impl FnOnce(&mut Values<'_>) -> Result<M, ReadError>,
     ) -> Result<M, CodecFault> {
         let limit = Bincode::MAX_BYTES;
         if bytes.len() > limit {
@@ -72,53 +72,55 @@ impl Values<'_> {
         let mut values = Values { guard, reader: Reader::new(bytes) };
         // Return the message directly, because each intermediate step would move the value again.
         match read(&mut values) {
-            Ok(message) if values.are_all_read() => Ok(message),
+            Ok(message) if values.is_complete() => Ok(message),
             outcome => Err(values.fault(bytes.len(), outcome.map(drop))),
         }
     }
 
     #[inline]
-    fn are_all_read(&self) -> bool {
-        self.reader.left.is_empty() && self.guard.is_kept()
+    fn is_complete(&self) -> bool {
+        self.reader.remaining.is_empty() && self.guard.is_within_budget()
     }
 
-    /// Builds the error for a failed decoding. `bytes` is the length of the input.
+    /// Builds the error for a failed decoding. `input_len` is the length of the input.
     #[cold]
-    fn fault(self, bytes: usize, outcome: Result<(), Unread>) -> CodecFault {
-        let Self { guard, reader: Reader { left, flaw } } = self;
-        match guard.finish_by(outcome, |_| flaw.map(Flaw::words)) {
-            Ok(()) => CodecFault::Trailing { extra: left.len() },
-            Err(fault) => fault.at_byte(bytes - left.len()),
+    fn fault(self, input_len: usize, outcome: Result<(), ReadError>) -> CodecFault {
+        let Self { guard, reader: Reader { remaining, format_error } } = self;
+        match guard.finish_by(outcome, |_| format_error.map(FormatError::message)) {
+            Ok(()) => CodecFault::Trailing { extra: remaining.len() },
+            Err(fault) => fault.at_byte(input_len - remaining.len()),
         }
     }
 
     /// Reads the next value.
     #[inline]
-    pub(super) fn read<T: DeserializeOwned>(&mut self) -> Result<T, Unread> {
+    pub(super) fn read<T: DeserializeOwned>(&mut self) -> Result<T, ReadError> {
         self.guard.seed().deserialize(&mut self.reader)
     }
 
     /// Reads a length-prefixed list, decoding each element with `read`.
     pub(super) fn list<T>(
         &mut self,
-        read: impl Fn(&mut Self) -> Result<T, Unread>,
-    ) -> Result<Vec<T>, Unread> {
+        read: impl Fn(&mut Self) -> Result<T, ReadError>,
+    ) -> Result<Vec<T>, ReadError> {
         let mut list = Vec::new();
         for _ in 0..self.read::<u64>()? {
-            self.guard.count::<T, Unread>()?;
+            self.guard.charge::<T, ReadError>()?;
             list.push(read(self)?);
         }
         Ok(list)
     }
 }
 
-impl Flaw {
-    fn words(self) -> String {
+impl FormatError {
+    fn message(self) -> String {
         match self {
-            Self::Ends(missing) => format!("{missing} more bytes were expected"),
-            Self::NeedsNames => "the type has to be told what follows, as with the attributes tag \
+            Self::Truncated(missing) => format!("{missing} more bytes were expected"),
+            Self::NotSelfDescribing => {
+                "the type has to be told what follows, as with the attributes tag \
                                  and untagged, and this format does not say it"
-                .to_owned(),
+                    .to_owned()
+            }
         }
     }
 }
@@ -126,8 +128,8 @@ impl Flaw {
 /// Encodes `message` directly onto the end of `out`. Fails if the encoding exceeds `limit` bytes.
 #[inline]
 fn append<M: Serialize>(message: &M, out: &mut Vec<u8>, limit: usize) -> Result<(), CodecFault> {
-    let written = message.serialize(&mut Writer { out, room: limit, limit });
-    written.map_err(|why| *why.0)
+    let result = message.serialize(&mut Writer { out, remaining: limit, limit });
+    result.map_err(|error| *error.0)
 }
 
 // Varint prefixes. A first byte below 251 is the value itself; otherwise, the byte gives the width

@@ -16,59 +16,59 @@ use super::{U16, U32, U64, U128};
 
 /// A deserializer that consumes a byte slice from the front.
 pub(super) struct Reader<'de> {
-    pub(super) left: &'de [u8],
+    pub(super) remaining: &'de [u8],
     /// The format-level cause of the decoding error, if known.
-    pub(super) flaw: Option<Flaw>,
+    pub(super) format_error: Option<FormatError>,
 }
 
 /// A format-level cause of a decoding error: truncated input or an unsupported type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum FormatError {
     /// The input is truncated, and this many more bytes were expected.
-    Ends(usize),
+    Truncated(usize),
     /// The type requires a self-describing format.
-    NeedsNames,
+    NotSelfDescribing,
 }
 
 /// A decoding error. The error is zero-sized to keep the result of each field small; the cause is
 /// recorded in the [`Reader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::codec) struct Unread;
+pub(in crate::codec) struct ReadError;
 
 impl<'de> Reader<'de> {
     pub(super) fn new(bytes: &'de [u8]) -> Self {
-        Self { left: bytes, flaw: None }
+        Self { remaining: bytes, format_error: None }
     }
 
     #[inline]
-    fn take(&mut self, bytes: usize) -> Result<&'de [u8], Unread> {
-        match self.left.split_at_checked(bytes) {
-            Some((taken, left)) => {
-                self.left = left;
+    fn take(&mut self, len: usize) -> Result<&'de [u8], ReadError> {
+        match self.remaining.split_at_checked(len) {
+            Some((taken, remaining)) => {
+                self.remaining = remaining;
                 Ok(taken)
             }
-            None => Err(self.ends(bytes)),
+            None => Err(self.truncated(len)),
         }
     }
 
     #[inline]
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Unread> {
-        match self.left.split_first_chunk() {
-            Some((taken, left)) => {
-                self.left = left;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
+        match self.remaining.split_first_chunk() {
+            Some((taken, remaining)) => {
+                self.remaining = remaining;
                 Ok(*taken)
             }
-            None => Err(self.ends(N)),
+            None => Err(self.truncated(N)),
         }
     }
 
-    /// Reads a variable-length integer. `largest` is the prefix of the widest permitted form.
+    /// Reads a variable-length integer. `max_prefix` is the prefix of the widest permitted form.
     #[inline]
-    fn number(&mut self, largest: u8) -> Result<u64, Unread> {
+    fn read_varint(&mut self, max_prefix: u8) -> Result<u64, ReadError> {
         let [first] = self.array()?;
         match first {
             0..U16 => Ok(first.into()),
-            _ if first > largest => Err(Unread),
+            _ if first > max_prefix => Err(ReadError),
             U16 => Ok(u16::from_le_bytes(self.array()?).into()),
             U32 => Ok(u32::from_le_bytes(self.array()?).into()),
             _ => Ok(u64::from_le_bytes(self.array()?)),
@@ -76,65 +76,65 @@ impl<'de> Reader<'de> {
     }
 
     #[inline]
-    fn length(&mut self) -> Result<usize, Unread> {
-        usize::try_from(self.number(U64)?).map_err(|_| Unread)
+    fn read_length(&mut self) -> Result<usize, ReadError> {
+        usize::try_from(self.read_varint(U64)?).map_err(|_| ReadError)
     }
 
-    fn large_number(&mut self) -> Result<u128, Unread> {
-        match self.left.first() {
+    fn read_varint_128(&mut self) -> Result<u128, ReadError> {
+        match self.remaining.first() {
             Some(&U128) => {
                 let [_] = self.array()?;
                 Ok(u128::from_le_bytes(self.array()?))
             }
-            _ => self.number(U64).map(u128::from),
+            _ => self.read_varint(U64).map(u128::from),
         }
     }
 
-    fn letter(&mut self) -> Result<char, Unread> {
-        let bytes = match self.left.first() {
+    fn read_char(&mut self) -> Result<char, ReadError> {
+        let len = match self.remaining.first() {
             None | Some(0..0x80) => 1,
             Some(0xc2..0xe0) => 2,
             Some(0xe0..0xf0) => 3,
             Some(0xf0..0xf5) => 4,
-            Some(_) => return Err(Unread),
+            Some(_) => return Err(ReadError),
         };
-        let letter = std::str::from_utf8(self.take(bytes)?).map_err(|_| Unread)?;
-        letter.chars().next().ok_or(Unread)
+        let text = std::str::from_utf8(self.take(len)?).map_err(|_| ReadError)?;
+        text.chars().next().ok_or(ReadError)
     }
 
     #[cold]
-    fn ends(&mut self, wanted: usize) -> Unread {
-        self.flaw = Some(Flaw::Ends(wanted - self.left.len()));
-        Unread
+    fn truncated(&mut self, wanted: usize) -> ReadError {
+        self.format_error = Some(FormatError::Truncated(wanted - self.remaining.len()));
+        ReadError
     }
 
     #[cold]
-    fn needs_names<T>(&mut self) -> Result<T, Unread> {
-        self.flaw = Some(Flaw::NeedsNames);
-        Err(Unread)
+    fn not_self_describing<T>(&mut self) -> Result<T, ReadError> {
+        self.format_error = Some(FormatError::NotSelfDescribing);
+        Err(ReadError)
     }
 }
 
 /// Decodes a zigzag-encoded integer: 0, 1, 2, 3, 4, … become 0, -1, 1, -2, 2, …
 #[inline]
-fn unfolded(number: u64) -> i64 {
+fn zigzag_decode(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
-macro_rules! as_number {
+macro_rules! varint {
     ($($method:ident, $visit:ident: $type:ty, $largest:ident, $convert:expr;)*) => {$(
         #[inline]
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
             let convert: fn(u64) -> $type = $convert;
-            visitor.$visit(convert(self.number($largest)?))
+            visitor.$visit(convert(self.read_varint($largest)?))
         }
     )*};
 }
 
-macro_rules! in_memory {
+macro_rules! fixed_width {
     ($($method:ident, $visit:ident: $type:ty;)*) => {$(
         #[inline]
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
             visitor.$visit(<$type>::from_le_bytes(self.array()?))
         }
     )*};
@@ -142,79 +142,79 @@ macro_rules! in_memory {
 
 #[allow(clippy::cast_possible_truncation, reason = "the first byte says how large they are")]
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
-    type Error = Unread;
+    type Error = ReadError;
 
-    as_number! {
-        deserialize_u16, visit_u16: u16, U16, |it| it as u16;
-        deserialize_u32, visit_u32: u32, U32, |it| it as u32;
-        deserialize_u64, visit_u64: u64, U64, |it| it;
-        deserialize_i16, visit_i16: i16, U16, |it| unfolded(it) as i16;
-        deserialize_i32, visit_i32: i32, U32, |it| unfolded(it) as i32;
-        deserialize_i64, visit_i64: i64, U64, |it| unfolded(it);
+    varint! {
+        deserialize_u16, visit_u16: u16, U16, |number| number as u16;
+        deserialize_u32, visit_u32: u32, U32, |number| number as u32;
+        deserialize_u64, visit_u64: u64, U64, |number| number;
+        deserialize_i16, visit_i16: i16, U16, |number| zigzag_decode(number) as i16;
+        deserialize_i32, visit_i32: i32, U32, |number| zigzag_decode(number) as i32;
+        deserialize_i64, visit_i64: i64, U64, |number| zigzag_decode(number);
     }
-    in_memory! {
+    fixed_width! {
         deserialize_u8, visit_u8: u8;
         deserialize_i8, visit_i8: i8;
         deserialize_f32, visit_f32: f32;
         deserialize_f64, visit_f64: f64;
     }
 
-    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        visitor.visit_u128(self.large_number()?)
+    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        visitor.visit_u128(self.read_varint_128()?)
     }
 
-    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        let number = self.large_number()?;
+    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        let number = self.read_varint_128()?;
         visitor.visit_i128((number >> 1) as i128 ^ -((number & 1) as i128))
     }
 
     #[inline]
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         match self.array()? {
             [0] => visitor.visit_bool(false),
             [1] => visitor.visit_bool(true),
-            [_] => Err(Unread),
+            [_] => Err(ReadError),
         }
     }
 
-    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        visitor.visit_char(self.letter()?)
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        visitor.visit_char(self.read_char()?)
     }
 
     #[inline]
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        let length = self.length()?;
-        let text = std::str::from_utf8(self.take(length)?).map_err(|_| Unread)?;
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        let length = self.read_length()?;
+        let text = std::str::from_utf8(self.take(length)?).map_err(|_| ReadError)?;
         visitor.visit_borrowed_str(text)
     }
 
     #[inline]
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         self.deserialize_str(visitor)
     }
 
     #[inline]
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        let length = self.length()?;
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        let length = self.read_length()?;
         visitor.visit_borrowed_bytes(self.take(length)?)
     }
 
     #[inline]
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         self.deserialize_bytes(visitor)
     }
 
     #[inline]
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         match self.array()? {
             [0] => visitor.visit_none(),
             [1] => visitor.visit_some(self),
-            [_] => Err(Unread),
+            [_] => Err(ReadError),
         }
     }
 
     #[inline]
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         visitor.visit_unit()
     }
 
@@ -223,7 +223,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         visitor.visit_unit()
     }
 
@@ -232,23 +232,23 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         visitor.visit_newtype_struct(self)
     }
 
     #[inline]
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        let length = self.length()?;
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        let length = self.read_length()?;
         self.deserialize_tuple(length, visitor)
     }
 
     #[inline]
     fn deserialize_tuple<V: Visitor<'de>>(
         self,
-        left: usize,
+        remaining: usize,
         visitor: V,
-    ) -> Result<V::Value, Unread> {
-        visitor.visit_seq(Parts { reader: self, left })
+    ) -> Result<V::Value, ReadError> {
+        visitor.visit_seq(CompoundAccess { reader: self, remaining })
     }
 
     #[inline]
@@ -257,14 +257,14 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         self.deserialize_tuple(length, visitor)
     }
 
     #[inline]
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unread> {
-        let left = self.length()?;
-        visitor.visit_map(Parts { reader: self, left })
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        let remaining = self.read_length()?;
+        visitor.visit_map(CompoundAccess { reader: self, remaining })
     }
 
     #[inline]
@@ -273,7 +273,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 
@@ -283,20 +283,20 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         visitor.visit_enum(self)
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Unread> {
-        self.needs_names()
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ReadError> {
+        self.not_self_describing()
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Unread> {
-        self.needs_names()
+    fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ReadError> {
+        self.not_self_describing()
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Unread> {
-        self.needs_names()
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ReadError> {
+        self.not_self_describing()
     }
 
     #[inline]
@@ -306,79 +306,83 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 }
 
 /// Access to the remaining elements or fields of a compound value.
-struct Parts<'a, 'de> {
+struct CompoundAccess<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    left: usize,
+    remaining: usize,
 }
 
-impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
-    type Error = Unread;
+impl<'de> SeqAccess<'de> for CompoundAccess<'_, 'de> {
+    type Error = ReadError;
 
     #[inline]
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, Unread> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
+    ) -> Result<Option<T::Value>, ReadError> {
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
     #[inline]
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left)
+        Some(self.remaining)
     }
 }
 
-impl<'de> MapAccess<'de> for Parts<'_, 'de> {
-    type Error = Unread;
+impl<'de> MapAccess<'de> for CompoundAccess<'_, 'de> {
+    type Error = ReadError;
 
     #[inline]
     fn next_key_seed<K: DeserializeSeed<'de>>(
         &mut self,
         seed: K,
-    ) -> Result<Option<K::Value>, Unread> {
+    ) -> Result<Option<K::Value>, ReadError> {
         self.next_element_seed(seed)
     }
 
     #[inline]
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Unread> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, ReadError> {
         seed.deserialize(&mut *self.reader)
     }
 
     #[inline]
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left)
+        Some(self.remaining)
     }
 }
 
 impl<'de> EnumAccess<'de> for &mut Reader<'de> {
-    type Error = Unread;
+    type Error = ReadError;
     type Variant = Self;
 
     #[inline]
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), Unread> {
-        let variant = u32::try_from(self.number(U32)?).map_err(|_| Unread)?;
-        let variant: serde::de::value::U32Deserializer<Unread> = variant.into_deserializer();
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), ReadError> {
+        let variant = u32::try_from(self.read_varint(U32)?).map_err(|_| ReadError)?;
+        let variant: serde::de::value::U32Deserializer<ReadError> = variant.into_deserializer();
         Ok((seed.deserialize(variant)?, self))
     }
 }
 
 impl<'de> VariantAccess<'de> for &mut Reader<'de> {
-    type Error = Unread;
+    type Error = ReadError;
 
     #[inline]
-    fn unit_variant(self) -> Result<(), Unread> {
+    fn unit_variant(self) -> Result<(), ReadError> {
         Ok(())
     }
 
     #[inline]
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Unread> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, ReadError> {
         seed.deserialize(self)
     }
 
     #[inline]
-    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Unread> {
+    fn tuple_variant<V: Visitor<'de>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, ReadError> {
         self.deserialize_tuple(length, visitor)
     }
 
@@ -387,12 +391,12 @@ impl<'de> VariantAccess<'de> for &mut Reader<'de> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Unread> {
+    ) -> Result<V::Value, ReadError> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 }
 
-impl Error for Unread {
+impl Error for ReadError {
     /// Discards the type's error message, which may quote the payload.
     #[cold]
     fn custom<T: fmt::Display>(_: T) -> Self {
@@ -400,10 +404,10 @@ impl Error for Unread {
     }
 }
 
-impl fmt::Display for Unread {
+impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("it cannot be read")
     }
 }
 
-impl std::error::Error for Unread {}
+impl std::error::Error for ReadError {}

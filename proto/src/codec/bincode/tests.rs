@@ -38,48 +38,48 @@ struct Empty;
 struct Newtype(Option<u64>);
 
 /// Returns a random number of any magnitude, often near a boundary where the encoded width changes.
-fn number(random: &mut Rng) -> u128 {
-    let edge = random.choice([0, 125, 250, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63, 1 << 64]);
-    match random.bool() {
-        true => edge.unwrap_or(0_u128).wrapping_add(random.u128(0..4)).wrapping_sub(2),
-        false => random.u128(..) >> random.u32(0..128),
+fn number(rng: &mut Rng) -> u128 {
+    let edge = rng.choice([0, 125, 250, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63, 1 << 64]);
+    match rng.bool() {
+        true => edge.unwrap_or(0_u128).wrapping_add(rng.u128(0..4)).wrapping_sub(2),
+        false => rng.u128(..) >> rng.u32(0..128),
     }
 }
 
-fn text(random: &mut Rng) -> String {
-    (0..random.usize(0..9)).map(|_| random.char(..)).collect()
+fn text(rng: &mut Rng) -> String {
+    (0..rng.usize(0..9)).map(|_| rng.char(..)).collect()
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_possible_wrap, reason = "any will do")]
-fn value(random: &mut Rng, depth: u32) -> Value {
-    let mut next = || number(random);
+fn value(rng: &mut Rng, depth: u32) -> Value {
+    let mut next = || number(rng);
     let numbers = [next(), next(), next(), next()];
     let [a, b, c, d] = numbers;
     let (i, j, k, l) = (a as i16, b as i32, c as i64, d as i128);
     let inner = depth.saturating_sub(1);
-    match random.u8(0..if depth == 0 { 12 } else { 15 }) {
+    match rng.u8(0..if depth == 0 { 12 } else { 15 }) {
         0 => Value::Nothing,
-        1 => Value::Flag(random.bool()),
+        1 => Value::Flag(rng.bool()),
         2 => Value::Small(a as u8, b as i8),
         3 => Value::Unsigned(a as u16, b as u32, c as u64, d),
         4 => Value::Signed { short: i, int: j, long: k, longest: l },
-        5 => Value::Floating(random.f32(), random.f64()),
-        6 => Value::Letter(random.char(..)),
-        7 => Value::Text(text(random)),
-        8 => Value::Bytes(CString::new(vec![7; random.usize(0..300)]).unwrap()),
+        5 => Value::Floating(rng.f32(), rng.f64()),
+        6 => Value::Letter(rng.char(..)),
+        7 => Value::Text(text(rng)),
+        8 => Value::Bytes(CString::new(vec![7; rng.usize(0..300)]).unwrap()),
         9 => Value::Size(c as usize, k as isize),
         10 => Value::Unit((), Empty),
-        11 => Value::Tuple((a as u16, Newtype(random.bool().then_some(c as u64))), [j, !j, 1]),
-        12 => Value::Maybe(random.bool().then(|| Box::new(value(random, inner)))),
-        13 => Value::List((0..random.usize(0..5)).map(|_| value(random, inner)).collect()),
+        11 => Value::Tuple((a as u16, Newtype(rng.bool().then_some(c as u64))), [j, !j, 1]),
+        12 => Value::Maybe(rng.bool().then(|| Box::new(value(rng, inner)))),
+        13 => Value::List((0..rng.usize(0..5)).map(|_| value(rng, inner)).collect()),
         _ => {
-            let entry = |random: &mut Rng| (text(random), value(random, inner));
-            Value::Map((0..random.usize(0..5)).map(|_| entry(random)).collect())
+            let entry = |rng: &mut Rng| (text(rng), value(rng, inner));
+            Value::Map((0..rng.usize(0..5)).map(|_| entry(rng)).collect())
         }
     }
 }
 
-fn written(value: &Value) -> Vec<u8> {
+fn encode(value: &Value) -> Vec<u8> {
     let mut bytes = Vec::new();
     Bincode::encode(value, &mut bytes).unwrap();
     bytes
@@ -89,7 +89,7 @@ fn written(value: &Value) -> Vec<u8> {
 fn values_of_all_kinds_are_the_same_bytes() {
     for seed in 0..20_000 {
         let value = value(&mut Rng::with_seed(seed), 4);
-        let bytes = written(&value);
+        let bytes = encode(&value);
         assert_eq!(bytes, encode_to_vec(&value, standard()).unwrap(), "seed {seed}: {value:?}");
         assert_eq!(Bincode::decode(&bytes), Ok(value), "seed {seed}");
     }
@@ -97,33 +97,33 @@ fn values_of_all_kinds_are_the_same_bytes() {
 
 #[test]
 fn other_bytes_are_the_same_value_or_none() {
-    let (mut read, mut refused) = (0, 0);
+    let (mut decoded, mut rejected) = (0, 0);
     for seed in 0..100_000 {
-        let random = &mut Rng::with_seed(seed);
-        let mut bytes = written(&value(random, 2));
-        for _ in 0..random.u8(0..3) {
-            let at = random.usize(0..bytes.len());
-            bytes[at] = if random.bool() { random.u8(248..) } else { random.u8(..) };
+        let rng = &mut Rng::with_seed(seed);
+        let mut bytes = encode(&value(rng, 2));
+        for _ in 0..rng.u8(0..3) {
+            let index = rng.usize(0..bytes.len());
+            bytes[index] = if rng.bool() { rng.u8(248..) } else { rng.u8(..) };
         }
-        if random.u8(0..4) == 0 {
-            bytes.truncate(random.usize(1..=bytes.len()));
+        if rng.u8(0..4) == 0 {
+            bytes.truncate(rng.usize(1..=bytes.len()));
         }
         let theirs = decode_from_slice::<Value, _>(&bytes, standard().with_limit::<100_000>());
-        let own: Result<Value, _> = Bincode::decode(&bytes);
-        match (own, theirs) {
-            (Ok(own), Ok((theirs, _))) => {
+        let ours: Result<Value, _> = Bincode::decode(&bytes);
+        match (ours, theirs) {
+            (Ok(ours), Ok((theirs, _))) => {
                 // Compare the `Debug` output, because NaN is not equal to itself.
-                assert_eq!(format!("{own:?}"), format!("{theirs:?}"), "seed {seed}");
-                read += 1;
+                assert_eq!(format!("{ours:?}"), format!("{theirs:?}"), "seed {seed}");
+                decoded += 1;
             }
-            (Err(CodecFault::Trailing { extra }), Ok((_, taken))) => {
-                assert_eq!(taken + extra, bytes.len(), "seed {seed}");
+            (Err(CodecFault::Trailing { extra }), Ok((_, consumed))) => {
+                assert_eq!(consumed + extra, bytes.len(), "seed {seed}");
             }
-            (Err(_), Err(_)) => refused += 1,
-            (own, theirs) => panic!("seed {seed}: {own:?}, {theirs:?}"),
+            (Err(_), Err(_)) => rejected += 1,
+            (ours, theirs) => panic!("seed {seed}: {ours:?}, {theirs:?}"),
         }
     }
-    assert!(read > 10_000 && refused > 10_000, "{read} were read, {refused} refused");
+    assert!(decoded > 10_000 && rejected > 10_000, "{decoded} were read, {rejected} refused");
 }
 
 #[test]

@@ -28,21 +28,21 @@ use crate::codec::CodecFault;
 pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
     /// The number of bytes that may still be written.
-    pub(super) room: usize,
-    /// The size limit in bytes, which is the initial value of `room`.
+    pub(super) remaining: usize,
+    /// The size limit in bytes, which is the initial value of `remaining`.
     pub(super) limit: usize,
 }
 
 /// An encoding error. The error is boxed to fit a machine word, because the result of every field
 /// reserves space for the error.
 #[derive(Debug)]
-pub(super) struct Unwritten(pub(super) Box<CodecFault>);
+pub(super) struct WriteError(pub(super) Box<CodecFault>);
 
 impl Writer<'_> {
     #[inline]
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Unwritten> {
-        match self.room.checked_sub(bytes.len()) {
-            Some(room) => self.room = room,
+    fn write(&mut self, bytes: &[u8]) -> Result<(), WriteError> {
+        match self.remaining.checked_sub(bytes.len()) {
+            Some(remaining) => self.remaining = remaining,
             None => return Err(self.too_large()),
         }
         self.out.extend_from_slice(bytes);
@@ -50,7 +50,7 @@ impl Writer<'_> {
     }
 
     #[inline]
-    fn number(&mut self, number: u64) -> Result<(), Unwritten> {
+    fn write_varint(&mut self, number: u64) -> Result<(), WriteError> {
         let [a, b, c, d, e, f, g, h] = number.to_le_bytes();
         if number < U16.into() {
             self.write(&[a])
@@ -65,22 +65,22 @@ impl Writer<'_> {
 
     /// Writes the length of a list or a map.
     #[inline]
-    fn length(&mut self, length: Option<usize>) -> Result<(), Unwritten> {
+    fn write_length(&mut self, length: Option<usize>) -> Result<(), WriteError> {
         match length {
-            Some(length) => self.number(length as u64),
+            Some(length) => self.write_varint(length as u64),
             None => Err(unknown_length()),
         }
     }
 
     #[cold]
-    fn too_large(&self) -> Unwritten {
-        Unwritten(Box::new(CodecFault::TooLarge { limit: self.limit }))
+    fn too_large(&self) -> WriteError {
+        WriteError(Box::new(CodecFault::TooLarge { limit: self.limit }))
     }
 }
 
 #[cold]
-fn unknown_length() -> Unwritten {
-    Unwritten(Box::new(CodecFault::encode(
+fn unknown_length() -> WriteError {
+    WriteError(Box::new(CodecFault::encode(
         "the length of a list or a map has to be known before, as it is not with the attribute \
          flatten",
     )))
@@ -88,32 +88,32 @@ fn unknown_length() -> Unwritten {
 
 /// Zigzag-encodes an integer: 0, -1, 1, -2, 2, … become 0, 1, 2, 3, 4, …
 #[inline]
-fn folded(number: i64) -> u64 {
+fn zigzag_encode(number: i64) -> u64 {
     ((number << 1) ^ (number >> (i64::BITS - 1))) as u64
 }
 
-macro_rules! as_number {
+macro_rules! varint {
     ($($method:ident: $type:ty,)*) => {$(
         #[inline]
-        fn $method(self, value: $type) -> Result<(), Unwritten> {
-            self.number(value.into())
+        fn $method(self, value: $type) -> Result<(), WriteError> {
+            self.write_varint(value.into())
         }
     )*};
 }
 
-macro_rules! as_signed_number {
+macro_rules! signed_varint {
     ($($method:ident: $type:ty,)*) => {$(
         #[inline]
-        fn $method(self, value: $type) -> Result<(), Unwritten> {
-            self.number(folded(value.into()))
+        fn $method(self, value: $type) -> Result<(), WriteError> {
+            self.write_varint(zigzag_encode(value.into()))
         }
     )*};
 }
 
-macro_rules! in_memory {
+macro_rules! fixed_width {
     ($($method:ident: $type:ty,)*) => {$(
         #[inline]
-        fn $method(self, value: $type) -> Result<(), Unwritten> {
+        fn $method(self, value: $type) -> Result<(), WriteError> {
             self.write(&value.to_le_bytes())
         }
     )*};
@@ -121,7 +121,7 @@ macro_rules! in_memory {
 
 impl Serializer for &mut Writer<'_> {
     type Ok = ();
-    type Error = Unwritten;
+    type Error = WriteError;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
@@ -130,13 +130,13 @@ impl Serializer for &mut Writer<'_> {
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
-    as_number! { serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, }
-    as_signed_number! { serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, }
-    in_memory! { serialize_u8: u8, serialize_i8: i8, serialize_f32: f32, serialize_f64: f64, }
+    varint! { serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, }
+    signed_varint! { serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, }
+    fixed_width! { serialize_u8: u8, serialize_i8: i8, serialize_f32: f32, serialize_f64: f64, }
 
-    fn serialize_u128(self, value: u128) -> Result<(), Unwritten> {
+    fn serialize_u128(self, value: u128) -> Result<(), WriteError> {
         match u64::try_from(value) {
-            Ok(small) => self.number(small),
+            Ok(small) => self.write_varint(small),
             Err(_) => {
                 self.write(&[U128])?;
                 self.write(&value.to_le_bytes())
@@ -144,49 +144,49 @@ impl Serializer for &mut Writer<'_> {
         }
     }
 
-    fn serialize_i128(self, value: i128) -> Result<(), Unwritten> {
+    fn serialize_i128(self, value: i128) -> Result<(), WriteError> {
         self.serialize_u128(((value << 1) ^ (value >> (i128::BITS - 1))) as u128)
     }
 
     #[inline]
-    fn serialize_bool(self, value: bool) -> Result<(), Unwritten> {
+    fn serialize_bool(self, value: bool) -> Result<(), WriteError> {
         self.write(&[value.into()])
     }
 
     #[inline]
-    fn serialize_char(self, value: char) -> Result<(), Unwritten> {
+    fn serialize_char(self, value: char) -> Result<(), WriteError> {
         self.write(value.encode_utf8(&mut [0; 4]).as_bytes())
     }
 
     #[inline]
-    fn serialize_str(self, value: &str) -> Result<(), Unwritten> {
+    fn serialize_str(self, value: &str) -> Result<(), WriteError> {
         self.serialize_bytes(value.as_bytes())
     }
 
     #[inline]
-    fn serialize_bytes(self, value: &[u8]) -> Result<(), Unwritten> {
-        self.number(value.len() as u64)?;
+    fn serialize_bytes(self, value: &[u8]) -> Result<(), WriteError> {
+        self.write_varint(value.len() as u64)?;
         self.write(value)
     }
 
     #[inline]
-    fn serialize_none(self) -> Result<(), Unwritten> {
+    fn serialize_none(self) -> Result<(), WriteError> {
         self.write(&[0])
     }
 
     #[inline]
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Unwritten> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), WriteError> {
         self.write(&[1])?;
         value.serialize(self)
     }
 
     #[inline]
-    fn serialize_unit(self) -> Result<(), Unwritten> {
+    fn serialize_unit(self) -> Result<(), WriteError> {
         Ok(())
     }
 
     #[inline]
-    fn serialize_unit_struct(self, _: &'static str) -> Result<(), Unwritten> {
+    fn serialize_unit_struct(self, _: &'static str) -> Result<(), WriteError> {
         Ok(())
     }
 
@@ -196,8 +196,8 @@ impl Serializer for &mut Writer<'_> {
         _: &'static str,
         variant: u32,
         _: &'static str,
-    ) -> Result<(), Unwritten> {
-        self.number(variant.into())
+    ) -> Result<(), WriteError> {
+        self.write_varint(variant.into())
     }
 
     #[inline]
@@ -205,7 +205,7 @@ impl Serializer for &mut Writer<'_> {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<(), Unwritten> {
+    ) -> Result<(), WriteError> {
         value.serialize(self)
     }
 
@@ -216,24 +216,24 @@ impl Serializer for &mut Writer<'_> {
         variant: u32,
         _: &'static str,
         value: &T,
-    ) -> Result<(), Unwritten> {
-        self.number(variant.into())?;
+    ) -> Result<(), WriteError> {
+        self.write_varint(variant.into())?;
         value.serialize(self)
     }
 
     #[inline]
-    fn serialize_seq(self, length: Option<usize>) -> Result<Self, Unwritten> {
-        self.length(length)?;
+    fn serialize_seq(self, length: Option<usize>) -> Result<Self, WriteError> {
+        self.write_length(length)?;
         Ok(self)
     }
 
     #[inline]
-    fn serialize_tuple(self, _: usize) -> Result<Self, Unwritten> {
+    fn serialize_tuple(self, _: usize) -> Result<Self, WriteError> {
         Ok(self)
     }
 
     #[inline]
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, Unwritten> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, WriteError> {
         Ok(self)
     }
 
@@ -244,19 +244,19 @@ impl Serializer for &mut Writer<'_> {
         variant: u32,
         _: &'static str,
         _: usize,
-    ) -> Result<Self, Unwritten> {
-        self.number(variant.into())?;
+    ) -> Result<Self, WriteError> {
+        self.write_varint(variant.into())?;
         Ok(self)
     }
 
     #[inline]
-    fn serialize_map(self, length: Option<usize>) -> Result<Self, Unwritten> {
-        self.length(length)?;
+    fn serialize_map(self, length: Option<usize>) -> Result<Self, WriteError> {
+        self.write_length(length)?;
         Ok(self)
     }
 
     #[inline]
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, Unwritten> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, WriteError> {
         Ok(self)
     }
 
@@ -267,7 +267,7 @@ impl Serializer for &mut Writer<'_> {
         variant: u32,
         variant_name: &'static str,
         fields: usize,
-    ) -> Result<Self, Unwritten> {
+    ) -> Result<Self, WriteError> {
         self.serialize_tuple_variant(name, variant, variant_name, fields)
     }
 
@@ -278,88 +278,88 @@ impl Serializer for &mut Writer<'_> {
 }
 
 /// Implements serde's compound serializers, which write their elements consecutively.
-macro_rules! parts {
+macro_rules! impl_compound {
     ($($compound:ident: $part:ident,)*) => {$(
         impl $compound for &mut Writer<'_> {
             type Ok = ();
-            type Error = Unwritten;
+            type Error = WriteError;
 
             #[inline]
-            fn $part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unwritten> {
+            fn $part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), WriteError> {
                 value.serialize(&mut **self)
             }
 
             #[inline]
-            fn end(self) -> Result<(), Unwritten> {
+            fn end(self) -> Result<(), WriteError> {
                 Ok(())
             }
         }
     )*};
 }
 
-parts! {
+impl_compound! {
     SerializeSeq: serialize_element,
     SerializeTuple: serialize_element,
     SerializeTupleStruct: serialize_field,
     SerializeTupleVariant: serialize_field,
 }
 
-macro_rules! named_parts {
+macro_rules! impl_named_compound {
     ($($compound:ident,)*) => {$(
         impl $compound for &mut Writer<'_> {
             type Ok = ();
-            type Error = Unwritten;
+            type Error = WriteError;
 
             #[inline]
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
                 _: &'static str,
                 value: &T,
-            ) -> Result<(), Unwritten> {
+            ) -> Result<(), WriteError> {
                 value.serialize(&mut **self)
             }
 
             #[inline]
-            fn end(self) -> Result<(), Unwritten> {
+            fn end(self) -> Result<(), WriteError> {
                 Ok(())
             }
         }
     )*};
 }
 
-named_parts! { SerializeStruct, SerializeStructVariant, }
+impl_named_compound! { SerializeStruct, SerializeStructVariant, }
 
 impl SerializeMap for &mut Writer<'_> {
     type Ok = ();
-    type Error = Unwritten;
+    type Error = WriteError;
 
     #[inline]
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Unwritten> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), WriteError> {
         key.serialize(&mut **self)
     }
 
     #[inline]
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unwritten> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), WriteError> {
         value.serialize(&mut **self)
     }
 
     #[inline]
-    fn end(self) -> Result<(), Unwritten> {
+    fn end(self) -> Result<(), WriteError> {
         Ok(())
     }
 }
 
-impl Error for Unwritten {
+impl Error for WriteError {
     #[cold]
-    fn custom<T: fmt::Display>(words: T) -> Self {
-        Self(Box::new(CodecFault::encode(words)))
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self(Box::new(CodecFault::encode(message)))
     }
 }
 
-impl fmt::Display for Unwritten {
+impl fmt::Display for WriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl std::error::Error for Unwritten {}
+impl std::error::Error for WriteError {}

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::{AGAIN_AFTER, Answer, Coordinator, Pending};
+use super::{Answer, Coordinator, PendingCommand, RETRY_INTERVAL};
 use crate::address::UniqueAddress;
 use crate::entity::host::Offer;
 use crate::entity::pdu::{Holdings, Order, Shards};
@@ -16,51 +16,55 @@ type Moves = Vec<(u16, UniqueAddress)>;
 
 impl Coordinator {
     pub(super) fn plan(&mut self, now: Instant) {
-        self.empty_those_that_leave(now);
-        let is_known = self.waits_for().next().is_none();
-        let Some(offer) = self.offer().filter(|_| is_known) else { return };
-        if !self.view.is_early(now, self.margin) {
+        self.drain_leaving_hosts(now);
+        let has_all_answers = self.waits_for().next().is_none();
+        let Some(offer) = self.offer().filter(|_| has_all_answers) else { return };
+        if !self.view.is_within_removal_margin(now, self.margin) {
             self.place(now, offer);
-            self.even_out(now, offer);
+            self.rebalance(now, offer);
         }
     }
 
     /// Returns the authoritative offer: the offer of the oldest host with shards, or of the oldest
     /// host if no host has shards.
     fn offer(&self) -> Option<Offer> {
-        let hosts = self.answers().filter(|(_, it)| it.offer.of > 0);
-        let rank =
-            |(member, it): &(&UniqueAddress, &Answer)| (it.shards.is_empty(), self.age(member));
+        let hosts = self.answers().filter(|(_, answer)| answer.offer.of > 0);
+        let rank = |(member, answer): &(&UniqueAddress, &Answer)| {
+            (answer.shards.is_empty(), self.age(member))
+        };
         Some(hosts.min_by_key(rank)?.1.offer)
     }
 
     /// Drains leaving hosts, one batch per host at a time.
-    fn empty_those_that_leave(&mut self, now: Instant) {
+    fn drain_leaving_hosts(&mut self, now: Instant) {
         // A replacement host may not have answered yet, so wait briefly for reachable members. The
         // wait is bounded, because a member may be stuck.
-        let is_awaited = |member| self.view.members.get(member).is_some_and(|it| it.is_reachable);
-        if now < self.asked_at + AGAIN_AFTER && self.waits_for().any(is_awaited) {
+        let is_awaited =
+            |member| self.view.members.get(member).is_some_and(|info| info.is_reachable);
+        if now < self.last_query_at + RETRY_INTERVAL && self.waits_for().any(is_awaited) {
             return;
         }
         let is_busy = |member: &UniqueAddress| {
-            self.orders.iter().any(|it| it.to == *member && !it.is_stalled)
+            self.pending_commands.iter().any(|pending| pending.to == *member && !pending.is_stalled)
         };
-        let leaving = self.answers().filter(|(member, it)| it.is_leaving && !is_busy(member));
-        let batch = |(member, it): (&UniqueAddress, &Answer)| {
-            let shards: Vec<_> = it.shards.keys().take(BATCH).copied().collect();
-            (member.clone(), it.offer, shards)
+        let leaving =
+            self.answers().filter(|(member, answer)| answer.is_leaving && !is_busy(member));
+        let batch = |(member, answer): (&UniqueAddress, &Answer)| {
+            let shards: Vec<_> = answer.shards.keys().take(MAX_BATCH_SHARDS).copied().collect();
+            (member.clone(), answer.offer, shards)
         };
         for (from, offer, shards) in leaving.map(batch).collect::<Vec<_>>() {
             let mut loads = self.loads(offer);
-            let has_balked = |to: &UniqueAddress| self.balked.contains(&(from.clone(), to.clone()));
-            if !loads.keys().all(has_balked) {
-                loads.retain(|to, _| !has_balked(to));
+            let has_refused =
+                |to: &UniqueAddress| self.refused_handoffs.contains(&(from.clone(), to.clone()));
+            if !loads.keys().all(has_refused) {
+                loads.retain(|to, _| !has_refused(to));
             }
             let moves = shards
                 .into_iter()
-                .filter_map(|shard| Some((shard, self.least(&mut loads, offer)?)));
+                .filter_map(|shard| Some((shard, self.select_host(&mut loads, offer)?)));
             let moves: Vec<_> = moves.collect();
-            self.give(now, &from, moves);
+            self.order_handoff(now, &from, moves);
         }
     }
 
@@ -78,31 +82,34 @@ impl Coordinator {
     /// Assigns the shards without an owner. A shard with an unfinished handoff returns to the host
     /// that was handing it off.
     fn place(&mut self, now: Instant, offer: Offer) {
-        let homes: BTreeSet<u16> =
-            self.answers().flat_map(|(_, it)| it.shards.keys()).copied().collect();
+        let owned: BTreeSet<u16> =
+            self.answers().flat_map(|(_, answer)| answer.shards.keys()).copied().collect();
         let mut loads = self.known_loads(offer);
-        let mut taken: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
-        let number = self.question.saturating_add(1);
-        let is_left =
-            |shard: &u16| now < self.yields_until && self.view.overtaken.contains_key(shard);
-        let (left, open): (Vec<u16>, Vec<u16>) =
-            (0..offer.of).filter(|shard| !homes.contains(shard)).partition(is_left);
-        for shard in open {
-            let giver = self.answers().find(|(_, it)| it.giving.contains(&shard));
-            let giver = giver.map(|(member, _)| member.clone());
-            let Some(host) = giver.or_else(|| self.least(&mut loads, offer)) else { break };
-            taken.entry(host).or_default().push((shard, number));
+        let mut assigned: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
+        let epoch = self.query_number.saturating_add(1);
+        let is_deferred = |shard: &u16| {
+            now < self.conflict_backoff_until && self.view.overtaken.contains_key(shard)
+        };
+        let (deferred, unowned): (Vec<u16>, Vec<u16>) =
+            (0..offer.of).filter(|shard| !owned.contains(shard)).partition(is_deferred);
+        for shard in unowned {
+            let old_owner = self.answers().find(|(_, answer)| answer.handing_off.contains(&shard));
+            let old_owner = old_owner.map(|(member, _)| member.clone());
+            let Some(host) = old_owner.or_else(|| self.select_host(&mut loads, offer)) else {
+                break;
+            };
+            assigned.entry(host).or_default().push((shard, epoch));
         }
-        if !left.is_empty() {
-            self.ask_by(self.yields_until);
+        if !deferred.is_empty() {
+            self.schedule_query(self.conflict_backoff_until);
         }
-        for (to, shards) in taken {
+        for (to, shards) in assigned {
             let Some(answer) = self.answer_of(&to) else { continue };
             answer.shards.extend(shards.iter().copied());
-            self.orders.push(Pending {
+            self.pending_commands.push(PendingCommand {
                 to,
-                order: Order::Take { shards },
-                again_at: now,
+                command: Order::Take { shards },
+                retry_at: now,
                 is_stalled: false,
             });
         }
@@ -110,21 +117,21 @@ impl Coordinator {
 
     /// Rebalances shards in rounds, provided that all members are reachable, no host is draining
     /// and no command is pending.
-    fn even_out(&mut self, now: Instant, offer: Offer) {
-        let is_leaving = |it: &Answer| it.is_leaving && !it.shards.is_empty();
-        let is_quiet = self.view.members.values().all(|it| it.is_reachable)
-            && !self.answers().any(|(_, it)| is_leaving(it));
-        if !is_quiet || !self.orders.is_empty() {
+    fn rebalance(&mut self, now: Instant, offer: Offer) {
+        let is_leaving = |answer: &Answer| answer.is_leaving && !answer.shards.is_empty();
+        let is_quiet = self.view.members.values().all(|info| info.is_reachable)
+            && !self.answers().any(|(_, answer)| is_leaving(answer));
+        if !is_quiet || !self.pending_commands.is_empty() {
             return;
         }
-        if let Some(at) = self.moved_at {
+        if let Some(moved_at) = self.last_handoff_at {
             // Query the members again before the next round, because other entities may be active
             // by now.
-            self.ask_by(at + AGAIN_AFTER);
+            self.schedule_query(moved_at + RETRY_INTERVAL);
             return;
         }
         let loads = self.known_loads(offer);
-        if self.renumber(now, &loads, offer) {
+        if self.raise_low_epochs(now, &loads, offer) {
             return;
         }
         let groups = self.by_version(loads);
@@ -132,15 +139,15 @@ impl Coordinator {
         if groups.len() > 1 && now < self.hosts_changed_at + MIXED_VERSIONS_DELAY {
             return;
         }
-        let mut is_uneven = false;
+        let mut is_imbalanced = false;
         for mut loads in groups {
-            for (from, moves) in self.round(&mut loads, offer) {
-                self.give(now, &from, moves);
+            for (from, moves) in self.plan_round(&mut loads, offer) {
+                self.order_handoff(now, &from, moves);
             }
-            is_uneven |= uneven(&loads, &BTreeSet::new()).is_some();
+            is_imbalanced |= find_imbalance(&loads, &BTreeSet::new()).is_some();
         }
-        if self.orders.is_empty() && is_uneven {
-            self.ask_by(now + RETRY_AFTER);
+        if self.pending_commands.is_empty() && is_imbalanced {
+            self.schedule_query(now + MOVE_RETRY_DELAY);
         }
     }
 
@@ -159,37 +166,40 @@ impl Coordinator {
     /// their writes.
     ///
     /// Returns whether any move was ordered.
-    fn renumber(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
-        let former_highest = self.view.former_highest;
+    fn raise_low_epochs(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
+        let merged_epoch = self.view.former_highest;
         for from in loads.keys() {
             let Some(answer) = self.answer_of(from) else { continue };
-            let low = answer.shards.iter().filter(|(_, number)| **number < former_highest);
-            let (staying, low): (Vec<u16>, Vec<u16>) =
-                low.map(|(shard, _)| *shard).partition(|shard| answer.staying.contains(shard));
-            if !staying.is_empty() {
-                self.ask_by(now + RETRY_AFTER);
+            let low = answer.shards.iter().filter(|(_, epoch)| **epoch < merged_epoch);
+            let (pinned, low): (Vec<u16>, Vec<u16>) =
+                low.map(|(shard, _)| *shard).partition(|shard| answer.pinned.contains(shard));
+            if !pinned.is_empty() {
+                self.schedule_query(now + MOVE_RETRY_DELAY);
             }
             if low.is_empty() {
                 continue;
             }
             let mut others = loads.clone();
-            others.retain(|to, _| to != from && !self.balked.contains(&(from.clone(), to.clone())));
-            let home = |shard| Some((shard, self.least(&mut others, offer)?));
-            let moves = low.into_iter().take(BATCH).filter_map(home).collect();
-            self.give(now, from, moves);
+            others.retain(|to, _| {
+                to != from && !self.refused_handoffs.contains(&(from.clone(), to.clone()))
+            });
+            let assign = |shard| Some((shard, self.select_host(&mut others, offer)?));
+            let moves = low.into_iter().take(MAX_BATCH_SHARDS).filter_map(assign).collect();
+            self.order_handoff(now, from, moves);
         }
-        !self.orders.is_empty()
+        !self.pending_commands.is_empty()
     }
 
     /// Returns the shards that each host hands off in one rebalancing round.
-    fn round(&self, loads: &mut Loads, offer: Offer) -> BTreeMap<UniqueAddress, Moves> {
-        let mut allowed = usize::from(offer.of / ROUND).max(1);
-        let (mut moves, mut done) = (BTreeMap::<_, Moves>::new(), BTreeSet::new());
+    fn plan_round(&self, loads: &mut Loads, offer: Offer) -> BTreeMap<UniqueAddress, Moves> {
+        let mut allowed = usize::from(offer.of / ACTIVE_MOVES_DIVISOR).max(1);
+        let (mut moves, mut exhausted) = (BTreeMap::<_, Moves>::new(), BTreeSet::new());
         let mut movable = BTreeMap::new();
-        while let Some((from, to)) = uneven(loads, &done) {
-            let left = movable.entry(from.clone()).or_insert_with(|| self.movable(&from));
-            let Some((active, shard)) = left.pop() else {
-                done.insert(from);
+        while let Some((from, to)) = find_imbalance(loads, &exhausted) {
+            let remaining =
+                movable.entry(from.clone()).or_insert_with(|| self.movable_shards(&from));
+            let Some((active, shard)) = remaining.pop() else {
+                exhausted.insert(from);
                 continue;
             };
             // A move that is deferred to a later round also counts toward the loads. Otherwise an
@@ -210,43 +220,51 @@ impl Coordinator {
     /// Busy shards move last. The other shards move in order of shard number, regardless of their
     /// activity: if the emptiest shards moved first, a new host would receive no entities when the
     /// kind has few.
-    fn movable(&self, host: &UniqueAddress) -> Vec<(u32, u16)> {
-        let Some(answer) = self.seats.get(host).and_then(|seat| seat.answer.as_ref()) else {
+    fn movable_shards(&self, host: &UniqueAddress) -> Vec<(u32, u16)> {
+        let Some(answer) = self.members.get(host).and_then(|state| state.answer.as_ref()) else {
             return Vec::new();
         };
         let active = |shard: &u16| answer.active.get(shard).copied().unwrap_or_default();
-        let shards = answer.shards.keys().filter(|shard| !answer.staying.contains(shard));
+        let shards = answer.shards.keys().filter(|shard| !answer.pinned.contains(shard));
         let mut movable: Vec<_> = shards.rev().map(|shard| (active(shard), *shard)).collect();
         movable.sort_by_key(|(active, _)| *active != Holdings::BUSY);
         movable
     }
 
     /// Orders the host `from` to hand off shards, and assigns their new epochs.
-    fn give(&mut self, now: Instant, from: &UniqueAddress, moves: Moves) {
-        let mut given: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
+    fn order_handoff(&mut self, now: Instant, from: &UniqueAddress, moves: Moves) {
+        let mut handoffs: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
         for (shard, to) in moves {
-            let Some(old) = self.answer_of(from).and_then(|it| it.shards.remove(&shard)) else {
+            let Some(old_epoch) =
+                self.answer_of(from).and_then(|answer| answer.shards.remove(&shard))
+            else {
                 continue;
             };
-            let number = old.max(self.question).saturating_add(1);
+            let epoch = old_epoch.max(self.query_number).saturating_add(1);
             if let Some(answer) = self.answer_of(&to) {
-                answer.shards.insert(shard, number);
+                answer.shards.insert(shard, epoch);
             }
-            given.entry(to).or_default().push((shard, number));
+            handoffs.entry(to).or_default().push((shard, epoch));
         }
-        for (to, shards) in given {
-            let order = Order::Give { shards, to };
-            self.orders.push(Pending { to: from.clone(), order, again_at: now, is_stalled: false });
+        for (to, shards) in handoffs {
+            let command = Order::Give { shards, to };
+            self.pending_commands.push(PendingCommand {
+                to: from.clone(),
+                command,
+                retry_at: now,
+                is_stalled: false,
+            });
         }
     }
 
     fn loads(&self, offer: Offer) -> Loads {
-        let hosts = self.answers().filter(|(member, it)| {
-            let standing = self.view.members.get(*member);
-            let may = standing.is_some_and(|it| it.is_reachable && it.duty != Duty::Leaving);
-            may && it.offer == offer && !it.is_leaving
+        let hosts = self.answers().filter(|(member, answer)| {
+            let info = self.view.members.get(*member);
+            let is_eligible =
+                info.is_some_and(|info| info.is_reachable && info.duty != Duty::Leaving);
+            is_eligible && answer.offer == offer && !answer.is_leaving
         });
-        hosts.map(|(member, it)| (member.clone(), it.shards.len())).collect()
+        hosts.map(|(member, answer)| (member.clone(), answer.shards.len())).collect()
     }
 
     /// Selects the host for the next shard, and increments the host's load.
@@ -254,7 +272,7 @@ impl Coordinator {
     /// The least loaded host wins. Hosts with the same program version as the youngest host are
     /// preferred until they own twice their even share, so that a shard moves only once during a
     /// rolling update.
-    fn least(&self, loads: &mut Loads, offer: Offer) -> Option<UniqueAddress> {
+    fn select_host(&self, loads: &mut Loads, offer: Offer) -> Option<UniqueAddress> {
         let newest = self.version(loads.keys().max_by_key(|member| self.age(member))?);
         let share = usize::from(offer.of).div_ceil(loads.len());
         let rank = |(member, load): &(&UniqueAddress, &mut usize)| {
@@ -266,36 +284,39 @@ impl Coordinator {
     }
 
     fn age(&self, member: &UniqueAddress) -> Option<u32> {
-        self.view.members.get(member).map(|it| it.age)
+        self.view.members.get(member).map(|info| info.age)
     }
 
     fn version(&self, member: &UniqueAddress) -> Option<&str> {
-        self.view.members.get(member).map(|it| &*it.version)
+        self.view.members.get(member).map(|info| &*info.version)
     }
 
     fn answers(&self) -> impl Iterator<Item = (&UniqueAddress, &Answer)> {
-        self.seats.iter().filter_map(|(member, seat)| Some((member, seat.answer.as_ref()?)))
+        self.members.iter().filter_map(|(member, state)| Some((member, state.answer.as_ref()?)))
     }
 
     fn answer_of(&mut self, member: &UniqueAddress) -> Option<&mut Answer> {
-        self.seats.get_mut(member)?.answer.as_mut()
+        self.members.get_mut(member)?.answer.as_mut()
     }
 }
 
 /// Returns the hosts with the most and the fewest shards, if their counts differ by at least two.
-/// The hosts in `done` have no movable shards left, and are skipped as sources.
-fn uneven(loads: &Loads, done: &BTreeSet<UniqueAddress>) -> Option<(UniqueAddress, UniqueAddress)> {
-    let givers = loads.iter().filter(|(host, _)| !done.contains(host));
-    let (most, high) = givers.max_by_key(|(_, load)| **load)?;
-    let (fewest, low) = loads.iter().min_by_key(|(_, load)| **load)?;
-    (*high >= low + 2).then(|| (most.clone(), fewest.clone()))
+/// The hosts in `exhausted` have no movable shards left, and are skipped as sources.
+fn find_imbalance(
+    loads: &Loads,
+    exhausted: &BTreeSet<UniqueAddress>,
+) -> Option<(UniqueAddress, UniqueAddress)> {
+    let sources = loads.iter().filter(|(host, _)| !exhausted.contains(host));
+    let (source, high) = sources.max_by_key(|(_, load)| **load)?;
+    let (target, low) = loads.iter().min_by_key(|(_, load)| **load)?;
+    (*high >= low + 2).then(|| (source.clone(), target.clone()))
 }
 
 /// The maximum number of shards per batch when a host is drained or its shards are renumbered.
-const BATCH: usize = 64;
+const MAX_BATCH_SHARDS: usize = 64;
 /// At most one in this many of a kind's shards may move with active entities in each round.
-const ROUND: u16 = 10;
+const ACTIVE_MOVES_DIVISOR: u16 = 10;
 /// The delay before retrying shards that could not move.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const MOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long hosts with different versions must be unchanged before they are rebalanced.
 const MIXED_VERSIONS_DELAY: Duration = Duration::from_secs(20);

@@ -8,30 +8,30 @@ use crate::entity::view::View;
 
 /// The unreachable members, and whether their shards may be reassigned.
 #[derive(Debug, Default)]
-pub(super) struct Absent {
+pub(super) struct TakeoverTracker {
     /// How long a member must be unreachable before its shards are reassigned. With `None`, the
     /// coordinator waits until the member is removed.
-    pub(super) patience: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     /// For each member, the time at which it was first seen unreachable, and whether the
     /// coordinator has given up on the member.
     members: BTreeMap<UniqueAddress, (Instant, bool)>,
 }
 
-impl Absent {
+impl TakeoverTracker {
     /// Updates the unreachable members, and returns the members that the coordinator has newly
     /// given up on.
     ///
     /// A coordinator that reaches half of the members or fewer gives up on no member, because the
     /// other side of the partition may be taking over.
-    pub(super) fn look(&mut self, now: Instant, view: &View) -> Vec<UniqueAddress> {
-        let Some(patience) = self.patience else { return Vec::new() };
-        let away = view.members.iter().filter(|(_, it)| !it.is_reachable);
-        let has_most = 2 * away.clone().count() < view.members.len();
-        let before = std::mem::take(&mut self.members);
+    pub(super) fn update(&mut self, now: Instant, view: &View) -> Vec<UniqueAddress> {
+        let Some(timeout) = self.timeout else { return Vec::new() };
+        let unreachable = view.members.iter().filter(|(_, info)| !info.is_reachable);
+        let has_majority = 2 * unreachable.clone().count() < view.members.len();
+        let previous = std::mem::take(&mut self.members);
         let mut given_up = Vec::new();
-        for (member, _) in away {
-            let (since, was_given_up) = before.get(member).copied().unwrap_or((now, false));
-            let is_given_up = has_most && now >= since + patience;
+        for (member, _) in unreachable {
+            let (since, was_given_up) = previous.get(member).copied().unwrap_or((now, false));
+            let is_given_up = has_majority && now >= since + timeout;
             if is_given_up && !was_given_up {
                 given_up.push(member.clone());
             }

@@ -13,65 +13,74 @@ use crate::address::UniqueAddress;
 
 /// The state of handoffs without a coordinator.
 #[derive(Debug, Default)]
-pub(super) struct Alone {
+pub(super) struct UncoordinatedHandoff {
     /// The time since which this leaving host has been waiting for a command.
-    since: Option<Instant>,
+    waiting_since: Option<Instant>,
     /// Whether this host has handed off shards without a command since its last report.
-    has_given: bool,
+    has_handed_off: bool,
     /// The round-robin offset, which ensures that a shard refused by one host is offered to the
     /// next.
-    turn: usize,
+    round_robin_offset: usize,
 }
 
-impl Alone {
-    pub(super) fn ordered(&mut self) {
-        self.since = None;
+impl UncoordinatedHandoff {
+    pub(super) fn record_command(&mut self) {
+        self.waiting_since = None;
     }
 
-    pub(super) fn reported(&mut self) {
-        self.has_given = false;
+    pub(super) fn record_report(&mut self) {
+        self.has_handed_off = false;
     }
 
-    pub(super) fn has_given(&self) -> bool {
-        self.has_given
+    pub(super) fn has_handed_off(&self) -> bool {
+        self.has_handed_off
     }
 }
 
 impl Host {
     /// Hands off a batch of shards if this host is leaving and has received no command for 3 s.
     ///
-    /// `heirs` are the candidates for ownership: the hosts with the same offer.
+    /// `candidates` are the candidates for ownership: the hosts with the same offer.
     pub fn give_unasked(
         &mut self,
         now: Instant,
-        heirs: &[UniqueAddress],
+        candidates: &[UniqueAddress],
         steps: &mut Vec<HostStep>,
     ) {
-        if !self.is_leaving || now < *self.alone.since.get_or_insert(now) + SILENCE {
+        if !self.is_leaving
+            || now < *self.uncoordinated.waiting_since.get_or_insert(now) + COORDINATOR_TIMEOUT
+        {
             return;
         }
-        let is_there =
-            |it: &UniqueAddress| self.view.members.get(it).is_some_and(|it| it.is_reachable);
-        if self.hand_offs.iter().any(|hand_off| !hand_off.is_pausing() && is_there(&hand_off.to)) {
+        let is_reachable = |member: &UniqueAddress| {
+            self.view.members.get(member).is_some_and(|info| info.is_reachable)
+        };
+        if self.handoffs.iter().any(|handoff| !handoff.is_pausing() && is_reachable(&handoff.to)) {
             return;
         }
-        let heirs: Vec<_> = heirs.iter().filter(|it| **it != self.own && is_there(it)).collect();
-        self.alone.turn += 1;
-        let next = heirs.iter().cycle().skip(self.alone.turn % heirs.len().max(1));
-        let mut given = BTreeMap::<UniqueAddress, BTreeMap<u16, u64>>::new();
-        for ((shard, number), heir) in self.open_shards().take(BATCH).zip(next) {
-            let number = number.max(self.floor).saturating_add(1);
-            given.entry((*heir).clone()).or_default().insert(shard, number);
+        let candidates: Vec<_> = candidates
+            .iter()
+            .filter(|member| **member != self.local && is_reachable(member))
+            .collect();
+        self.uncoordinated.round_robin_offset += 1;
+        let targets = candidates
+            .iter()
+            .cycle()
+            .skip(self.uncoordinated.round_robin_offset % candidates.len().max(1));
+        let mut handoffs = BTreeMap::<UniqueAddress, BTreeMap<u16, u64>>::new();
+        for ((shard, epoch), target) in self.open_shards().take(MAX_BATCH_SHARDS).zip(targets) {
+            let epoch = epoch.max(self.epoch_floor).saturating_add(1);
+            handoffs.entry((*target).clone()).or_default().insert(shard, epoch);
         }
-        for (to, shards) in given {
-            self.alone.has_given = true;
-            self.begin(now, shards, &to, steps);
+        for (to, shards) in handoffs {
+            self.uncoordinated.has_handed_off = true;
+            self.begin_handoff(now, shards, &to, steps);
         }
     }
 }
 
 /// How long a leaving host waits for a command. A running coordinator repeats its commands every
 /// second.
-const SILENCE: Duration = Duration::from_secs(3);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of shards per batch.
-const BATCH: usize = 256;
+const MAX_BATCH_SHARDS: usize = 256;

@@ -19,22 +19,22 @@ struct Cluster {
     /// The shards whose entities never finish.
     stuck: BTreeSet<u16>,
     /// The members that receive no messages.
-    deaf: BTreeSet<UniqueAddress>,
+    unresponsive: BTreeSet<UniqueAddress>,
     /// The time and shard of each accepted transfer, in chronological order.
     moved: Vec<(Duration, u16)>,
-    /// The number of commands sent. `news` counts the ownership changes that a host would publish
+    /// The number of commands sent. `broadcasts` counts the ownership changes that a host would publish
     /// to all members.
-    orders: usize,
-    news: usize,
-    begun: Instant,
+    commands: usize,
+    broadcasts: usize,
+    started_at: Instant,
 }
 
 impl Cluster {
     fn new(hosts: u32) -> Self {
-        Self::of(hosts, 64)
+        Self::with_shards(hosts, 64)
     }
 
-    fn of(hosts: u32, of: u16) -> Self {
+    fn with_shards(hosts: u32, shard_count: u16) -> Self {
         let now = Instant::now();
         let mut cluster = Self {
             now,
@@ -43,24 +43,25 @@ impl Cluster {
             view: View::default(),
             active: 0,
             stuck: BTreeSet::new(),
-            deaf: BTreeSet::new(),
+            unresponsive: BTreeSet::new(),
             moved: Vec::new(),
-            orders: 0,
-            news: 0,
-            begun: now,
+            commands: 0,
+            broadcasts: 0,
+            started_at: now,
         };
-        (0..hosts).for_each(|host| cluster.join(host, "1", Some(of)));
+        (0..hosts).for_each(|host| cluster.join(host, "1", Some(shard_count)));
         cluster
     }
 
-    fn join(&mut self, member: u32, version: &str, of: Option<u16>) {
-        let (mut host, duty) = (Host::new(name(member)), of.map_or(Duty::None, |_| Duty::Host));
-        if let Some(of) = of {
-            host.offer(Offer { of, store: 0 });
+    fn join(&mut self, member: u32, version: &str, shard_count: Option<u16>) {
+        let (mut host, duty) =
+            (Host::new(name(member)), shard_count.map_or(Duty::None, |_| Duty::Host));
+        if let Some(shard_count) = shard_count {
+            host.offer(Offer { of: shard_count, store: 0 });
         }
         let version = version.into();
-        let standing = Standing { age: member, is_reachable: true, duty, version };
-        self.view.members.insert(name(member), standing);
+        let info = Standing { age: member, is_reachable: true, duty, version };
+        self.view.members.insert(name(member), info);
         self.hosts.insert(name(member), host);
     }
 
@@ -81,7 +82,7 @@ impl Cluster {
             self.now += Duration::from_millis(100);
             let mut asks = Vec::new();
             self.coordinator.look(self.now, 0, self.view.clone(), &mut asks);
-            asks.into_iter().for_each(|ask| self.order(ask));
+            asks.into_iter().for_each(|ask| self.send_command(ask));
             for host in self.hosts.keys().cloned().collect::<Vec<_>>() {
                 let view = self.view.clone();
                 self.act(&host, |host, now, steps| host.look(now, view, steps));
@@ -89,13 +90,13 @@ impl Cluster {
         }
     }
 
-    fn order(&mut self, Ask { to, order }: Ask) {
-        self.orders += 1;
+    fn send_command(&mut self, Ask { to, order }: Ask) {
+        self.commands += 1;
         let from = self.view.members.keys().next().unwrap().clone();
         let answer = self.act(&to, |host, now, steps| host.ordered(now, (&from, 1), &order, steps));
         let Some(mut answer) = answer.flatten() else { return };
-        if let EntityAnswer::Has(has) = &mut answer {
-            has.active = has.shards.iter().map(|(shard, _)| (*shard, self.active)).collect();
+        if let EntityAnswer::Has(report) = &mut answer {
+            report.active = report.shards.iter().map(|(shard, _)| (*shard, self.active)).collect();
         }
         self.coordinator.answered(self.now, (&to, &order), answer);
     }
@@ -107,13 +108,13 @@ impl Cluster {
         act: impl FnOnce(&mut Host, Instant, &mut Vec<HostStep>) -> T,
     ) -> Option<T> {
         let (now, mut steps) = (self.now, Vec::new());
-        let host = self.hosts.get_mut(name).filter(|_| !self.deaf.contains(name))?;
+        let host = self.hosts.get_mut(name).filter(|_| !self.unresponsive.contains(name))?;
         let result = act(host, now, &mut steps);
-        steps.into_iter().for_each(|step| self.carry_out(name, step));
+        steps.into_iter().for_each(|step| self.perform(name, step));
         Some(result)
     }
 
-    fn carry_out(&mut self, from: &UniqueAddress, step: HostStep) {
+    fn perform(&mut self, from: &UniqueAddress, step: HostStep) {
         match step {
             HostStep::Finish(mut shards) => {
                 shards.retain(|shard| !self.stuck.contains(shard));
@@ -124,18 +125,18 @@ impl Cluster {
                     self.act(&to, |host, _, steps| host.receive(Some(from), &shards, steps));
                 let Some(answer) = answer else { return };
                 if answer == EntityAnswer::Done {
-                    let time = self.now - self.begun;
+                    let time = self.now - self.started_at;
                     self.moved.extend(shards.iter().map(|(shard, _)| (time, *shard)));
                 }
                 self.act(from, |host, _, steps| host.carried(&to, &shards, &answer, steps));
             }
             HostStep::Hold { mut to, shards } => {
-                to.retain(|it| !self.deaf.contains(it));
+                to.retain(|member| !self.unresponsive.contains(member));
                 for member in to {
                     self.act(from, |host, now, steps| host.last(now, &member, &shards, steps));
                 }
             }
-            HostStep::Open(_) | HostStep::End(_) => self.news += 1,
+            HostStep::Open(_) | HostStep::End(_) => self.broadcasts += 1,
         }
     }
 
@@ -171,16 +172,16 @@ fn of_shards_with_active_entities_a_tenth_moves_in_a_round() {
     cluster.join(3, "1", Some(64));
     cluster.run_for(10_000);
     let mut rounds = BTreeMap::<Duration, usize>::new();
-    cluster.moved.iter().for_each(|(at, _)| *rounds.entry(*at).or_default() += 1);
+    cluster.moved.iter().for_each(|(time, _)| *rounds.entry(*time).or_default() += 1);
     assert!(rounds.into_values().eq([6, 6, 4]));
     assert_eq!((cluster.counts(), cluster.moved_once()), (vec![16; 4], 16));
 }
 
 #[test]
 fn who_is_no_host_or_counts_shards_otherwise_gets_none() {
-    for of in [None, Some(128)] {
+    for shard_count in [None, Some(128)] {
         let mut cluster = Cluster::new(2);
-        cluster.join(2, "1", of);
+        cluster.join(2, "1", shard_count);
         cluster.run_for(3_000);
         assert_eq!(cluster.counts(), [32, 32, 0]);
     }
@@ -190,7 +191,7 @@ fn who_is_no_host_or_counts_shards_otherwise_gets_none() {
 fn a_leaving_host_gives_all_away_though_another_one_does_not_answer() {
     let mut cluster = Cluster::new(4);
     cluster.run_for(2_000);
-    cluster.deaf.insert(name(2));
+    cluster.unresponsive.insert(name(2));
     cluster.view.members.get_mut(&name(2)).unwrap().is_reachable = false;
     cluster.leave(3);
     cluster.run_for(3_000);
@@ -241,12 +242,12 @@ fn a_shard_that_cannot_go_stays_where_it_is_and_is_left_alone() {
     host.cannot_go(now, &[1], &mut steps);
     assert_eq!(steps.last(), Some(&HostStep::Open(vec![(1, 7)])));
     assert_eq!(host.open_shards().collect::<Vec<_>>(), [(1, 7)]);
-    let question = Order::Report { number: 8 };
-    let Some(EntityAnswer::Has(has)) = host.ordered(now, (&name(1), 1), &question, &mut steps)
+    let query = Order::Report { number: 8 };
+    let Some(EntityAnswer::Has(report)) = host.ordered(now, (&name(1), 1), &query, &mut steps)
     else {
         panic!("refused")
     };
-    assert_eq!((has.staying, has.giving), (vec![1], vec![(2, 7, name(1))]));
+    assert_eq!((report.staying, report.giving), (vec![1], vec![(2, 7, name(1))]));
 }
 
 #[test]
@@ -269,7 +270,7 @@ fn with_a_store_the_larger_side_takes_over_from_who_cannot_be_reached() {
         cluster.run_for(2_000);
         for member in (0..lost).map(|member| name(3 - member)) {
             cluster.view.members.get_mut(&member).unwrap().is_reachable = false;
-            cluster.deaf.insert(member);
+            cluster.unresponsive.insert(member);
         }
         cluster.run_for(4_900);
         assert_eq!(cluster.counts(), [16; 4]);
@@ -284,10 +285,10 @@ fn what_another_cluster_takes_is_left_to_it_for_longer_each_time() {
     let mut cluster = Cluster::new(2);
     cluster.run_for(2_000);
     for seconds in [10, 20, 40] {
-        let has_it = |it: &(&UniqueAddress, &Host)| it.1.stays().contains_key(&7);
-        let (home, host) = cluster.hosts.iter().find(has_it).unwrap();
-        let (home, later) = (home.clone(), (7, host.stays()[&7] + 100));
-        cluster.act(&home, |host, _, steps| host.refused(&[later], steps));
+        let owns_shard = |entry: &(&UniqueAddress, &Host)| entry.1.stays().contains_key(&7);
+        let (owner, host) = cluster.hosts.iter().find(owns_shard).unwrap();
+        let (owner, later) = (owner.clone(), (7, host.stays()[&7] + 100));
+        cluster.act(&owner, |host, _, steps| host.refused(&[later], steps));
         cluster.view.overtaken = [later].into();
         cluster.run_for(seconds * 1_000 - 100);
         assert_eq!(cluster.counts().iter().sum::<usize>(), 63);
@@ -300,35 +301,35 @@ fn what_another_cluster_takes_is_left_to_it_for_longer_each_time() {
 /// Crashes one of `hosts` hosts, and asserts that recovery uses only the necessary messages: a
 /// query to each host and a command to each new owner, their answers, and a broadcast from each new
 /// owner.
-fn crash_among(hosts: u32, of: u16) {
-    let mut cluster = Cluster::of(hosts, of);
+fn assert_crash_recovery_cost(hosts: u32, shard_count: u16) {
+    let mut cluster = Cluster::with_shards(hosts, shard_count);
     // Initially, no host knows the other hosts.
     cluster.run_for(100);
     cluster.now += Duration::from_secs(1);
     cluster.run_for(200);
-    let (share, others) = (usize::from(of) / hosts as usize, hosts as usize - 1);
+    let (share, others) = (usize::from(shard_count) / hosts as usize, hosts as usize - 1);
     assert!(cluster.counts().iter().all(|count| [share, share + 1].contains(count)));
     cluster.remove(hosts - 1);
     cluster.now += MARGIN;
-    (cluster.orders, cluster.news) = (0, 0);
+    (cluster.commands, cluster.broadcasts) = (0, 0);
     cluster.run_for(200);
-    assert_eq!(cluster.counts().iter().sum::<usize>(), usize::from(of));
-    let (orders, news) = (cluster.orders, cluster.news);
-    assert!(news <= share + 1, "{news} hosts have told all others what is new");
-    assert!(orders <= others + share + 1, "{orders} orders");
-    eprintln!("{hosts} hosts: {} messages", 2 * orders + news * (others - 1));
+    assert_eq!(cluster.counts().iter().sum::<usize>(), usize::from(shard_count));
+    let (commands, broadcasts) = (cluster.commands, cluster.broadcasts);
+    assert!(broadcasts <= share + 1, "{broadcasts} hosts have told all others what is new");
+    assert!(commands <= others + share + 1, "{commands} orders");
+    eprintln!("{hosts} hosts: {} messages", 2 * commands + broadcasts * (others - 1));
 }
 
 #[test]
 fn a_crash_costs_one_question_to_each_and_one_order_to_each_new_home() {
-    crash_among(10, 1_024);
-    crash_among(200, 4_096);
+    assert_crash_recovery_cost(10, 1_024);
+    assert_crash_recovery_cost(200, 4_096);
 }
 
 #[test]
 #[ignore = "takes a minute"]
 fn a_crash_among_a_thousand_hosts_costs_the_same() {
-    crash_among(1_000, 16_384);
+    assert_crash_recovery_cost(1_000, 16_384);
 }
 
 #[test]
@@ -338,14 +339,14 @@ fn a_hand_off_to_a_host_that_crashes_ends_where_it_began() {
     cluster.join(1, "1", Some(64));
     cluster.run_for(100);
     let before = cluster.hosts[&name(0)].stays().clone();
-    cluster.deaf.insert(name(1));
+    cluster.unresponsive.insert(name(1));
     cluster.run_for(12_000);
     assert_eq!(cluster.moved_once(), 0);
     cluster.remove(1);
     cluster.run_for(8_000);
     let after = cluster.hosts[&name(0)].stays();
     assert_eq!(after.len(), 64);
-    assert!(after.iter().all(|(shard, number)| *number >= before[shard]));
+    assert!(after.iter().all(|(shard, epoch)| *epoch >= before[shard]));
 }
 
 #[test]
@@ -416,7 +417,7 @@ fn orders_of_an_earlier_run_of_strangers_and_from_before_a_question_are_refused(
         (|number| Order::Take { shards: vec![(1, number)] }, |number| Order::Report { number });
     // Each row has the sender, the coordinator's fencing token, the command, and whether the host
     // obeys. The host has already answered query 10 from the coordinator with token 2.
-    for (from, run, order, is_obeyed) in [
+    for (from, token, command, is_obeyed) in [
         (1, 2, take(11), true),
         (1, 3, take(11), true),
         (1, 1, take(11), false),
@@ -428,16 +429,16 @@ fn orders_of_an_earlier_run_of_strangers_and_from_before_a_question_are_refused(
     ] {
         let ((mut host, now), mut steps) = (host(), Vec::new());
         host.ordered(now, (&name(1), 2), &report(10), &mut steps);
-        let answer = host.ordered(now, (&name(from), run), &order, &mut steps).unwrap();
+        let answer = host.ordered(now, (&name(from), token), &command, &mut steps).unwrap();
         let is_refused = matches!(answer, EntityAnswer::Refused { .. });
-        assert_eq!(is_refused, !is_obeyed, "{from} {run} {order:?}");
+        assert_eq!(is_refused, !is_obeyed, "{from} {token} {command:?}");
     }
 }
 
 #[test]
 fn cargo_that_comes_again_is_taken_once_and_what_was_refused_never() {
     let ((mut host, now), mut steps) = (host(), Vec::new());
-    let opened = |steps: &[HostStep]| steps.iter().any(|it| matches!(it, HostStep::Open(_)));
+    let opened = |steps: &[HostStep]| steps.iter().any(|step| matches!(step, HostStep::Open(_)));
     assert_eq!(host.receive(Some(&name(1)), &[(1, 5)], &mut steps), EntityAnswer::Done);
     assert!(opened(&std::mem::take(&mut steps)));
     assert_eq!(host.receive(Some(&name(1)), &[(1, 5)], &mut steps), EntityAnswer::Done);
@@ -475,8 +476,8 @@ fn what_nodes_of_other_versions_say_about_entities_stays_the_same() {
     let order = |order| pdu(Body::Order { run: 5, order });
     assert_eq!(order(Order::Report { number: 9 }), b"\x01k\x00\x05\x00\x09");
     assert_eq!(order(Order::Take { shards: shards.clone() }), b"\x01k\x00\x05\x01\x01\x03\x07");
-    let has = Holdings { shards: shards.clone(), of: 64, ..Holdings::default() };
-    assert_eq!(bytes(&EntityAnswer::Has(has)), b"\x00\x01\x03\x07\x00\x00\x00\x00\x40\x00");
+    let report = Holdings { shards: shards.clone(), of: 64, ..Holdings::default() };
+    assert_eq!(bytes(&EntityAnswer::Has(report)), b"\x00\x01\x03\x07\x00\x00\x00\x00\x40\x00");
     assert_eq!(bytes(&EntityAnswer::Done), [1]);
     let refused = EntityAnswer::Refused { highest: 8, shards: vec![3] };
     assert_eq!(bytes(&refused), [2, 8, 1, 3]);

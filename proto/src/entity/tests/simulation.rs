@@ -37,69 +37,69 @@ pub(super) struct Member {
     pub(super) side: u8,
     pub(super) paused_until: Option<Instant>,
     /// Whether the member has had a process pause, and may not have caught up with the log yet.
-    pub(super) is_dazed: bool,
+    pub(super) is_stale: bool,
     /// Whether the member has ever been unreachable, so that other hosts may have taken over its
     /// shards.
-    pub(super) was_away: bool,
+    pub(super) was_unreachable: bool,
     /// When the member notices its own removal.
-    pub(super) notices_at: Option<Instant>,
+    pub(super) notices_removal_at: Option<Instant>,
     /// How far the member's clock is ahead, in milliseconds.
     skew: u64,
     version: Arc<str>,
 }
 
-pub(super) struct World {
+pub(super) struct Simulation {
     pub(super) seed: u64,
     pub(super) now: Instant,
-    begun: Instant,
-    pub(super) random: fastrand::Rng,
+    started_at: Instant,
+    pub(super) rng: fastrand::Rng,
     pub(super) log: Vec<Event>,
     pub(super) members: Vec<Member>,
     /// The messages in transit, keyed by arrival time and sequence number.
     messages: BTreeMap<(Instant, u64), (usize, usize, Message)>,
     sent: u64,
-    pub(super) is_calm: bool,
+    pub(super) is_fault_free: bool,
     /// The member on which the singleton runs the coordinator. `run` is the coordinator's fencing
     /// token.
-    pub(super) runs_at: Option<usize>,
-    run: u64,
+    pub(super) coordinator_host: Option<usize>,
+    coordinator_token: u64,
     pub(super) removed_at: Option<Instant>,
     /// The highest epoch in which each shard has been open.
-    numbers: BTreeMap<u16, u64>,
+    epochs: BTreeMap<u16, u64>,
     /// The latest epoch in which each shard has written its states, if the members share a store. A
     /// store also enables early takeover.
     pub(super) store: Option<BTreeMap<u16, u64>>,
     /// The highest coordinator fencing token that each member has obeyed.
-    obeyed: BTreeMap<usize, u64>,
+    accepted_tokens: BTreeMap<usize, u64>,
     last_change: Instant,
     trace: VecDeque<String>,
 }
 
-impl World {
+impl Simulation {
     pub(super) fn new(seed: u64) -> Self {
         let now = Instant::now();
         let store = (seed % 2 == 1).then(BTreeMap::new);
-        let mut world = Self {
+        let mut simulation = Self {
             seed,
             now,
-            begun: now,
-            random: fastrand::Rng::with_seed(seed),
+            started_at: now,
+            rng: fastrand::Rng::with_seed(seed),
             log: Vec::new(),
             members: Vec::new(),
             messages: BTreeMap::new(),
             sent: 0,
-            is_calm: false,
-            runs_at: None,
-            run: 0,
+            is_fault_free: false,
+            coordinator_host: None,
+            coordinator_token: 0,
             removed_at: None,
-            numbers: BTreeMap::new(),
+            epochs: BTreeMap::new(),
             store,
-            obeyed: BTreeMap::new(),
+            accepted_tokens: BTreeMap::new(),
             last_change: now,
             trace: VecDeque::new(),
         };
-        (0..world.random.usize(1..5)).for_each(|_| world.join());
-        world
+        (0..simulation.rng.usize(1..5)).for_each(|_| simulation.join());
+        simulation
     }
 
     pub(super) fn join(&mut self) {
@@ -118,31 +118,31 @@ impl World {
             is_alive: true,
             side: 0,
             paused_until: None,
-            is_dazed: false,
-            was_away: false,
-            notices_at: None,
-            skew: self.random.u64(..5_000),
+            is_stale: false,
+            was_unreachable: false,
+            notices_removal_at: None,
+            skew: self.rng.u64(..5_000),
             version: "1".into(),
         });
-        self.note(|| format!("{index} joins"));
+        self.record_trace(|| format!("{index} joins"));
     }
 
-    pub(super) fn begin_to_host(&mut self, member: usize) {
+    pub(super) fn start_hosting(&mut self, member: usize) {
         self.members[member].host.offer(Offer { of: SHARDS, store: 0 });
         self.log.push(Event::Duty(member, Duty::Host));
-        self.note(|| format!("{member} hosts"));
+        self.record_trace(|| format!("{member} hosts"));
     }
 
-    pub(super) fn begin_to_leave(&mut self, member: usize) {
+    pub(super) fn start_leaving(&mut self, member: usize) {
         self.members[member].host.leave();
         self.log.push(Event::Duty(member, Duty::Leaving));
-        self.note(|| format!("{member} leaves"));
+        self.record_trace(|| format!("{member} leaves"));
     }
 
     pub(super) fn remove(&mut self, member: usize) {
         self.log.push(Event::Removed(member));
         self.removed_at = Some(self.now);
-        self.note(|| format!("{member} is removed"));
+        self.record_trace(|| format!("{member} is removed"));
     }
 
     pub(super) fn is_removed(&self, member: usize) -> bool {
@@ -151,7 +151,7 @@ impl World {
 
     pub(super) fn duty(&self, member: usize) -> Duty {
         let duty = |event: &Event| match event {
-            Event::Duty(it, duty) if *it == member => Some(*duty),
+            Event::Duty(other, duty) if *other == member => Some(*duty),
             _ => None,
         };
         self.log.iter().rev().find_map(duty).unwrap_or(Duty::None)
@@ -167,65 +167,66 @@ impl World {
 
     /// Starts a new coordinator instance. The previous instance has stopped, or runs on a removed
     /// member.
-    pub(super) fn coordinate(&mut self, member: usize) {
-        self.run += 1;
+    pub(super) fn start_coordinator(&mut self, member: usize) {
+        self.coordinator_token += 1;
         let mut coordinator = Coordinator::new(self.now, MARGIN);
         if self.store.is_some() {
-            coordinator = coordinator.taking_over_after(PATIENCE);
+            coordinator = coordinator.taking_over_after(TAKEOVER_TIMEOUT);
         }
-        self.members[member].coordinator = Some((self.run, coordinator));
-        self.runs_at = Some(member);
-        self.note(|| format!("{member} coordinates"));
+        self.members[member].coordinator = Some((self.coordinator_token, coordinator));
+        self.coordinator_host = Some(member);
+        self.record_trace(|| format!("{member} coordinates"));
     }
 
-    pub(super) fn end_coordinator(&mut self, member: usize) {
+    pub(super) fn stop_coordinator(&mut self, member: usize) {
         self.members[member].coordinator = None;
-        if self.runs_at == Some(member) {
-            self.runs_at = None;
+        if self.coordinator_host == Some(member) {
+            self.coordinator_host = None;
         }
     }
 
-    pub(super) fn run_for(&mut self, time: Duration) {
-        let end = self.now + time;
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             self.step();
         }
     }
 
     pub(super) fn step(&mut self) {
-        let next = self.now + if self.is_calm { 4 * TICK } else { TICK };
-        while let Some(entry) = self.messages.first_entry().filter(|it| it.key().0 <= next) {
+        let next = self.now + if self.is_fault_free { 4 * TICK } else { TICK };
+        while let Some(entry) = self.messages.first_entry().filter(|entry| entry.key().0 <= next) {
             self.now = entry.key().0;
             let (from, to, message) = entry.remove();
             self.deliver(from, to, message);
         }
         self.now = next;
         self.promote();
-        self.rule_singleton();
+        self.place_coordinator();
         for member in 0..self.members.len() {
-            if self.wakes(member) {
-                self.learn(member);
-                self.look(member);
-                self.write(member);
+            if self.resume_if_due(member) {
+                self.receive_gossip(member);
+                self.poll_member(member);
+                self.write_states(member);
             }
         }
     }
 
     /// Ends a member's process pause if it is due, and returns whether the member is running.
-    fn wakes(&mut self, member: usize) -> bool {
-        let it = &mut self.members[member];
-        if it.paused_until.is_some_and(|until| until <= self.now) {
-            it.paused_until = None;
+    fn resume_if_due(&mut self, member: usize) -> bool {
+        let state = &mut self.members[member];
+        if state.paused_until.is_some_and(|until| until <= self.now) {
+            state.paused_until = None;
         }
-        it.is_alive && it.paused_until.is_none()
+        state.is_alive && state.paused_until.is_none()
     }
 
     /// Simulates the leader by promoting a member to `Up` once all members have seen it join.
     fn promote(&mut self) {
-        for place in 0..self.log.len() {
-            let Event::Joined(member) = self.log[place] else { continue };
+        for position in 0..self.log.len() {
+            let Event::Joined(member) = self.log[position] else { continue };
             let is_waiting = !self.log.contains(&Event::Up(member)) && !self.is_removed(member);
-            let has_seen = |it: usize| self.is_removed(it) || self.members[it].seen > place;
+            let has_seen =
+                |other: usize| self.is_removed(other) || self.members[other].seen > position;
             if is_waiting && (0..self.members.len()).all(has_seen) {
                 self.log.push(Event::Up(member));
             }
@@ -234,129 +235,132 @@ impl World {
 
     /// Updates a member's reachability information, and shows the member a random number of new log
     /// entries.
-    fn learn(&mut self, member: usize) {
+    fn receive_gossip(&mut self, member: usize) {
         let (before, all) = (self.members[member].seen, self.log.len());
-        if !self.is_calm && self.random.u8(..3) > 0 {
+        if !self.is_fault_free && self.rng.u8(..3) > 0 {
             return;
         }
         let side = self.members[member].side;
-        let is_away = |it: &usize| {
-            let it = &self.members[*it];
-            !it.is_alive || it.side != side || it.paused_until.is_some()
+        let is_unreachable = |other: &usize| {
+            let state = &self.members[*other];
+            !state.is_alive || state.side != side || state.paused_until.is_some()
         };
-        self.members[member].unreachable = (0..self.members.len()).filter(is_away).collect();
+        self.members[member].unreachable = (0..self.members.len()).filter(is_unreachable).collect();
         if side != 0 {
             return;
         }
-        let seen = if self.is_calm { all } else { self.random.usize(before..=all) };
-        let is_gone = |it: &Event| matches!(it, Event::Removed(_));
-        if self.log[before..seen].iter().any(is_gone) {
+        let seen = if self.is_fault_free { all } else { self.rng.usize(before..=all) };
+        let is_removal = |event: &Event| matches!(event, Event::Removed(_));
+        if self.log[before..seen].iter().any(is_removal) {
             self.members[member].removed_at = Some(self.now);
         }
-        let it = &mut self.members[member];
-        it.seen = seen;
+        let state = &mut self.members[member];
+        state.seen = seen;
         if seen == all {
-            it.is_dazed = false;
+            state.is_stale = false;
         }
     }
 
     fn view(&self, member: usize) -> View {
-        let (it, mut members) = (&self.members[member], BTreeMap::new());
-        for (place, event) in self.log[..it.seen].iter().enumerate() {
-            let place = u32::try_from(place).unwrap();
+        let (state, mut members) = (&self.members[member], BTreeMap::new());
+        for (position, event) in self.log[..state.seen].iter().enumerate() {
+            let position = u32::try_from(position).unwrap();
             match event {
                 Event::Joined(other) => {
-                    let is_reachable = !it.unreachable.contains(other);
-                    let (age, duty, version) = (u32::MAX, Duty::None, it.version.clone());
-                    let standing = Standing { age, is_reachable, duty, version };
-                    members.insert(name(*other), standing);
+                    let is_reachable = !state.unreachable.contains(other);
+                    let (age, duty, version) = (u32::MAX, Duty::None, state.version.clone());
+                    let info = Standing { age, is_reachable, duty, version };
+                    members.insert(name(*other), info);
                 }
-                Event::Up(other) => members.get_mut(&name(*other)).unwrap().age = place,
+                Event::Up(other) => members.get_mut(&name(*other)).unwrap().age = position,
                 Event::Duty(other, duty) => {
-                    if let Some(it) = members.get_mut(&name(*other)) {
-                        it.duty = *duty;
+                    if let Some(info) = members.get_mut(&name(*other)) {
+                        info.duty = *duty;
                     }
                 }
                 Event::Removed(other) => drop(members.remove(&name(*other))),
             }
         }
-        if it.notices_at.is_some_and(|at| at <= self.now) {
+        if state.notices_removal_at.is_some_and(|at| at <= self.now) {
             members.clear();
         }
-        let overtaken = self.overtaken(it.side);
-        View { members, removed_at: it.removed_at, overtaken, ..View::default() }
+        let overtaken = self.foreign_epochs(state.side);
+        View { members, removed_at: state.removed_at, overtaken, ..View::default() }
     }
 
     /// Returns the shards taken by another cluster, as reported by the members on one side of a
     /// partition.
-    fn overtaken(&self, side: u8) -> BTreeMap<u16, u64> {
-        let there = || self.members.iter().filter(|it| it.is_alive && it.side == side);
+    fn foreign_epochs(&self, side: u8) -> BTreeMap<u16, u64> {
+        let side_members =
+            || self.members.iter().filter(|member| member.is_alive && member.side == side);
         let mut overtaken = BTreeMap::new();
-        for (shard, number) in there().flat_map(|it| it.host.overtaken()) {
-            let has_it = |it: &Member| it.host.stays().get(shard).is_some_and(|own| own > number);
-            if !there().any(has_it) {
-                overtaken.insert(*shard, *number);
+        for (shard, epoch) in side_members().flat_map(|member| member.host.overtaken()) {
+            let has_higher_epoch = |member: &Member| {
+                member.host.stays().get(shard).is_some_and(|current| current > epoch)
+            };
+            if !side_members().any(has_higher_epoch) {
+                overtaken.insert(*shard, *epoch);
             }
         }
         overtaken
     }
 
     /// Writes the states of a member's open shards, if there is a store.
-    fn write(&mut self, member: usize) {
+    fn write_states(&mut self, member: usize) {
         let Some(store) = &mut self.store else { return };
         let (mut refused, mut steps) = (Shards::new(), Vec::new());
-        for (shard, number) in &self.members[member].open {
+        for (shard, epoch) in &self.members[member].open {
             let last = store.entry(*shard).or_default();
-            if *last > *number {
+            if *last > *epoch {
                 refused.push((*shard, *last));
-            } else if self.is_calm || self.random.u8(..8) == 0 {
-                *last = *number;
+            } else if self.is_fault_free || self.rng.u8(..8) == 0 {
+                *last = *epoch;
             }
         }
         self.members[member].host.refused(&refused, &mut steps);
-        self.carry_out(member, steps);
+        self.perform_steps(member, steps);
     }
 
     /// Simulates another cluster that takes a random shard through the same store.
-    pub(super) fn rob(&mut self) {
-        let (shard, ahead) = (self.random.u16(..SHARDS), self.random.u64(..20_000));
-        let number = u64::try_from((self.now - self.begun).as_millis()).unwrap() + ahead;
+    pub(super) fn steal_shard(&mut self) {
+        let (shard, ahead) = (self.rng.u16(..SHARDS), self.rng.u64(..20_000));
+        let epoch = u64::try_from((self.now - self.started_at).as_millis()).unwrap() + ahead;
         if let Some(store) = &mut self.store {
             let last = store.entry(shard).or_default();
-            *last = number.max(*last + 1);
+            *last = epoch.max(*last + 1);
         }
-        self.note(|| format!("another cluster takes {shard} with {number}"));
+        self.record_trace(|| format!("another cluster takes {shard} with {epoch}"));
     }
 
-    fn look(&mut self, member: usize) {
+    fn poll_member(&mut self, member: usize) {
         let (view, mut steps, mut asks) = (self.view(member), Vec::new(), Vec::new());
-        let is_out = !view.members.contains_key(&name(member));
-        let clock = u64::try_from((self.now - self.begun).as_millis()).unwrap();
-        let it = &mut self.members[member];
-        if is_out {
-            it.coordinator = None;
+        let is_removed = !view.members.contains_key(&name(member));
+        let clock = u64::try_from((self.now - self.started_at).as_millis()).unwrap();
+        let state = &mut self.members[member];
+        if is_removed {
+            state.coordinator = None;
         }
-        if let Some((_, coordinator)) = &mut it.coordinator {
-            coordinator.look(self.now, clock + it.skew, view.clone(), &mut asks);
+        if let Some((_, coordinator)) = &mut state.coordinator {
+            coordinator.look(self.now, clock + state.skew, view.clone(), &mut asks);
         }
-        let hosts = view.members.iter().filter(|(_, it)| it.duty == Duty::Host);
-        let heirs: Vec<_> = hosts.map(|(heir, _)| heir.clone()).collect();
-        it.host.look(self.now, view, &mut steps);
-        it.host.give_unasked(self.now, &heirs, &mut steps);
-        self.order(member, asks);
-        self.carry_out(member, steps);
-        if is_out {
+        let hosts = view.members.iter().filter(|(_, info)| info.duty == Duty::Host);
+        let candidates: Vec<_> = hosts.map(|(host, _)| host.clone()).collect();
+        state.host.look(self.now, view, &mut steps);
+        state.host.give_unasked(self.now, &candidates, &mut steps);
+        self.send_commands(member, asks);
+        self.perform_steps(member, steps);
+        if is_removed {
             self.members[member].is_alive = false;
-        } else if self.random.u8(..20) == 0 {
-            let stays = &self.members[member].host.stays();
-            let entry: Shards = stays.iter().map(|(shard, number)| (*shard, *number)).collect();
+        } else if self.rng.u8(..20) == 0 {
+            let epochs = &self.members[member].host.stays();
+            let entry: Shards = epochs.iter().map(|(shard, epoch)| (*shard, *epoch)).collect();
             (0..self.members.len()).for_each(|to| {
                 self.send(member, to, Message::Entry(entry.clone()));
             });
         }
     }
 
-    fn order(&mut self, member: usize, asks: Vec<Ask>) {
+    fn send_commands(&mut self, member: usize, asks: Vec<Ask>) {
         let Some((run, _)) = self.members[member].coordinator else { return };
         for Ask { to, order } in asks {
             if !matches!(order, Order::Report { .. }) {
@@ -368,29 +372,29 @@ impl World {
 
     /// Asserts the steady state: every shard has exactly one owner, the hosts are balanced, and no
     /// shard has moved for 20 s.
-    pub(super) fn check_rest(&self) {
-        let hosts =
-            (0..self.members.len()).filter(|it| self.is_up(*it) && self.duty(*it) == Duty::Host);
-        let open: Vec<_> = hosts.map(|it| &self.members[it].open).collect();
-        let counts: Vec<_> = open.iter().map(|it| it.len()).collect();
-        let all: BTreeSet<_> = open.iter().flat_map(|it| it.keys()).collect();
+    pub(super) fn assert_steady_state(&self) {
+        let hosts = (0..self.members.len())
+            .filter(|member| self.is_up(*member) && self.duty(*member) == Duty::Host);
+        let open: Vec<_> = hosts.map(|member| &self.members[member].open).collect();
+        let counts: Vec<_> = open.iter().map(|shards| shards.len()).collect();
+        let all: BTreeSet<_> = open.iter().flat_map(|shards| shards.keys()).collect();
         assert_eq!(all.len(), usize::from(SHARDS), "shards without a home: {counts:?}");
         assert_eq!(counts.iter().sum::<usize>(), all.len(), "two homes: {counts:?}");
-        let (most, fewest) = (counts.iter().max().unwrap(), counts.iter().min().unwrap());
-        assert!(most - fewest < 2, "uneven: {counts:?}");
-        let since = self.now - self.last_change;
-        assert!(since > ms(20_000), "something has moved {since:?} ago");
+        let (max, min) = (counts.iter().max().unwrap(), counts.iter().min().unwrap());
+        assert!(max - min < 2, "uneven: {counts:?}");
+        let elapsed = self.now - self.last_change;
+        assert!(elapsed > ms(20_000), "something has moved {elapsed:?} ago");
     }
 
-    pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(super) fn record_trace(&mut self, line: impl FnOnce() -> String) {
         if std::env::var_os("TELLWIRE_SEED").is_some() {
-            let time = (self.now - self.begun).as_secs_f32();
+            let time = (self.now - self.started_at).as_secs_f32();
             self.trace.push_back(format!("{time:>7.3} {}", line()));
         }
     }
 }
 
-impl Drop for World {
+impl Drop for Simulation {
     /// Prints the command that reproduces a failure.
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -415,7 +419,7 @@ pub(super) fn ms(ms: u64) -> Duration {
 
 thread_local! {
     static NAMES: Vec<UniqueAddress> =
-        (1..99).map(|it| format!("mem://Test@n:{it}#{it:016x}").parse().unwrap()).collect();
+        (1..99).map(|id| format!("mem://Test@n:{id}#{id:016x}").parse().unwrap()).collect();
 }
 
 const SHARDS: u16 = 16;
@@ -423,4 +427,4 @@ const TICK: Duration = Duration::from_millis(200);
 /// The time that a removed node may need to notice its removal.
 pub(super) const MARGIN: Duration = Duration::from_millis(5_500);
 /// The early takeover timeout, which applies if the members share a store.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(4);

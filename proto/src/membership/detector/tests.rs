@@ -42,7 +42,7 @@ fn phi_grows_with_the_silence() {
 #[test]
 fn a_threshold_is_met_so_many_deviations_late() {
     for (threshold, golden) in [(3.0, 3.0589), (8.0, 5.2260), (10.0, 5.7990), (12.0, 6.2921)] {
-        let y = deviations_until(threshold);
+        let y = deviations_at_threshold(threshold);
         assert!((y - golden).abs() < 6e-5, "{y} for {threshold}");
         assert!((phi(y, 0.0, 1.0) - threshold).abs() < 1e-6);
     }
@@ -85,7 +85,7 @@ fn a_full_history_forgets_its_oldest_interval() {
 #[test]
 fn a_recorded_even_rhythm_is_suspected_at_the_predicted_time() {
     let (mut detector, start) = (phi_detector(), Instant::now());
-    let last = arrivals(&mut detector, start, (0..=300).map(|beat| beat * 1_000));
+    let last = replay_heartbeats(&mut detector, start, (0..=300).map(|beat| beat * 1_000));
     let silence = first_suspicion(&detector, last);
     let predicted = PhiSettings::default().detection_time();
     assert!(silence.abs_diff(predicted) < Duration::from_millis(30), "{silence:?}");
@@ -94,7 +94,7 @@ fn a_recorded_even_rhythm_is_suspected_at_the_predicted_time() {
 #[test]
 fn a_peer_heard_once_is_suspected_at_the_predicted_time() {
     let (mut detector, start) = (phi_detector(), Instant::now());
-    let last = arrivals(&mut detector, start, [0]);
+    let last = replay_heartbeats(&mut detector, start, [0]);
     assert_eq!(first_suspicion(&detector, last), Duration::from_millis(5_307));
 }
 
@@ -119,25 +119,25 @@ fn a_recorded_uneven_rhythm_with_pauses_is_not_suspected() {
 #[test]
 fn an_outage_does_not_make_the_next_one_look_ordinary() {
     let (mut detector, start) = (phi_detector(), Instant::now());
-    let last = arrivals(&mut detector, start, (0..100).map(|beat| beat * 1_000));
+    let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let before = first_suspicion(&detector, last);
-    let back = last + Duration::from_secs(600);
-    assert!(!detector.is_available(back));
-    detector.heartbeat(back);
-    assert!(detector.is_available(back));
-    assert_eq!(first_suspicion(&detector, back), before);
+    let recovered_at = last + Duration::from_secs(600);
+    assert!(!detector.is_available(recovered_at));
+    detector.heartbeat(recovered_at);
+    assert!(detector.is_available(recovered_at));
+    assert_eq!(first_suspicion(&detector, recovered_at), before);
 }
 
 #[test]
 fn traffic_ends_a_silence_and_leaves_the_rhythm_alone() {
     let (mut detector, start) = (phi_detector(), Instant::now());
-    let last = arrivals(&mut detector, start, (0..100).map(|beat| beat * 1_000));
+    let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let usual = first_suspicion(&detector, last);
     for step in 1..900 {
         detector.traffic(last + Duration::from_millis(step));
     }
-    let heard = last + Duration::from_millis(899);
-    assert_eq!(first_suspicion(&detector, heard), usual);
+    let last_traffic = last + Duration::from_millis(899);
+    assert_eq!(first_suspicion(&detector, last_traffic), usual);
     detector.heartbeat(last + Duration::from_secs(1));
     let silence = first_suspicion(&detector, last + Duration::from_secs(1));
     assert!(silence.abs_diff(usual) < Duration::from_millis(5), "{silence:?}");
@@ -147,7 +147,7 @@ fn traffic_ends_a_silence_and_leaves_the_rhythm_alone() {
 fn traffic_before_any_heartbeat_begins_nothing() {
     let now = Instant::now();
     let much_later = now + Duration::from_secs(1_000_000);
-    for mut detector in both() {
+    for mut detector in all_detectors() {
         detector.traffic(now);
         assert!(!detector.is_monitoring());
         assert!(detector.is_available(much_later));
@@ -171,7 +171,7 @@ fn a_deadline_is_strict() {
 fn times_out_of_order_change_nothing() {
     let start = Instant::now();
     let (later, latest) = (start + Duration::from_secs(60), start + Duration::from_secs(61));
-    for mut detector in both() {
+    for mut detector in all_detectors() {
         detector.heartbeat(later);
         detector.heartbeat(latest);
         let known = format!("{detector:?}");
@@ -186,7 +186,7 @@ fn times_out_of_order_change_nothing() {
 #[test]
 fn a_fresh_detector_has_the_settings_and_no_history() {
     let start = Instant::now();
-    for mut detector in both() {
+    for mut detector in all_detectors() {
         let untouched = format!("{detector:?}");
         detector.heartbeat(start);
         assert_ne!(format!("{detector:?}"), untouched);
@@ -216,7 +216,7 @@ fn settings_out_of_range_neither_panic_nor_give_nan() {
     }
 }
 
-fn both() -> [Box<dyn FailureDetector>; 2] {
+fn all_detectors() -> [Box<dyn FailureDetector>; 2] {
     let second = Duration::from_secs(1);
     [Box::new(phi_detector()), Box::new(Deadline::new(second, second))]
 }
@@ -231,7 +231,7 @@ fn size(samples: usize) -> NonZeroUsize {
 
 /// Replays heartbeat arrival times, given in milliseconds after `start`, and returns the last
 /// arrival.
-fn arrivals(
+fn replay_heartbeats(
     detector: &mut PhiAccrual,
     start: Instant,
     recorded: impl IntoIterator<Item = u64>,

@@ -49,21 +49,22 @@ impl KeepMajority {
 
     /// Returns whether this side has the majority even if the other side sees this side's `Leaving`
     /// members as `Exiting`, and its own `Joining` and `WeaklyUp` members as `Up`.
-    fn has_majority_at_worst(&self, view: &View) -> bool {
+    fn has_worst_case_majority(&self, view: &View) -> bool {
         let counts = |member: &&ViewMember| match view.is_reachable(&member.address) {
             true => member.status == ViewStatus::Up,
             false => member.status.is_downable(),
         };
-        let with_role = view.members().iter().filter(|it| it.has_role(self.role.as_deref()));
+        let with_role =
+            view.members().iter().filter(|member| member.has_role(self.role.as_deref()));
         has_majority(view, &with_role.filter(counts).collect::<Vec<_>>())
     }
 }
 
 /// Returns whether this side has the majority of the `counted` members, or wins the tie.
 fn has_majority(view: &View, counted: &[&ViewMember]) -> bool {
-    let here = counted.iter().filter(|it| view.is_reachable(&it.address)).count();
-    let there = counted.len() - here;
-    here > there || (here == there && view.wins_tie(counted))
+    let reachable = counted.iter().filter(|member| view.is_reachable(&member.address)).count();
+    let unreachable = counted.len() - reachable;
+    reachable > unreachable || (reachable == unreachable && view.wins_tie(counted))
 }
 
 impl DowningStrategy for KeepMajority {
@@ -78,9 +79,10 @@ impl DowningStrategy for KeepMajority {
         if !has_majority(view, &counted) {
             return Decision::DownReachable;
         }
-        let is_alone = view.is_alone(self.role.as_deref(), |members| has_majority(view, members));
-        let is_confirmed =
-            is_alone.unwrap_or_else(|| view.has_all_news() || self.has_majority_at_worst(view));
+        let is_sole_survivor =
+            view.is_sole_survivor(self.role.as_deref(), |members| has_majority(view, members));
+        let is_confirmed = is_sole_survivor
+            .unwrap_or_else(|| view.knows_all_changes() || self.has_worst_case_majority(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
 

@@ -56,34 +56,39 @@ impl KeepOldest {
 
     /// Returns whether this side survives even if the other side sees `Leaving` members as
     /// `Exiting`, and `Joining` and `WeaklyUp` members as `Up`.
-    fn stays_at_worst(&self, view: &View) -> bool {
-        let with_role = || view.members().iter().filter(|it| it.has_role(self.role.as_deref()));
+    fn survives_worst_case(&self, view: &View) -> bool {
+        let with_role =
+            || view.members().iter().filter(|member| member.has_role(self.role.as_deref()));
         let is_up = |member: &&ViewMember| member.status == ViewStatus::Up;
         let may_be_up = |member: &&ViewMember| is_up(member) || member.status.is_arriving();
-        self.stays(view, with_role().filter(is_up), with_role().filter(may_be_up))
+        self.survives(view, with_role().filter(is_up), with_role().filter(may_be_up))
     }
 
     /// Returns whether this side survives. The oldest member is chosen from `candidates`, and the
-    /// size of each side is counted in `company`.
-    fn stays<'a>(
+    /// size of each side is counted in `counted`.
+    fn survives<'a>(
         &self,
         view: &View,
         candidates: impl Iterator<Item = &'a ViewMember>,
-        company: impl Iterator<Item = &'a ViewMember>,
+        counted: impl Iterator<Item = &'a ViewMember>,
     ) -> bool {
-        let is_here = |member: &&ViewMember| view.is_reachable(&member.address);
-        let Some(oldest) = candidates.min_by_key(|it| (it.up_number, &it.address)) else {
+        let is_reachable = |member: &&ViewMember| view.is_reachable(&member.address);
+        let Some(oldest) = candidates.min_by_key(|member| (member.up_number, &member.address))
+        else {
             return false;
         };
-        let (here, there): (Vec<_>, Vec<_>) = company.partition(is_here);
-        let (with_oldest, others) =
-            if is_here(&oldest) { (here.len(), there.len()) } else { (there.len(), here.len()) };
-        is_here(&oldest) != self.is_given_up(with_oldest, others)
+        let (reachable, unreachable): (Vec<_>, Vec<_>) = counted.partition(is_reachable);
+        let (with_oldest, others) = if is_reachable(&oldest) {
+            (reachable.len(), unreachable.len())
+        } else {
+            (unreachable.len(), reachable.len())
+        };
+        is_reachable(&oldest) != self.downs_lone_oldest(with_oldest, others)
     }
 
     /// Returns whether the side with the oldest member is downed because the oldest member is
     /// alone.
-    fn is_given_up(&self, with_oldest: usize, others: usize) -> bool {
+    fn downs_lone_oldest(&self, with_oldest: usize, others: usize) -> bool {
         match self.alone {
             Alone::Down => with_oldest == 1 && others >= 2,
             Alone::Keep => false,
@@ -101,14 +106,14 @@ impl DowningStrategy for KeepOldest {
         if counted().next().is_none() {
             return Decision::DownAll;
         }
-        if !self.stays(view, counted(), counted()) {
+        if !self.survives(view, counted(), counted()) {
             return Decision::DownReachable;
         }
-        let keeps = |members: &[&ViewMember]| {
-            self.stays(view, members.iter().copied(), members.iter().copied())
+        let survives_with = |members: &[&ViewMember]| {
+            self.survives(view, members.iter().copied(), members.iter().copied())
         };
-        let is_alone = view.is_alone(self.role.as_deref(), keeps);
-        let is_confirmed = is_alone.unwrap_or_else(|| self.stays_at_worst(view));
+        let is_sole_survivor = view.is_sole_survivor(self.role.as_deref(), survives_with);
+        let is_confirmed = is_sole_survivor.unwrap_or_else(|| self.survives_worst_case(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
 
@@ -127,8 +132,8 @@ mod tests {
     use super::Decision::{DownAll, DownIndirectlyConnected, DownReachable, DownUnreachable};
     use super::*;
 
-    const GIVE_UP: KeepOldest = KeepOldest::new(Alone::Down);
-    const INSIST: KeepOldest = KeepOldest::new(Alone::Keep);
+    const DOWN_IF_ALONE: KeepOldest = KeepOldest::new(Alone::Down);
+    const KEEP_IF_ALONE: KeepOldest = KeepOldest::new(Alone::Keep);
 
     #[test]
     fn the_side_of_the_oldest_stays_however_small() {
@@ -138,8 +143,8 @@ mod tests {
             ("a b c | d#0 e", "", DownReachable, "bca"),
             ("d#0 e | a b c", "", DownUnreachable, "abc"),
         ];
-        assert_decisions(&GIVE_UP, &table);
-        assert_decisions(&INSIST, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
+        assert_decisions(&KEEP_IF_ALONE, &table);
     }
 
     #[test]
@@ -148,7 +153,7 @@ mod tests {
             ("a#1 c | b#1 d", "", DownUnreachable, "bd"),
             ("b#1 d | a#1 c", "", DownReachable, "db"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 
     #[test]
@@ -160,7 +165,7 @@ mod tests {
             ("b | a", "", DownReachable, "b"),
             ("a | b c:exiting", "", DownUnreachable, "b"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 
     #[test]
@@ -170,7 +175,7 @@ mod tests {
             ("b c | a", "", DownReachable, "cb"),
             ("a | b c:joining d:weakly", "", DownUnreachable, "bcd"),
         ];
-        assert_decisions(&INSIST, &table);
+        assert_decisions(&KEEP_IF_ALONE, &table);
     }
 
     #[test]
@@ -189,7 +194,7 @@ mod tests {
             ("c d:leaving | a", "", DownAll, "adc"),
             ("c d:leaving e | a", "", DownUnreachable, "a"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 
     #[test]
@@ -201,7 +206,7 @@ mod tests {
             ("a:leaving | b", "", DownAll, "ba"),
             ("a:leaving b:leaving", "a>b", DownIndirectlyConnected, "ba"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 
     #[test]
@@ -212,7 +217,7 @@ mod tests {
             ("c d | a:down b e", "", DownReachable, "dc"),
             ("a:joining | b:weakly", "", DownAll, "ba"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 
     #[test]
@@ -223,7 +228,7 @@ mod tests {
             ("b/x a | c/x d/x", "", DownReachable, "ab"),
             ("a b | c", "", DownAll, "bca"),
         ];
-        assert_decisions(&GIVE_UP.with_role("x"), &table);
+        assert_decisions(&DOWN_IF_ALONE.with_role("x"), &table);
     }
 
     #[test]
@@ -235,6 +240,6 @@ mod tests {
             ("c d e | a b", "d>e e>d", DownIndirectlyConnected, "dec"),
             ("c d e | a", "d>e e>d", DownIndirectlyConnected, "ade"),
         ];
-        assert_decisions(&GIVE_UP, &table);
+        assert_decisions(&DOWN_IF_ALONE, &table);
     }
 }

@@ -166,26 +166,26 @@ impl Decision {
         let chosen = match self {
             Self::DownIndirectlyConnected => indirect_nodes(strategy, view),
             Self::DownUnreachable | Self::DownReachable | Self::DownAll | Self::DownSelf => {
-                self.plain_nodes(view)
+                self.direct_nodes(view)
             }
         };
-        let (own, mut others): (Vec<_>, Vec<_>) =
+        let (local, mut others): (Vec<_>, Vec<_>) =
             chosen.into_iter().partition(|node| *node == view.own());
-        others.extend(own);
+        others.extend(local);
         others.into_iter().cloned().collect()
     }
 
     /// Returns the downable members that the decision selects directly, without consulting the
     /// strategy again.
-    fn plain_nodes(self, view: &View) -> BTreeSet<&UniqueAddress> {
-        let is_meant = |node: &&UniqueAddress| match self {
+    fn direct_nodes(self, view: &View) -> BTreeSet<&UniqueAddress> {
+        let is_selected = |node: &&UniqueAddress| match self {
             Self::DownUnreachable => !view.is_reachable(node),
             Self::DownReachable => view.is_reachable(node),
             Self::DownAll => true,
             Self::DownIndirectlyConnected => view.indirectly_connected().contains(*node),
             Self::DownSelf => *node == view.own(),
         };
-        view.downable().filter(is_meant).collect()
+        view.downable().filter(is_selected).collect()
     }
 }
 
@@ -195,7 +195,7 @@ fn indirect_nodes<'a>(
     strategy: &dyn DowningStrategy,
     view: &'a View,
 ) -> BTreeSet<&'a UniqueAddress> {
-    let mut nodes = Decision::DownIndirectlyConnected.plain_nodes(view);
+    let mut nodes = Decision::DownIndirectlyConnected.direct_nodes(view);
     if view.unreachable().is_subset(view.indirectly_connected()) {
         return nodes;
     }
@@ -207,9 +207,9 @@ fn indirect_nodes<'a>(
         // The remaining view has no indirectly connected members, so a strategy that repeats this
         // decision cannot resolve the partition.
         Decision::DownIndirectlyConnected => Decision::DownAll,
-        plain => plain,
+        decision => decision,
     };
-    let rest_nodes = decision.plain_nodes(&rest);
+    let rest_nodes = decision.direct_nodes(&rest);
     nodes.extend(view.downable().filter(|node| rest_nodes.contains(node)));
     nodes
 }

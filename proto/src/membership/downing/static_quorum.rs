@@ -44,8 +44,8 @@ impl DowningStrategy for StaticQuorum {
     #[inline]
     fn decide(&self, view: &View) -> Decision {
         let counted = || view.counted(self.role.as_deref());
-        let (size, most) = self.counted_between();
-        if counted().count() > most {
+        let (size, max_members) = self.counted_between();
+        if counted().count() > max_members {
             return Decision::DownAll;
         }
         if !view.indirectly_connected().is_empty() {

@@ -72,8 +72,8 @@ pub struct Halves {
 impl Halves {
     /// Returns the lease request for `view`, or `None` if the strategy's decision does not depend
     /// on the tie-break.
-    pub(super) fn of(strategy: &dyn DowningStrategy, view: &View) -> Option<Self> {
-        let before = view.agreed().filter(|_| view.awaits_decision())?;
+    pub(super) fn from_view(strategy: &dyn DowningStrategy, view: &View) -> Option<Self> {
+        let previous = view.agreed().filter(|_| view.awaits_decision())?;
         let [won, lost] = [true, false].map(|is_won| {
             let view = view.with_tie(is_won);
             strategy.decide(&view).nodes(strategy, &view)
@@ -81,32 +81,32 @@ impl Halves {
         if won == lost {
             return None;
         }
-        let members = set_of(view.counted(None).map(|it| it.address.clone()));
-        let mut names = vec![name(&members), name(before)];
+        let members = set_of(view.counted(None).map(|member| member.address.clone()));
+        let mut names = vec![lease_name(&members), lease_name(previous)];
         names.dedup();
         let side = members.iter().filter(|member| view.is_reachable(member));
         let side = format!("side {:016x}", hash_of(side));
         Some(Self { names, side, has_oldest: view.has_oldest(None), members })
     }
 
-    /// Returns when to request the lease, given the time of the `last` change and the `wait` before
+    /// Returns when to request the lease, given the time of the `last_change` change and the `wait` before
     /// the decision. The half with the oldest member asks first.
-    pub(super) fn ask_at(&self, last: Instant, wait: Duration) -> Instant {
-        last + if self.has_oldest { wait / 2 } else { wait * 3 / 4 }
+    pub(super) fn request_at(&self, last_change: Instant, wait: Duration) -> Instant {
+        last_change + if self.has_oldest { wait / 2 } else { wait * 3 / 4 }
     }
 
     /// Returns whether the partition has healed without any member being downed. The lease is then
     /// no longer needed, because the next partition may have different halves.
-    pub(super) fn are_whole_in(&self, view: &View) -> bool {
-        let is_here = |member: &UniqueAddress| {
+    pub(super) fn is_healed_in(&self, view: &View) -> bool {
+        let is_present = |member: &UniqueAddress| {
             let status = view.status(member);
-            status.is_some_and(|it| it.is_counted()) && view.is_reachable(member)
+            status.is_some_and(|status| status.is_counted()) && view.is_reachable(member)
         };
-        self.members.iter().all(is_here)
+        self.members.iter().all(is_present)
     }
 }
 
-fn name(members: &BTreeSet<UniqueAddress>) -> String {
+fn lease_name(members: &BTreeSet<UniqueAddress>) -> String {
     format!("half/{:016x}", hash_of(members.iter()))
 }
 

@@ -59,10 +59,10 @@ impl StableAfter {
     pub fn for_members(self, members: usize) -> Duration {
         match self {
             Self::Scaled => {
-                let rounds = (2 * members.clamp(2, MOST_SCALED)) as f64;
+                let rounds = (2 * members.clamp(2, MAX_SCALED_MEMBERS)) as f64;
                 SCALED_AT_100.mul_f64(rounds.log2() / ROUNDS_AT_100.log2())
             }
-            Self::Fixed(wait) => wait.clamp(LEAST_WAIT, LONGEST_WAIT),
+            Self::Fixed(wait) => wait.clamp(MIN_WAIT, MAX_WAIT),
         }
     }
 }
@@ -131,27 +131,27 @@ pub struct Downing {
     changes: ChangeTimes,
     is_quarantined: bool,
     /// Since when this node is on a side that goes, whatever has changed meanwhile.
-    outvoted_since: Option<Instant>,
+    losing_since: Option<Instant>,
     /// The halves in the present view, if a lease is to say which goes on.
     halves: Option<Halves>,
     /// What it has said last, and when.
-    answer: Option<(Halves, bool, Instant)>,
+    lease_result: Option<(Halves, bool, Instant)>,
 }
 
 /// Says that nobody knows yet which of two halves has the lease.
-struct Unanswered;
+struct LeasePending;
 
 /// The times of the changes that a decision waits for.
 #[derive(Debug, Clone, Default)]
 struct ChangeTimes {
     /// The latest change that a decision has to wait for.
-    last: Option<Instant>,
+    last_change: Option<Instant>,
     /// The time from which it counts how long reachability has been changing.
-    unsettled: Option<Instant>,
-    /// A member came back while others were missing, so that `unsettled` stays where it is.
-    is_restless: bool,
+    unstable_since: Option<Instant>,
+    /// A member came back while others were missing, so that `unstable_since` stays where it is.
+    is_flapping: bool,
     /// The members that somebody could not reach at some time since all was well.
-    troubled: BTreeSet<UniqueAddress>,
+    affected: BTreeSet<UniqueAddress>,
 }
 
 impl Downing {
@@ -159,9 +159,18 @@ impl Downing {
     #[must_use]
     pub fn new(strategy: Box<dyn DowningStrategy>, settings: DowningSettings) -> Self {
         let (view, changes) = (None, ChangeTimes::default());
-        let (is_quarantined, outvoted_since) = (false, None);
-        let (halves, answer) = (None, None);
-        Self { strategy, settings, view, changes, is_quarantined, outvoted_since, halves, answer }
+        let (is_quarantined, losing_since) = (false, None);
+        let (halves, lease_result) = (None, None);
+        Self {
+            strategy,
+            settings,
+            view,
+            changes,
+            is_quarantined,
+            losing_since,
+            halves,
+            lease_result,
+        }
     }
 
     /// Gives the strategy away, for the next membership of this node; this one is over.
@@ -170,17 +179,17 @@ impl Downing {
     }
 
     /// Returns the latest view, if there is anything to decide in it.
-    pub(crate) fn undecided(&self) -> Option<&View> {
+    pub(crate) fn pending_view(&self) -> Option<&View> {
         self.view.as_ref().filter(|view| view.awaits_decision())
     }
 
     /// Returns what the strategy says of a view.
     pub(crate) fn decide(&self, view: &View) -> Decision {
-        self.strategy.decide(&self.without_tie(view))
+        self.strategy.decide(&self.without_tie_win(view))
     }
 
     /// Where a lease decides between equal sides, no side wins without it.
-    fn without_tie(&self, view: &View) -> View {
+    fn without_tie_win(&self, view: &View) -> View {
         if self.strategy.has_lease() { view.with_tie(false) } else { view.clone() }
     }
 
@@ -190,51 +199,55 @@ impl Downing {
     }
 
     /// Returns the halves about which a lease is to be asked, and from when on.
-    pub(crate) fn poll_halves(&self) -> Option<(Instant, &Halves)> {
+    pub(crate) fn poll_lease_request(&self) -> Option<(Instant, &Halves)> {
         let (halves, view) = (self.halves.as_ref()?, self.view.as_ref()?);
-        let is_answered = self.answer.as_ref().is_some_and(|(of, ..)| of == halves);
-        let at = halves.ask_at(self.changes.last?, self.wait(view));
-        (!is_answered).then_some((at, halves))
+        let is_answered =
+            self.lease_result.as_ref().is_some_and(|(answered_for, ..)| answered_for == halves);
+        let request_at = halves.request_at(self.changes.last_change?, self.wait(view));
+        (!is_answered).then_some((request_at, halves))
     }
 
     /// Takes what the lease says: whether this side goes on.
-    pub(crate) fn handle_halves(&mut self, now: Instant, halves: Halves, is_won: bool) {
-        self.answer = Some((halves, is_won, now));
+    pub(crate) fn handle_lease_result(&mut self, now: Instant, halves: Halves, is_won: bool) {
+        self.lease_result = Some((halves, is_won, now));
         if let Some(view) = self.view.clone() {
-            self.note_outvoted(now, &view);
+            self.update_losing_since(now, &view);
         }
     }
 
     /// Returns a lease that this side has got, and needs no more since all are there again.
-    pub(crate) fn poll_whole(&mut self) -> Option<Halves> {
-        let (view, (halves, ..)) = (self.view.as_ref()?, self.answer.as_ref()?);
-        let is_whole = halves.are_whole_in(view);
-        self.answer.take_if(|_| is_whole).filter(|(_, is_won, _)| *is_won).map(|(it, ..)| it)
+    pub(crate) fn poll_lease_release(&mut self) -> Option<Halves> {
+        let (view, (halves, ..)) = (self.view.as_ref()?, self.lease_result.as_ref()?);
+        let is_healed = halves.is_healed_in(view);
+        self.lease_result
+            .take_if(|_| is_healed)
+            .filter(|(_, is_won, _)| *is_won)
+            .map(|(halves, ..)| halves)
     }
 
     /// Returns whether a lease has yet to say which of two halves goes on, or when it has.
-    fn answered_at(&self) -> Result<Option<Instant>, Unanswered> {
-        match (&self.halves, &self.answer) {
+    fn lease_answered_at(&self) -> Result<Option<Instant>, LeasePending> {
+        match (&self.halves, &self.lease_result) {
             (None, _) => Ok(None),
-            (Some(halves), Some((of, _, at))) if of == halves => Ok(Some(*at)),
-            _ => Err(Unanswered),
+            (Some(halves), Some((answered_for, _, at))) if answered_for == halves => Ok(Some(*at)),
+            _ => Err(LeasePending),
         }
     }
 
     /// Takes what the node sees; the wait begins anew if reachability changed, or a member came Up,
     /// Exiting or Down.
     pub fn handle_view(&mut self, now: Instant, view: View) {
-        self.changes = std::mem::take(&mut self.changes).then(now, self.view.as_ref(), &view);
-        let asks = self.strategy.has_lease();
-        self.halves = asks.then(|| Halves::of(&*self.strategy, &view)).flatten();
-        self.note_outvoted(now, &view);
+        self.changes = std::mem::take(&mut self.changes).updated(now, self.view.as_ref(), &view);
+        let has_lease = self.strategy.has_lease();
+        self.halves = has_lease.then(|| Halves::from_view(&*self.strategy, &view)).flatten();
+        self.update_losing_since(now, &view);
         self.view = Some(view);
     }
 
-    fn note_outvoted(&mut self, now: Instant, view: &View) {
+    fn update_losing_since(&mut self, now: Instant, view: &View) {
         let verdict = self.forecast_of(&self.changes, view).map(|(_, verdict)| verdict);
-        let is_outvoted = verdict.is_some_and(|verdict| verdict.nodes.contains(view.own()));
-        self.outvoted_since = self.outvoted_since.or(Some(now)).filter(|_| is_outvoted);
+        let is_losing = verdict.is_some_and(|verdict| verdict.nodes.contains(view.own()));
+        self.losing_since = self.losing_since.or(Some(now)).filter(|_| is_losing);
     }
 
     /// Returns from when on the other side may have declared this node dead, if it is to go. That
@@ -244,7 +257,7 @@ impl Downing {
     pub fn gives_way_at(&self) -> Option<Instant> {
         let members = self.view.as_ref()?.members().iter();
         let known = members.filter(|member| member.status.is_counted()).count();
-        self.outvoted_since?.checked_add(self.settings.stable_after.for_members(known))
+        self.losing_since?.checked_add(self.settings.stable_after.for_members(known))
     }
 
     /// Notes that `by` has quarantined this node: if it is a member, this node goes at once.
@@ -258,7 +271,7 @@ impl Downing {
 
     /// Notes that this process was held up: what it saw before is stale, so the wait begins anew.
     pub fn handle_stall(&mut self, now: Instant) {
-        self.changes = ChangeTimes { last: Some(now), ..ChangeTimes::default() };
+        self.changes = ChangeTimes { last_change: Some(now), ..ChangeTimes::default() };
     }
 
     /// Takes the verdict that is due at `now`; afterwards the wait begins anew.
@@ -266,7 +279,7 @@ impl Downing {
     /// One that is overdue by a whole wait is not given: nobody has looked for so long that the
     /// process was held up.
     pub fn poll_decision(&mut self, now: Instant) -> Option<Verdict> {
-        let cause = self.due(now)?;
+        let cause = self.due_cause(now)?;
         let verdict = self.verdict(cause, &self.changes, self.view.as_ref()?);
         self.handle_stall(now);
         self.is_quarantined = false;
@@ -275,79 +288,85 @@ impl Downing {
 
     /// Returns whether nodes that are in no cluster are a quorum of these members, with those that
     /// were declared dead, and more than half without them. Then the others are no quorum.
-    pub(crate) fn is_quorum_back(&self, former: &View, company: &BTreeSet<Address>) -> bool {
-        let (role, (least, _)) = (self.strategy.counted_role(), self.strategy.counted_between());
-        let (mut back, mut lead) = (0, 0);
+    pub(crate) fn has_quorum_returned(&self, former: &View, unjoined: &BTreeSet<Address>) -> bool {
+        let (role, (min_members, _)) =
+            (self.strategy.counted_role(), self.strategy.counted_between());
+        let (mut returned, mut margin) = (0, 0);
         for member in former.members() {
             if matches!(role, Some(role) if !member.roles.contains(role)) {
                 continue;
             }
-            let is_here = company.contains(member.address.address());
+            let has_returned = unjoined.contains(member.address.address());
             if member.status.is_counted() {
-                lead += if is_here { 1 } else { -1 };
+                margin += if has_returned { 1 } else { -1 };
             } else if member.status != ViewStatus::Down {
                 continue;
             }
-            back += usize::from(is_here);
+            returned += usize::from(has_returned);
         }
-        least > 0 && back >= least && lead > 0
+        min_members > 0 && returned >= min_members && margin > 0
     }
 
     /// Says why the strategy, as it is set, can keep no side of these members, if so.
-    pub(crate) fn flaw(&self, view: &View) -> Option<String> {
+    pub(crate) fn describe_misconfiguration(&self, view: &View) -> Option<String> {
         let role = self.strategy.counted_role();
-        let (least, most) = self.strategy.counted_between();
+        let (min_members, max_members) = self.strategy.counted_between();
         // Who comes or goes changes the count, and who is lost already is weighed by the decision.
-        let all_count = view.counted(None).count() == view.members().len();
-        let spare = usize::from(all_count && !view.awaits_decision());
+        let are_all_counted = view.counted(None).count() == view.members().len();
+        let spare = usize::from(are_all_counted && !view.awaits_decision());
         match (view.counted(role).count(), role) {
             (0, Some(role)) if view.counted(None).count() > 0 => {
                 Some(format!("downing counts those with the role `{role}`, and none has it"))
             }
-            (count, _) if count > most => {
-                Some(format!("the quorum for downing allows {most} at most (there are {count})"))
-            }
-            (count @ 1.., Some(role)) if count < least + spare && count == least => Some(format!(
-                "the quorum for downing needs {least} at least (it counts {count}); only a member without the role `{role}` can be spared"
+            (count, _) if count > max_members => Some(format!(
+                "the quorum for downing allows {max_members} at most (there are {count})"
             )),
-            (count @ 1.., _) if count < least + spare => {
-                Some(format!("the quorum for downing needs {least} at least (it counts {count})"))
+            (count @ 1.., Some(role)) if count < min_members + spare && count == min_members => {
+                Some(format!(
+                    "the quorum for downing needs {min_members} at least (it counts {count}); only a \
+                 member without the role `{role}` can be spared"
+                ))
             }
+            (count @ 1.., _) if count < min_members + spare => Some(format!(
+                "the quorum for downing needs {min_members} at least (it counts {count})"
+            )),
             _ => None,
         }
     }
 
     /// Says what was just decided, and from what.
-    pub(crate) fn account_for(&self, verdict: &Verdict) -> Option<String> {
+    pub(crate) fn describe_verdict(&self, verdict: &Verdict) -> Option<String> {
         let view = self.view.as_ref()?;
-        let (role, mut here, mut all) = (self.strategy.counted_role(), 0, 0);
+        let (role, mut reachable, mut total) = (self.strategy.counted_role(), 0, 0);
         for member in view.unconfirmed() {
-            all += usize::from(member.has_role(role));
+            total += usize::from(member.has_role(role));
         }
         for member in view.counted(role) {
-            here += usize::from(view.is_reachable(&member.address));
-            all += 1;
+            reachable += usize::from(view.is_reachable(&member.address));
+            total += 1;
         }
         let Verdict { decision, cause, nodes } = verdict;
         let oldest = if view.has_oldest(role) { "with" } else { "without" };
         let strategy = self.strategy.identity();
         // These end all only where this side would stay, were it sure of that.
-        let keeps = self.strategy.keeps_one_side();
-        let but = if keeps && *decision == Decision::DownAll { UNSURE } else { "" };
-        let seen = match view.indirectly_connected().is_empty() {
+        let keeps_one_side = self.strategy.keeps_one_side();
+        let caveat =
+            if keeps_one_side && *decision == Decision::DownAll { UNCONFIRMED_CAVEAT } else { "" };
+        let details = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {
-                let goes = if *decision == Decision::DownSelf { NOT_STEADY } else { "" };
-                format!("only those count that could be reached all the time{goes}")
+                let caveat = if *decision == Decision::DownSelf { UNSTABLE_CAVEAT } else { "" };
+                format!("only those count that could be reached all the time{caveat}")
             }
             true => format!(
-                "{here} of {all} members that count are on this side, {oldest} the oldest{but}"
+                "{reachable} of {total} members that count are on this side, {oldest} the \
+                 oldest{caveat}"
             ),
-            false => list(&view.complaints()),
+            false => list(&view.describe_reports()),
         };
-        let seen = self.flaw(view).unwrap_or(seen);
+        let details = self.describe_misconfiguration(view).unwrap_or(details);
         let nodes = list(nodes);
         Some(format!(
-            "this node decides to {decision} ({nodes}), as {cause}: {seen}; by {strategy}"
+            "this node decides to {decision} ({nodes}), as {cause}: {details}; by {strategy}"
         ))
     }
 
@@ -355,12 +374,12 @@ impl Downing {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let view = self.view.as_ref().filter(|view| view.awaits_decision())?;
-        let decides = view.is_responsible() || view.leads_newcomers();
+        let decides = view.is_responsible() || view.leads_joining_side();
         let stable = self.stable_at(&self.changes, view).filter(|_| decides);
-        match self.answered_at() {
+        match self.lease_answered_at() {
             Ok(None) => [stable, self.unstable_at(&self.changes, view)].into_iter().flatten().min(),
             Ok(answered) => stable.max(answered).filter(|_| stable.is_some()),
-            Err(Unanswered) => None,
+            Err(LeasePending) => None,
         }
     }
 
@@ -377,7 +396,7 @@ impl Downing {
     /// Returns the same as [`forecast`](Self::forecast) would after taking this view.
     #[must_use]
     pub fn forecast_with(&self, now: Instant, view: &View) -> Option<(Instant, Verdict)> {
-        self.forecast_of(&self.changes.clone().then(now, self.view.as_ref(), view), view)
+        self.forecast_of(&self.changes.clone().updated(now, self.view.as_ref(), view), view)
     }
 
     fn forecast_of(&self, changes: &ChangeTimes, view: &View) -> Option<(Instant, Verdict)> {
@@ -391,7 +410,7 @@ impl Downing {
     /// A decision may have counted on a member that was just changing sides, and never heard of it.
     /// So until all have, this side stays only if it is enough against those who have lost it, too.
     fn verdict(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
-        let verdict = self.verdict_of_living(cause, changes, view);
+        let verdict = self.verdict_of_live_members(cause, changes, view);
         if verdict.decision != Decision::DownUnreachable || view.unconfirmed().is_empty() {
             return verdict;
         }
@@ -402,22 +421,27 @@ impl Downing {
         for member in view.unconfirmed() {
             lost.insert(member.address.clone());
         }
-        let before = view.clone().with_votes_of(view.unconfirmed().to_vec());
-        if self.decide(&before.parted_from(&lost)) == Decision::DownUnreachable {
+        let before = view.clone().with_counted(view.unconfirmed().to_vec());
+        if self.decide(&before.partitioned_from(&lost)) == Decision::DownUnreachable {
             return verdict;
         }
         let decision = Decision::DownReachable;
         Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, view) }
     }
 
-    fn verdict_of_living(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
+    fn verdict_of_live_members(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
         let decision = match cause {
-            Cause::Unstable if view.knows_fewest() => return self.end_of_unrest(changes, view),
+            Cause::Unstable if view.supports_minimal_downing() => {
+                return self.unstable_verdict(changes, view);
+            }
             Cause::Unstable => Decision::DownAll,
             Cause::Stable if self.strategy.has_lease() => {
-                let halves = Halves::of(&*self.strategy, view);
-                let answer = self.answer.as_ref().filter(|(of, ..)| Some(of) == halves.as_ref());
-                let view = view.with_tie(answer.is_some_and(|(_, is_won, _)| *is_won));
+                let halves = Halves::from_view(&*self.strategy, view);
+                let result = self
+                    .lease_result
+                    .as_ref()
+                    .filter(|(answered_for, ..)| Some(answered_for) == halves.as_ref());
+                let view = view.with_tie(result.is_some_and(|(_, is_won, _)| *is_won));
                 let decision = self.strategy.decide(&view);
                 return Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, &view) };
             }
@@ -429,20 +453,20 @@ impl Downing {
 
     /// Lets those stay that were never in trouble, if the strategy would keep them without the
     /// others. Otherwise this node goes, and says nothing of others.
-    fn end_of_unrest(&self, changes: &ChangeTimes, view: &View) -> Verdict {
-        let parted = self.without_tie(&view.parted_from(&changes.troubled));
-        let stays = !changes.troubled.contains(view.own())
-            && self.strategy.decide(&parted) == Decision::DownUnreachable;
-        let decision = if stays { Decision::DownUnreachable } else { Decision::DownSelf };
-        let mut nodes = decision.nodes(&*self.strategy, &parted);
-        if stays && !view.may_act() {
+    fn unstable_verdict(&self, changes: &ChangeTimes, view: &View) -> Verdict {
+        let partitioned = self.without_tie_win(&view.partitioned_from(&changes.affected));
+        let survives = !changes.affected.contains(view.own())
+            && self.strategy.decide(&partitioned) == Decision::DownUnreachable;
+        let decision = if survives { Decision::DownUnreachable } else { Decision::DownSelf };
+        let mut nodes = decision.nodes(&*self.strategy, &partitioned);
+        if survives && !view.may_act() {
             // One that has not come Up leaves it to the others.
             nodes.clear();
         }
         Verdict { decision, cause: Cause::Unstable, nodes }
     }
 
-    fn due(&mut self, now: Instant) -> Option<Cause> {
+    fn due_cause(&mut self, now: Instant) -> Option<Cause> {
         if self.is_quarantined {
             return Some(Cause::Quarantined);
         }
@@ -464,15 +488,15 @@ impl Downing {
     fn stable_at(&self, changes: &ChangeTimes, view: &View) -> Option<Instant> {
         let wait = self.wait(view);
         // A change of members makes a new version, which takes a moment to be marked by all.
-        let patience = if view.awaits_marks() { wait / 2 } else { Duration::ZERO };
-        changes.last?.checked_add(wait + patience)
+        let grace = if view.awaits_marks() { wait / 2 } else { Duration::ZERO };
+        changes.last_change?.checked_add(wait + grace)
     }
 
     fn unstable_at(&self, changes: &ChangeTimes, view: &View) -> Option<Instant> {
         let wait = self.wait(view);
         match self.settings.unstable {
             Unstable::DownAll => {
-                changes.unsettled?.checked_add(wait + (wait * 3 / 4).max(LEAST_UNSTABLE))
+                changes.unstable_since?.checked_add(wait + (wait * 3 / 4).max(MIN_UNSTABLE_MARGIN))
             }
             Unstable::Wait => None,
         }
@@ -485,29 +509,29 @@ impl Downing {
 
 impl ChangeTimes {
     /// Notes what changes at `now` from one view to the next.
-    fn then(mut self, now: Instant, old: Option<&View>, new: &View) -> Self {
+    fn updated(mut self, now: Instant, old: Option<&View>, new: &View) -> Self {
         let change = ViewChange::between(old, new);
         if change != ViewChange::None {
-            self.last = Some(now);
+            self.last_change = Some(now);
         }
         match change {
             // Each loss has its own wait, and probation keeps ever new members from being lost.
-            ViewChange::Loss if !self.is_restless => self.unsettled = Some(now),
+            ViewChange::Loss if !self.is_flapping => self.unstable_since = Some(now),
             ViewChange::Return => {
-                self.unsettled.get_or_insert(now);
-                self.is_restless = true;
+                self.unstable_since.get_or_insert(now);
+                self.is_flapping = true;
             }
-            ViewChange::Loss | ViewChange::Complaint => {
-                self.unsettled.get_or_insert(now);
+            ViewChange::Loss | ViewChange::LoneReport => {
+                self.unstable_since.get_or_insert(now);
             }
             ViewChange::Membership | ViewChange::None => {}
         }
         // What one says alone is settled by the leader, and no reason for all to go.
         if !new.awaits_decision() || new.contested().is_empty() {
-            (self.unsettled, self.is_restless) = (None, false);
-            self.troubled.clear();
+            (self.unstable_since, self.is_flapping) = (None, false);
+            self.affected.clear();
         }
-        self.troubled.extend(new.accused().cloned());
+        self.affected.extend(new.contested_subjects().cloned());
         self
     }
 }
@@ -518,7 +542,7 @@ enum ViewChange {
     None,
     Membership,
     /// One observer more or less stands alone with what it says.
-    Complaint,
+    LoneReport,
     /// More members are missing.
     Loss,
     /// A member is back, whatever else has changed.
@@ -535,32 +559,35 @@ impl ViewChange {
         if before.difference(&after).any(is_alive) {
             return Self::Return;
         }
-        if !after.is_subset(&before) || old.is_some_and(|old| has_lost_unmissed(old, new)) {
+        if !after.is_subset(&before) || old.is_some_and(|old| has_undetected_loss(old, new)) {
             return Self::Loss;
         }
         let (before, after) = (old.map_or_else(BTreeSet::new, View::troubled), new.troubled());
         if !after.is_subset(&before) || before.difference(&after).any(is_alive) {
-            return Self::Complaint;
+            return Self::LoneReport;
         }
         // It may go for that, though one alone says so: a cut may have moved, and put it behind.
-        if old.is_some_and(|old| new.accuses_an_observer_since(old)) {
-            return Self::Complaint;
+        if old.is_some_and(|old| new.has_lost_observer_since(old)) {
+            return Self::LoneReport;
         }
-        let is_news = |(node, status)| {
+        let is_changed = |(node, status)| {
             let matters = matches!(status, ViewStatus::Up | ViewStatus::Exiting | ViewStatus::Down);
             matters && old.and_then(|old| old.status(node)) != Some(status)
         };
         let mut statuses = new.members().iter().map(|member| (&member.address, member.status));
-        if statuses.any(is_news) { Self::Membership } else { Self::None }
+        if statuses.any(is_changed) { Self::Membership } else { Self::None }
     }
 }
 
 /// Returns whether a member that counted is Down before anybody has missed it, as when it is
 /// started again at once. It is lost like one that crashes, and no sign of unrest.
-fn has_lost_unmissed(old: &View, new: &View) -> bool {
+fn has_undetected_loss(old: &View, new: &View) -> bool {
     for member in old.members() {
         let is_down = new.status(&member.address) == Some(ViewStatus::Down);
-        if is_down && member.status.is_counted() && !old.accused().any(|it| *it == member.address) {
+        if is_down
+            && member.status.is_counted()
+            && !old.contested_subjects().any(|node| *node == member.address)
+        {
             return true;
         }
     }
@@ -572,17 +599,17 @@ const SCALED_AT_100: Duration = Duration::from_secs(20);
 /// Twice the members, so that the smallest clusters wait for more than one detection.
 const ROUNDS_AT_100: f64 = 200.0;
 /// Beyond this many members the scaled wait grows no more.
-const MOST_SCALED: usize = 100_000;
+const MAX_SCALED_MEMBERS: usize = 100_000;
 /// Shorter waits would be decided before gossip has gone round once.
-const LEAST_WAIT: Duration = Duration::from_secs(1);
+const MIN_WAIT: Duration = Duration::from_secs(1);
 /// A wait beyond a day is a mistake, and times stay far from overflow.
-const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// What the time for instability goes beyond the wait, at least.
-const LEAST_UNSTABLE: Duration = Duration::from_secs(4);
+const MIN_UNSTABLE_MARGIN: Duration = Duration::from_secs(4);
 /// Why a node goes at the end of an unrest.
-const NOT_STEADY: &str = ", and they are too few, or this node is none of them";
+const UNSTABLE_CAVEAT: &str = ", and they are too few, or this node is none of them";
 /// Why a side goes that has what its strategy asks for.
-const UNSURE: &str = ", but members have come up or left just before, and the other side may go on \
+const UNCONFIRMED_CAVEAT: &str = ", but members have come up or left just before, and the other side may go on \
     if it has not heard of that";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Minimum vertex cover: [`smallest`] finds the fewest members to down so that the remaining
+//! Minimum vertex cover: [`minimum_cover`] finds the fewest members to down so that the remaining
 //! members are fully connected.
 //!
 //! A *hole* is a broken link: a pair of members in which at least one cannot reach the other. At
@@ -21,105 +21,110 @@ pub(super) type Rows = [(usize, usize)];
 /// An observer is always chosen if it is the only member to report a subject, and the subject
 /// reports no member. Such an observer cannot receive or is lying, and must not survive in place of
 /// its subject. This rule never enlarges the cover, because the subject has no other hole.
-pub(super) fn smallest(rows: &Rows) -> Vec<usize> {
-    let mut chosen = lone_accusers(rows);
-    let mut holes = Holes::default();
-    let is_left =
+pub(super) fn minimum_cover(rows: &Rows) -> Vec<usize> {
+    let mut chosen = lone_observers(rows);
+    let mut graph = Graph::default();
+    let is_uncovered =
         |(a, b): &&(usize, usize)| a != b && !chosen.contains_key(a) && !chosen.contains_key(b);
-    for (a, b) in rows.iter().filter(is_left) {
-        holes.entry(*a).or_default().insert(*b, ());
-        holes.entry(*b).or_default().insert(*a, ());
+    for (a, b) in rows.iter().filter(is_uncovered) {
+        graph.entry(*a).or_default().insert(*b, ());
+        graph.entry(*b).or_default().insert(*a, ());
     }
-    let mut search = Search { steps: MOST_STEPS };
-    let most = holes.len();
-    add(&mut chosen, &search.cover(holes, most).unwrap_or_default());
+    let mut search = Search { remaining_steps: MAX_STEPS };
+    let max_size = graph.len();
+    insert_all(&mut chosen, &search.cover(graph, max_size).unwrap_or_default());
     chosen.keys().copied().collect()
 }
 
 /// Returns the observers of the subjects that appear in no other row.
-fn lone_accusers(rows: &Rows) -> Places {
+fn lone_observers(rows: &Rows) -> MemberSet {
     let last = rows.iter().map(|(observer, subject)| *observer.max(subject)).max();
     let mut mentions = vec![0_usize; last.map_or(0, |last| last + 1)];
     for member in rows.iter().flat_map(|(observer, subject)| [*observer, *subject]) {
         mentions.get_mut(member).into_iter().for_each(|count| *count += 1);
     }
-    let is_alone = |(_, subject): &&(usize, usize)| mentions.get(*subject) == Some(&1);
-    let mut alone = Places::new();
-    for (observer, _) in rows.iter().filter(is_alone) {
-        alone.insert(*observer, ());
+    let is_mentioned_once = |(_, subject): &&(usize, usize)| mentions.get(*subject) == Some(&1);
+    let mut observers = MemberSet::new();
+    for (observer, _) in rows.iter().filter(is_mentioned_once) {
+        observers.insert(*observer, ());
     }
-    alone
+    observers
 }
 
-fn add(places: &mut Places, more: &Places) {
-    for place in more.keys() {
-        places.insert(*place, ());
+fn insert_all(set: &mut MemberSet, more: &MemberSet) {
+    for member in more.keys() {
+        set.insert(*member, ());
     }
 }
 
 /// A set of members, identified by rank.
-type Places = LiteMap<usize, ()>;
+type MemberSet = LiteMap<usize, ()>;
 /// The graph of broken links, as adjacency lists. Members without a broken link are absent.
-type Holes = LiteMap<usize, Places>;
+type Graph = LiteMap<usize, MemberSet>;
 
 struct Search {
     /// The remaining step budget.
-    steps: u32,
+    remaining_steps: u32,
 }
 
 impl Search {
-    /// Returns the best cover with at most `most` members. Each connected component is solved
+    /// Returns the best cover with at most `max_size` members. Each connected component is solved
     /// separately.
-    fn cover(&mut self, holes: Holes, most: usize) -> Option<Places> {
-        let mut chosen = Places::new();
-        let groups = groups(holes);
-        let mut waiting = groups.len();
-        for group in groups {
+    fn cover(&mut self, graph: Graph, max_size: usize) -> Option<MemberSet> {
+        let mut chosen = MemberSet::new();
+        let components = connected_components(graph);
+        let mut unsolved = components.len();
+        for component in components {
             // Each remaining component needs at least one member.
-            waiting -= 1;
-            let left = most.checked_sub(chosen.len() + waiting)?;
-            add(&mut chosen, &self.cover_group(group, left)?);
+            unsolved -= 1;
+            let budget = max_size.checked_sub(chosen.len() + unsolved)?;
+            insert_all(&mut chosen, &self.cover_component(component, budget)?);
         }
         Some(chosen)
     }
 
     /// Covers a connected component by branching: the cover contains either the member with the
     /// most holes, or all of that member's neighbours.
-    fn cover_group(&mut self, group: Holes, most: usize) -> Option<Places> {
-        let (member, ends) = worst(&group)?;
-        let count: usize = group.values().map(Places::len).sum();
-        if count > 2 * most * ends.len() {
+    fn cover_component(&mut self, component: Graph, max_size: usize) -> Option<MemberSet> {
+        let (member, neighbours) = max_degree_member(&component)?;
+        let count: usize = component.values().map(MemberSet::len).sum();
+        if count > 2 * max_size * neighbours.len() {
             return None;
         }
-        if self.steps == 0 || group.len() > MOST_SEARCHED {
-            return Some(greedy(group)).filter(|cover| cover.len() <= most);
+        if self.remaining_steps == 0 || component.len() > MAX_COMPONENT_SIZE {
+            return Some(greedy(component)).filter(|cover| cover.len() <= max_size);
         }
-        self.steps -= 1;
-        let mut alone = Places::new();
-        alone.insert(member, ());
-        let with = self.cover_without(&group, alone, most);
-        let most = with.as_ref().map_or(most, Places::len);
-        let without = self.cover_without(&group, ends.clone(), most);
+        self.remaining_steps -= 1;
+        let mut single = MemberSet::new();
+        single.insert(member, ());
+        let with = self.cover_including(&component, single, max_size);
+        let max_size = with.as_ref().map_or(max_size, MemberSet::len);
+        let without = self.cover_including(&component, neighbours.clone(), max_size);
         // Among covers of equal size, the lexicographically greater cover keeps the members with
         // higher priority.
         with.into_iter().chain(without).min_by(|a, b| a.len().cmp(&b.len()).then(b.cmp(a)))
     }
 
-    /// Returns the best cover that includes `gone`.
-    fn cover_without(&mut self, group: &Holes, mut gone: Places, most: usize) -> Option<Places> {
-        let left = most.checked_sub(gone.len())?;
-        let mut rest = group.clone();
-        gone.keys().for_each(|member| remove(&mut rest, *member));
-        add(&mut gone, &self.cover(rest, left)?);
-        Some(gone)
+    /// Returns the best cover that includes `included`.
+    fn cover_including(
+        &mut self,
+        component: &Graph,
+        mut included: MemberSet,
+        max_size: usize,
+    ) -> Option<MemberSet> {
+        let budget = max_size.checked_sub(included.len())?;
+        let mut rest = component.clone();
+        included.keys().for_each(|member| remove(&mut rest, *member));
+        insert_all(&mut included, &self.cover(rest, budget)?);
+        Some(included)
     }
 }
 
 /// Builds a cover by repeatedly picking the member with the most holes.
-fn greedy(mut holes: Holes) -> Places {
-    let mut chosen = Places::new();
-    while let Some((member, _)) = worst(&holes) {
-        remove(&mut holes, member);
+fn greedy(mut graph: Graph) -> MemberSet {
+    let mut chosen = MemberSet::new();
+    while let Some((member, _)) = max_degree_member(&graph) {
+        remove(&mut graph, member);
         chosen.insert(member, ());
     }
     chosen
@@ -127,44 +132,47 @@ fn greedy(mut holes: Holes) -> Places {
 
 /// Returns the member with the most holes, and its neighbours. On a tie, returns the member with
 /// the lowest priority.
-fn worst(holes: &Holes) -> Option<(usize, &Places)> {
-    holes.iter().max_by_key(|(member, ends)| (ends.len(), **member)).map(|(it, ends)| (*it, ends))
+fn max_degree_member(graph: &Graph) -> Option<(usize, &MemberSet)> {
+    graph
+        .iter()
+        .max_by_key(|(member, neighbours)| (neighbours.len(), **member))
+        .map(|(member, neighbours)| (*member, neighbours))
 }
 
 /// Removes a member from the graph, along with neighbours that have no other hole.
-fn remove(holes: &mut Holes, member: usize) {
-    for (end, ()) in holes.remove(&member).unwrap_or_default() {
-        if let Some(ends) = holes.get_mut(&end) {
-            ends.remove(&member);
-            if ends.is_empty() {
-                holes.remove(&end);
+fn remove(graph: &mut Graph, member: usize) {
+    for (neighbour, ()) in graph.remove(&member).unwrap_or_default() {
+        if let Some(neighbours) = graph.get_mut(&neighbour) {
+            neighbours.remove(&member);
+            if neighbours.is_empty() {
+                graph.remove(&neighbour);
             }
         }
     }
 }
 
 /// Splits the graph into connected components.
-fn groups(mut holes: Holes) -> Vec<Holes> {
-    let mut groups = Vec::new();
-    while let Some((first, _)) = holes.first() {
-        let (mut waiting, mut group) = (vec![*first], Holes::new());
-        while let Some(member) = waiting.pop() {
-            if let Some(ends) = holes.remove(&member) {
-                waiting.extend(ends.keys());
-                group.insert(member, ends);
+fn connected_components(mut graph: Graph) -> Vec<Graph> {
+    let mut components = Vec::new();
+    while let Some((first, _)) = graph.first() {
+        let (mut stack, mut component) = (vec![*first], Graph::new());
+        while let Some(member) = stack.pop() {
+            if let Some(neighbours) = graph.remove(&member) {
+                stack.extend(neighbours.keys());
+                component.insert(member, neighbours);
             }
         }
-        groups.push(group);
+        components.push(component);
     }
-    groups
+    components
 }
 
 /// The step limit of a search, which corresponds to tens of milliseconds at worst. 40 random holes
 /// among 50 members need far fewer steps.
-const MOST_STEPS: u32 = 20_000;
+const MAX_STEPS: u32 = 20_000;
 /// The size of the largest component that is searched exactly. Each member may add a level of
 /// recursion.
-const MOST_SEARCHED: usize = 256;
+const MAX_COMPONENT_SIZE: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -197,14 +205,14 @@ mod tests {
             (&[(0, 1), (1, 2), (2, 0)], &[1, 2]),
         ];
         for (rows, golden) in table {
-            assert_eq!(smallest(rows), golden, "{rows:?}");
+            assert_eq!(minimum_cover(rows), golden, "{rows:?}");
         }
     }
 
     #[test]
     fn two_halves_of_a_hundred_lose_one_half() {
         let rows = (0..50).flat_map(|a| (50..100).flat_map(move |b| [(a, b), (b, a)]));
-        assert_eq!(smallest(&rows.collect::<Vec<_>>()), Vec::from_iter(50..100));
+        assert_eq!(minimum_cover(&rows.collect::<Vec<_>>()), Vec::from_iter(50..100));
     }
 
     #[test]
@@ -214,29 +222,29 @@ mod tests {
             let row = |_| (rng.usize(..members), rng.usize(..members));
             let rows: BTreeSet<_> = (0..3 * members).map(row).filter(|(a, b)| a != b).collect();
             let rows = Vec::from_iter(rows);
-            assert_covers(&smallest(&rows).into_iter().collect(), &rows);
+            assert_covers(&minimum_cover(&rows).into_iter().collect(), &rows);
         }
     }
 
     proptest! {
         #[test]
         fn the_cover_is_the_best_of_all_sets(rows in any_rows()) {
-            let chosen: BTreeSet<_> = smallest(&rows).into_iter().collect();
+            let chosen: BTreeSet<_> = minimum_cover(&rows).into_iter().collect();
             assert_covers(&chosen, &rows);
-            let accusers: BTreeSet<_> = lone_accusers(&rows).keys().copied().collect();
-            let sets = (0_u32..1 << MOST).map(|bits| {
-                (0..MOST).filter(|place| bits >> place & 1 == 1).collect::<BTreeSet<_>>()
+            let observers: BTreeSet<_> = lone_observers(&rows).keys().copied().collect();
+            let sets = (0_u32..1 << MAX_MEMBERS).map(|bits| {
+                (0..MAX_MEMBERS).filter(|member| bits >> member & 1 == 1).collect::<BTreeSet<_>>()
             });
             let covers: Vec<_> = sets.filter(|set| is_cover(set, &rows)).collect();
-            let fewest = covers.iter().map(BTreeSet::len).min();
-            let fair = covers.into_iter().filter(|set| Some(set.len()) == fewest);
-            let best = fair.filter(|set| accusers.is_subset(set)).max();
+            let min_size = covers.iter().map(BTreeSet::len).min();
+            let minimal = covers.into_iter().filter(|set| Some(set.len()) == min_size);
+            let best = minimal.filter(|set| observers.is_subset(set)).max();
             assert_eq!(Some(chosen), best);
         }
     }
 
     fn any_rows() -> impl Strategy<Value = Vec<(usize, usize)>> {
-        let row = (0..MOST, 0..MOST).prop_filter("of another", |(a, b)| a != b);
+        let row = (0..MAX_MEMBERS, 0..MAX_MEMBERS).prop_filter("of another", |(a, b)| a != b);
         proptest::collection::btree_set(row, 0..20).prop_map(Vec::from_iter)
     }
 
@@ -248,5 +256,5 @@ mod tests {
         rows.iter().all(|(a, b)| chosen.contains(a) || chosen.contains(b))
     }
 
-    const MOST: usize = 7;
+    const MAX_MEMBERS: usize = 7;
 }

@@ -96,7 +96,7 @@ pub struct Unreachability {
 /// A snapshot of one node's knowledge about its data centre.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    own: UniqueAddress,
+    local: UniqueAddress,
     leader: Option<UniqueAddress>,
     /// The members, in address order.
     members: Vec<ViewMember>,
@@ -107,7 +107,7 @@ pub struct View {
     marks: Option<Marks>,
     /// Whether a member of another data centre relays the seen marks to all connected members.
     is_bridged: bool,
-    ties: TieRule,
+    tie_rule: TieRule,
     /// The members that counted before the latest changes, which some members may have missed. The
     /// value is `None` unless all members support this rule.
     agreed: Option<BTreeSet<UniqueAddress>>,
@@ -135,50 +135,51 @@ enum TieRule {
 }
 
 impl View {
-    /// Creates the view of the node `own` from the leader, the members, the unreachability reports,
+    /// Creates the view of the node `local` from the leader, the members, the unreachability reports,
     /// and the members that have seen the current gossip.
     ///
     /// Reports are ignored if their observer or subject is `Down` or not a member, because the
     /// links of such a node are no longer relevant.
     #[must_use]
     pub fn new(
-        own: UniqueAddress,
+        local: UniqueAddress,
         leader: Option<UniqueAddress>,
         members: Vec<ViewMember>,
         rows: impl IntoIterator<Item = Unreachability>,
         seen: BTreeSet<UniqueAddress>,
     ) -> Self {
         let view = Self {
-            own,
+            local,
             leader,
             members: Vec::new(),
             rows: rows.into_iter().collect(),
             seen,
             marks: None,
             is_bridged: false,
-            ties: TieRule::LowestAddress,
+            tie_rule: TieRule::LowestAddress,
             agreed: None,
             unconfirmed: Vec::new(),
             unreachable: BTreeSet::new(),
             indirect: BTreeSet::new(),
             awaits_marks: false,
         };
-        view.of(members)
+        view.with_members(members)
     }
 
     /// Adds the members, and discards the rows that involve non-members or `Down` members.
-    fn of(mut self, members: Vec<ViewMember>) -> Self {
-        self.add(members);
+    fn with_members(mut self, members: Vec<ViewMember>) -> Self {
+        self.add_members(members);
         let mut rows = std::mem::take(&mut self.rows);
-        let is_living =
-            |node: &UniqueAddress| self.status(node).is_some_and(|it| it != ViewStatus::Down);
-        rows.retain(|row| is_living(&row.observer) && is_living(&row.subject));
+        let is_live = |node: &UniqueAddress| {
+            self.status(node).is_some_and(|status| status != ViewStatus::Down)
+        };
+        rows.retain(|row| is_live(&row.observer) && is_live(&row.subject));
         rows.sort_unstable();
         rows.dedup();
-        Self { rows, ..self }.derived()
+        Self { rows, ..self }.recomputed()
     }
 
-    fn add(&mut self, members: Vec<ViewMember>) {
+    fn add_members(&mut self, members: Vec<ViewMember>) {
         self.members.extend(members);
         self.members.sort_unstable_by(|one, other| one.address.cmp(&other.address));
     }
@@ -205,7 +206,7 @@ impl View {
     #[must_use]
     #[doc(hidden)]
     pub fn with_marks(self, marks: Marks) -> Self {
-        Self { marks: Some(marks), ties: TieRule::Oldest, ..self }.derived()
+        Self { marks: Some(marks), tie_rule: TieRule::Oldest, ..self }.recomputed()
     }
 
     /// Requires a side to win a tie by both rules: the lowest address and the oldest member.
@@ -215,13 +216,13 @@ impl View {
     #[must_use]
     #[doc(hidden)]
     pub fn between_rules(self) -> Self {
-        Self { ties: TieRule::Both, ..self }
+        Self { tie_rule: TieRule::Both, ..self }
     }
 
     /// Adds `members` with the given statuses so that they are counted, replacing any existing
     /// entries for the same members.
     #[must_use]
-    pub(crate) fn with_votes_of(mut self, members: Vec<ViewMember>) -> Self {
+    pub(crate) fn with_counted(mut self, members: Vec<ViewMember>) -> Self {
         if members.is_empty() {
             return self;
         }
@@ -230,8 +231,8 @@ impl View {
         if let Some(agreed) = &mut self.agreed {
             agreed.extend(counted);
         }
-        self.add(members);
-        self.derived()
+        self.add_members(members);
+        self.recomputed()
     }
 
     /// Sets the members that were downed by a decision that some members may have missed.
@@ -247,7 +248,7 @@ impl View {
 
     /// Returns a copy of the view in which `is_won` determines whether this side wins a tie.
     pub(super) fn with_tie(&self, is_won: bool) -> Self {
-        Self { ties: TieRule::Lease { is_won }, ..self.clone() }
+        Self { tie_rule: TieRule::Lease { is_won }, ..self.clone() }
     }
 
     /// Returns the members that counted before the latest changes, or `None` unless all members
@@ -258,13 +259,13 @@ impl View {
 
     /// Returns whether a member that reports other members has itself become unreachable since
     /// `before`.
-    pub(super) fn accuses_an_observer_since(&self, before: &Self) -> bool {
+    pub(super) fn has_lost_observer_since(&self, before: &Self) -> bool {
         let is_new = |node| !self.is_reachable(node) && before.is_reachable(node);
         self.rows.iter().any(|row| is_new(&row.observer))
     }
 
     /// Describes the unreachability reports, with one line for each row.
-    pub(super) fn complaints(&self) -> Vec<String> {
+    pub(super) fn describe_reports(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for Unreachability { observer, subject } in &self.rows {
             lines.push(format!("{} misses {}", observer.address(), subject.address()));
@@ -280,12 +281,12 @@ impl View {
 
     /// Returns whether this side wins a tie among `members`, which must be in address order.
     pub(super) fn wins_tie(&self, members: &[&ViewMember]) -> bool {
-        let is_here = |member: Option<&&ViewMember>| {
+        let is_reachable = |member: Option<&&ViewMember>| {
             member.is_some_and(|member| self.is_reachable(&member.address))
         };
-        let lowest = || is_here(members.first());
-        let oldest = || is_here(members.iter().min_by_key(|member| table::age(member)));
-        match self.ties {
+        let lowest = || is_reachable(members.first());
+        let oldest = || is_reachable(members.iter().min_by_key(|member| table::age(member)));
+        match self.tie_rule {
             TieRule::LowestAddress => lowest(),
             TieRule::Both => lowest() && oldest(),
             TieRule::Oldest => oldest(),
@@ -295,20 +296,22 @@ impl View {
 
     /// Returns the view of a hypothetical clean partition, in which exactly the `lost` members are
     /// unreachable.
-    pub(crate) fn parted_from(&self, lost: &BTreeSet<UniqueAddress>) -> Self {
+    pub(crate) fn partitioned_from(&self, lost: &BTreeSet<UniqueAddress>) -> Self {
         let living = self.members.iter().filter(|member| member.status != ViewStatus::Down);
         let living = living.map(|member| member.address.clone());
-        let (gone, here): (BTreeSet<_>, BTreeSet<_>) = living.partition(|it| lost.contains(it));
-        let observer = here.get(&self.own).or(here.first()).unwrap_or(&self.own).clone();
+        let (unreachable, reachable): (BTreeSet<_>, BTreeSet<_>) =
+            living.partition(|node| lost.contains(node));
+        let observer =
+            reachable.get(&self.local).or(reachable.first()).unwrap_or(&self.local).clone();
         let row = |subject| Unreachability { observer: observer.clone(), subject };
-        let marks = self.marks.as_ref().map(|_| Marks { marked: here.clone(), monitored: 0 });
-        let rows = gone.into_iter().map(row).collect();
-        Self { rows, marks, seen: here, ..self.clone() }.derived()
+        let marks = self.marks.as_ref().map(|_| Marks { marked: reachable.clone(), monitored: 0 });
+        let rows = unreachable.into_iter().map(row).collect();
+        Self { rows, marks, seen: reachable, ..self.clone() }.recomputed()
     }
 
     /// Returns whether all members support minimal downing, which downs the fewest members in a
     /// partial partition.
-    pub(super) fn knows_fewest(&self) -> bool {
+    pub(super) fn supports_minimal_downing(&self) -> bool {
         self.marks.is_some()
     }
 
@@ -318,7 +321,7 @@ impl View {
     }
 
     /// Returns whether this side is certain to be the only survivor, given that it wins among the
-    /// currently counted members. `keeps` evaluates whether this side wins among a set of members.
+    /// currently counted members. `wins` evaluates whether this side wins among a set of members.
     /// Returns `None` unless all members support this rule.
     ///
     /// Only the leader moves members to `Up` or `Exiting`. The leader waits until all members have
@@ -326,17 +329,17 @@ impl View {
     /// side can therefore have missed only the latest changes, so this side must also win without
     /// those changes. The check is unnecessary if the leader that made the changes is on the other
     /// side.
-    pub(super) fn is_alone(
+    pub(super) fn is_sole_survivor(
         &self,
         role: Option<&str>,
-        keeps: impl Fn(&[&ViewMember]) -> bool,
+        wins: impl Fn(&[&ViewMember]) -> bool,
     ) -> Option<bool> {
         let agreed = self.agreed.as_ref()?;
         let before = || self.members.iter().filter(|member| agreed.contains(&member.address));
-        let is_led_there =
+        let is_leader_unreachable =
             before().next().is_some_and(|leader| !self.is_reachable(&leader.address));
         let before: Vec<_> = before().filter(|member| member.has_role(role)).collect();
-        Some(is_led_there || before.is_empty() || keeps(&before))
+        Some(is_leader_unreachable || before.is_empty() || wins(&before))
     }
 
     /// Returns whether this side is certain to know of every member that has become `Up` or
@@ -346,14 +349,14 @@ impl View {
     /// the `Up` or `Leaving` member with the lowest address, so this side knows all changes if that
     /// member is on this side. A member that started leaving before it became `Up` is the leader
     /// only if all members know that it is leaving.
-    pub(super) fn has_all_news(&self) -> bool {
+    pub(super) fn knows_all_changes(&self) -> bool {
         let is_up = |member: &&ViewMember| member.status.is_counted();
         let was_up = |member: &&ViewMember| is_up(member) && member.up_number != u64::MAX;
         let leaders = [self.members.iter().find(is_up), self.members.iter().find(was_up)];
-        let is_here = |leader: Option<&ViewMember>| {
+        let is_reachable = |leader: Option<&ViewMember>| {
             leader.is_some_and(|leader| self.is_reachable(&leader.address))
         };
-        self.knows_fewest() && leaders.into_iter().all(is_here)
+        self.supports_minimal_downing() && leaders.into_iter().all(is_reachable)
     }
 
     /// Returns the members that a decision concerns: the unreachable members, except that a lone
@@ -361,27 +364,28 @@ impl View {
     /// by such an observer do not change the result.
     #[must_use]
     pub fn troubled(&self) -> BTreeSet<&UniqueAddress> {
-        let alone = self.rows.iter().filter(|row| self.is_lone(row)).map(|row| &row.observer);
-        alone.chain(self.contested()).collect()
+        let lone_observers =
+            self.rows.iter().filter(|row| self.is_lone(row)).map(|row| &row.observer);
+        lone_observers.chain(self.contested()).collect()
     }
 
     /// Returns the members that are unreachable according to more than a lone, contradicted
     /// observer. The local node is excluded.
     #[must_use]
     pub fn contested(&self) -> BTreeSet<&UniqueAddress> {
-        self.accused().filter(|node| **node != self.own).collect()
+        self.contested_subjects().filter(|node| **node != self.local).collect()
     }
 
     /// Returns the same members as `contested`, but includes the local node, and yields each member
     /// once per report.
-    pub(super) fn accused(&self) -> impl Iterator<Item = &UniqueAddress> {
+    pub(super) fn contested_subjects(&self) -> impl Iterator<Item = &UniqueAddress> {
         self.rows.iter().filter(|row| !self.is_lone(row)).map(|row| &row.subject)
     }
 
     /// Returns the local node, to which this view belongs.
     #[must_use]
     pub fn own(&self) -> &UniqueAddress {
-        &self.own
+        &self.local
     }
 
     /// Returns all members, in address order.
@@ -453,13 +457,13 @@ impl View {
         let mut rest = self.clone();
         if let Table::Shared(table) = self.table() {
             // A connected member is running, regardless of any reports about the member.
-            rest.rows.retain(|row| !table.talking.contains(&row.subject));
-            return rest.derived();
+            rest.rows.retain(|row| !table.connected.contains(&row.subject));
+            return rest.recomputed();
         }
         let is_indirect = |node: &UniqueAddress| self.indirect.contains(node);
-        let is_heard = |node: &UniqueAddress| is_indirect(node) || self.seen.contains(node);
-        rest.rows.retain(|row| !(is_indirect(&row.observer) && is_heard(&row.subject)));
-        rest.derived()
+        let is_connected = |node: &UniqueAddress| is_indirect(node) || self.seen.contains(node);
+        rest.rows.retain(|row| !(is_indirect(&row.observer) && is_connected(&row.subject)));
+        rest.recomputed()
     }
 
     /// Returns whether a decision is needed, because an unreachable member is neither `Down` nor
@@ -476,22 +480,22 @@ impl View {
     /// on its departure, and convergence is impossible while a member is unreachable.
     #[must_use]
     pub fn is_responsible(&self) -> bool {
-        self.may_act() && self.leader.as_ref() == Some(&self.own)
+        self.may_act() && self.leader.as_ref() == Some(&self.local)
     }
 
     /// Returns whether this node is `Joining` and leads a side without full members, as in a
     /// cluster below its minimum size. No other node would make the decision for such a side.
-    pub(super) fn leads_newcomers(&self) -> bool {
-        let mut leads = self.leader.as_ref() == Some(&self.own);
+    pub(super) fn leads_joining_side(&self) -> bool {
+        let mut leads = self.leader.as_ref() == Some(&self.local);
         for member in &self.members {
             leads &= !(member.status.is_counted() && self.is_reachable(&member.address));
         }
-        leads && self.status(&self.own) == Some(ViewStatus::Joining)
+        leads && self.status(&self.local) == Some(ViewStatus::Joining)
     }
 
     /// Returns whether this node's status allows the node to down other members.
     pub(super) fn may_act(&self) -> bool {
-        let status = self.status(&self.own);
+        let status = self.status(&self.local);
         status.is_some_and(|status| status.is_counted() || status == ViewStatus::WeaklyUp)
     }
 
@@ -503,19 +507,19 @@ impl View {
     }
 
     /// Computes the unreachable and indirectly connected sets from the rows.
-    fn derived(mut self) -> Self {
+    fn recomputed(mut self) -> Self {
         let table = self.table();
         let counted = self.rows.iter().filter(|row| table.counts(row));
-        let subjects = counted.map(|row| &row.subject).filter(|node| **node != self.own);
+        let subjects = counted.map(|row| &row.subject).filter(|node| **node != self.local);
         let unreachable = subjects.cloned().collect();
         let (indirect, awaits_marks) = match table {
-            Table::Shared(table) => (self.fewest(&table), false),
-            Table::Awaited { is_accused } => {
+            Table::Shared(table) => (self.minimal_cover(&table), false),
+            Table::Awaited { is_reported } => {
                 let both = self.both_ends();
-                let is_decisive = is_accused || !both.is_empty();
+                let is_decisive = is_reported || !both.is_empty();
                 (both, is_decisive)
             }
-            Table::Own => (self.both_ends(), false),
+            Table::Local => (self.both_ends(), false),
         };
         (self.unreachable, self.indirect, self.awaits_marks) =
             (unreachable, indirect, awaits_marks);
@@ -525,12 +529,12 @@ impl View {
     /// Returns the indirectly connected members for a node that cannot rely on a shared
     /// reachability table.
     fn both_ends(&self) -> BTreeSet<UniqueAddress> {
-        self.mutual().union(&self.talking()).map(|node| (*node).clone()).collect()
+        self.mutual_observers().union(&self.connected_ends()).map(|node| (*node).clone()).collect()
     }
 
     /// Returns the largest set of nodes in which each node is both an observer and a subject of
     /// rows within the set.
-    fn mutual(&self) -> BTreeSet<&UniqueAddress> {
+    fn mutual_observers(&self) -> BTreeSet<&UniqueAddress> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         loop {
             let observers = set_of(rows.iter().map(|row| &row.observer));
@@ -546,7 +550,7 @@ impl View {
 
     /// Returns both ends of each row whose subject has seen the current gossip, and therefore
     /// cannot be isolated. For a lone observer, returns only the observer.
-    fn talking(&self) -> BTreeSet<&UniqueAddress> {
+    fn connected_ends(&self) -> BTreeSet<&UniqueAddress> {
         let rows = self.rows.iter().filter(|row| self.seen.contains(&row.subject));
         let ends = rows.flat_map(|row| {
             let subject = Some(&row.subject).filter(|_| !self.is_lone(row));
@@ -613,8 +617,8 @@ mod tests {
 
     #[test]
     fn a_subject_that_has_seen_the_gossip_is_indirectly_connected_with_its_observer() {
-        let two_say_so = view("a b c d", "a>c b>c");
-        assert_eq!(names(two_say_so.indirectly_connected()), "abc");
+        let two_observers = view("a b c d", "a>c b>c");
+        assert_eq!(names(two_observers.indirectly_connected()), "abc");
         let no_majority = view("a b", "a>b");
         assert_eq!(names(no_majority.indirectly_connected()), "ab");
         assert_eq!(names(unseen("a b c", "b>c").indirectly_connected()), "");
@@ -675,6 +679,6 @@ mod tests {
     fn unseen(sides: &str, rows: &str) -> View {
         let view = view(sides, rows);
         let seen = BTreeSet::from([address("a")]);
-        View::new(view.own, view.leader, view.members, view.rows, seen)
+        View::new(view.local, view.leader, view.members, view.rows, seen)
     }
 }

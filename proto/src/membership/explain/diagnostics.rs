@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::unreachable::HAS_LEFT;
 use super::{
-    Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Missing, SilentSeed,
+    Explanation, Island, IslandOutlook, LostDataCentre, MAX_LISTED, Missing, SilentSeed,
     WaitReason, Waiting, list,
 };
 use crate::address::{Address, UniqueAddress};
@@ -24,13 +24,15 @@ impl Explanation {
             return self.diagnostics_outside();
         }
         let mut all = self.unreachable_members();
-        all.extend(self.unreachable_data_centres.iter().map(|lost| self.lost_centre(lost)));
+        all.extend(self.unreachable_data_centres.iter().map(|lost| self.unreachable_centre(lost)));
         all.extend(self.missing_members());
         let refused = self.turned_away.iter().filter(|(_, refusal)| {
             !(self.has_incompatible_island() && matches!(refusal, JoinRefusal::Settings { .. }))
         });
         all.extend(refused.map(|(node, refusal)| self.join_refused(node, refusal)));
-        all.extend(self.islands.iter().filter(|island| island.lasts()).map(Island::diagnostic));
+        all.extend(
+            self.islands.iter().filter(|island| island.is_problem()).map(Island::diagnostic),
+        );
         all.extend(self.waiting.iter().filter_map(|waiting| self.not_up(waiting)));
         all.extend(self.unreachable_seeds());
         all.extend(self.reported.iter().cloned());
@@ -54,14 +56,14 @@ impl Explanation {
     #[doc(hidden)]
     #[must_use]
     pub fn has_left(&self, node: &Address) -> bool {
-        self.leavers.iter().any(|leaver| leaver.address() == node)
+        self.departed.iter().any(|leaver| leaver.address() == node)
     }
 
     /// Returns whether a node is a member of another cluster that is reported as a problem.
     #[doc(hidden)]
     #[must_use]
     pub fn is_elsewhere(&self, node: &Address) -> bool {
-        let mut islands = self.islands.iter().filter(|island| island.lasts());
+        let mut islands = self.islands.iter().filter(|island| island.is_problem());
         islands.any(|island| island.member.address() == node || island.contacts.contains(node))
     }
 
@@ -86,29 +88,31 @@ impl Explanation {
         if self.refused.is_none() && self.joining.is_none() {
             return self.reported.clone();
         }
-        let (refusals, own): (Vec<_>, Vec<_>) =
-            self.reported.iter().partition(|next| next.code == Code::HandshakeRefused);
-        let mut obstacles = match &self.refused {
+        let (refusals, problems): (Vec<_>, Vec<_>) =
+            self.reported.iter().partition(|diagnostic| diagnostic.code == Code::HandshakeRefused);
+        let mut reasons = match &self.refused {
             Some((by, refusal)) => vec![format!("{} does not let it in: {refusal}", by.address())],
             None => self.silent_seeds(),
         };
-        let is_explained = !obstacles.is_empty();
-        obstacles.extend(own.iter().map(|next| match &next.detail {
-            Some(detail) => format!("{} ({detail})", next.message),
-            None => next.message.clone(),
+        let is_explained = !reasons.is_empty();
+        reasons.extend(problems.iter().map(|diagnostic| match &diagnostic.detail {
+            Some(detail) => format!("{} ({detail})", diagnostic.message),
+            None => diagnostic.message.clone(),
         }));
         let progress = self.progress().filter(|_| self.refused.is_none());
-        obstacles.extend(progress.map(|progress| format!("it {progress}")));
+        reasons.extend(progress.map(|progress| format!("it {progress}")));
 
-        let message = format!("not in a cluster yet: {}", obstacles.join("; "));
+        let message = format!("not in a cluster yet: {}", reasons.join("; "));
         let not_joined = Diagnostic::new(Code::NodeNotJoined, self.own.address(), message);
         let refusals = refusals.into_iter().filter(|_| !is_explained).cloned();
-        [not_joined.caused_by(self.main_obstacle(&own))].into_iter().chain(refusals).collect()
+        [not_joined.caused_by(self.main_cause(&problems))].into_iter().chain(refusals).collect()
     }
 
     /// Returns the code of the cause that an operator should investigate first.
-    fn main_obstacle(&self, reported: &[&Diagnostic]) -> Option<Code> {
-        let codes = || reported.iter().map(|next| next.code).filter(|c| *c != Code::NodeNotJoined);
+    fn main_cause(&self, reported: &[&Diagnostic]) -> Option<Code> {
+        let codes = || {
+            reported.iter().map(|diagnostic| diagnostic.code).filter(|c| *c != Code::NodeNotJoined)
+        };
         let blocked = codes().find(|code| *code == Code::ClusterFormationBlocked);
         let refused = self.refused.as_ref().map(|_| Code::MemberJoinRefused);
         let links = self.silent.iter().map(|seed| self.seed_error(seed).code());
@@ -129,7 +133,7 @@ impl Explanation {
         let describe = |(error, seeds): &(LinkError, Vec<_>)| {
             format!("it cannot talk to {}: {}", list(seeds), error.reason())
         };
-        reasons.iter().take(MOST_LISTED).map(describe).collect()
+        reasons.iter().take(MAX_LISTED).map(describe).collect()
     }
 
     fn seed_error(&self, seed: &SilentSeed) -> LinkError {
@@ -170,8 +174,9 @@ impl Explanation {
             let error = self.link_errors.get(node);
             // Only one member of an incompatible cluster is known, so the missing nodes may be its
             // other members.
-            let is_off = error.is_some_and(|error| matches!(error.kind(), Dns | Connect | Timeout));
-            let may_be_elsewhere = self.has_incompatible_island() && !is_off;
+            let is_offline =
+                error.is_some_and(|error| matches!(error.kind(), Dns | Connect | Timeout));
+            let may_be_elsewhere = self.has_incompatible_island() && !is_offline;
             let is_absent = !may_be_elsewhere && !self.is_elsewhere(node);
             (is_absent && !self.is_turned_away(node))
                 .then(|| missing.diagnostic().with_link_error(error))
@@ -185,13 +190,13 @@ impl Explanation {
     pub(super) fn join_refused(&self, node: &Address, refusal: &JoinRefusal) -> Diagnostic {
         let message = format!("not allowed to join: {refusal}");
         let refused = Diagnostic::new(Code::MemberJoinRefused, node, message);
-        match self.contrasts.iter().find(|(other, _)| other == node) {
+        match self.setting_differences.iter().find(|(other, _)| other == node) {
             Some((_, values)) => refused.with_detail(format_args!("it has {values}")),
             None => refused,
         }
     }
 
-    fn lost_centre(&self, lost: &LostDataCentre) -> Diagnostic {
+    fn unreachable_centre(&self, lost: &LostDataCentre) -> Diagnostic {
         let subject = Subject::new(SubjectKind::DataCentre, &lost.name);
         let message = "unreachable; its members stay until they answer or are downed by hand";
         let observers = list(&Vec::from_iter(lost.observers.iter().map(UniqueAddress::address)));
@@ -209,7 +214,7 @@ impl Explanation {
         let diagnostic = Diagnostic::new(Code::DataCentreUnreachable, subject, message)
             .caused_by(cause)
             .with_detail(format_args!("according to {observers}"));
-        let details = reasons.iter().take(MOST_LISTED).map(|(reason, members)| match reason {
+        let details = reasons.iter().take(MAX_LISTED).map(|(reason, members)| match reason {
             Some(reason) => format!("{}: {reason}", list(members)),
             None => list(members),
         });
@@ -222,8 +227,8 @@ impl Explanation {
         let not_up = Diagnostic::new(Code::MemberNotUp, node.address(), message);
         match reason {
             WaitReason::TooFewMembers => {
-                let lack = self.lack.as_deref().unwrap_or_default();
-                let detail = format!("{lack}; singletons and entities wait too");
+                let shortfall = self.shortfall.as_deref().unwrap_or_default();
+                let detail = format!("{shortfall}; singletons and entities wait too");
                 Some(not_up.caused_by(Code::ClusterBelowMinimum).with_detail(detail))
             }
             WaitReason::OtherDataCentre if !self.has_unreachable_centre() => Some(not_up),
@@ -248,17 +253,18 @@ impl Island {
     pub fn diagnostic(&self) -> Diagnostic {
         let is_kept_apart = self.outlook == IslandOutlook::KeptApart;
         let code = if is_kept_apart { Code::ClusterKeptApart } else { Code::ClusterSeparate };
-        let message = format!("{}, {}: {}", phrase::OTHER_CLUSTER, self.cluster, self.prospect());
+        let message =
+            format!("{}, {}: {}", phrase::OTHER_CLUSTER, self.cluster, self.describe_outlook());
         Diagnostic::new(code, self.member.address(), message)
     }
 
     /// Describes whether the two clusters will merge.
-    pub(super) fn prospect(&self) -> String {
+    pub(super) fn describe_outlook(&self) -> String {
         match (&self.outlook, &self.speakers) {
-            (IslandOutlook::Reuniting, Some((own, other))) if self.lasts() => {
-                format!("{OVERDUE}, first of all {} and {}", own.address(), other.address())
+            (IslandOutlook::Reuniting, Some((local, other))) if self.is_problem() => {
+                format!("{MERGE_OVERDUE}, first of all {} and {}", local.address(), other.address())
             }
-            (IslandOutlook::Reuniting, None) if self.lasts() => OVERDUE.to_owned(),
+            (IslandOutlook::Reuniting, None) if self.is_problem() => MERGE_OVERDUE.to_owned(),
             (outlook, _) => outlook.to_string(),
         }
     }
@@ -266,7 +272,7 @@ impl Island {
     /// Returns whether the other cluster should be reported as a problem. This is not the case if
     /// the clusters are about to merge, or if the only contact was a `join` command that has been
     /// withdrawn.
-    fn lasts(&self) -> bool {
+    fn is_problem(&self) -> bool {
         match self.outlook {
             IslandOutlook::Reuniting => self.known_for >= MERGE_TIMEOUT,
             IslandOutlook::KeptApart => self.is_sought,
@@ -277,5 +283,5 @@ impl Island {
 
 /// The time after which a pending merge of two clusters is reported.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
-const OVERDUE: &str =
+const MERGE_OVERDUE: &str =
     "the two should be one by now; all their members have to reach, and let in, each other";

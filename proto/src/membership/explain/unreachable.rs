@@ -14,17 +14,19 @@ use crate::diagnostic::{Code, Diagnostic};
 
 impl Explanation {
     pub(super) fn unreachable_members(&self) -> Vec<Diagnostic> {
-        let accused = self.accused();
+        let reportable = self.reportable();
         let mut healthy = BTreeSet::new();
         let mut all = Vec::new();
-        for (observer, subjects) in self.lone_complaints() {
-            let is_accused = accused.iter().any(|(next, _)| next.subject == *observer);
-            if healthy.contains(observer) || (subjects.len() == 1 && !is_accused) {
+        for (observer, subjects) in self.lone_observers() {
+            let is_reported = reportable.iter().any(|(report, _)| report.subject == *observer);
+            if healthy.contains(observer) || (subjects.len() == 1 && !is_reported) {
                 continue;
             }
-            if !is_accused {
-                let own = accused.iter().filter(|(next, _)| subjects.contains(&&next.subject));
-                let outcome = own.map(|(_, outcome)| *outcome).find(|o| *o != Outcome::Harmless);
+            if !is_reported {
+                let reports =
+                    reportable.iter().filter(|(report, _)| subjects.contains(&&report.subject));
+                let outcome =
+                    reports.map(|(_, outcome)| *outcome).find(|o| *o != Outcome::Harmless);
                 let outcome = outcome.unwrap_or(Outcome::Harmless);
                 let message = format!("cannot reach members that the others reach: {outcome}");
                 let isolated = Diagnostic::new(Code::MemberIsolated, observer.address(), message);
@@ -32,21 +34,21 @@ impl Explanation {
             }
             healthy.extend(subjects);
         }
-        for (accusation, outcome) in &accused {
+        for (accusation, outcome) in &reportable {
             if healthy.contains(&accusation.subject) {
                 continue;
             }
             let mut diagnostic = self.unreachable(accusation, *outcome);
             // These members have no diagnostic of their own, although downing may choose one of
             // them.
-            let missed = accused.iter().map(|(other, _)| other).filter(|other| {
+            let unreached = reportable.iter().map(|(other, _)| other).filter(|other| {
                 healthy.contains(&other.subject) && other.observers.contains(&accusation.subject)
             });
-            let missed = addresses(missed.map(|other| &other.subject));
-            if !missed.is_empty() {
+            let unreached = addresses(unreached.map(|other| &other.subject));
+            if !unreached.is_empty() {
                 // A running member must not share a line with members that have crashed.
                 diagnostic.message.insert_str(0, "running, but ");
-                diagnostic = diagnostic.with_detail(format_args!("nor does it reach {missed}"));
+                diagnostic = diagnostic.with_detail(format_args!("nor does it reach {unreached}"));
             }
             all.push(diagnostic);
         }
@@ -72,35 +74,37 @@ impl Explanation {
     /// unreachable.
     pub(super) fn has_unreachable_centre(&self) -> bool {
         !self.unreachable_data_centres.is_empty()
-            || self.across_centres.iter().any(|(_, outcome)| *outcome != Outcome::Harmless)
+            || self.cross_centre_outcomes.iter().any(|(_, outcome)| *outcome != Outcome::Harmless)
     }
 
     /// Returns the outcome of an accusation, or `None` if the accusation should not be reported.
     pub(super) fn outcome(&self, accusation: &Accusation) -> Option<Outcome> {
-        let across = self.across_centres.iter().find(|(node, _)| *node == accusation.subject);
-        let here = (accusation.effect == AccusationEffect::Blocks).then_some(Outcome::Blocks);
-        across.map(|(_, outcome)| *outcome).or(here)
+        let cross_centre =
+            self.cross_centre_outcomes.iter().find(|(node, _)| *node == accusation.subject);
+        let local = (accusation.effect == AccusationEffect::Blocks).then_some(Outcome::Blocks);
+        cross_centre.map(|(_, outcome)| *outcome).or(local)
     }
 
     /// Returns the accusations that should be reported.
     ///
     /// An accusation against this node is included if this node also reports one of the observers,
     /// so that both nodes produce the same diagnostics.
-    fn accused(&self) -> Vec<(&Accusation, Outcome)> {
-        let missed = |node: &UniqueAddress| {
-            let mut own = self.accusations.iter().filter(|it| it.observers.contains(&self.own));
-            self.outcome(own.find(|it| it.subject == *node)?)
+    fn reportable(&self) -> Vec<(&Accusation, Outcome)> {
+        let local_outcome = |node: &UniqueAddress| {
+            let mut local_reports =
+                self.accusations.iter().filter(|report| report.observers.contains(&self.own));
+            self.outcome(local_reports.find(|report| report.subject == *node)?)
         };
-        let outcome = |it: &Accusation| match it.subject == self.own {
-            true => it.observers.iter().find_map(missed),
-            false => self.outcome(it),
+        let outcome = |report: &Accusation| match report.subject == self.own {
+            true => report.observers.iter().find_map(local_outcome),
+            false => self.outcome(report),
         };
-        self.accusations.iter().filter_map(|it| Some((it, outcome(it)?))).collect()
+        self.accusations.iter().filter_map(|report| Some((report, outcome(report)?))).collect()
     }
 
     /// Returns each observer that is alone in reporting some members, together with those members.
     /// The observers with the most reports come first.
-    fn lone_complaints(&self) -> Vec<(&UniqueAddress, Vec<&UniqueAddress>)> {
+    fn lone_observers(&self) -> Vec<(&UniqueAddress, Vec<&UniqueAddress>)> {
         let mut lone: LiteMap<&UniqueAddress, Vec<&UniqueAddress>> = LiteMap::new();
         for accusation @ Accusation { subject, observers, .. } in &self.accusations {
             // An accusation against this node has no local outcome, but still counts here.
@@ -112,10 +116,12 @@ impl Explanation {
         // An observer that reaches no member may be the last survivor, so do not blame the
         // observer. Joining members do not report failures yet, so they do not count as reachable.
         lone.retain(|observer, _| {
-            let missed = || self.accusations.iter().filter(|it| it.observers.contains(observer));
-            let others = self.waiting.iter().map(|it| &it.node).filter(|node| node != observer);
-            let mute = others.filter(|node| !missed().any(|it| it.subject == **node));
-            missed().count() + 1 + mute.count() < self.members
+            let reports =
+                || self.accusations.iter().filter(|report| report.observers.contains(observer));
+            let others =
+                self.waiting.iter().map(|waiting| &waiting.node).filter(|node| node != observer);
+            let joining = others.filter(|node| !reports().any(|report| report.subject == **node));
+            reports().count() + 1 + joining.count() < self.members
         });
         let mut lone = lone.into_tuple_vec();
         lone.sort_by_key(|(_, subjects)| Reverse(subjects.len()));

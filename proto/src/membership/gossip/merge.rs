@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Gossip, NodeKey, RemovalTime};
 use crate::address::UniqueAddress;
-use crate::membership::map_union::united;
+use crate::membership::map_union::union_with;
 use crate::membership::member::Member;
 
 impl Gossip {
@@ -36,7 +36,7 @@ impl Gossip {
         let is_member = |node: &UniqueAddress| members.contains_key(node);
         merged.reachability = Arc::new(self.reachability.merge(&other.reachability, is_member));
         merged.seen.clear();
-        merged.keep_latest_tombstones();
+        merged.evict_oldest_tombstones();
         merged
     }
 
@@ -45,7 +45,7 @@ impl Gossip {
             return;
         }
         let later = |ours: &RemovalTime, theirs: &RemovalTime| *ours.max(theirs);
-        self.tombstones = Arc::new(united(&self.tombstones, &other.tombstones, later));
+        self.tombstones = Arc::new(union_with(&self.tombstones, &other.tombstones, later));
     }
 
     fn merge_clock(&mut self, other: &Self) {
@@ -56,7 +56,7 @@ impl Gossip {
     }
 
     fn merge_members(&mut self, other: &Self) {
-        let mut members = united(&self.members, &other.members, Member::merge);
+        let mut members = union_with(&self.members, &other.members, Member::merge);
         members.retain(|node, _| !self.tombstones.contains_key(node));
         self.members = Arc::new(members);
     }

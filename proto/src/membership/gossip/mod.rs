@@ -55,8 +55,8 @@ impl RemovalTime {
 
     /// Adds a duration, saturating on overflow.
     #[must_use]
-    pub const fn plus(self, later: Duration) -> Self {
-        Self(self.0.saturating_add(later.as_secs()))
+    pub const fn plus(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration.as_secs()))
     }
 
     /// Subtracts a duration, saturating at the Unix epoch.
@@ -113,7 +113,7 @@ impl Gossip {
         if self.tombstones.contains_key(node) {
             return Err(AddError::WasRemoved { node: node.clone() });
         }
-        if let Some(other) = self.members.values().find(|other| is_rival(other.node(), node)) {
+        if let Some(other) = self.members.values().find(|other| conflicts(other.node(), node)) {
             return Err(AddError::Taken { by: other.node().clone() });
         }
         if self.members.len() >= MAX_MEMBERS {
@@ -129,7 +129,7 @@ impl Gossip {
     /// Returns a [`ChangeError`] if the node is not a member, or its status does not allow the
     /// promotion. The state is then unchanged.
     pub fn promote(&mut self, node: &UniqueAddress, number: UpNumber) -> Result<(), ChangeError> {
-        Ok(self.known_mut(node)?.promote(number)?)
+        Ok(self.member_mut(node)?.promote(number)?)
     }
 
     /// Moves a member to a status other than `Up` or `Removed`.
@@ -144,7 +144,7 @@ impl Gossip {
         node: &UniqueAddress,
         status: MemberStatus,
     ) -> Result<(), ChangeError> {
-        self.known_mut(node)?.advance(status)?;
+        self.member_mut(node)?.advance(status)?;
         if status == MemberStatus::Down {
             self.seen.remove(node);
         }
@@ -157,9 +157,9 @@ impl Gossip {
     /// Returns [`ChangeError::NotAMember`] if the node is not a member. The state is then
     /// unchanged.
     pub fn remove(&mut self, node: &UniqueAddress, now: RemovalTime) -> Result<(), ChangeError> {
-        self.known(node)?;
-        self.bury(node, now);
-        self.keep_latest_tombstones();
+        self.ensure_member(node)?;
+        self.replace_with_tombstone(node, now);
+        self.evict_oldest_tombstones();
         Ok(())
     }
 
@@ -175,10 +175,10 @@ impl Gossip {
         subject: &UniqueAddress,
         status: ReachabilityStatus,
     ) -> Result<bool, ChangeError> {
-        self.known(observer)?;
-        self.known(subject)?;
-        let is_news = self.reachability.is_news(observer, subject, status);
-        Ok(is_news && Arc::make_mut(&mut self.reachability).change(observer, subject, status))
+        self.ensure_member(observer)?;
+        self.ensure_member(subject)?;
+        let is_change = self.reachability.would_change(observer, subject, status);
+        Ok(is_change && Arc::make_mut(&mut self.reachability).change(observer, subject, status))
     }
 
     /// Imports the tombstones of another cluster, and returns whether any were added.
@@ -191,8 +191,8 @@ impl Gossip {
         now: RemovalTime,
     ) -> bool {
         let is_new = |node: &UniqueAddress| !self.contains(node) && !self.has_tombstone(node);
-        let room = MAX_TOMBSTONES.saturating_sub(self.tombstones.len());
-        let new = removed.into_iter().filter(|(node, _)| is_new(node)).take(room);
+        let capacity = MAX_TOMBSTONES.saturating_sub(self.tombstones.len());
+        let new = removed.into_iter().filter(|(node, _)| is_new(node)).take(capacity);
         let new: Vec<_> = new.map(|(node, at)| (node, at.min(now))).collect();
         if new.is_empty() {
             return false;
@@ -214,7 +214,7 @@ impl Gossip {
     }
 
     /// Deletes the tombstones of the given nodes, and returns whether any were deleted.
-    pub(super) fn forget_tombstones<'a>(
+    pub(super) fn remove_tombstones<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a UniqueAddress>,
     ) -> bool {
@@ -324,12 +324,13 @@ impl Gossip {
     /// because such an observer will never withdraw its reports.
     #[must_use]
     pub fn has_say(&self, observer: &UniqueAddress) -> bool {
-        let is_there =
-            |node: &UniqueAddress| self.member(node).is_some_and(|it| !it.status().is_ending());
+        let is_active = |node: &UniqueAddress| {
+            self.member(node).is_some_and(|member| !member.status().is_ending())
+        };
         match self.member(observer).map(Member::status) {
             None | Some(MemberStatus::Down) => false,
             Some(MemberStatus::Exiting) => {
-                !self.reachability.observers_of(observer).into_iter().any(is_there)
+                !self.reachability.observers_of(observer).into_iter().any(is_active)
             }
             Some(_) => true,
         }
@@ -365,18 +366,18 @@ impl Gossip {
             && self.tombstones == other.tombstones
     }
 
-    fn known_mut(&mut self, node: &UniqueAddress) -> Result<&mut Member, ChangeError> {
-        self.known(node)?;
+    fn member_mut(&mut self, node: &UniqueAddress) -> Result<&mut Member, ChangeError> {
+        self.ensure_member(node)?;
         let member = Arc::make_mut(&mut self.members).get_mut(node);
         member.ok_or_else(|| ChangeError::NotAMember { node: node.clone() })
     }
 
-    fn known(&self, node: &UniqueAddress) -> Result<(), ChangeError> {
+    fn ensure_member(&self, node: &UniqueAddress) -> Result<(), ChangeError> {
         let is_known = self.contains(node);
         is_known.then_some(()).ok_or_else(|| ChangeError::NotAMember { node: node.clone() })
     }
 
-    fn bury(&mut self, node: &UniqueAddress, removed: RemovalTime) {
+    fn replace_with_tombstone(&mut self, node: &UniqueAddress, removed: RemovalTime) {
         Arc::make_mut(&mut self.members).remove(node);
         self.seen.remove(node);
         Arc::make_mut(&mut self.reachability).remove(node);
@@ -385,7 +386,7 @@ impl Gossip {
     }
 
     /// Drops the oldest tombstones beyond the limit.
-    fn keep_latest_tombstones(&mut self) {
+    fn evict_oldest_tombstones(&mut self) {
         let excess = self.tombstones.len().saturating_sub(MAX_TOMBSTONES);
         if excess == 0 {
             return;
@@ -444,7 +445,7 @@ pub enum ChangeError {
 
 /// Returns whether two nodes cannot both be members, because they have the same address or the same
 /// UID.
-fn is_rival(left: &UniqueAddress, right: &UniqueAddress) -> bool {
+fn conflicts(left: &UniqueAddress, right: &UniqueAddress) -> bool {
     left.uid() == right.uid() || left.address() == right.address()
 }
 
@@ -537,8 +538,8 @@ mod tests {
         assert_eq!(state.add(joining(1)), Err(AddError::Taken { by: unique(1) }));
         let restarted = UniqueAddress::new(unique(1).address().clone(), unique(7).uid());
         let copied = UniqueAddress::new(unique(7).address().clone(), unique(1).uid());
-        for rival in [restarted, copied] {
-            let refused = state.add(Member::joining(rival, Profile::default()));
+        for conflicting in [restarted, copied] {
+            let refused = state.add(Member::joining(conflicting, Profile::default()));
             assert_eq!(refused, Err(AddError::Taken { by: unique(1) }));
         }
         let count_at = |n| state.members_at(unique(n).address()).count();

@@ -76,27 +76,27 @@ pub struct RowForm {
 impl GossipForm {
     /// Returns whether `from` is `Exiting` in this state and has completed its exit tasks. An
     /// `Exiting` member marks a state as seen only after completing these tasks.
-    pub(crate) fn is_farewell(&self, from: &UniqueAddress) -> bool {
-        let place = self.place_if_exiting(from).and_then(|place| u32::try_from(place).ok());
-        place.is_some_and(|place| self.seen.contains(&place))
+    pub(crate) fn confirms_exit(&self, from: &UniqueAddress) -> bool {
+        let index = self.index_if_exiting(from).and_then(|index| u32::try_from(index).ok());
+        index.is_some_and(|index| self.seen.contains(&index))
     }
 
     /// Returns the index of a member, if the member is `Exiting` in this state.
-    pub(in crate::membership) fn place_if_exiting(&self, node: &UniqueAddress) -> Option<usize> {
-        let place = self.members.binary_search_by(|member| member.node.cmp(node)).ok()?;
-        (self.members.get(place)?.status == MemberStatus::Exiting).then_some(place)
+    pub(in crate::membership) fn index_if_exiting(&self, node: &UniqueAddress) -> Option<usize> {
+        let index = self.members.binary_search_by(|member| member.node.cmp(node)).ok()?;
+        (self.members.get(index)?.status == MemberStatus::Exiting).then_some(index)
     }
 }
 
 impl From<&Gossip> for GossipForm {
     fn from(state: &Gossip) -> Self {
         let profiles = profiles(state);
-        let place = |node: &UniqueAddress| place(state.members.find_index(node));
+        let index_of = |node: &UniqueAddress| wire_index(state.members.find_index(node));
         Self {
             members: state.members.values().map(|m| member_form(m, &profiles)).collect(),
             profiles: profiles.into_iter().cloned().collect(),
-            seen: state.seen.iter().filter_map(place).collect(),
-            observers: observer_forms(&state.reachability, &place),
+            seen: state.seen.iter().filter_map(index_of).collect(),
+            observers: observer_forms(&state.reachability, &index_of),
             clock: state.clock.clone(),
             tombstones: state.tombstones.as_slice().to_vec(),
         }
@@ -110,7 +110,7 @@ impl TryFrom<GossipForm> for Gossip {
         check_counts(&form)?;
         check_order(&form)?;
         let nodes: Vec<_> = form.members.iter().map(|member| member.node.clone()).collect();
-        let seen = form.seen.iter().map(|place| at(&nodes, *place).cloned());
+        let seen = form.seen.iter().map(|index| get_indexed(&nodes, *index).cloned());
         let seen = seen.collect::<Result<_, _>>()?;
         let reachability = Arc::new(reachability(form.observers, &nodes)?);
         let members = members(form.members, form.profiles)?;
@@ -186,15 +186,15 @@ fn profiles(state: &Gossip) -> Vec<&Profile> {
     let mut profiles = Vec::new();
     for member in state.members.values() {
         let profile = member.profile().as_ref();
-        if let Err(place) = profiles.binary_search(&profile) {
-            profiles.insert(place, profile);
+        if let Err(index) = profiles.binary_search(&profile) {
+            profiles.insert(index, profile);
         }
     }
     profiles
 }
 
 /// Converts the result of a binary search into a wire index.
-fn place(found: Result<usize, usize>) -> Option<u32> {
+fn wire_index(found: Result<usize, usize>) -> Option<u32> {
     u32::try_from(found.ok()?).ok()
 }
 
@@ -203,13 +203,13 @@ fn member_form(member: &Member, profiles: &[&Profile]) -> MemberForm {
         node: member.node().clone(),
         status: member.status(),
         up_number: member.up_number(),
-        profile: place(profiles.binary_search(&member.profile().as_ref())).unwrap_or_default(),
+        profile: wire_index(profiles.binary_search(&member.profile().as_ref())).unwrap_or_default(),
     }
 }
 
 fn observer_forms(
     table: &Reachability,
-    place: &dyn Fn(&UniqueAddress) -> Option<u32>,
+    index_of: &dyn Fn(&UniqueAddress) -> Option<u32>,
 ) -> Vec<ObserverForm> {
     let mut forms = Vec::new();
     // `records` and `versions` are both sorted by observer.
@@ -219,23 +219,23 @@ fn observer_forms(
         while let Some(Record { subject, status, version, .. }) =
             records.next_if(|record| record.observer == node)
         {
-            rows.extend(place(subject).map(|subject| RowForm { subject, status, version }));
+            rows.extend(index_of(subject).map(|subject| RowForm { subject, status, version }));
         }
-        forms.extend(place(node).map(|observer| ObserverForm { observer, version, rows }));
+        forms.extend(index_of(node).map(|observer| ObserverForm { observer, version, rows }));
     }
     forms
 }
 
 fn check_counts(form: &GossipForm) -> Result<(), FormError> {
     let rows = form.observers.iter().map(|observer| observer.rows.len()).sum();
-    for (what, count, limit) in [
+    for (list, count, limit) in [
         ("members", form.members.len(), MAX_KNOWN_MEMBERS),
         ("profiles", form.profiles.len(), form.members.len()),
         ("tombstones", form.tombstones.len(), MAX_TOMBSTONES),
         ("rows", rows, MAX_ROWS),
     ] {
         if count > limit {
-            return Err(FormError::TooMany { what, count, limit });
+            return Err(FormError::TooMany { what: list, count, limit });
         }
     }
     Ok(())
@@ -245,7 +245,7 @@ fn check_counts(form: &GossipForm) -> Result<(), FormError> {
 fn check_order(form: &GossipForm) -> Result<(), FormError> {
     let rows_ascend =
         |observer: &ObserverForm| observer.rows.is_sorted_by(|a, b| a.subject < b.subject);
-    for (what, is_ascending) in [
+    for (list, is_ascending) in [
         ("members", form.members.is_sorted_by(|a, b| a.node < b.node)),
         ("marks", form.seen.is_sorted_by(|a, b| a < b)),
         ("observers", form.observers.is_sorted_by(|a, b| a.observer < b.observer)),
@@ -253,15 +253,15 @@ fn check_order(form: &GossipForm) -> Result<(), FormError> {
         ("tombstones", form.tombstones.is_sorted_by(|(a, _), (b, _)| a < b)),
     ] {
         if !is_ascending {
-            return Err(FormError::NotAscending { what });
+            return Err(FormError::NotAscending { what: list });
         }
     }
     Ok(())
 }
 
-fn at<T>(items: &[T], place: u32) -> Result<&T, FormError> {
-    let item = usize::try_from(place).ok().and_then(|index| items.get(index));
-    item.ok_or(FormError::NoSuchPlace { place, length: items.len() })
+fn get_indexed<T>(items: &[T], wire_index: u32) -> Result<&T, FormError> {
+    let item = usize::try_from(wire_index).ok().and_then(|index| items.get(index));
+    item.ok_or(FormError::NoSuchPlace { place: wire_index, length: items.len() })
 }
 
 fn members(
@@ -270,7 +270,7 @@ fn members(
 ) -> Result<LiteMap<UniqueAddress, Member>, FormError> {
     let profiles: Vec<_> = profiles.into_iter().map(Arc::new).collect();
     let member = |form: MemberForm| {
-        let profile = Arc::clone(at(&profiles, form.profile)?);
+        let profile = Arc::clone(get_indexed(&profiles, form.profile)?);
         let key = form.node.clone();
         Ok((key, Member::from_parts(form.node, form.status, form.up_number, profile)?))
     };
@@ -284,18 +284,18 @@ fn reachability(
 ) -> Result<Reachability, FormError> {
     let mut table = Reachability::default();
     for form in observers {
-        within(form.version, MAX_ROW_VERSION)?;
+        check_version(form.version, MAX_ROW_VERSION)?;
         let row = |row: &RowForm| {
-            within(row.version, form.version)?;
-            Ok::<_, FormError>((at(nodes, row.subject)?.clone(), row.status, row.version))
+            check_version(row.version, form.version)?;
+            Ok::<_, FormError>((get_indexed(nodes, row.subject)?.clone(), row.status, row.version))
         };
         let rows = form.rows.iter().map(row).collect::<Result<Vec<_>, _>>()?;
-        table.restore(at(nodes, form.observer)?.clone(), form.version, rows);
+        table.restore(get_indexed(nodes, form.observer)?.clone(), form.version, rows);
     }
     Ok(table)
 }
 
-fn within(version: u64, limit: u64) -> Result<(), FormError> {
+fn check_version(version: u64, limit: u64) -> Result<(), FormError> {
     match version {
         0 => Err(FormError::RowVersion { version, limit }),
         version if version > limit => Err(FormError::RowVersion { version, limit }),
@@ -321,63 +321,63 @@ mod tests {
     };
     use crate::membership::tests::{any_gossip, clock, gossip, unique};
 
-    /// Encodes a state with the members 1 to 3, corrupts the form with `spoil`, and decodes the
+    /// Encodes a state with the members 1 to 3, corrupts the form with `corrupt`, and decodes the
     /// result.
-    fn read(spoil: impl FnOnce(&mut GossipForm)) -> Result<Gossip, FormError> {
+    fn decode(corrupt: impl FnOnce(&mut GossipForm)) -> Result<Gossip, FormError> {
         let mut state = gossip(&[1, 2, 3]);
         state.observe(&unique(1), &unique(2), ReachabilityStatus::Unreachable).unwrap();
         state.observe(&unique(1), &unique(3), ReachabilityStatus::Unreachable).unwrap();
         let mut form = GossipForm::from(&state);
-        spoil(&mut form);
+        corrupt(&mut form);
         Gossip::try_from(form)
     }
 
     #[test]
     fn lists_out_of_order_are_refused() {
-        let refused = |what| Err(FormError::NotAscending { what });
-        assert_eq!(read(|form| form.members.swap(0, 1)), refused("members"));
-        assert_eq!(read(|form| form.seen = vec![1, 1]), refused("marks"));
-        assert_eq!(read(|form| form.observers[0].rows.swap(0, 1)), refused("rows"));
+        let refused = |list| Err(FormError::NotAscending { what: list });
+        assert_eq!(decode(|form| form.members.swap(0, 1)), refused("members"));
+        assert_eq!(decode(|form| form.seen = vec![1, 1]), refused("marks"));
+        assert_eq!(decode(|form| form.observers[0].rows.swap(0, 1)), refused("rows"));
         let tombstone = (unique(9), RemovalTime(0));
         assert_eq!(
-            read(|form| form.tombstones = vec![tombstone.clone(), tombstone]),
+            decode(|form| form.tombstones = vec![tombstone.clone(), tombstone]),
             refused("tombstones")
         );
         let twice = |form: &mut GossipForm| form.observers.push(form.observers[0].clone());
-        assert_eq!(read(twice), refused("observers"));
+        assert_eq!(decode(twice), refused("observers"));
     }
 
     #[test]
     fn places_beyond_the_end_are_refused() {
-        let refused = |place, length| Err(FormError::NoSuchPlace { place, length });
-        assert_eq!(read(|form| form.seen = vec![3]), refused(3, 3));
-        assert_eq!(read(|form| form.members[2].profile = 1), refused(1, 1));
-        assert_eq!(read(|form| form.observers[0].observer = u32::MAX), refused(u32::MAX, 3));
-        assert_eq!(read(|form| form.observers[0].rows[1].subject = 7), refused(7, 3));
+        let refused = |index, length| Err(FormError::NoSuchPlace { place: index, length });
+        assert_eq!(decode(|form| form.seen = vec![3]), refused(3, 3));
+        assert_eq!(decode(|form| form.members[2].profile = 1), refused(1, 1));
+        assert_eq!(decode(|form| form.observers[0].observer = u32::MAX), refused(u32::MAX, 3));
+        assert_eq!(decode(|form| form.observers[0].rows[1].subject = 7), refused(7, 3));
     }
 
     #[test]
     fn members_that_cannot_be_are_refused() {
         let status = MemberStatus::Removed;
         let impossible = MemberError::Inconsistent { status, up_number: None };
-        let spoilt =
-            read(|form| (form.members[1].status, form.members[1].up_number) = (status, None));
-        assert_eq!(spoilt, Err(FormError::Member(impossible)));
-        let removed = read(|form| form.tombstones.push((unique(2), RemovalTime(1))));
+        let result =
+            decode(|form| (form.members[1].status, form.members[1].up_number) = (status, None));
+        assert_eq!(result, Err(FormError::Member(impossible)));
+        let removed = decode(|form| form.tombstones.push((unique(2), RemovalTime(1))));
         assert_eq!(removed, Err(FormError::MemberWasRemoved { node: unique(2) }));
     }
 
     #[test]
     fn a_version_that_counts_strangers_is_refused() {
         let key = NodeKey::of(&unique(9));
-        let spoilt = read(|form| form.clock = clock(&[(1, 1), (9, 1)]));
-        assert_eq!(spoilt, Err(FormError::VersionOfStranger { key }));
+        let result = decode(|form| form.clock = clock(&[(1, 1), (9, 1)]));
+        assert_eq!(result, Err(FormError::VersionOfStranger { key }));
     }
 
     #[test]
     fn counts_that_no_changes_lead_to_are_refused() {
         let refused = |version, limit| Err(FormError::RowVersion { version, limit });
-        let observer = |version| read(|form| form.observers[0].version = version);
+        let observer = |version| decode(|form| form.observers[0].version = version);
         assert_eq!(observer(0), refused(0, MAX_ROW_VERSION));
         assert_eq!(observer(u64::MAX), refused(u64::MAX, MAX_ROW_VERSION));
         assert_eq!(observer(1), refused(2, 1));
@@ -385,13 +385,13 @@ mod tests {
 
     #[test]
     fn lists_that_are_too_long_are_refused() {
-        let profiles = read(|form| form.profiles = vec![Profile::default(); 4]);
+        let profiles = decode(|form| form.profiles = vec![Profile::default(); 4]);
         assert_eq!(profiles, Err(FormError::TooMany { what: "profiles", count: 4, limit: 3 }));
         let row = RowForm { subject: 0, status: ReachabilityStatus::Reachable, version: 1 };
         let rows = vec![row; super::MAX_ROWS + 1];
         let form = ObserverForm { observer: 0, version: 1, rows };
         assert!(matches!(
-            read(|spoilt| spoilt.observers = vec![form]),
+            decode(|corrupted| corrupted.observers = vec![form]),
             Err(FormError::TooMany { what: "rows", .. })
         ));
     }

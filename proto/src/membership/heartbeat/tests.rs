@@ -5,86 +5,87 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn every_round_sends_a_beat_to_each_peer_also_when_answers_are_lost() {
-    let mut machine = MonitorScene::new(3);
+    let mut fixture = Fixture::new(3);
     for sequence in 1..=3 {
-        let sent: Vec<_> = machine.round().into_iter().map(|(_, sequence)| sequence).collect();
+        let sent: Vec<_> = fixture.round().into_iter().map(|(_, sequence)| sequence).collect();
         assert_eq!(sent, [sequence; 2]);
     }
 }
 
 #[test]
 fn a_peer_that_falls_silent_is_accused_once_and_cleared_once() {
-    let mut scene = MonitorScene::new(3);
-    scene.run(20, |_| true);
-    assert_eq!(scene.findings(), []);
-    scene.run(8, |peer| *peer != node(2));
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(2))]);
-    scene.run(8, |_| true);
-    assert_eq!(scene.findings(), [Finding::Reachable(node(2))]);
+    let mut fixture = Fixture::new(3);
+    fixture.run(20, |_| true);
+    assert_eq!(fixture.findings(), []);
+    fixture.run(8, |peer| *peer != node(2));
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(2))]);
+    fixture.run(8, |_| true);
+    assert_eq!(fixture.findings(), [Finding::Reachable(node(2))]);
 }
 
 #[test]
 fn an_accused_peer_is_cleared_by_its_answer_and_not_only_by_the_next_round() {
-    let mut scene = MonitorScene::new(2);
-    scene.run(20, |_| true);
-    scene.run(8, |_| false);
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(2))]);
-    let beats = scene.round();
+    let mut fixture = Fixture::new(2);
+    fixture.run(20, |_| true);
+    fixture.run(8, |_| false);
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(2))]);
+    let beats = fixture.round();
     let [(peer, sequence)] = &beats[..] else { panic!("{beats:?}") };
-    scene.machine.handle_traffic(scene.now, peer);
-    assert_eq!(scene.findings(), [], "traffic is looked at with the next round");
-    scene.machine.handle_answer(scene.now, peer, *sequence);
-    assert_eq!(scene.findings(), [Finding::Reachable(node(2))]);
-    scene.run(1, |_| true);
-    assert_eq!(scene.findings(), []);
+    fixture.machine.handle_traffic(fixture.now, peer);
+    assert_eq!(fixture.findings(), [], "traffic is looked at with the next round");
+    fixture.machine.handle_answer(fixture.now, peer, *sequence);
+    assert_eq!(fixture.findings(), [Finding::Reachable(node(2))]);
+    fixture.run(1, |_| true);
+    assert_eq!(fixture.findings(), []);
 }
 
 #[test]
 fn an_accusation_comes_within_the_detection_time_and_a_round() {
-    let mut scene = MonitorScene::new(2);
-    scene.run(20, |_| true);
-    let silent_from = scene.now;
-    while scene.findings().is_empty() {
-        scene.run(1, |_| false);
+    let mut fixture = Fixture::new(2);
+    fixture.run(20, |_| true);
+    let silent_from = fixture.now;
+    while fixture.findings().is_empty() {
+        fixture.run(1, |_| false);
     }
-    let took = scene.now - silent_from;
+    let elapsed = fixture.now - silent_from;
     let predicted = PhiSettings::default().detection_time();
-    assert!(took >= predicted && took <= predicted + 2 * SECOND, "{took:?}");
+    assert!(elapsed >= predicted && elapsed <= predicted + 2 * SECOND, "{elapsed:?}");
 }
 
 #[test]
 fn a_peer_that_never_answers_is_accused() {
-    let mut scene = MonitorScene::new(2);
-    scene.run(6, |_| false);
-    assert_eq!(scene.findings(), []);
-    scene.run(3, |_| false);
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(2))]);
+    let mut fixture = Fixture::new(2);
+    fixture.run(6, |_| false);
+    assert_eq!(fixture.findings(), []);
+    fixture.run(3, |_| false);
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(2))]);
 }
 
 #[test]
 fn who_has_answered_is_heard_until_it_falls_silent() {
-    let mut scene = MonitorScene::new(3);
-    let heard = |scene: &MonitorScene| scene.machine.heard(scene.now).cloned().collect::<Vec<_>>();
-    scene.run(4, |_| false);
-    assert_eq!(heard(&scene), []);
-    scene.run(10, |peer| *peer == node(2));
-    assert_eq!(heard(&scene), [node(2)]);
-    scene.run(8, |_| false);
-    assert_eq!(heard(&scene), []);
+    let mut fixture = Fixture::new(3);
+    let responsive =
+        |fixture: &Fixture| fixture.machine.heard(fixture.now).cloned().collect::<Vec<_>>();
+    fixture.run(4, |_| false);
+    assert_eq!(responsive(&fixture), []);
+    fixture.run(10, |peer| *peer == node(2));
+    assert_eq!(responsive(&fixture), [node(2)]);
+    fixture.run(8, |_| false);
+    assert_eq!(responsive(&fixture), []);
 }
 
 #[test]
 fn any_traffic_puts_the_accusation_off() {
-    let mut scene = MonitorScene::new(2);
-    scene.run(10, |_| true);
+    let mut fixture = Fixture::new(2);
+    fixture.run(10, |_| true);
     for _ in 0..30 {
-        scene.run(1, |_| false);
-        let now = scene.now;
-        scene.machine.handle_traffic(now, &node(2));
+        fixture.run(1, |_| false);
+        let now = fixture.now;
+        fixture.machine.handle_traffic(now, &node(2));
     }
-    assert_eq!(scene.findings(), []);
-    scene.run(8, |_| false);
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(2))]);
+    assert_eq!(fixture.findings(), []);
+    fixture.run(8, |_| false);
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(2))]);
 }
 
 #[test]
@@ -100,30 +101,30 @@ fn an_answer_counts_once_and_only_to_a_beat_that_was_sent() {
     }
     machine.handle_answer(start, &node(2), 1);
     assert!(machine.peers[&node(2)].detector.is_monitoring());
-    assert!(!machine.peers.get_mut(&node(2)).unwrap().take_answer(1));
+    assert!(!machine.peers.get_mut(&node(2)).unwrap().record_reply(1));
 }
 
 #[test]
 fn a_late_round_accuses_nobody_until_a_full_round_has_passed() {
-    let mut scene = MonitorScene::new(3);
-    scene.run(20, |_| true);
-    scene.now += Duration::from_secs(120);
-    scene.run(1, |_| true);
+    let mut fixture = Fixture::new(3);
+    fixture.run(20, |_| true);
+    fixture.now += Duration::from_secs(120);
+    fixture.run(1, |_| true);
     let silent_for = Duration::from_secs(121);
-    assert_eq!(scene.findings(), [Finding::Starved { silent_for }]);
-    scene.run(5, |_| true);
-    assert_eq!(scene.findings(), []);
+    assert_eq!(fixture.findings(), [Finding::Starved { silent_for }]);
+    fixture.run(5, |_| true);
+    assert_eq!(fixture.findings(), []);
 }
 
 #[test]
 fn a_silent_peer_has_as_many_rounds_however_late_they_are() {
     let rounds = |late_by: Duration| {
-        let mut scene = MonitorScene::new(3);
-        scene.run(20, |_| true);
+        let mut fixture = Fixture::new(3);
+        fixture.run(20, |_| true);
         let mut rounds = 0;
-        while !scene.findings().contains(&Finding::Unreachable(node(3))) {
-            scene.now += late_by;
-            scene.run(1, |peer| *peer != node(3));
+        while !fixture.findings().contains(&Finding::Unreachable(node(3))) {
+            fixture.now += late_by;
+            fixture.run(1, |peer| *peer != node(3));
             rounds += 1;
         }
         rounds
@@ -135,75 +136,75 @@ fn a_silent_peer_has_as_many_rounds_however_late_they_are() {
 
 #[test]
 fn a_round_late_by_less_than_an_interval_still_judges() {
-    let mut scene = MonitorScene::new(2);
-    scene.run(20, |_| true);
-    scene.run(4, |_| false);
-    scene.now += SECOND;
-    scene.run(1, |_| false);
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(2))]);
+    let mut fixture = Fixture::new(2);
+    fixture.run(20, |_| true);
+    fixture.run(4, |_| false);
+    fixture.now += SECOND;
+    fixture.run(1, |_| false);
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(2))]);
 }
 
 #[test]
 fn a_removed_member_is_forgotten_without_a_word() {
-    let mut scene = MonitorScene::new(3);
-    scene.run(10, |_| true);
-    scene.run(8, |peer| *peer != node(3));
-    scene.members(&nodes(2), &BTreeSet::new());
-    assert_eq!(scene.findings(), []);
-    assert_eq!(scene.round().len(), 1);
+    let mut fixture = Fixture::new(3);
+    fixture.run(10, |_| true);
+    fixture.run(8, |peer| *peer != node(3));
+    fixture.set_members(&nodes(2), &BTreeSet::new());
+    assert_eq!(fixture.findings(), []);
+    assert_eq!(fixture.round().len(), 1);
 }
 
 #[test]
 fn a_released_peer_that_is_available_is_forgotten() {
-    let mut scene = MonitorScene::monitoring(4, 1);
-    let [first] = &scene.monitored()[..] else { panic!("one peer is monitored") };
+    let mut fixture = Fixture::monitoring(4, 1);
+    let [first] = &fixture.monitored()[..] else { panic!("one peer is monitored") };
     let first = first.clone();
-    scene.run(10, |_| true);
-    scene.members(&crowded_out(&first), &BTreeSet::new());
-    assert!(!scene.monitored().contains(&first));
+    fixture.run(10, |_| true);
+    fixture.set_members(&members_displacing(&first), &BTreeSet::new());
+    assert!(!fixture.monitored().contains(&first));
 }
 
 #[test]
 fn a_released_peer_that_is_silent_is_kept_until_it_answers() {
-    let mut scene = MonitorScene::monitoring(4, 1);
-    let [first] = &scene.monitored()[..] else { panic!("one peer is monitored") };
+    let mut fixture = Fixture::monitoring(4, 1);
+    let [first] = &fixture.monitored()[..] else { panic!("one peer is monitored") };
     let first = first.clone();
-    scene.run(10, |_| true);
-    scene.run(8, |_| false);
-    assert_eq!(scene.findings(), [Finding::Unreachable(first.clone())]);
-    scene.members(&crowded_out(&first), &BTreeSet::new());
-    scene.run(5, |peer| *peer != first);
-    assert!(scene.monitored().contains(&first));
-    assert_eq!(scene.findings(), []);
-    scene.run(1, |_| true);
-    assert!(!scene.monitored().contains(&first));
-    assert_eq!(scene.findings(), [Finding::Reachable(first)]);
+    fixture.run(10, |_| true);
+    fixture.run(8, |_| false);
+    assert_eq!(fixture.findings(), [Finding::Unreachable(first.clone())]);
+    fixture.set_members(&members_displacing(&first), &BTreeSet::new());
+    fixture.run(5, |peer| *peer != first);
+    assert!(fixture.monitored().contains(&first));
+    assert_eq!(fixture.findings(), []);
+    fixture.run(1, |_| true);
+    assert!(!fixture.monitored().contains(&first));
+    assert_eq!(fixture.findings(), [Finding::Reachable(first)]);
 }
 
 #[test]
 fn one_elsewhere_is_monitored_when_told_and_kept_until_it_answers() {
-    let mut scene = MonitorScene::new(2);
-    let elsewhere = |scene: &mut MonitorScene, monitored: &[u16]| {
+    let mut fixture = Fixture::new(2);
+    let monitor_remote = |fixture: &mut Fixture, monitored: &[u16]| {
         let monitored = monitored.iter().map(|n| node(*n)).collect();
-        let elsewhere = Elsewhere { members: [node(7), node(8)].into(), monitored };
+        let remote = Elsewhere { members: [node(7), node(8)].into(), monitored };
         let none = BTreeSet::new();
-        scene.machine.handle_data_centres(scene.now, &nodes(2), &none, elsewhere);
+        fixture.machine.handle_data_centres(fixture.now, &nodes(2), &none, remote);
     };
-    elsewhere(&mut scene, &[7]);
-    assert_eq!(scene.monitored(), [node(2), node(7)]);
-    scene.run(10, |_| true);
-    scene.run(8, |peer| *peer != node(7));
-    assert_eq!(scene.findings(), [Finding::Unreachable(node(7))]);
-    elsewhere(&mut scene, &[8]);
-    assert_eq!(scene.monitored(), [node(2), node(7), node(8)]);
-    scene.run(1, |_| true);
-    assert_eq!(scene.findings(), [Finding::Reachable(node(7))]);
-    assert_eq!(scene.monitored(), [node(2), node(8)]);
+    monitor_remote(&mut fixture, &[7]);
+    assert_eq!(fixture.monitored(), [node(2), node(7)]);
+    fixture.run(10, |_| true);
+    fixture.run(8, |peer| *peer != node(7));
+    assert_eq!(fixture.findings(), [Finding::Unreachable(node(7))]);
+    monitor_remote(&mut fixture, &[8]);
+    assert_eq!(fixture.monitored(), [node(2), node(7), node(8)]);
+    fixture.run(1, |_| true);
+    assert_eq!(fixture.findings(), [Finding::Reachable(node(7))]);
+    assert_eq!(fixture.monitored(), [node(2), node(8)]);
 }
 
 #[test]
 fn beats_are_answered_also_of_nodes_not_monitored() {
-    let mut machine = MonitorScene::new(1).machine;
+    let mut machine = Fixture::new(1).machine;
     machine.handle_beat(Instant::now(), &node(7), 5);
     machine.handle_beat(Instant::now(), &node(7), 6);
     assert_eq!(machine.poll_signal(), Some(Signal::Answer { to: node(7), sequence: 6 }));
@@ -212,56 +213,56 @@ fn beats_are_answered_also_of_nodes_not_monitored() {
 
 #[test]
 fn a_flood_of_beats_is_bounded() {
-    let mut machine = MonitorScene::new(1).machine;
+    let mut machine = Fixture::new(1).machine;
     let now = Instant::now();
-    for uid in 0..3 * MOST_ANSWERS as u64 {
+    for uid in 0..3 * MAX_PENDING_REPLIES as u64 {
         machine.handle_beat(now, &incarnation(1, uid), 1);
     }
     let answers = std::iter::from_fn(|| machine.poll_signal()).count();
-    assert_eq!(answers, MOST_ANSWERS);
+    assert_eq!(answers, MAX_PENDING_REPLIES);
 }
 
 #[test]
 fn a_node_alone_has_no_rounds_and_its_first_one_is_never_late() {
-    let mut scene = MonitorScene::new(1);
-    assert_eq!(scene.machine.poll_timeout(), None);
-    scene.now += Duration::from_secs(3_600);
-    scene.members(&nodes(2), &BTreeSet::new());
-    scene.run(3, |_| true);
-    scene.members(&nodes(1), &BTreeSet::new());
-    assert_eq!(scene.machine.poll_timeout(), None);
-    scene.now += Duration::from_secs(3_600);
-    scene.members(&nodes(2), &BTreeSet::new());
-    scene.run(3, |_| true);
-    assert_eq!(scene.findings(), []);
+    let mut fixture = Fixture::new(1);
+    assert_eq!(fixture.machine.poll_timeout(), None);
+    fixture.now += Duration::from_secs(3_600);
+    fixture.set_members(&nodes(2), &BTreeSet::new());
+    fixture.run(3, |_| true);
+    fixture.set_members(&nodes(1), &BTreeSet::new());
+    assert_eq!(fixture.machine.poll_timeout(), None);
+    fixture.now += Duration::from_secs(3_600);
+    fixture.set_members(&nodes(2), &BTreeSet::new());
+    fixture.run(3, |_| true);
+    assert_eq!(fixture.findings(), []);
 }
 
 #[test]
 fn many_silent_peers_are_asked_in_turn() {
-    let (all, mut accused) = (nodes(60), BTreeSet::new());
-    let mut scene = MonitorScene::monitoring(60, 2);
+    let (all, mut unreachable) = (nodes(60), BTreeSet::new());
+    let mut fixture = Fixture::monitoring(60, 2);
     // Each unreachable peer causes the next peer on the ring to be monitored.
-    while accused.len() < 59 {
-        scene.run(1, |_| false);
-        for finding in scene.findings() {
+    while unreachable.len() < 59 {
+        fixture.run(1, |_| false);
+        for finding in fixture.findings() {
             let Finding::Unreachable(peer) = finding else { panic!("{finding:?}") };
-            accused.insert(peer);
+            unreachable.insert(peer);
         }
-        scene.members(&all, &accused);
+        fixture.set_members(&all, &unreachable);
     }
-    let rounds: Vec<_> = (0..15).map(|_| scene.round()).collect();
+    let rounds: Vec<_> = (0..15).map(|_| fixture.round()).collect();
     assert!(rounds.iter().all(|beats| beats.len() <= 4), "{rounds:?}");
-    let asked: BTreeSet<_> = rounds.into_iter().flatten().map(|(peer, _)| peer).collect();
-    assert_eq!(asked, accused, "within as many rounds as that takes");
+    let contacted: BTreeSet<_> = rounds.into_iter().flatten().map(|(peer, _)| peer).collect();
+    assert_eq!(contacted, unreachable, "within as many rounds as that takes");
 }
 
 /// Simulates node 1 of a cluster whose peers answer either immediately or never.
-struct MonitorScene {
+struct Fixture {
     machine: Heartbeats,
     now: Instant,
 }
 
-impl MonitorScene {
+impl Fixture {
     fn new(size: u16) -> Self {
         Self::monitoring(size, 9)
     }
@@ -269,12 +270,12 @@ impl MonitorScene {
     fn monitoring(size: u16, monitored: usize) -> Self {
         let detector = PhiAccrual::new(PhiSettings::default());
         let machine = with_detector(Box::new(detector), monitored);
-        let mut scene = Self { machine, now: Instant::now() };
-        scene.members(&nodes(size), &BTreeSet::new());
-        scene
+        let mut fixture = Self { machine, now: Instant::now() };
+        fixture.set_members(&nodes(size), &BTreeSet::new());
+        fixture
     }
 
-    fn members(
+    fn set_members(
         &mut self,
         members: &BTreeSet<UniqueAddress>,
         unreachable: &BTreeSet<UniqueAddress>,
@@ -294,10 +295,10 @@ impl MonitorScene {
         beats
     }
 
-    fn run(&mut self, rounds: u32, answers: impl Fn(&UniqueAddress) -> bool) {
+    fn run(&mut self, rounds: u32, replies: impl Fn(&UniqueAddress) -> bool) {
         for _ in 0..rounds {
             let sent_at = self.now;
-            for (peer, sequence) in self.round().iter().filter(|(peer, _)| answers(peer)) {
+            for (peer, sequence) in self.round().iter().filter(|(peer, _)| replies(peer)) {
                 self.machine.handle_answer(sent_at, peer, *sequence);
             }
         }
@@ -319,7 +320,7 @@ fn with_detector(detector: Box<dyn FailureDetector>, monitored: usize) -> Heartb
 }
 
 /// Returns a member set in which node 1, monitoring a single peer, no longer monitors `first`.
-fn crowded_out(first: &UniqueAddress) -> BTreeSet<UniqueAddress> {
+fn members_displacing(first: &UniqueAddress) -> BTreeSet<UniqueAddress> {
     let one = NonZeroUsize::MIN;
     let assigned = |size| monitored_by(&node(1), &nodes(size), &BTreeSet::new(), one);
     let size = (5..1_000).find(|size| !assigned(*size).contains(first)).unwrap();

@@ -13,38 +13,43 @@ use crate::membership::downing::{ViewMember, ViewStatus};
 
 impl Membership {
     /// Returns whether a minimum size is configured and no member has become `Up` yet.
-    pub(super) fn is_founding(&self) -> bool {
+    pub(super) fn is_bootstrapping(&self) -> bool {
         let minimum = &self.settings.minimum;
-        let mut is_founding = minimum.members > 1 || !minimum.of_role.is_empty();
+        let mut is_bootstrapping = minimum.members > 1 || !minimum.of_role.is_empty();
         for member in self.gossip.members() {
-            is_founding &= member.up_number().is_none();
+            is_bootstrapping &= member.up_number().is_none();
         }
-        is_founding
+        is_bootstrapping
     }
 
     /// Gives the founding members votes by marking them `Up` in `members`. Returns the member that
     /// decides for this side, or `None` if the cluster is not in bootstrap.
-    pub(super) fn count_founders(&self, members: &mut [ViewMember]) -> Option<UniqueAddress> {
-        if !self.is_founding() {
+    pub(super) fn assign_bootstrap_votes(
+        &self,
+        members: &mut [ViewMember],
+    ) -> Option<UniqueAddress> {
+        if !self.is_bootstrapping() {
             return None;
         }
-        let (missing, mut decider) = (self.view().unreachable(), None);
+        let (unreachable, mut decider) = (self.perspective().unreachable(), None);
         // A leaving member acts as leader during bootstrap, and may have let other members exit
         // without this side's knowledge.
-        let mut is_led_there = false;
+        let mut has_unreachable_leaver = false;
         for member in &*members {
-            let leaves = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting);
-            is_led_there |= leaves && missing.contains(&member.address);
+            let is_leaving = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting);
+            has_unreachable_leaver |= is_leaving && unreachable.contains(&member.address);
         }
         for member in members {
-            let is_missing = member.address != self.own && missing.contains(&member.address);
-            let stays = member.status.is_arriving() || member.status.is_counted() && !is_led_there;
-            let is_known = stays && self.agreed.contains_key(&member.address);
-            if is_known || is_missing && member.status.is_downable() {
+            let is_unreachable =
+                member.address != self.own && unreachable.contains(&member.address);
+            let stays = member.status.is_arriving()
+                || member.status.is_counted() && !has_unreachable_leaver;
+            let is_known = stays && self.agreed_members.contains_key(&member.address);
+            if is_known || is_unreachable && member.status.is_downable() {
                 // All founders get the same age, so addresses break ties, as they would on
                 // promotion.
                 (member.status, member.up_number) = (ViewStatus::Up, 1);
-                if !is_missing && decider.is_none() {
+                if !is_unreachable && decider.is_none() {
                     decider = Some(member.address.clone());
                 }
             }

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::{Card, MOST_CONTACTS, Stance};
+use crate::membership::card::{Card, MAX_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::gossip::RemovalTime;
@@ -36,21 +36,21 @@ use crate::membership::refusals::RefusedPdu;
 
 /// The state of this node's merge negotiations with the speakers of other clusters.
 #[derive(Debug, Default)]
-pub(super) struct Pledges {
+pub(super) struct MergeState {
     /// The cluster into which this node has offered to dissolve its own, and the time of the offer.
     offered: Option<(ClusterId, Instant)>,
     /// The latest offer from another cluster, and the heartbeat round that must be answered first.
-    waiting: Option<(Offer, u64)>,
+    pending_offer: Option<(Offer, u64)>,
     /// The time until which this node has promised not to dissolve its cluster.
-    promised: Option<Instant>,
+    promised_until: Option<Instant>,
     /// The formation time, in seconds since 1970, of the youngest cluster with `Up` members that
     /// has received a promise.
-    pub(super) taken_in: Option<u64>,
+    pub(super) last_absorbed_formed_at: Option<u64>,
     /// The removed members known to be running as a twin cluster. Cleared when the member list
     /// changes.
-    estranged: Option<Estranged>,
+    twin: Option<TwinCluster>,
     /// The member that most recently reported not knowing this node.
-    ghost: Option<Met>,
+    unaware_member: Option<UnawareMember>,
 }
 
 /// Another cluster's offer to dissolve into the cluster `to`.
@@ -58,13 +58,13 @@ pub(super) struct Pledges {
 pub(super) struct Offer {
     pub(super) from: UniqueAddress,
     pub(super) to: ClusterId,
-    pub(super) card: Card,
+    pub(super) summary: Card,
     pub(super) removed: Vec<(UniqueAddress, RemovalTime)>,
 }
 
 /// The twin cluster: the other side of a split in which both sides have removed each other.
 #[derive(Debug)]
-struct Estranged {
+struct TwinCluster {
     since: Instant,
     /// The members of the other side that have refused this node.
     members: BTreeSet<Address>,
@@ -72,28 +72,28 @@ struct Estranged {
 
 /// A member that has repeatedly reported not knowing this node.
 #[derive(Debug)]
-struct Met {
+struct UnawareMember {
     node: UniqueAddress,
     since: Instant,
-    last: Instant,
+    last_report: Instant,
 }
 
-impl Pledges {
+impl MergeState {
     /// Returns the target cluster of the current offer, unless the offer has expired.
     fn offered(&self, now: Instant) -> Option<ClusterId> {
-        let offered = self.offered.filter(|(_, at)| now < *at + OFFER);
+        let offered = self.offered.filter(|(_, at)| now < *at + OFFER_TTL);
         offered.map(|(cluster, _)| cluster)
     }
 
     fn has_promised(&self, now: Instant) -> bool {
-        self.promised.is_some_and(|until| now < until)
+        self.promised_until.is_some_and(|until| now < until)
     }
 }
 
 impl Membership {
     /// Returns the summary of this node's cluster. Returns `None` if this node is not a member, or
     /// if no eligible speaker is reachable.
-    pub(super) fn card(&self) -> Option<Card> {
+    pub(super) fn summary(&self) -> Option<Card> {
         let cluster = self.cluster.filter(|_| self.is_member())?;
         let up = || self.gossip.members().filter(|member| member.status().takes_part());
         let unreachable = self.unreachable();
@@ -101,21 +101,23 @@ impl Membership {
         // for a long time.
         let is_gone = |node| unreachable.contains(node) || self.exiting_confirmed.contains(node);
         // All members remain newcomers while the cluster is below its minimum size.
-        let are_all_new = self.gossip.members().all(|member| member.status().is_entering());
-        let may_speak = |member: &Member| are_all_new || member.status().takes_part();
-        let well = || self.gossip.members().filter(|it| may_speak(it) && !is_gone(it.node()));
-        let speaker = well().next()?.node().clone();
-        let contacts = well().map(|member| member.node().address().clone()).take(MOST_CONTACTS);
-        let (view, missing) = (self.view(), self.view().unreachable());
-        let is_anybody_missing = view.neighbours().any(|member| missing.contains(member.node()));
-        let knows_how = |member: &Member| member.profile().is_marked();
+        let are_all_newcomers = self.gossip.members().all(|member| member.status().is_entering());
+        let may_speak = |member: &Member| are_all_newcomers || member.status().takes_part();
+        let eligible =
+            || self.gossip.members().filter(|member| may_speak(member) && !is_gone(member.node()));
+        let speaker = eligible().next()?.node().clone();
+        let contacts = eligible().map(|member| member.node().address().clone()).take(MAX_CONTACTS);
+        let (view, missing) = (self.perspective(), self.perspective().unreachable());
+        let has_unreachable_member =
+            view.neighbours().any(|member| missing.contains(member.node()));
+        let supports_merge = |member: &Member| member.profile().supports_v2();
         let stance = if self.keeps_apart() {
             Stance::Apart
-        } else if is_anybody_missing || !view.is_converged() || self.may_be_removed() {
+        } else if has_unreachable_member || !view.is_converged() || self.may_be_removed() {
             // Only the local data centre is checked. Another data centre may be unreachable for a
             // long time, and each data centre converges independently.
             Stance::Unsettled
-        } else if self.gossip.members().all(knows_how) {
+        } else if self.gossip.members().all(supports_merge) {
             Stance::Ready
         } else {
             Stance::Fixed
@@ -127,10 +129,10 @@ impl Membership {
     /// Sends a placeholder summary to a member of another cluster if this cluster currently has no
     /// speaker. Without a summary, the receiver would take this cluster for a legacy cluster and
     /// dissolve its own.
-    pub(super) fn say_if_speechless(&mut self, to: &UniqueAddress) {
-        if let (Some(cluster), None) = (self.cluster, self.card()) {
+    pub(super) fn send_placeholder_summary(&mut self, to: &UniqueAddress) {
+        if let (Some(cluster), None) = (self.cluster, self.summary()) {
             let (speaker, contacts) = (self.own.clone(), vec![self.own.address().clone()]);
-            self.send_card(
+            self.send_summary(
                 to,
                 Card { cluster, speaker, size: 0, contacts, stance: Stance::Unsettled },
             );
@@ -138,112 +140,117 @@ impl Membership {
     }
 
     /// Handles the summary of another cluster, received from one of its members.
-    pub(super) fn take_card(&mut self, now: Instant, from: &UniqueAddress, other: Card) {
-        let Some(own) = self.card() else { return };
-        if own.cluster == other.cluster
-            && (self.gossip.contains(&other.speaker) || self.is_bridging_to(now, &other.speaker))
+    pub(super) fn process_summary(&mut self, now: Instant, from: &UniqueAddress, other: Card) {
+        let Some(local) = self.summary() else { return };
+        if local.cluster == other.cluster
+            && (self.gossip.contains(&other.speaker)
+                || self.is_reconnecting_to(now, &other.speaker))
         {
             return;
         }
-        let is_news = self.note_card(now, from, &other);
+        let is_first_summary = self.record_summary(now, from, &other);
         if self.is_superseded_by(from, &other) {
             // Dissolve without an offer, because the two speakers may not reach each other.
-            self.give_up_cluster(now, other);
-        } else if other.yields_to(&own) {
+            self.dissolve(now, other);
+        } else if other.yields_to(&local) {
             // The other speaker may not know of this cluster yet. The sender will forward the
             // summary.
-            if self.may_warn(now, from) {
-                self.send_card(from, own);
+            if self.try_notify(now, from) {
+                self.send_summary(from, local);
             }
-        } else if own.yields_to(&other) {
-            if own.speaker == self.own {
-                self.offer(now, own, other);
+        } else if local.yields_to(&other) {
+            if local.speaker == self.own {
+                self.offer_merge(now, local, other);
             } else {
                 // The speaker will then probe the other cluster directly.
-                self.send_card(&own.speaker, other.with_contact(from.address()));
+                self.send_summary(&local.speaker, other.with_contact(from.address()));
             }
-        } else if own.cluster == other.cluster && own.is_lesser_than(&other) {
+        } else if local.cluster == other.cluster && local.ranks_below(&other) {
             // The other side may still list members of this side as its own, and wait for them
             // forever.
-            self.meet_twin(now, UNSETTLED);
-        } else if is_news {
-            self.pass_on(&other);
+            self.rejoin_if_twin_persists(now, TWIN_UNSETTLED_DELAY);
+        } else if is_first_summary {
+            self.forward_summary(&other);
         }
     }
 
     /// Forwards the summary of a cluster that cannot merge yet to a few members. This node may be
     /// gone by the time of the merge, and members running earlier versions probe no other contacts.
-    fn pass_on(&mut self, other: &Card) {
-        let mut told = Vec::new();
+    fn forward_summary(&mut self, other: &Card) {
+        let mut recipients = Vec::new();
         for member in self.gossip.members() {
-            let (node, knows_how) = (member.node(), member.profile().is_marked());
-            if knows_how && *node != self.own && told.len() < MOST_CONTACTS {
-                told.push(node.clone());
+            let (node, supports_merge) = (member.node(), member.profile().supports_v2());
+            if supports_merge && *node != self.own && recipients.len() < MAX_CONTACTS {
+                recipients.push(node.clone());
             }
         }
-        for member in &told {
-            self.send_card(member, other.clone());
+        for member in &recipients {
+            self.send_summary(member, other.clone());
         }
     }
 
     /// Handles another cluster's offer to dissolve into this cluster.
-    pub(super) fn take_offer(&mut self, now: Instant, offer: Offer) {
+    pub(super) fn process_offer(&mut self, now: Instant, offer: Offer) {
         // With a long heartbeat interval, an offer is repeated before the awaited round has run, so
         // keep waiting for the same round.
-        let round = match self.pledges.waiting.take() {
+        let round = match self.merge_state.pending_offer.take() {
             Some((_, round)) if self.heartbeats.round() <= round => round,
             _ => self.heartbeats.round() + 1,
         };
-        self.answer_offer(now, offer, round);
+        self.reply_to_offer(now, offer, round);
     }
 
     /// Answers the pending offer, if the monitored members have replied to the awaited heartbeat
     /// round.
-    pub(super) fn weigh_offer(&mut self, now: Instant) {
-        if let Some((offer, round)) = self.pledges.waiting.take() {
-            self.answer_offer(now, offer, round);
+    pub(super) fn retry_pending_offer(&mut self, now: Instant) {
+        if let Some((offer, round)) = self.merge_state.pending_offer.take() {
+            self.reply_to_offer(now, offer, round);
         }
     }
 
-    fn answer_offer(&mut self, now: Instant, offer: Offer, round: u64) {
-        let Some(own) = self.card() else { return };
-        if own.cluster != offer.to || own.speaker != self.own || !offer.card.yields_to(&own) {
-            return self.send_card(&offer.from, own);
+    fn reply_to_offer(&mut self, now: Instant, offer: Offer, round: u64) {
+        let Some(local) = self.summary() else { return };
+        if local.cluster != offer.to
+            || local.speaker != self.own
+            || !offer.summary.yields_to(&local)
+        {
+            return self.send_summary(&offer.from, local);
         }
-        if !self.pledges.has_promised(now) && !self.have_all_answered(round) {
-            self.pledges.waiting = Some((offer, round));
+        if !self.merge_state.has_promised(now) && !self.have_all_replied(round) {
+            self.merge_state.pending_offer = Some((offer, round));
             return;
         }
-        let Offer { from, card, removed, .. } = offer;
-        match self.pledges.offered(now) {
+        let Offer { from, summary, removed, .. } = offer;
+        match self.merge_state.offered(now) {
             // Both clusters have made an offer to each other, based on stale information. The lower
             // cluster id survives.
-            Some(cluster) if cluster == card.cluster && own.cluster < cluster => {
-                self.pledges.offered = None;
+            Some(cluster) if cluster == summary.cluster && local.cluster < cluster => {
+                self.merge_state.offered = None;
             }
             // The other speaker will repeat its offer once this node's own offer is resolved.
             Some(_) => return,
             None => {}
         }
-        self.pledges.promised = Some(now + PROMISE);
+        self.merge_state.promised_until = Some(now + PROMISE_TTL);
         let removal_time = self.removal_time(now);
-        if card.size > 0 {
-            let formed = card.cluster.formed(removal_time);
-            self.pledges.taken_in = self.pledges.taken_in.max(Some(formed));
+        if summary.size > 0 {
+            let formed = summary.cluster.formation_secs(removal_time);
+            self.merge_state.last_absorbed_formed_at =
+                self.merge_state.last_absorbed_formed_at.max(Some(formed));
         }
         if self.gossip.add_tombstones(removed, removal_time) {
-            self.stamp();
+            self.bump_version();
         }
-        let (own_node, to) = (self.own.clone(), card.cluster);
-        self.send(&from, MembershipPdu::Promise { from: own_node, to, card: own });
+        let (own_node, to) = (self.own.clone(), summary.cluster);
+        self.send(&from, MembershipPdu::Promise { from: own_node, to, card: local });
     }
 
     /// Returns whether all full members that this node monitors in its data centre have answered
     /// heartbeat round `round` or a later round.
-    fn have_all_answered(&self, round: u64) -> bool {
-        for member in self.view().neighbours() {
-            let has_answered = self.heartbeats.has_answered(member.node(), round);
-            if member.status().takes_part() && has_answered == Some(false) {
+    fn have_all_replied(&self, round: u64) -> bool {
+        for member in self.perspective().neighbours() {
+            let has_replied = self.heartbeats.has_replied(member.node(), round);
+            if member.status().takes_part() && has_replied == Some(false) {
                 return false;
             }
         }
@@ -252,32 +259,32 @@ impl Membership {
 
     /// Handles another cluster's promise. Dissolves this cluster if the promise answers the current
     /// offer.
-    pub(super) fn take_promise(&mut self, now: Instant, to: ClusterId, card: Card) {
+    pub(super) fn process_promise(&mut self, now: Instant, to: ClusterId, summary: Card) {
         let is_awaited = self.cluster == Some(to)
-            && self.pledges.offered(now) == Some(card.cluster)
-            && self.card().is_some_and(|card| card.speaker == self.own);
+            && self.merge_state.offered(now) == Some(summary.cluster)
+            && self.summary().is_some_and(|summary| summary.speaker == self.own);
         if is_awaited {
-            self.give_up_cluster(now, card);
+            self.dissolve(now, summary);
         } else {
-            self.refusals.note(RefusedPdu::Unasked);
+            self.refusals.record(RefusedPdu::Unasked);
         }
     }
 
     /// Ends this node's membership because its cluster is dissolving into `into`.
-    pub(super) fn take_move(&mut self, now: Instant, into: Card) {
+    pub(super) fn process_dissolve(&mut self, now: Instant, into: Card) {
         let mut size = 0_usize;
         for member in self.gossip.members() {
             size += usize::from(member.status().takes_part());
         }
-        let why = match into.stance {
+        let detail = match into.stance {
             Stance::Fixed => ", which has a member of the first version".to_owned(),
             _ => format!(" ({} up)", into.size),
         };
-        self.decided = Some(format!(
-            "the cluster of this node ({size} up) gives itself up for that of {}{why}",
+        self.decision_log = Some(format!(
+            "the cluster of this node ({size} up) gives itself up for that of {}{detail}",
             into.speaker.address()
         ));
-        self.destination = Some(into);
+        self.merge_target = Some(into);
         self.stop(now, StopCause::Merged);
     }
 
@@ -285,60 +292,60 @@ impl Membership {
     ///
     /// Only legacy members send no summary with the offer, but a summary can also be lost. The
     /// cluster is therefore treated as legacy only after several replies without a summary.
-    pub(super) fn take_foreign_ack(
+    pub(super) fn process_foreign_ack(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         cluster: ClusterId,
     ) {
-        match self.note_bare_answer(cluster) {
+        match self.record_reply_without_summary(cluster) {
             None => return,
-            Some(..BARE_ANSWERS) => return self.ask_stranger(from.address().clone()),
+            Some(..LEGACY_REPLY_THRESHOLD) => return self.probe(from.address().clone()),
             Some(_) => {}
         }
         let contacts = vec![from.address().clone()];
         let speaker = from.clone();
-        let card = Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed };
-        self.take_card(now, from, card);
+        let summary = Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed };
+        self.process_summary(now, from, summary);
     }
 
-    pub(super) fn send_card(&mut self, to: &UniqueAddress, card: Card) {
-        self.send(to, MembershipPdu::Card { from: self.own.clone(), card });
+    pub(super) fn send_summary(&mut self, to: &UniqueAddress, summary: Card) {
+        self.send(to, MembershipPdu::Card { from: self.own.clone(), card: summary });
     }
 
     /// Tells a member that this node's cluster has dissolved.
-    pub(super) fn tell_move(&mut self, now: Instant, to: &UniqueAddress) {
-        let Some((cluster, into)) = self.cluster.zip(self.destination.clone()) else { return };
-        if self.may_warn(now, to) {
+    pub(super) fn notify_dissolved(&mut self, now: Instant, to: &UniqueAddress) {
+        let Some((cluster, into)) = self.cluster.zip(self.merge_target.clone()) else { return };
+        if self.try_notify(now, to) {
             self.send(to, MembershipPdu::Move { from: self.own.clone(), cluster, into });
         }
     }
 
-    fn offer(&mut self, now: Instant, own: Card, other: Card) {
-        if self.pledges.has_promised(now) || self.pledges.offered(now).is_some() {
+    fn offer_merge(&mut self, now: Instant, local: Card, other: Card) {
+        if self.merge_state.has_promised(now) || self.merge_state.offered(now).is_some() {
             return;
         }
-        let is_twin = own.cluster == other.cluster;
+        let is_twin = local.cluster == other.cluster;
         let is_fenced = self.gossip.has_tombstone(&other.speaker);
         if is_twin || is_fenced || other.stance == Stance::Fixed {
             // Skip the offer: the other cluster never dissolves, or its speaker was removed here
             // and cannot be contacted.
-            return self.give_up_cluster(now, other);
+            return self.dissolve(now, other);
         }
-        self.pledges.offered = Some((other.cluster, now));
+        self.merge_state.offered = Some((other.cluster, now));
         let removed = self.gossip.tombstones().map(|(node, at)| (node.clone(), at)).collect();
         let (from, to) = (self.own.clone(), other.cluster);
-        self.send(&other.speaker, MembershipPdu::Offer { from, to, card: own, removed });
+        self.send(&other.speaker, MembershipPdu::Offer { from, to, card: local, removed });
     }
 
-    fn give_up_cluster(&mut self, now: Instant, into: Card) {
+    fn dissolve(&mut self, now: Instant, into: Card) {
         let Some(cluster) = self.cluster else { return };
         let others = self.gossip.members().map(Member::node).filter(|node| **node != self.own);
         for member in others.cloned().collect::<Vec<_>>() {
             let (from, into) = (self.own.clone(), into.clone());
             self.send(&member, MembershipPdu::Move { from, cluster, into });
         }
-        self.take_move(now, into);
+        self.process_dissolve(now, into);
     }
 
     /// Handles evidence that a removed member is running in a twin cluster, which has removed this
@@ -347,31 +354,34 @@ impl Membership {
     /// The only known members of the other side are the nodes that have refused this node. If they
     /// outnumber the local members, this side is the smaller. Otherwise, this node waits longer,
     /// because it may not have heard from all of them.
-    pub(super) fn meet_estranged(&mut self, now: Instant, by: &UniqueAddress) {
-        let Some(own) = self.card() else { return };
-        let other = self.estranged(now);
+    pub(super) fn handle_twin_contact(&mut self, now: Instant, by: &UniqueAddress) {
+        let Some(local) = self.summary() else { return };
+        let other = self.twin_cluster(now);
         other.members.insert(by.address().clone());
-        let here = (own.size as usize, Reverse(Some(own.speaker.address())));
-        let is_lesser = here < (other.members.len(), Reverse(other.members.first()));
-        self.meet_twin(now, if is_lesser { ESTRANGED } else { UNHEARD });
+        let local_rank = (local.size as usize, Reverse(Some(local.speaker.address())));
+        let is_smaller = local_rank < (other.members.len(), Reverse(other.members.first()));
+        self.rejoin_if_twin_persists(
+            now,
+            if is_smaller { TWIN_REJOIN_DELAY } else { TWIN_UNKNOWN_SIZE_DELAY },
+        );
     }
 
     /// Downs this node so that it rejoins, if the node is the last member in address order and the
-    /// twin split has lasted for `patience`.
-    fn meet_twin(&mut self, now: Instant, patience: Duration) {
-        let since = self.estranged(now).since;
-        let is_last = self.gossip.members().last().is_some_and(|it| *it.node() == self.own);
-        let is_ready = self.card().is_some_and(|card| card.stance == Stance::Ready);
-        if is_last && is_ready && now.saturating_duration_since(since) >= patience {
-            self.down_own(
+    /// twin split has lasted for `delay`.
+    fn rejoin_if_twin_persists(&mut self, now: Instant, delay: Duration) {
+        let since = self.twin_cluster(now).since;
+        let is_last = self.gossip.members().last().is_some_and(|member| *member.node() == self.own);
+        let is_ready = self.summary().is_some_and(|summary| summary.stance == Stance::Ready);
+        if is_last && is_ready && now.saturating_duration_since(since) >= delay {
+            self.down_self(
                 "two sides have removed each other, and only a new node can talk to both",
             );
         }
     }
 
-    fn estranged(&mut self, now: Instant) -> &mut Estranged {
-        let met = || Estranged { since: now, members: BTreeSet::new() };
-        self.pledges.estranged.get_or_insert_with(met)
+    fn twin_cluster(&mut self, now: Instant) -> &mut TwinCluster {
+        let new_twin = || TwinCluster { since: now, members: BTreeSet::new() };
+        self.merge_state.twin.get_or_insert_with(new_twin)
     }
 
     /// Handles a member's report that the member does not know this node.
@@ -380,41 +390,50 @@ impl Membership {
     /// be awaited forever. After repeated reports, the member is therefore marked as terminated,
     /// which turns the two sides into twins. Members of other data centres are exempt, because they
     /// are not awaited and learn of this node late.
-    pub(super) fn meet_ghost(&mut self, now: Instant, ghost: &UniqueAddress) {
-        let is_near = self.view().neighbours().any(|member| member.node() == ghost);
-        if !is_near || self.gossip.has_seen(ghost) {
+    pub(super) fn handle_unaware_member(&mut self, now: Instant, unaware: &UniqueAddress) {
+        let is_local = self.perspective().neighbours().any(|member| member.node() == unaware);
+        if !is_local || self.gossip.has_seen(unaware) {
             return;
         }
-        let goes_on = |met: &Met| met.node == *ghost && now < met.last + ESTRANGED;
-        let since = self.pledges.ghost.take().filter(goes_on).map_or(now, |met| met.since);
-        self.pledges.ghost = Some(Met { node: ghost.clone(), since, last: now });
-        if now.saturating_duration_since(since) >= UNSETTLED {
-            self.terminate(ghost);
+        let is_ongoing = |record: &UnawareMember| {
+            record.node == *unaware && now < record.last_report + TWIN_REJOIN_DELAY
+        };
+        let since = self
+            .merge_state
+            .unaware_member
+            .take()
+            .filter(is_ongoing)
+            .map_or(now, |record| record.since);
+        self.merge_state.unaware_member =
+            Some(UnawareMember { node: unaware.clone(), since, last_report: now });
+        if now.saturating_duration_since(since) >= TWIN_UNSETTLED_DELAY {
+            self.terminate(unaware);
         }
     }
 
     /// Returns whether this node is the speaker of a cluster that will dissolve into the cluster of
     /// `member`, once the other cluster is ready.
     pub(super) fn would_yield_to(&self, member: &Address) -> bool {
-        let speaks = |card: &Card| card.speaker == self.own && card.stance == Stance::Ready;
-        let Some(own) = self.card().filter(speaks) else { return false };
-        self.other_cards().chain(self.strangers.hearsay()).any(|card| {
-            let is_open = card.stance != Stance::Apart && card.contacts.contains(member);
-            is_open && own.is_lesser_than(card)
+        let is_ready_speaker =
+            |summary: &Card| summary.speaker == self.own && summary.stance == Stance::Ready;
+        let Some(local) = self.summary().filter(is_ready_speaker) else { return false };
+        self.other_summaries().chain(self.non_members.reported_clusters()).any(|summary| {
+            let may_merge = summary.stance != Stance::Apart && summary.contacts.contains(member);
+            may_merge && local.ranks_below(summary)
         })
     }
 
     /// Discards the twin state, which applied only to the previous member list.
     pub(super) fn forget_twin(&mut self) {
-        self.pledges.estranged = None;
+        self.merge_state.twin = None;
     }
 
     /// Records an address at which another cluster may be found later.
-    pub(super) fn note_lost(&mut self, address: &Address) {
-        if !self.lost.contains(address) {
-            self.lost.push_back(address.clone());
-            if self.lost.len() > super::rejoin::MOST_LOST {
-                self.lost.pop_front();
+    pub(super) fn record_lost_address(&mut self, address: &Address) {
+        if !self.lost_addresses.contains(address) {
+            self.lost_addresses.push_back(address.clone());
+            if self.lost_addresses.len() > super::rejoin::MAX_LOST_ADDRESSES {
+                self.lost_addresses.pop_front();
             }
         }
     }
@@ -422,16 +441,16 @@ impl Membership {
 
 /// The number of replies without a summary after which a cluster is treated as a legacy cluster,
 /// into which all other clusters dissolve. Each reply takes a round trip.
-const BARE_ANSWERS: u8 = 4;
+const LEGACY_REPLY_THRESHOLD: u8 = 4;
 /// The delay after which a node rejoins in order to connect twins that cannot communicate.
-const ESTRANGED: Duration = Duration::from_secs(4);
-/// The delay used instead of `ESTRANGED` while the other side may be the smaller side.
-const UNHEARD: Duration = Duration::from_secs(30);
-/// The delay used instead of `ESTRANGED` while the other side has not converged. Its latest state
+const TWIN_REJOIN_DELAY: Duration = Duration::from_secs(4);
+/// The delay used instead of `TWIN_REJOIN_DELAY` while the other side may be the smaller side.
+const TWIN_UNKNOWN_SIZE_DELAY: Duration = Duration::from_secs(30);
+/// The delay used instead of `TWIN_REJOIN_DELAY` while the other side has not converged. Its latest state
 /// may simply not have arrived yet.
-const UNSETTLED: Duration = Duration::from_secs(10);
+const TWIN_UNSETTLED_DELAY: Duration = Duration::from_secs(10);
 /// How long an offer stays valid.
-const OFFER: Duration = Duration::from_secs(3);
+const OFFER_TTL: Duration = Duration::from_secs(3);
 /// How long a promise stays valid. The value exceeds the validity of an offer plus the time to
 /// notify the members.
-const PROMISE: Duration = Duration::from_millis(4_500);
+const PROMISE_TTL: Duration = Duration::from_millis(4_500);

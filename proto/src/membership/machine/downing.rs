@@ -40,7 +40,7 @@ impl Membership {
         let mut nodes = self.members_at(node)?;
         // With several data centres, the member's `Exiting` status may never arrive, so the member
         // must remain downable.
-        let is_settled = |it: &Member| it.status().is_ending() || !self.has_other_centres();
+        let is_settled = |member: &Member| member.status().is_ending() || !self.has_other_centres();
         nodes.retain(|node| {
             !(self.exiting_confirmed.contains(node)
                 && self.gossip.member(node).is_some_and(is_settled))
@@ -48,7 +48,7 @@ impl Membership {
         if nodes.is_empty() {
             return Err(RequestError::HasLeft { address: node.clone() });
         }
-        Ok(self.overrule(now, &nodes))
+        Ok(self.down_manually(now, &nodes))
     }
 
     /// Records that the peer `by` has quarantined this node. If the peer is a member, this node's
@@ -57,9 +57,9 @@ impl Membership {
     /// If the peer is a former member that was removed here, the cluster may have split into two
     /// sides that have removed each other.
     pub fn handle_quarantined_by(&mut self, now: Instant, by: &UniqueAddress) {
-        let is_estranged = self.is_member() && self.gossip.has_tombstone(by);
-        if is_estranged && !self.would_yield_to(by.address()) {
-            self.meet_estranged(now, by);
+        let is_twin = self.is_member() && self.gossip.has_tombstone(by);
+        if is_twin && !self.would_yield_to(by.address()) {
+            self.handle_twin_contact(now, by);
             self.settle(now);
         } else if self.phase == Phase::Exiting && self.gossip.contains(by) {
             // The others have removed this exiting node without downing it.
@@ -79,10 +79,10 @@ impl Membership {
     /// If this node is asking `by` for admission, this node was admitted earlier without receiving
     /// the `Welcome`, and was then removed. The current incarnation can no longer join.
     pub fn handle_shut_out(&mut self, now: Instant, by: &Address) {
-        let is_stranger = self.gossip.members_at(by).next().is_none();
-        if self.phase == Phase::Joining && self.joiner.asks(by) {
+        let is_non_member = self.gossip.members_at(by).next().is_none();
+        if self.phase == Phase::Joining && self.joiner.is_contacting(by) {
             self.stop(now, StopCause::Removed);
-        } else if is_stranger && self.would_yield_to(by) {
+        } else if is_non_member && self.would_yield_to(by) {
             // A quarantined speaker cannot negotiate the merge of its cluster into the other
             // cluster.
             self.down(std::slice::from_ref(&self.own.clone()));
@@ -94,19 +94,19 @@ impl Membership {
     /// lease.
     #[must_use]
     pub fn poll_halves(&self) -> Option<(Instant, &Halves)> {
-        self.downing.poll_halves().filter(|_| self.may_decide())
+        self.downing.poll_lease_request().filter(|_| self.may_decide())
     }
 
     /// Applies the result of the lease request. `is_won` is whether this half survives.
     pub fn handle_halves(&mut self, now: Instant, halves: Halves, is_won: bool) {
-        self.downing.handle_halves(now, halves, is_won);
+        self.downing.handle_lease_result(now, halves, is_won);
         self.settle(now);
     }
 
     /// Returns a split whose lease this half acquired and no longer needs, because all members are
     /// reachable again.
     pub fn poll_whole(&mut self) -> Option<Halves> {
-        self.downing.poll_whole()
+        self.downing.poll_lease_release()
     }
 
     /// Applies the strategy's decision, if a decision is due.
@@ -114,16 +114,19 @@ impl Membership {
         if !self.may_decide() {
             return;
         }
-        if let Some(verdict) = self.downing.poll_decision(now).filter(|it| !self.is_in_vain(it)) {
-            let is_guest =
-                |own: &Member| own.up_number().is_none() && own.status() == MemberStatus::Leaving;
-            let leaves = self.gossip.member(&self.own).is_some_and(is_guest);
-            if leaves && verdict.nodes.contains(&self.own) && self.has_other_centres() {
+        if let Some(verdict) =
+            self.downing.poll_decision(now).filter(|verdict| !self.is_pointless_self_down(verdict))
+        {
+            let is_leaving_newcomer = |member: &Member| {
+                member.up_number().is_none() && member.status() == MemberStatus::Leaving
+            };
+            let is_leaving = self.gossip.member(&self.own).is_some_and(is_leaving_newcomer);
+            if is_leaving && verdict.nodes.contains(&self.own) && self.has_other_centres() {
                 // No member of the local data centre can complete the leave, but the other data
                 // centres can be notified.
-                return self.go_unseen(now);
+                return self.leave_before_up(now);
             }
-            self.decided = self.downing.account_for(&verdict);
+            self.decision_log = self.downing.describe_verdict(&verdict);
             self.down(&verdict.nodes);
         }
     }
@@ -132,7 +135,7 @@ impl Membership {
     /// reason, for the log.
     #[doc(hidden)]
     pub fn poll_decided(&mut self) -> Option<String> {
-        self.decided.take()
+        self.decision_log.take()
     }
 
     /// Returns whether this process was paused for long enough to have been removed, and too few
@@ -140,7 +143,7 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn may_be_removed(&self) -> bool {
-        self.woke_in.is_some()
+        self.pause_check_round.is_some()
     }
 
     /// Gives `downing` a new view if the last view is stale. Building a view of many members is
@@ -157,7 +160,7 @@ impl Membership {
     /// Returns whether this node takes part in downing decisions. A `Down` node does not, which
     /// also preserves the view behind the decision for a later rejoin.
     pub(super) fn may_decide(&self) -> bool {
-        self.is_member() && self.ending.rounds_while_down.is_none()
+        self.is_member() && self.termination.rounds_while_down.is_none()
     }
 
     /// Returns whether a verdict against this node would be pointless.
@@ -165,18 +168,20 @@ impl Membership {
     /// This is the case if the node is not yet `Up` and reaches no full member of its own data
     /// centre, but does reach another data centre. The other data centre would admit the node
     /// again, and the same members would still be unreachable.
-    pub(super) fn is_in_vain(&self, verdict: &Verdict) -> bool {
+    pub(super) fn is_pointless_self_down(&self, verdict: &Verdict) -> bool {
         let is_entering = self.own_status().is_some_and(MemberStatus::is_entering);
         if !is_entering || !verdict.nodes.contains(&self.own) {
             return false;
         }
-        let (view, lost) = (self.view(), &self.reported.lost_centres);
-        let missing = view.unreachable();
-        let mut near = view.neighbours().filter(|member| member.status().takes_part());
-        let full = self.gossip.members().filter(|member| member.status().takes_part());
-        let mut far = full.map(|member| member.profile().data_centre());
-        near.all(|member| missing.contains(member.node()))
-            && far.any(|centre| centre != view.data_centre && !lost.contains_key(centre))
+        let (view, unreachable_centres) = (self.perspective(), &self.reported.unreachable_centres);
+        let unreachable = view.unreachable();
+        let mut local_members = view.neighbours().filter(|member| member.status().takes_part());
+        let full_members = self.gossip.members().filter(|member| member.status().takes_part());
+        let mut centres = full_members.map(|member| member.profile().data_centre());
+        local_members.all(|member| unreachable.contains(member.node()))
+            && centres.any(|centre| {
+                centre != view.data_centre && !unreachable_centres.contains_key(centre)
+            })
     }
 
     pub(super) fn down(&mut self, nodes: &[UniqueAddress]) {
@@ -189,16 +194,17 @@ impl Membership {
         if downed.is_empty() {
             return;
         }
-        self.stamp();
-        for node in downed.into_iter().filter(|node| **node != self.own).take(MOST_TOLD_AT_ONCE) {
+        self.bump_version();
+        for node in downed.into_iter().filter(|node| **node != self.own).take(MAX_IMMEDIATE_NOTICES)
+        {
             self.send_queue.push(PendingSend::State(node.clone()));
         }
     }
 
-    /// Downs this node, which then rejoins. `why` is the reason for the log.
-    pub(super) fn down_own(&mut self, why: &str) {
-        if self.own_status().is_some_and(|it| it != MemberStatus::Down) {
-            self.decided = Some(format!("this node declares itself dead: {why}"));
+    /// Downs this node, which then rejoins. `reason` is the reason for the log.
+    pub(super) fn down_self(&mut self, reason: &str) {
+        if self.own_status().is_some_and(|status| status != MemberStatus::Down) {
+            self.decision_log = Some(format!("this node declares itself dead: {reason}"));
         }
         let own = self.own.clone();
         self.down(std::slice::from_ref(&own));
@@ -210,56 +216,62 @@ impl Membership {
     /// state. Otherwise, a malicious member that creates a new version every second could make all
     /// other members appear partitioned.
     pub(super) fn downing_view(&self, now: Instant) -> View {
-        let view = self.view();
+        let view = self.perspective();
         let mut members: Vec<_> = view.neighbours().map(view_member).collect();
         let table = self.gossip.reachability();
         // Reports between data centres are dropped together with the members of other data centres.
-        let complaints = table.complaints().filter(|record| self.gossip.has_say(record.observer));
-        let rows = complaints.map(|record| Unreachability {
+        let reports = table.failure_reports().filter(|record| self.gossip.has_say(record.observer));
+        let rows = reports.map(|record| Unreachability {
             observer: record.observer.clone(),
             subject: record.subject.clone(),
         });
-        let leader = self.count_founders(&mut members).or(leader::decider(&view).cloned());
-        let heard = self.heartbeats.heard(now).filter(|it| table.is_reachable_from(&self.own, it));
-        let seen = self.gossip.seen().chain(heard).chain([&self.own]).cloned().collect();
-        let known = View::new(self.own.clone(), leader, members, rows, seen);
-        let known = known.with_unconfirmed(self.unconfirmed());
+        let leader = self.assign_bootstrap_votes(&mut members).or(leader::decider(&view).cloned());
+        let responsive =
+            self.heartbeats.heard(now).filter(|node| table.is_reachable_from(&self.own, node));
+        let seen = self.gossip.seen().chain(responsive).chain([&self.own]).cloned().collect();
+        let base_view = View::new(self.own.clone(), leader, members, rows, seen);
+        let base_view = base_view.with_unconfirmed(self.unconfirmed());
         // Legacy nodes decide by older rules, so all members use the older rules while a legacy
         // node is present.
-        let is_released = |member: &&Member| !member.profile().is_marked();
-        let mut released = view.neighbours().filter(is_released).map(view_member).peekable();
-        if released.peek().is_some() {
-            let is_counted = released.any(|member| member.status.is_counted());
-            return if is_counted { known } else { known.between_rules() };
+        let is_legacy = |member: &&Member| !member.profile().supports_v2();
+        let mut legacy = view.neighbours().filter(is_legacy).map(view_member).peekable();
+        if legacy.peek().is_some() {
+            let is_counted = legacy.any(|member| member.status.is_counted());
+            return if is_counted { base_view } else { base_view.between_rules() };
         }
         let marked = self.gossip.seen().cloned().collect();
         let monitored = self.settings.heartbeat.monitored.get();
-        let is_sure = view.neighbours().all(|member| member.profile().knows_agreed());
-        let known = if is_sure { known.with_agreed(self.agreed_votes()) } else { known };
-        known.with_bridge(self.has_bridge()).with_marks(Marks { marked, monitored })
+        let supports_agreed_votes =
+            view.neighbours().all(|member| member.profile().supports_agreed_votes());
+        let base_view = if supports_agreed_votes {
+            base_view.with_agreed(self.agreed_votes())
+        } else {
+            base_view
+        };
+        base_view.with_bridge(self.has_bridge()).with_marks(Marks { marked, monitored })
     }
 
     /// Updates the member list known to all members, and the set of members that have finished
     /// their handoff.
-    pub(super) fn note_agreement(&mut self) {
-        if self.is_member() && self.view().is_seen_by_all() {
-            self.agreed = Arc::clone(self.gossip.shared_members());
-        } else if self.has_heard_of_its_leader() {
+    pub(super) fn update_agreed_members(&mut self) {
+        if self.is_member() && self.perspective().is_seen_by_all() {
+            self.agreed_members = Arc::clone(self.gossip.shared_members());
+        } else if self.has_leader_acted() {
             // The leader acts only on convergence, so all members knew the previous member list.
-            self.agreed = Arc::clone(&self.reported.members);
+            self.agreed_members = Arc::clone(&self.reported.members);
         }
         // An `Exiting` member marks a state as seen only after finishing its handoff.
         let is_done = |member: &&Member| {
             member.status() == MemberStatus::Exiting && self.gossip.has_seen(member.node())
         };
         let done = self.gossip.members().filter(is_done).map(|member| member.node().clone());
-        self.ended.extend(done);
-        self.note_late_losses();
+        self.finished_members.extend(done);
+        self.record_unannounced_downs();
         let gossip = &self.gossip;
-        self.ended.retain(|node| gossip.contains(node));
-        self.late_losses.retain(|node, _| gossip.contains(node));
+        self.finished_members.retain(|node| gossip.contains(node));
+        self.unannounced_downs.retain(|node, _| gossip.contains(node));
         if self.cluster.is_some() {
-            self.outvoted.retain(|node| gossip.contains(node));
+            self.decision_losers.retain(|node| gossip.contains(node));
         }
     }
 
@@ -267,10 +279,13 @@ impl Membership {
     /// losers are returned as `Up`, as they were before the decision.
     fn unconfirmed(&self) -> Vec<ViewMember> {
         let mut unconfirmed = Vec::new();
-        for node in &self.outvoted {
-            let is_agreed = self.agreed.get(node).map(Member::status) == Some(MemberStatus::Down);
+        for node in &self.decision_losers {
+            let is_agreed =
+                self.agreed_members.get(node).map(Member::status) == Some(MemberStatus::Down);
             match self.gossip.member(node) {
-                Some(it) if !is_agreed && it.up_number().is_some() => unconfirmed.push(as_up(it)),
+                Some(member) if !is_agreed && member.up_number().is_some() => {
+                    unconfirmed.push(as_up(member))
+                }
                 _ => {}
             }
         }
@@ -279,14 +294,20 @@ impl Membership {
 
     /// Records the newly downed members, each with the unreachable members that cannot know of the
     /// downing.
-    fn note_late_losses(&mut self) {
+    fn record_unannounced_downs(&mut self) {
         let is_new = |member: &&Member| {
-            member.status() == MemberStatus::Down && !self.late_losses.contains_key(member.node())
+            member.status() == MemberStatus::Down
+                && !self.unannounced_downs.contains_key(member.node())
         };
-        let new: Vec<_> =
-            self.view().neighbours().filter(is_new).map(|it| it.node().clone()).collect();
-        if !new.is_empty() {
-            let unaware: BTreeSet<_> = self.view().unreachable().into_iter().cloned().collect();
+        let newly_downed: Vec<_> = self
+            .perspective()
+            .neighbours()
+            .filter(is_new)
+            .map(|member| member.node().clone())
+            .collect();
+        if !newly_downed.is_empty() {
+            let unaware: BTreeSet<_> =
+                self.perspective().unreachable().into_iter().cloned().collect();
             // Share the set, because half of a large cluster may be downed at once.
             let unaware = Arc::new(unaware);
             // The forecast is still based on the view from before the downing.
@@ -294,34 +315,34 @@ impl Membership {
                 Some((_, verdict)) if !verdict.nodes.contains(&self.own) => verdict.nodes,
                 _ => Vec::new(),
             };
-            for node in new {
-                if losers.contains(&node) && !self.ended.contains(&node) {
-                    self.outvoted.push(node.clone());
+            for node in newly_downed {
+                if losers.contains(&node) && !self.finished_members.contains(&node) {
+                    self.decision_losers.push(node.clone());
                 }
-                self.late_losses.insert(node, Arc::clone(&unaware));
+                self.unannounced_downs.insert(node, Arc::clone(&unaware));
             }
         }
     }
 
     /// Returns whether the leader has made members `Up` or `Exiting` since this node last reported
     /// events.
-    fn has_heard_of_its_leader(&self) -> bool {
+    fn has_leader_acted(&self) -> bool {
         let is_changed = |member: &Member| {
             let counted = self.reported.members.get(member.node()).is_some_and(has_vote);
             member.status() != MemberStatus::Down && counted != has_vote(member)
         };
-        self.view().neighbours().any(is_changed)
+        self.perspective().neighbours().any(is_changed)
     }
 
     /// Returns the members that had a vote before the leader's latest changes, while some members
     /// may not know of these changes. Members that have terminated since are excluded.
     fn agreed_votes(&self) -> BTreeSet<UniqueAddress> {
         let counts = |member: &&Member| {
-            let is_there =
-                member.status() != MemberStatus::Down && !self.ended.contains(member.node());
-            is_there && self.agreed.get(member.node()).is_some_and(has_vote)
+            let is_alive = member.status() != MemberStatus::Down
+                && !self.finished_members.contains(member.node());
+            is_alive && self.agreed_members.get(member.node()).is_some_and(has_vote)
         };
-        self.view().neighbours().filter(counts).map(|it| it.node().clone()).collect()
+        self.perspective().neighbours().filter(counts).map(|member| member.node().clone()).collect()
     }
 }
 
@@ -356,4 +377,4 @@ fn view_member(member: &Member) -> ViewMember {
 
 /// The maximum number of downed members that are notified immediately. The rest learn of the
 /// downing in later gossip rounds.
-const MOST_TOLD_AT_ONCE: usize = 16;
+const MAX_IMMEDIATE_NOTICES: usize = 16;

@@ -17,54 +17,54 @@ use crate::membership::reachability::ReachabilityStatus;
 
 impl Membership {
     /// Applies the findings of the heartbeat monitor to the cluster state.
-    pub(super) fn take_findings(&mut self, now: Instant) {
-        let mut is_news = false;
+    pub(super) fn apply_findings(&mut self, now: Instant) {
+        let mut has_changed = false;
         while let Some(finding) = self.heartbeats.poll_finding() {
-            is_news |= match finding {
+            has_changed |= match finding {
                 Finding::Unreachable(peer) => self.observe(&peer, ReachabilityStatus::Unreachable),
                 Finding::Reachable(peer) => self.observe(&peer, ReachabilityStatus::Reachable),
                 Finding::Starved { silent_for } => {
                     self.downing.handle_stall(now);
-                    let (mut members, mut known) = (0, 0);
-                    for member in self.view().neighbours() {
+                    let (mut members, mut voters) = (0, 0);
+                    for member in self.perspective().neighbours() {
                         members += 1;
                         // Count only voting members, because the other nodes may not know of the
                         // rest.
-                        known += usize::from(has_vote(member));
+                        voters += usize::from(has_vote(member));
                     }
-                    let wait = self.settings.downing.stable_after.for_members(known);
+                    let wait = self.settings.downing.stable_after.for_members(voters);
                     if members > 1 && silent_for >= wait {
-                        self.woke_in = Some(self.heartbeats.round());
+                        self.pause_check_round = Some(self.heartbeats.round());
                     }
                     self.events.push_back(ClusterEvent::Starved { silent_for });
                     false
                 }
             };
         }
-        self.weigh_answers();
-        if self.vouch(now) || is_news {
-            self.stamp();
+        self.check_pause_replies();
+        if self.report_reachable_remote_members(now) || has_changed {
+            self.bump_version();
         }
     }
 
     /// Clears `may_be_removed` after a process pause, once half of the monitored members in the
     /// local data centre have answered. Also retries the deferred downing of replaced members.
-    fn weigh_answers(&mut self) {
-        let Some(round) = self.woke_in else { return };
+    fn check_pause_replies(&mut self) {
+        let Some(round) = self.pause_check_round else { return };
         // Newcomers had no part in a possible removal, so they count only if no full member is
         // monitored.
-        let (mut of_all, mut of_full) = (0, None);
-        for member in self.view().neighbours() {
-            if let Some(has_answered) = self.heartbeats.has_answered(member.node(), round) {
-                let weight = if has_answered { 1 } else { -1 };
-                of_all += weight;
+        let (mut all_balance, mut full_balance) = (0, None);
+        for member in self.perspective().neighbours() {
+            if let Some(has_replied) = self.heartbeats.has_replied(member.node(), round) {
+                let weight = if has_replied { 1 } else { -1 };
+                all_balance += weight;
                 if member.up_number().is_some() {
-                    *of_full.get_or_insert(0) += weight;
+                    *full_balance.get_or_insert(0) += weight;
                 }
             }
         }
-        if of_full.unwrap_or(of_all) >= 0 {
-            self.woke_in = None;
+        if full_balance.unwrap_or(all_balance) >= 0 {
+            self.pause_check_round = None;
         }
         for node in &std::mem::take(&mut self.replaced) {
             if self.is_member() {
@@ -82,28 +82,28 @@ impl Membership {
     #[must_use]
     pub fn missed_since(&self) -> Option<Instant> {
         // Return early in the common case, because this method is called after every PDU.
-        if !self.heartbeats.has_stood_still() {
+        if !self.heartbeats.was_paused() {
             return None;
         }
-        let (mut since, mut lead, mut is_open) = (None, 0, false);
-        for member in self.view().neighbours() {
+        let (mut since, mut balance, mut is_undetected) = (None, 0, false);
+        for member in self.perspective().neighbours() {
             let node = member.node();
-            if let Some(missed) = self.heartbeats.missed_across_standstill(node) {
-                (since, lead) = (since.max(Some(missed)), lead + 1);
-                is_open |= self.gossip.reachability().is_reachable_from(&self.own, node);
-            } else if self.heartbeats.has_answered(node, 0).is_some() {
-                lead -= 1;
+            if let Some(missed) = self.heartbeats.missed_since_pause(node) {
+                (since, balance) = (since.max(Some(missed)), balance + 1);
+                is_undetected |= self.gossip.reachability().is_reachable_from(&self.own, node);
+            } else if self.heartbeats.has_replied(node, 0).is_some() {
+                balance -= 1;
             }
         }
         // Once the silent members are marked unreachable, the strategy determines the surviving
         // side.
-        since.filter(|_| is_open && lead > 0 || self.downing.gives_way_at().is_some())
+        since.filter(|_| is_undetected && balance > 0 || self.downing.gives_way_at().is_some())
     }
 
     /// Reports an incarnation as terminated, meaning permanently unreachable.
     pub(super) fn terminate(&mut self, node: &UniqueAddress) {
         if *node != self.own && self.observe(node, ReachabilityStatus::Terminated) {
-            self.stamp();
+            self.bump_version();
         }
     }
 
@@ -113,7 +113,8 @@ impl Membership {
     /// member that could have reported the removal is gone, and without this member the node might
     /// consider itself a majority and take over.
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
-        if matches!(self.woke_in, Some(round) if self.heartbeats.round() < round + TO_ANSWER) {
+        if matches!(self.pause_check_round, Some(round) if self.heartbeats.round() < round + PAUSE_REPLY_ROUNDS)
+        {
             if !self.replaced.contains(node) {
                 self.replaced.push(node.clone());
             }
@@ -121,7 +122,7 @@ impl Membership {
         }
         self.down_terminated(node);
         if self.may_be_removed() {
-            self.down_own(&format!(
+            self.down_self(&format!(
                 "it has stood still, and {}, which may have removed it meanwhile, has begun anew",
                 node.address()
             ));
@@ -134,18 +135,20 @@ impl Membership {
     /// The other node may have been paused too, and accepting the state would drop the only members
     /// whose silence counts against this node. This node therefore proceeds as if it had detected
     /// the replacements itself.
-    pub(super) fn doubts_state(&mut self, state: &Gossip) -> bool {
-        let is_down = |node| state.member(node).is_some_and(|it| it.status() == MemberStatus::Down);
+    pub(super) fn discards_state_after_pause(&mut self, state: &Gossip) -> bool {
+        let is_down =
+            |node| state.member(node).is_some_and(|member| member.status() == MemberStatus::Down);
         if !self.may_be_removed() || !self.may_decide() || is_down(&self.own) {
             return false;
         }
         let mut replaced = Vec::new();
-        for member in self.view().neighbours() {
+        for member in self.perspective().neighbours() {
             let node = member.node();
-            let is_ended = state.reachability().aggregate(node) == ReachabilityStatus::Terminated;
+            let is_terminated =
+                state.reachability().aggregate(node) == ReachabilityStatus::Terminated;
             // A tombstone counts too, because the leader of another data centre can remove the
             // members without this node.
-            if has_vote(member) && (is_down(node) && is_ended || state.has_tombstone(node)) {
+            if has_vote(member) && (is_down(node) && is_terminated || state.has_tombstone(node)) {
                 replaced.push(node.clone());
             }
         }
@@ -157,36 +160,40 @@ impl Membership {
 
     /// Reports an incarnation as terminated and downs it.
     pub(super) fn down_terminated(&mut self, node: &UniqueAddress) {
-        self.ended.insert(node.clone());
-        let is_news = self.observe(node, ReachabilityStatus::Terminated);
+        self.finished_members.insert(node.clone());
+        let has_changed = self.observe(node, ReachabilityStatus::Terminated);
         let status = self.gossip.member(node).map(Member::status);
         let is_downed = status.is_some_and(|status| !status.is_ending())
             && self.gossip.advance(node, MemberStatus::Down).is_ok();
-        if is_news || is_downed {
-            self.stamp();
+        if has_changed || is_downed {
+            self.bump_version();
         }
     }
 
     /// Updates the set of monitored members: the members of the local data centre, and a few
     /// members of the other data centres.
-    pub(super) fn monitor(&mut self, now: Instant) {
-        let members: BTreeSet<_> = self.view().neighbours().map(Member::node).cloned().collect();
+    pub(super) fn update_monitored(&mut self, now: Instant) {
+        let members: BTreeSet<_> =
+            self.perspective().neighbours().map(Member::node).cloned().collect();
         let unreachable = self.gossip.reachability().all_unreachable();
         let unreachable = unreachable.into_iter().cloned().collect();
-        let elsewhere = self.elsewhere();
-        self.heartbeats.handle_data_centres(now, &members, &unreachable, elsewhere);
+        let remote = self.remote_members();
+        self.heartbeats.handle_data_centres(now, &members, &unreachable, remote);
     }
 
-    fn elsewhere(&self) -> Elsewhere {
-        let own = self.profile.data_centre();
-        let far = self.gossip.members().filter(|member| member.profile().data_centre() != own);
-        let members: BTreeSet<_> = far.map(Member::node).cloned().collect();
-        let is_watcher =
-            || centres::speakers(&self.gossip, own).any(|member| *member.node() == self.own);
-        if members.is_empty() || !is_watcher() {
+    fn remote_members(&self) -> Elsewhere {
+        let local_centre = self.profile.data_centre();
+        let remote =
+            self.gossip.members().filter(|member| member.profile().data_centre() != local_centre);
+        let members: BTreeSet<_> = remote.map(Member::node).cloned().collect();
+        let is_monitor = || {
+            centres::monitors(&self.gossip, local_centre).any(|member| *member.node() == self.own)
+        };
+        if members.is_empty() || !is_monitor() {
             return Elsewhere { members, monitored: BTreeSet::new() };
         }
-        let monitored = centres::watched(&self.gossip, own).into_iter().cloned().collect();
+        let monitored =
+            centres::monitored_members(&self.gossip, local_centre).into_iter().cloned().collect();
         Elsewhere { members, monitored }
     }
 
@@ -195,15 +202,17 @@ impl Membership {
     ///
     /// Without these reports, a reachable member would be indistinguishable from an unmonitored
     /// member.
-    fn vouch(&mut self, now: Instant) -> bool {
+    fn report_reachable_remote_members(&mut self, now: Instant) -> bool {
         let rows: Vec<_> = self.gossip.reachability().rows_of(&self.own).collect();
-        let elsewhere = |node: &UniqueAddress| {
+        let remote_centre_of = |node: &UniqueAddress| {
             let centre = self.gossip.member(node)?.profile().data_centre();
             Some(centre).filter(|centre| *centre != self.profile.data_centre())
         };
         let mut centres = LiteMap::new_vec();
-        for (node, _) in rows.iter().filter(|(_, it)| *it == ReachabilityStatus::Unreachable) {
-            elsewhere(node).map(|centre| centres.insert(centre, ()));
+        for (node, _) in
+            rows.iter().filter(|(_, status)| *status == ReachabilityStatus::Unreachable)
+        {
+            remote_centre_of(node).map(|centre| centres.insert(centre, ()));
         }
         if centres.is_empty() {
             return false;
@@ -211,11 +220,12 @@ impl Membership {
         let is_due = |node: &&UniqueAddress| {
             // The rows are sorted by subject.
             rows.binary_search_by(|(subject, _)| (*subject).cmp(node)).is_err()
-                && elsewhere(node).is_some_and(|it| centres.contains_key(it))
+                && remote_centre_of(node).is_some_and(|centre| centres.contains_key(centre))
         };
-        let heard: Vec<_> = self.heartbeats.heard(now).filter(is_due).cloned().collect();
-        let news = heard.iter().filter(|node| self.observe(node, ReachabilityStatus::Reachable));
-        news.count() > 0
+        let responsive: Vec<_> = self.heartbeats.heard(now).filter(is_due).cloned().collect();
+        let changed =
+            responsive.iter().filter(|node| self.observe(node, ReachabilityStatus::Reachable));
+        changed.count() > 0
     }
 
     /// Records this node's reachability report about `subject`, and returns whether the state
@@ -229,4 +239,4 @@ impl Membership {
 /// The number of heartbeat rounds that a node waits for replies after a process pause, before
 /// downing a replaced member. A restart is detected sooner than members that were also paused can
 /// answer.
-const TO_ANSWER: u64 = 2;
+const PAUSE_REPLY_ROUNDS: u64 = 2;

@@ -38,13 +38,15 @@ impl Membership {
             Phase::Idle => {
                 self.check_seeds(&seeds)?;
                 self.phase = Phase::Joining;
-                self.joiner.handle_begin(now, seeds);
+                self.joiner.handle_start(now, seeds);
             }
-            Phase::Joining if self.is_doing_so(&seeds) => return Err(JoinError::AlreadyJoining),
+            Phase::Joining if self.is_redundant_command(&seeds) => {
+                return Err(JoinError::AlreadyJoining);
+            }
             Phase::Joining => {
                 self.check_seeds(&seeds)?;
                 self.refused.clear();
-                self.joiner.handle_order(now, seeds);
+                self.joiner.handle_join_command(now, seeds);
             }
             Phase::Member | Phase::Exiting => return Err(JoinError::AlreadyMember),
             Phase::Stopped(cause) => return Err(JoinError::Stopped(cause)),
@@ -66,7 +68,7 @@ impl Membership {
     ) -> Result<(), JoinError> {
         let is_first = self.phase == Phase::Idle;
         self.handle_join(now, seeds)?;
-        self.joiner.is_begun_by_order |= is_first;
+        self.joiner.is_started_by_command |= is_first;
         Ok(())
     }
 
@@ -75,7 +77,7 @@ impl Membership {
     pub fn handle_await_seeds(&mut self, now: Instant) {
         if self.phase == Phase::Idle {
             self.phase = Phase::Joining;
-            self.joiner.handle_begin(now, Vec::new());
+            self.joiner.handle_start(now, Vec::new());
             self.settle(now);
         }
     }
@@ -96,7 +98,7 @@ impl Membership {
         members: Vec<Address>,
     ) -> Result<(), JoinError> {
         self.check_seeds(&seeds)?;
-        members.iter().for_each(|member| self.note_lost(member));
+        members.iter().for_each(|member| self.record_lost_address(member));
         self.phase = Phase::Joining;
         self.joiner.handle_moved(now, seeds, members);
         self.settle(now);
@@ -107,13 +109,13 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn is_order_held_up(&self) -> bool {
-        self.joiner.goes_ahead && self.poll_forming().is_some()
+        self.joiner.has_formation_command && self.poll_forming().is_some()
     }
 
     /// Cancels an expired formation command. The node resumes waiting as before the command.
     #[doc(hidden)]
     pub fn handle_order_lapsed(&mut self, now: Instant) {
-        self.joiner.spend_order();
+        self.joiner.consume_formation_command();
         self.settle(now);
     }
 
@@ -121,9 +123,9 @@ impl Membership {
     ///
     /// A repeated command is not redundant while the node is waiting for former members, for a
     /// cluster that refuses the node, or for its lease. The repetition is then taken as deliberate.
-    fn is_doing_so(&self, seeds: &[Address]) -> bool {
-        let waits = self.joiner.waits_for_former_members() || self.is_refused();
-        !waits && !self.is_order_held_up() && self.joiner.is_latest(seeds)
+    fn is_redundant_command(&self, seeds: &[Address]) -> bool {
+        let is_waiting = self.joiner.waits_for_former_members() || self.is_refused();
+        !is_waiting && !self.is_order_held_up() && self.joiner.is_latest(seeds)
     }
 
     /// Records that the node has opened for connections. A joining node restarts its search,
@@ -135,14 +137,14 @@ impl Membership {
 
     /// Records whether authentication fails between this node and the running seeds. The seeds may
     /// be in a cluster, so the node then forms a cluster only on a formation command.
-    pub fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
-        self.joiner.handle_unproven(now, is_unproven);
+    pub fn handle_unproven(&mut self, now: Instant, has_auth_failure: bool) {
+        self.joiner.handle_auth_failure(now, has_auth_failure);
     }
 
     /// Returns whether an authentication failure prevents this node from forming a cluster.
     #[must_use]
     pub fn waits_for_proof(&self) -> bool {
-        self.phase == Phase::Joining && self.joiner.waits_for_proof()
+        self.phase == Phase::Joining && self.joiner.is_blocked_by_auth_failure()
     }
 
     pub(super) fn check_seeds(&self, seeds: &[Address]) -> Result<(), JoinError> {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::downing::has_vote;
-use super::non_member_diagnostics::is_same_place;
+use super::non_member_diagnostics::is_same_host_and_port;
 use super::{Membership, Phase, Rounds};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
@@ -11,7 +11,7 @@ use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};
 use crate::membership::gossip::{AddError, Gossip, GossipForm, MAX_MEMBERS};
 use crate::membership::join::JoinStep;
 use crate::membership::member::{Member, MemberStatus};
-use crate::membership::pdu::{Admission, FIRST_PROOF, MembershipPdu, SharedSettings};
+use crate::membership::pdu::{Admission, MIN_CHALLENGE, MembershipPdu, SharedSettings};
 use crate::membership::profile::Profile;
 use crate::membership::refusals::RefusedPdu;
 use crate::membership::send_queue::PendingSend;
@@ -20,20 +20,20 @@ use crate::membership::vector_clock::NodeKey;
 
 impl Membership {
     /// Performs the steps requested by the joiner.
-    pub(super) fn take_join_steps(&mut self, now: Instant) {
-        if self.joiner.poll_spent_order() {
+    pub(super) fn run_join_steps(&mut self, now: Instant) {
+        if self.joiner.poll_command_consumed() {
             // A lease granted after the formation command was consumed must not form a cluster.
-            self.forming = None;
+            self.pending_formation = None;
         }
         while let Some(step) = self.joiner.poll_step() {
             match step {
-                JoinStep::Ask(seed) => self.send_init_join(seed, None),
-                JoinStep::Request(member, cluster) => {
+                JoinStep::SendInitJoin(seed) => self.send_init_join(seed, None),
+                JoinStep::SendJoin(member, cluster) => {
                     self.can_form_since = None;
                     self.send_join(&member, cluster);
                 }
                 JoinStep::Form => self.form(now),
-                JoinStep::FormAgain(company) => self.form_again(now, company),
+                JoinStep::FormReplacement(group) => self.form_replacement(now, group),
             }
         }
     }
@@ -44,47 +44,47 @@ impl Membership {
     /// Drivers that follow [`poll_timeout`](Self::poll_timeout) call this method before any other
     /// input. Drivers that advance time in large steps must not call it.
     pub fn handle_wake(&mut self, now: Instant) {
-        if matches!(self.joiner.poll_timeout(), Some(due) if now > due + STALL) {
+        if matches!(self.joiner.poll_timeout(), Some(due) if now > due + PAUSE_THRESHOLD) {
             self.can_form_since = None;
             self.handle_open(now);
         }
         if self.heartbeats.lateness(now).is_some() {
             self.heartbeats.handle_timeout(now);
-            self.take_findings(now);
+            self.apply_findings(now);
             self.settle(now);
         }
     }
 
     /// Processes a PDU while this node is not a member.
-    pub(super) fn take_as_non_member(&mut self, now: Instant, pdu: MembershipPdu) {
-        if !self.is_awaited(&pdu) {
-            return self.refusals.note(RefusedPdu::Unasked);
+    pub(super) fn process_as_non_member(&mut self, now: Instant, pdu: MembershipPdu) {
+        if !self.is_expected(&pdu) {
+            return self.refusals.record(RefusedPdu::Unasked);
         }
         match pdu {
             MembershipPdu::InitJoinAck { from, cluster, admission } => {
-                self.take_ack(now, &from, cluster, admission);
+                self.process_ack(now, &from, cluster, admission);
             }
             MembershipPdu::InitJoinNack { from } => self.joiner.handle_nack(now, &from),
             MembershipPdu::Welcome { from, cluster, gossip } => {
-                self.take_welcome(now, &from, cluster, *gossip);
+                self.process_welcome(now, &from, cluster, *gossip);
             }
             MembershipPdu::InitJoin { from, cluster, settings } => {
-                self.answer_as_non_member(now, &from, cluster, &settings);
+                self.reply_as_non_member(now, &from, cluster, &settings);
             }
             MembershipPdu::Join { from, .. } => self.send_nack(&from),
-            MembershipPdu::Card { from, card } => {
-                self.joiner.handle_card(now, from.address(), card);
+            MembershipPdu::Card { from, card: summary } => {
+                self.joiner.handle_summary(now, from.address(), summary);
             }
             MembershipPdu::Returning { from, cluster } => {
-                self.joiner.handle_returning(now, &from, cluster);
+                self.joiner.handle_rejoining_reply(now, &from, cluster);
             }
             MembershipPdu::Heartbeat(beat) => {
                 // The `Welcome` may have been lost, and the sender may be the only remaining
                 // member.
-                if !self.joiner.asks(beat.from.address()) {
+                if !self.joiner.is_contacting(beat.from.address()) {
                     self.joiner.handle_contact(beat.from.address());
                 }
-                self.disown_membership(now, &beat.from);
+                self.deny_membership(now, &beat.from);
             }
             MembershipPdu::Status(_)
             | MembershipPdu::Gossip(_)
@@ -93,46 +93,55 @@ impl Membership {
             | MembershipPdu::ExitingConfirmed { .. }
             | MembershipPdu::Offer { .. }
             | MembershipPdu::Promise { .. }
-            | MembershipPdu::Move { .. } => self.refusals.note(RefusedPdu::NoMember),
+            | MembershipPdu::Move { .. } => self.refusals.record(RefusedPdu::NoMember),
         }
     }
 
     /// Answers an `InitJoin` while this node is not a member. The sender is either joining too, or
     /// is a member probing for other clusters, through which this node may be able to join.
-    pub(super) fn answer_as_non_member(
+    pub(super) fn reply_as_non_member(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
-        theirs: Option<ClusterId>,
+        peer_cluster: Option<ClusterId>,
         settings: &SharedSettings,
     ) {
-        let fit = settings.check(&self.shared) == Admission::Granted;
-        if theirs.is_none() {
-            self.joiner.handle_settings(from.address(), fit, settings.contrast(&self.shared));
-            if let Some(card) = self.known_card(now).filter(|_| fit && settings.is_marked()) {
-                self.send_card(from, card);
+        let is_compatible = settings.check(&self.shared_settings) == Admission::Granted;
+        if peer_cluster.is_none() {
+            self.joiner.handle_settings(
+                from.address(),
+                is_compatible,
+                settings.describe_differences(&self.shared_settings),
+            );
+            if let Some(summary) =
+                self.known_summary(now).filter(|_| is_compatible && settings.has_version())
+            {
+                self.send_summary(from, summary);
             }
         }
         match self.former_cluster(now) {
-            Some(cluster) if theirs.is_none() && settings.is_marked() => {
+            Some(cluster) if peer_cluster.is_none() && settings.has_version() => {
                 let own = self.own.clone();
-                let cluster =
-                    if fit { self.as_named_to(now, from, cluster) } else { ClusterId::WITHOUT_YOU };
+                let cluster = if is_compatible {
+                    self.former_cluster_id_for(now, from, cluster)
+                } else {
+                    ClusterId::EXCLUDES_ASKER
+                };
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
             // A legacy first seed must not take the reply as evidence that no cluster exists, so
             // reply `Full`.
-            Some(cluster) if theirs.is_none() => {
+            Some(cluster) if peer_cluster.is_none() => {
                 self.send_ack(now, from, cluster, Admission::Full);
             }
             _ => self.send_nack(from),
         }
-        if theirs.is_some() && self.phase == Phase::Joining {
+        if peer_cluster.is_some() && self.phase == Phase::Joining {
             let former = self.joiner.former_cluster();
-            if !self.keeps_apart() || former.is_none() || former == theirs {
+            if !self.keeps_apart() || former.is_none() || former == peer_cluster {
                 self.joiner.handle_contact(from.address());
             }
-        } else if self.joiner.misses_answer(now, from.address()) && self.may_warn(now, from) {
+        } else if self.joiner.is_awaiting_reply(now, from.address()) && self.try_notify(now, from) {
             // Ask back immediately. The sender may form a cluster based on this reply, and this
             // node might do the same before its next round of requests is answered.
             self.send_init_join(from.address().clone(), None);
@@ -146,53 +155,59 @@ impl Membership {
 
     /// Handles an `InitJoin` from a joining node, or from a member that is probing for other
     /// clusters.
-    pub(super) fn take_question(
+    pub(super) fn process_init_join(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
-        theirs: Option<ClusterId>,
+        peer_cluster: Option<ClusterId>,
         settings: &SharedSettings,
     ) {
-        match theirs {
+        match peer_cluster {
             None => {
                 // Start any probation on every member that the node asks, because the node may join
                 // through any of them.
-                self.holds_back(now, from);
+                self.check_probation(now, from);
                 self.report_refused_joiner(now, from, settings);
             }
-            Some(theirs) if self.cluster == Some(theirs) => self.take_as_stranger(now, from),
-            Some(theirs) => {
-                self.note_island(now, theirs, from);
-                let admission = settings.check(&self.shared);
-                self.note_admission(theirs, &admission);
-                if settings.is_marked() && admission == Admission::Granted && self.lets_in() {
-                    self.say_if_speechless(from);
+            Some(peer_cluster) if self.cluster == Some(peer_cluster) => {
+                self.process_same_cluster_probe(now, from)
+            }
+            Some(peer_cluster) => {
+                self.record_other_cluster(now, peer_cluster, from);
+                let admission = settings.check(&self.shared_settings);
+                self.record_differing_settings(peer_cluster, &admission);
+                if settings.has_version()
+                    && admission == Admission::Granted
+                    && self.admits_members()
+                {
+                    self.send_placeholder_summary(from);
                 }
             }
         }
-        self.answer_init_join(now, from, settings);
+        self.reply_to_init_join(now, from, settings);
     }
 
     /// Replies to an `InitJoin` with the admission decision and the cluster summary.
-    pub(super) fn answer_init_join(
+    pub(super) fn reply_to_init_join(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         settings: &SharedSettings,
     ) {
-        let Some(own) = self.cluster else { return };
+        let Some(cluster) = self.cluster else { return };
         let admission = self.admission(from, settings);
         // Withhold the summary from a node with incompatible settings. The node may be in another
         // cluster by the time the reply arrives, and clusters may merge only if their settings
         // match.
-        let fits = settings.is_marked() && settings.check(&self.shared) == Admission::Granted;
-        if let Some(card) = self.card().filter(|_| fits) {
-            self.send_card(from, card);
+        let is_compatible =
+            settings.has_version() && settings.check(&self.shared_settings) == Admission::Granted;
+        if let Some(summary) = self.summary().filter(|_| is_compatible) {
+            self.send_summary(from, summary);
         }
-        if !self.lets_in() {
+        if !self.admits_members() {
             return self.send_nack(from);
         }
-        self.send_ack(now, from, own, admission);
+        self.send_ack(now, from, cluster, admission);
     }
 
     /// Returns whether this node admits new members.
@@ -200,45 +215,46 @@ impl Membership {
     /// An `Exiting` node leaves admission to the remaining members. If no member remains, the node
     /// keeps admitting until its handoff is complete. Otherwise, the joiners would form a second
     /// cluster and start work that this node is still running.
-    fn lets_in(&self) -> bool {
+    fn admits_members(&self) -> bool {
         match self.own_status() {
             Some(MemberStatus::Exiting) => {
                 let is_last = !self.gossip.members().any(|member| member.status().takes_part());
-                is_last && self.ending.duties_done_at.is_none()
+                is_last && self.termination.handoff_done_at.is_none()
             }
-            status => status.is_some_and(|it| it != MemberStatus::Down),
+            status => status.is_some_and(|status| status != MemberStatus::Down),
         }
     }
 
     /// Handles a probe from a member of the same cluster, which implies that the sender does not
     /// know this node as a member. If this node's own messages are not getting through, such a
     /// probe is the only sign of its removal.
-    fn take_as_stranger(&mut self, now: Instant, from: &UniqueAddress) {
-        if self.may_be_far(from) {
-            return self.meet_far_stranger(now, from);
+    fn process_same_cluster_probe(&mut self, now: Instant, from: &UniqueAddress) {
+        if self.may_be_in_other_centre(from) {
+            return self.process_remote_probe(now, from);
         }
-        let patience = self.settings.join.retry_after;
+        let grace_period = self.settings.join.retry_after;
         let is_known =
-            self.joined_at.is_some_and(|at| now.saturating_duration_since(at) >= patience);
+            self.joined_at.is_some_and(|at| now.saturating_duration_since(at) >= grace_period);
         // A member that was partitioned may simply have missed this node's join.
         let is_informed =
             self.gossip.contains(from) && self.gossip.reachability().is_reachable(from);
         // Members do not answer the heartbeats of a removed node. If the sender does answer, the
         // probe was meant for an earlier incarnation at this address. If this inference is wrong,
         // the sender will probe again.
-        let answers = self.heartbeats.has_answered(from, self.heartbeats.round().saturating_sub(1));
-        if is_known && is_informed && answers != Some(true) {
-            self.hear_of_removal(now, from);
+        let has_replied =
+            self.heartbeats.has_replied(from, self.heartbeats.round().saturating_sub(1));
+        if is_known && is_informed && has_replied != Some(true) {
+            self.record_removal_report(now, from);
         }
     }
 
     /// Adds a node as a `Joining` member and sends a `Welcome`. Sends the `Welcome` again if the
     /// node was already added.
-    pub(super) fn let_in(&mut self, now: Instant, node: &UniqueAddress, profile: Profile) {
-        if !self.lets_in() {
+    pub(super) fn admit(&mut self, now: Instant, node: &UniqueAddress, profile: Profile) {
+        if !self.admits_members() {
             return self.send_nack(node);
         }
-        if self.holds_back(now, node) {
+        if self.check_probation(now, node) {
             // The joiner retries.
             return;
         }
@@ -249,7 +265,7 @@ impl Membership {
         }
         match self.gossip.add(Member::joining(node.clone(), profile)) {
             Ok(()) => {
-                self.stamp();
+                self.bump_version();
                 self.send_queue.push(PendingSend::Welcome(node.clone()));
             }
             Err(AddError::Taken { by }) if by == *node => {
@@ -272,16 +288,16 @@ impl Membership {
 
     /// Tells a monitoring member that this node is not a member, unless this node is joining.
     /// Otherwise, this node's other traffic would count as a sign of life.
-    pub(super) fn disown_membership(&mut self, now: Instant, to: &UniqueAddress) {
-        self.refusals.note(RefusedPdu::NoMember);
-        if self.phase != Phase::Joining && self.may_warn(now, to) {
+    pub(super) fn deny_membership(&mut self, now: Instant, to: &UniqueAddress) {
+        self.refusals.record(RefusedPdu::NoMember);
+        if self.phase != Phase::Joining && self.try_notify(now, to) {
             self.send(to, MembershipPdu::Leave { node: self.own.clone() });
         }
     }
 
     /// Handles an `InitJoinAck` received as a member. The PDU implies that the sender is a member
     /// and does not know this node.
-    pub(super) fn take_ack_as_member(
+    pub(super) fn process_ack_as_member(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
@@ -290,67 +306,72 @@ impl Membership {
     ) {
         // After a permanent split, both sides have the same cluster id.
         if self.cluster != Some(cluster) || *admission == Admission::WasRemoved {
-            self.note_island(now, cluster, from);
-            self.note_admission(cluster, admission);
+            self.record_other_cluster(now, cluster, from);
+            self.record_differing_settings(cluster, admission);
             match admission {
-                Admission::Granted => self.take_foreign_ack(now, from, cluster),
+                Admission::Granted => self.process_foreign_ack(now, from, cluster),
                 Admission::Incompatible { .. } => {}
-                _ if self.may_warn(now, from) => self.ask_stranger(from.address().clone()),
+                _ if self.try_notify(now, from) => self.probe(from.address().clone()),
                 _ => {}
             }
         } else {
-            self.join_again(now, from, cluster);
+            self.repeat_join(now, from, cluster);
         }
     }
 
     /// Offers admission to a node that has this cluster's id but is missing from the local member
     /// list.
     pub(super) fn invite(&mut self, now: Instant, node: &UniqueAddress) {
-        if let Some(cluster) = self.cluster.filter(|_| self.may_warn(now, node)) {
+        if let Some(cluster) = self.cluster.filter(|_| self.try_notify(now, node)) {
             self.send_ack(now, node, cluster, Admission::Granted);
         }
     }
 
     /// Repeats the join through another member, because the admitting member may have failed before
     /// telling the others.
-    fn join_again(&mut self, now: Instant, of: &UniqueAddress, cluster: ClusterId) {
-        if self.gossip.member(&self.own).is_some_and(has_vote) && self.may_be_far(of) {
-            return self.send_join(of, cluster);
+    fn repeat_join(&mut self, now: Instant, via: &UniqueAddress, cluster: ClusterId) {
+        if self.gossip.member(&self.own).is_some_and(has_vote) && self.may_be_in_other_centre(via) {
+            return self.send_join(via, cluster);
         }
-        let patience = self.settings.join.retry_after;
-        if self.joined_at.is_none_or(|at| now.saturating_duration_since(at) < patience) {
+        let grace_period = self.settings.join.retry_after;
+        if self.joined_at.is_none_or(|at| now.saturating_duration_since(at) < grace_period) {
             return;
         }
         match self.gossip.member(&self.own) {
-            Some(own) if own.status().is_entering() => self.send_join(of, cluster),
+            Some(member) if member.status().is_entering() => self.send_join(via, cluster),
             // There may be no member left to complete the leave, so notify the reachable members
             // directly.
-            Some(own) if own.up_number().is_none() && own.status() == MemberStatus::Leaving => {
-                self.go_unseen(now);
+            Some(member)
+                if member.up_number().is_none() && member.status() == MemberStatus::Leaving =>
+            {
+                self.leave_before_up(now);
             }
-            Some(own) if own.status() == MemberStatus::Up => self.meet_ghost(now, of),
+            Some(member) if member.status() == MemberStatus::Up => {
+                self.handle_unaware_member(now, via)
+            }
             Some(_) | None => {}
         }
     }
 
-    fn send_join(&mut self, of: &UniqueAddress, cluster: ClusterId) {
+    fn send_join(&mut self, via: &UniqueAddress, cluster: ClusterId) {
         let (from, profile) = (self.own.clone(), self.profile.as_ref().clone());
-        self.send(of, MembershipPdu::Join { from, cluster, profile });
+        self.send(via, MembershipPdu::Join { from, cluster, profile });
     }
 
     /// Answers a member of another cluster that mistakes this node for a member of its own cluster.
-    pub(super) fn answer_other_cluster(&mut self, now: Instant, pdu: &MembershipPdu) {
-        self.refusals.note(RefusedPdu::OtherCluster);
-        let Some(own) = self.cluster else { return };
+    pub(super) fn reply_to_other_cluster(&mut self, now: Instant, pdu: &MembershipPdu) {
+        self.refusals.record(RefusedPdu::OtherCluster);
+        let Some(cluster) = self.cluster else { return };
         let from = pdu.sender();
         if matches!(pdu, MembershipPdu::Join { .. }) {
             return self.send_nack(from);
         }
         // Ignore a discovery heartbeat if this cluster is meant to stay separate.
-        let greets = matches!(pdu, MembershipPdu::Heartbeat(beat) if beat.sequence == FIRST_PROOF);
-        if !(greets && self.keeps_apart()) && self.may_warn(now, from) {
+        let is_discovery =
+            matches!(pdu, MembershipPdu::Heartbeat(beat) if beat.sequence == MIN_CHALLENGE);
+        if !(is_discovery && self.keeps_apart()) && self.try_notify(now, from) {
             // Send `Full`, because `Granted` would look like the reply to an `InitJoin`.
-            self.send_ack(now, from, own, Admission::Full);
+            self.send_ack(now, from, cluster, Admission::Full);
         }
     }
 
@@ -363,54 +384,59 @@ impl Membership {
         if !self.is_member() || self.rounds.probe.is_none_or(|due| now < due) {
             return;
         }
-        self.rounds.probe = Some(now + self.probe_pause());
-        self.note_met_seeds();
+        self.rounds.probe = Some(now + self.probe_delay());
+        self.record_member_seeds();
         let is_member = |address: &Address| self.gossip.members_at(address).next().is_some();
         // Do not probe the old address of a member that has returned under another scheme.
-        let is_away =
-            |at: &&Address| !self.gossip.members().any(|it| is_same_place(it.node().address(), at));
-        let former = self.lost.iter().chain(self.left_lately(now)).filter(is_away);
+        let is_absent = |address: &&Address| {
+            !self
+                .gossip
+                .members()
+                .any(|member| is_same_host_and_port(member.node().address(), address))
+        };
+        let former = self.lost_addresses.iter().chain(self.recently_removed(now)).filter(is_absent);
         let known = set_of(self.joiner.other_seeds().chain(former));
-        let unknown: Vec<_> =
+        let candidates: Vec<_> =
             known.into_iter().filter(|address| !is_member(address)).cloned().collect();
         // A member of another cluster may have joined this cluster since.
-        let met = self.other_members(now).into_iter().filter(|address| !is_member(address));
-        let met: Vec<_> = met.cloned().collect();
-        let mut asked = self.rng.choose_multiple(unknown, PROBED_AT_ONCE);
-        asked.extend(self.rng.choose_multiple(met, PROBED_AT_ONCE));
-        asked.into_iter().for_each(|stranger| self.ask_stranger(stranger));
+        let contacts = self.merge_contacts(now).into_iter().filter(|address| !is_member(address));
+        let contacts: Vec<_> = contacts.cloned().collect();
+        let mut targets = self.rng.choose_multiple(candidates, MAX_PROBES_PER_LIST);
+        targets.extend(self.rng.choose_multiple(contacts, MAX_PROBES_PER_LIST));
+        targets.into_iter().for_each(|address| self.probe(address));
     }
 
     /// Returns the delay until the next probe round. The delay grows with the cluster size, so that
     /// the total probe rate stays roughly constant.
-    fn probe_pause(&self) -> Duration {
-        let longest = self.settings.join.probe_interval;
+    fn probe_delay(&self) -> Duration {
+        let interval = self.settings.join.probe_interval;
         let members = u32::try_from(self.gossip.member_count()).unwrap_or(u32::MAX);
-        (longest / PROBES_OF_FEW).max(longest.saturating_mul(members) / MEMBERS_PER_PROBE)
+        (interval / SMALL_CLUSTER_PROBE_ROUNDS)
+            .max(interval.saturating_mul(members) / MEMBERS_PER_PROBE)
     }
 
     /// Asks the node at `address` whether it belongs to another cluster.
-    pub(super) fn ask_stranger(&mut self, address: Address) {
+    pub(super) fn probe(&mut self, address: Address) {
         self.send_init_join(address, self.cluster);
     }
 
     fn send_init_join(&mut self, seed: Address, cluster: Option<ClusterId>) {
-        let (from, settings) = (self.own.clone(), self.shared.clone().marked());
+        let (from, settings) = (self.own.clone(), self.shared_settings.clone().with_version());
         self.send_queue
             .push(PendingSend::Pdu(seed, MembershipPdu::InitJoin { from, cluster, settings }));
     }
 
     pub(super) fn form(&mut self, now: Instant) {
         // Mix in the node key, so that two nodes with the same RNG seed still draw different ids.
-        let drawn = self.rng.u64(..) ^ NodeKey::of(&self.own).get();
-        let id = ClusterId::formed_at(self.removal_time(now), drawn);
-        if !self.downing.has_lease() && !self.asks_first {
+        let random = self.rng.u64(..) ^ NodeKey::of(&self.own).get();
+        let id = ClusterId::formed_at(self.removal_time(now), random);
+        if !self.downing.has_lease() && !self.needs_formation_permit {
             return self.form_as(now, id);
         }
         // Keep searching, because another node may get the lease. Keep the first id, for which the
         // lease was requested.
-        let id = self.forming.take().map_or(id, |(id, _)| id);
-        self.forming = Some((id, self.claim.take()));
+        let id = self.pending_formation.take().map_or(id, |(id, _)| id);
+        self.pending_formation = Some((id, self.formation_basis.take()));
         self.joiner.handle_wait(now);
     }
 
@@ -418,36 +444,36 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn has_heard(&self, now: Instant, node: &Address) -> bool {
-        self.joiner.has_heard(now, node)
+        self.joiner.has_recent_reply(now, node)
     }
 
     /// Requires the driver's permission before this node forms a cluster. The requirement ends once
     /// the node becomes a member or rejoins.
     pub fn ask_first(&mut self) {
-        self.asks_first = true;
+        self.needs_formation_permit = true;
     }
 
     /// Returns whether this node needs the driver's permission to form a cluster, regardless of any
     /// lease.
     #[must_use]
     pub fn asks_first(&self) -> bool {
-        self.asks_first
+        self.needs_formation_permit
     }
 
     /// Returns the id of the cluster that this node wants to form, if formation is waiting for a
     /// lease or for permission.
     #[must_use]
     pub fn poll_forming(&self) -> Option<ClusterId> {
-        let forming = self.forming.as_ref().filter(|_| self.phase == Phase::Joining)?;
+        let forming = self.pending_formation.as_ref().filter(|_| self.phase == Phase::Joining)?;
         Some(forming.0)
     }
 
     /// Permits the formation of the cluster `id`, as requested through `poll_forming`. Has no
     /// effect if this node is about to join another cluster.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
-        let is_asked = self.poll_forming() == Some(id) && self.joiner.awaited().is_none();
-        if let Some((id, claim)) = self.forming.take_if(|_| is_asked) {
-            self.claim = claim;
+        let is_requested = self.poll_forming() == Some(id) && self.joiner.pending_join().is_none();
+        if let Some((id, basis)) = self.pending_formation.take_if(|_| is_requested) {
+            self.formation_basis = basis;
             self.form_as(now, id);
             self.settle(now);
         }
@@ -457,17 +483,17 @@ impl Membership {
         if self.gossip.add(Member::joining(self.own.clone(), self.profile.clone())).is_err() {
             return;
         }
-        self.begin(now, id);
-        self.call_company(now);
-        self.stamp();
+        self.become_member(now, id);
+        self.probe_counted_nodes(now);
+        self.bump_version();
         self.lead(now);
     }
 
     /// Enters the `Member` phase and schedules the periodic rounds.
-    fn begin(&mut self, now: Instant, cluster: ClusterId) {
+    fn become_member(&mut self, now: Instant, cluster: ClusterId) {
         self.joiner.handle_end();
-        self.joiner.spend_order();
-        self.asks_first = false;
+        self.joiner.consume_formation_command();
+        self.needs_formation_permit = false;
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);
@@ -477,12 +503,12 @@ impl Membership {
             gossip: Some(gossip),
             late_by: Duration::ZERO,
             leader: Some(now + self.settings.leader_interval),
-            probe: Some(now + self.probe_pause().mul_f64(self.rng.f64())),
+            probe: Some(now + self.probe_delay().mul_f64(self.rng.f64())),
         };
         self.is_changed = true;
     }
 
-    fn take_ack(
+    fn process_ack(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
@@ -490,46 +516,47 @@ impl Membership {
         admission: Admission,
     ) {
         if self.phase != Phase::Joining {
-            return self.refusals.note(RefusedPdu::Unasked);
+            return self.refusals.record(RefusedPdu::Unasked);
         }
-        let Some(why) = refusal(admission) else {
+        let Some(reason) = refusal(admission) else {
             return self.joiner.handle_ack(now, from, cluster);
         };
         // Only a node that this node asks regularly can end the incarnation. An unsolicited contact
         // may not be a member at all.
-        let is_final = why == JoinRefusal::WasRemoved && self.joiner.asks(from.address());
-        self.report_join_refused(now, self.own.clone(), from.clone(), why.clone());
+        let is_final =
+            reason == JoinRefusal::WasRemoved && self.joiner.is_contacting(from.address());
+        self.report_join_refused(now, self.own.clone(), from.clone(), reason.clone());
         if is_final {
             self.stop(now, StopCause::Removed);
         } else {
             // Keep retrying: the cluster may end, or adopt matching settings in a rolling restart.
-            self.joiner.handle_refused(now, from, &why);
+            self.joiner.handle_refused(now, from, &reason);
         }
     }
 
-    fn take_welcome(
+    fn process_welcome(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         cluster: ClusterId,
         form: GossipForm,
     ) {
-        if self.joiner.awaited() != Some((from, cluster)) {
-            return self.refusals.note(RefusedPdu::Unasked);
+        if self.joiner.pending_join() != Some((from, cluster)) {
+            return self.refusals.record(RefusedPdu::Unasked);
         }
         match Gossip::try_from(form) {
             Ok(gossip) if gossip.contains(&self.own) && gossip.contains(from) => {
                 if self.joiner.former_cluster() == Some(cluster) {
                     // The former cluster survived, so no member was left out of a replacement
                     // cluster.
-                    self.unwarned.clear();
+                    self.possibly_running.clear();
                 }
                 self.gossip = gossip;
-                self.gossip.mark_seen(&self.own, self.mark());
-                self.begin(now, cluster);
+                self.gossip.mark_seen(&self.own, self.seen_mark());
+                self.become_member(now, cluster);
             }
-            Ok(_) => self.refusals.note(RefusedPdu::WithoutMe),
-            Err(_) => self.refusals.note(RefusedPdu::Malformed),
+            Ok(_) => self.refusals.record(RefusedPdu::WithoutMe),
+            Err(_) => self.refusals.record(RefusedPdu::Malformed),
         }
     }
 
@@ -540,7 +567,7 @@ impl Membership {
         if !self.gossip.contains(node) && self.gossip.member_count() >= MAX_MEMBERS {
             return Admission::Full;
         }
-        settings.check(&self.shared)
+        settings.check(&self.shared_settings)
     }
 
     fn send_ack(
@@ -551,7 +578,7 @@ impl Membership {
         admission: Admission,
     ) {
         if admission == Admission::Granted {
-            self.strangers.admit(now, to);
+            self.non_members.admit(now, to);
         }
         let from = self.own.clone();
         self.send(to, MembershipPdu::InitJoinAck { from, cluster, admission });
@@ -578,10 +605,10 @@ impl Membership {
         joiner: &UniqueAddress,
         settings: &SharedSettings,
     ) {
-        let why = refusal(self.admission(joiner, settings));
-        self.note_turned_away(now, joiner.address(), why.as_ref(), settings);
-        if let Some(why) = why {
-            self.report_join_refused(now, joiner.clone(), self.own.clone(), why);
+        let reason = refusal(self.admission(joiner, settings));
+        self.record_refused_joiner(now, joiner.address(), reason.as_ref(), settings);
+        if let Some(reason) = reason {
+            self.report_join_refused(now, joiner.clone(), self.own.clone(), reason);
         }
     }
 
@@ -592,18 +619,19 @@ impl Membership {
         now: Instant,
         joiner: UniqueAddress,
         by: UniqueAddress,
-        why: JoinRefusal,
+        reason: JoinRefusal,
     ) {
         let peer = if joiner == self.own { &by } else { &joiner };
-        let is_told = self.refused.get(&joiner).is_some_and(|(_, before)| *before == why);
-        if is_told || !self.may_warn(now, peer) {
+        let is_reported =
+            self.refused.get(&joiner).is_some_and(|(_, previous)| *previous == reason);
+        if is_reported || !self.try_notify(now, peer) {
             return;
         }
-        if self.refused.len() >= MOST_REFUSED {
+        if self.refused.len() >= MAX_REFUSED_JOINERS {
             self.refused.clear();
         }
-        self.refused.insert(joiner.clone(), (by.clone(), why.clone()));
-        self.events.push_back(ClusterEvent::JoinRefused { joiner, by, why });
+        self.refused.insert(joiner.clone(), (by.clone(), reason.clone()));
+        self.events.push_back(ClusterEvent::JoinRefused { joiner, by, why: reason });
     }
 }
 
@@ -618,12 +646,12 @@ fn refusal(admission: Admission) -> Option<JoinRefusal> {
 }
 
 /// The maximum number of refused nodes that are tracked in order to report each refusal only once.
-pub(super) const MOST_REFUSED: usize = 256;
+pub(super) const MAX_REFUSED_JOINERS: usize = 256;
 /// The lateness of the joiner's timer above which the process is considered to have been paused.
-const STALL: Duration = Duration::from_secs(2);
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 /// The maximum number of addresses probed per round, from each of the two candidate lists.
-const PROBED_AT_ONCE: usize = 3;
+const MAX_PROBES_PER_LIST: usize = 3;
 /// The number of probe rounds per `probe_interval` in a small cluster.
-const PROBES_OF_FEW: u32 = 5;
+const SMALL_CLUSTER_PROBE_ROUNDS: u32 = 5;
 /// The cluster size at which each member runs one probe round per `probe_interval`.
 const MEMBERS_PER_PROBE: u32 = 50;

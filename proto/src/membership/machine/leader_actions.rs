@@ -21,16 +21,16 @@ impl Membership {
     /// Returns [`RequestError`] if this node is not a member, or if no member has the address.
     pub fn handle_leave(&mut self, now: Instant, node: &Address) -> Result<(), RequestError> {
         if self.phase == Phase::Joining && node == self.own.address() {
-            self.give_up_joining(now);
+            self.abandon_join(now);
             return Ok(());
         }
-        let mut is_news = false;
+        let mut has_changed = false;
         for node in self.members_at(node)? {
             // The transition fails harmlessly if the member is already `Leaving` or beyond.
-            is_news |= self.gossip.advance(&node, MemberStatus::Leaving).is_ok();
+            has_changed |= self.gossip.advance(&node, MemberStatus::Leaving).is_ok();
         }
-        if is_news {
-            self.stamp();
+        if has_changed {
+            self.bump_version();
             self.gossip_to_some(1);
         }
         self.settle(now);
@@ -43,8 +43,8 @@ impl Membership {
             return;
         }
         self.rounds.leader = Some(now + self.settings.leader_interval);
-        if let Some(looks) = self.ending.rounds_while_down {
-            self.ending.rounds_while_down = Some(looks.saturating_add(1));
+        if let Some(rounds) = self.termination.rounds_while_down {
+            self.termination.rounds_while_down = Some(rounds.saturating_add(1));
             self.is_changed = true;
         } else {
             self.lead(now);
@@ -53,7 +53,7 @@ impl Membership {
 
     /// Performs the pending leader actions, if this node is the leader.
     pub(super) fn lead(&mut self, now: Instant) {
-        let view = self.view();
+        let view = self.perspective();
         if leader::leader(&view) != Some(&self.own) {
             self.unconverged_since = None;
             return;
@@ -62,26 +62,26 @@ impl Membership {
         if view.is_converged() {
             let plan = leader::plan(&view, minimum);
             self.unconverged_since = None;
-            self.call_other_heirs(now);
-            self.carry_out(now, &plan);
+            self.probe_other_survivors(now);
+            self.execute_plan(now, &plan);
         } else {
             let plan = leader::plan_without_convergence(&view, minimum);
             let since = *self.unconverged_since.get_or_insert(now);
             let waited = now.saturating_duration_since(since);
             if self.settings.weakly_up_after.is_some_and(|after| waited >= after) {
-                self.carry_out(now, &plan);
+                self.execute_plan(now, &plan);
             }
         }
     }
 
     /// Records the removed members, and when this node learned of each removal.
-    pub(super) fn note_removals(&mut self, now: Instant) {
+    pub(super) fn record_removals(&mut self, now: Instant) {
         let (state, age) = (self.gossip.shared_tombstones(), self.settings.tombstone_age);
         if self.joined_at == Some(now) {
             let time = self.removal_time(now);
-            self.removals.handle_first_state((now, time), state, age);
+            self.tombstone_expiry.handle_first_state((now, time), state, age);
         } else {
-            self.removals.handle_state(now, state, age);
+            self.tombstone_expiry.handle_state(now, state, age);
         }
     }
 
@@ -97,13 +97,16 @@ impl Membership {
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
         let Some(member) = self.gossip.member(&node) else { return };
         self.exiting_confirmed.insert(node.clone());
-        let unseen =
-            if member.up_number().is_none() { vec![node] } else { self.last_leavers(member) };
-        for node in unseen {
+        let exited = if member.up_number().is_none() {
+            vec![node]
+        } else {
+            self.exited_centre_members(member)
+        };
+        for node in exited {
             for status in [MemberStatus::Leaving, MemberStatus::Exiting] {
                 // The transition fails if the member already has this status or a later status.
                 if self.gossip.advance(&node, status).is_ok() {
-                    self.stamp();
+                    self.bump_version();
                 }
             }
         }
@@ -121,27 +124,27 @@ impl Membership {
         }
     }
 
-    fn carry_out(&mut self, now: Instant, plan: &Plan) {
+    fn execute_plan(&mut self, now: Instant, plan: &Plan) {
         let removal_time = self.removal_time(now);
-        let has_forgotten =
-            plan.remove.is_empty() && self.gossip.forget_tombstones(self.removals.overdue(now));
-        if plan.is_empty() && !has_forgotten {
+        let has_pruned = plan.remove.is_empty()
+            && self.gossip.remove_tombstones(self.tombstone_expiry.expired(now));
+        if plan.is_empty() && !has_pruned {
             return;
         }
-        plan.remove.iter().for_each(|(node, _)| self.note_cut_off_leaver(now, node));
+        plan.remove.iter().for_each(|(node, _)| self.track_unreachable_leaver(now, node));
         if plan.apply(&mut self.gossip, removal_time).is_err() {
             debug_assert!(false, "the plan was made for this very state");
         }
-        self.stamp();
-        for node in plan.exit.iter().filter(|node| **node != self.own).take(MOST_TOLD_AT_ONCE) {
+        self.bump_version();
+        for node in plan.exit.iter().filter(|node| **node != self.own).take(MAX_IMMEDIATE_NOTICES) {
             self.send_queue.push(PendingSend::State(node.clone()));
         }
     }
 
-    fn give_up_joining(&mut self, now: Instant) {
-        if let Some((of, _)) = self.joiner.awaited() {
-            let of = of.clone();
-            self.send(&of, MembershipPdu::Leave { node: self.own.clone() });
+    fn abandon_join(&mut self, now: Instant) {
+        if let Some((member, _)) = self.joiner.pending_join() {
+            let member = member.clone();
+            self.send(&member, MembershipPdu::Leave { node: self.own.clone() });
         }
         self.joiner.handle_end();
         self.stop(now, StopCause::Left);
@@ -151,4 +154,4 @@ impl Membership {
 
 /// The maximum number of members notified immediately of their `Exiting` status. The rest learn of
 /// the change in later gossip rounds.
-const MOST_TOLD_AT_ONCE: usize = 8;
+const MAX_IMMEDIATE_NOTICES: usize = 8;

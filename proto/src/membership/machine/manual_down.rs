@@ -27,100 +27,108 @@ impl Membership {
     #[must_use]
     pub fn last_unwarned(&self) -> Option<(Instant, UniqueAddress)> {
         let mut last = None;
-        for (node, at) in &self.unwarned {
-            last = last.max(Some((*at, node.clone())));
+        for (node, deadline) in &self.possibly_running {
+            last = last.max(Some((*deadline, node.clone())));
         }
         last
     }
 
     /// Downs members manually, and returns warnings about the consequences if they are still
     /// running.
-    pub(super) fn overrule(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
+    pub(super) fn down_manually(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
         // Include a node that was already downed through another member, because the other member
         // may soon be gone.
         let may_run = |node: &&UniqueAddress| match self.is_down(node) {
-            true => **node != self.own && !self.gossip.has_seen(node) && !self.ended.contains(node),
-            false => self.may_run_unwarned(node),
+            true => {
+                **node != self.own
+                    && !self.gossip.has_seen(node)
+                    && !self.finished_members.contains(node)
+            }
+            false => self.may_still_run(node),
         };
         let Some(node) = nodes.iter().find(may_run) else {
             self.down(nodes);
             self.settle(now);
             return Vec::new();
         };
-        self.unwarned.retain(|_, at| now < *at);
-        let known = self.unwarned.get(node).copied();
-        let decided_at = known.unwrap_or_else(|| self.decided_at(now, node));
-        let was_outvoted = self.is_outvoted(now);
-        let end = match self.is_beyond_decision(node) {
+        self.possibly_running.retain(|_, deadline| now < *deadline);
+        let existing = self.possibly_running.get(node).copied();
+        let decision_time = existing.unwrap_or_else(|| self.decision_time(now, node));
+        let was_losing = self.is_on_losing_side(now);
+        let duration_clause = match self.is_exempt_from_downing(node) {
             true => "with its data centre until the two meet, and so do its singletons",
             false => "until its own side gives up",
         };
-        self.unwarned.insert(node.clone(), decided_at);
+        self.possibly_running.insert(node.clone(), decision_time);
         self.down(nodes);
         self.settle(now);
-        let (node, wait) = (node.address(), seconds(decided_at - now + self.detection_time()));
+        let (node, wait) = (node.address(), seconds(decision_time - now + self.detection_time()));
         let singletons = match self.own_status() {
             Some(MemberStatus::Leaving | MemberStatus::Exiting) => {
                 "this node is leaving, and once it has gone no singleton waits for that".to_owned()
             }
             _ => format!("singletons wait up to about {wait}, as long as this node is a member"),
         };
-        let runs_on = format!(
-            "if {node} still runs and is cut off, it goes on {end}: {singletons}, and its \
-             entities may run twice"
+        let still_running_warning = format!(
+            "if {node} still runs and is cut off, it goes on {duration_clause}: {singletons}, and \
+             its entities may run twice"
         );
-        let missing = self.view().unreachable();
-        let missing: Vec<_> = missing.into_iter().map(UniqueAddress::address).collect();
-        let tips = match was_outvoted && !self.is_outvoted(now) {
+        let unreachable = self.perspective().unreachable();
+        let unreachable: Vec<_> = unreachable.into_iter().map(UniqueAddress::address).collect();
+        let split_brain_warning = match was_losing && !self.is_on_losing_side(now) {
             true => format!(
                 "this side would have given up, and now goes on: there are two clusters if those \
                  that it does not reach still run{}, and are cut off from all of this side",
-                if missing.is_empty() { String::new() } else { format!(" ({})", list(&missing)) }
+                if unreachable.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ({})", list(&unreachable))
+                }
             ),
             false => format!(
                 "{node} counts no more here, and still does where it is cut off with others: if \
                  that side goes on as well, there are two clusters, each with its singletons"
             ),
         };
-        vec![runs_on, tips]
+        vec![still_running_warning, split_brain_warning]
     }
 
     /// Tracks an unreachable member that is about to be removed without having confirmed the end of
     /// its handoff.
-    pub(super) fn note_cut_off_leaver(&mut self, now: Instant, node: &UniqueAddress) {
-        let is_cut_off = !self.gossip.reachability().is_reachable(node);
-        if is_cut_off && self.may_run_unwarned(node) && !self.exiting_confirmed.contains(node) {
-            self.unwarned.retain(|_, at| now < *at);
-            self.unwarned.insert(node.clone(), now + self.stable_after());
+    pub(super) fn track_unreachable_leaver(&mut self, now: Instant, node: &UniqueAddress) {
+        let is_unreachable = !self.gossip.reachability().is_reachable(node);
+        if is_unreachable && self.may_still_run(node) && !self.exiting_confirmed.contains(node) {
+            self.possibly_running.retain(|_, deadline| now < *deadline);
+            self.possibly_running.insert(node.clone(), now + self.stable_after());
         }
     }
 
     /// Records whether this node, if `Exiting`, is partitioned from remaining members and may be
     /// removed before finishing its handoff.
-    pub(super) fn note_out_of_reach(&mut self, now: Instant) {
-        let own = self.gossip.member(&self.own).map(Member::status);
-        if own != Some(MemberStatus::Exiting) {
+    pub(super) fn update_exit_partition(&mut self, now: Instant) {
+        let status = self.gossip.member(&self.own).map(Member::status);
+        if status != Some(MemberStatus::Exiting) {
             return;
         }
-        let (mut staying, mut missing) = (0, 0);
-        for member in self.view().neighbours() {
-            if member.status().takes_part() && !self.ended.contains(member.node()) {
+        let (mut staying, mut unreachable) = (0, 0);
+        for member in self.perspective().neighbours() {
+            if member.status().takes_part() && !self.finished_members.contains(member.node()) {
                 staying += 1;
-                missing += usize::from(self.reported.unreachable.contains(member.node()));
+                unreachable += usize::from(self.reported.unreachable.contains(member.node()));
             }
         }
         if staying == 0 {
             // The last member of a data centre is removed by the other data centres.
-            missing = self.reported.lost_centres.len();
+            unreachable = self.reported.unreachable_centres.len();
         }
-        let since = self.out_of_reach.map_or(now, |(since, _)| since);
+        let since = self.exit_partition.map_or(now, |(since, _)| since);
         // Evaluate the split as if all members had detected it. Until they have, the split looks
         // like a partial partition.
-        let parted = || self.downing_view(now).parted_from(&self.reported.unreachable);
+        let partitioned = || self.downing_view(now).partitioned_from(&self.reported.unreachable);
         let may_lose = staying == 0
-            || 2 * missing >= staying
-                && self.downing.decide(&parted()) != Decision::DownUnreachable;
-        self.out_of_reach = (missing > 0).then_some((since, may_lose));
+            || 2 * unreachable >= staying
+                && self.downing.decide(&partitioned()) != Decision::DownUnreachable;
+        self.exit_partition = (unreachable > 0).then_some((since, may_lose));
     }
 
     /// Returns the time from which other members may take over the work of this `Exiting` node. No
@@ -128,8 +136,8 @@ impl Membership {
     ///
     /// If only a few members or the losing side are unreachable, they have most likely crashed. The
     /// returned time is then late enough for them to be downed first.
-    pub(super) fn leaver_gives_way_at(&self) -> Option<Instant> {
-        let (since, may_lose) = self.out_of_reach?;
+    pub(super) fn exit_takeover_at(&self) -> Option<Instant> {
+        let (since, may_lose) = self.exit_partition?;
         Some(if may_lose { since } else { since + self.stable_after() + self.detection_time() / 2 })
     }
 
@@ -138,21 +146,26 @@ impl Membership {
     ///
     /// After a restart, this covers all absent members; otherwise, only the members of other data
     /// centres. They may have been partitioned only just before this node found them silent.
-    pub(super) fn note_left_out(&mut self, silent_since: Instant, company: &BTreeSet<Address>) {
-        let undecided = match self.is_former_remembered {
-            true => self.former.as_slice(),
+    pub(super) fn track_absent_members(
+        &mut self,
+        silent_since: Instant,
+        group: &BTreeSet<Address>,
+    ) {
+        let undecided = match self.is_former_from_file {
+            true => self.former_view.as_slice(),
             false => &self.former_centres,
         };
         for former in undecided {
             let wait = self.settings.downing.stable_after.for_members(former.members().len());
             // With an unbounded detection time, a partitioned member never downs itself, so there
             // is no deadline to wait for.
-            let Some(decided_at) = (silent_since + wait).checked_add(self.detection_time()) else {
+            let Some(decision_time) = (silent_since + wait).checked_add(self.detection_time())
+            else {
                 return;
             };
             for member in former.members() {
-                if !company.contains(member.address.address()) {
-                    self.unwarned.insert(member.address.clone(), decided_at);
+                if !group.contains(member.address.address()) {
+                    self.possibly_running.insert(member.address.clone(), decision_time);
                 }
             }
         }
@@ -160,33 +173,35 @@ impl Membership {
 
     /// Stops tracking members that have seen their own downing, or that have been replaced by a new
     /// incarnation.
-    pub(super) fn note_warned(&mut self) {
+    pub(super) fn prune_possibly_running(&mut self) {
         let gossip = &self.gossip;
-        self.unwarned.retain(|node, _| {
-            let is_next = |it: &Member| it.node() != node && it.status() != MemberStatus::Down;
-            !gossip.has_seen(node) && !gossip.members_at(node.address()).any(is_next)
+        self.possibly_running.retain(|node, _| {
+            let is_successor =
+                |member: &Member| member.node() != node && member.status() != MemberStatus::Down;
+            !gossip.has_seen(node) && !gossip.members_at(node.address()).any(is_successor)
         });
     }
 
-    fn may_run_unwarned(&self, node: &UniqueAddress) -> bool {
-        *node != self.own && !self.is_down(node) && !self.ended.contains(node)
+    fn may_still_run(&self, node: &UniqueAddress) -> bool {
+        *node != self.own && !self.is_down(node) && !self.finished_members.contains(node)
     }
 
     fn is_down(&self, node: &UniqueAddress) -> bool {
-        self.gossip.member(node).is_some_and(|it| it.status() == MemberStatus::Down)
+        self.gossip.member(node).is_some_and(|member| member.status() == MemberStatus::Down)
     }
 
     /// Returns when the strategy would decide about a member, assuming that the member is
     /// partitioned by now.
-    fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
-        let is_far = self.gossip.member(node).is_some_and(|it| !self.is_near(it));
-        if is_far && !self.is_in_lost_centre(node) {
+    fn decision_time(&self, now: Instant, node: &UniqueAddress) -> Instant {
+        let is_remote =
+            self.gossip.member(node).is_some_and(|member| !self.is_in_local_centre(member));
+        if is_remote && !self.is_in_unreachable_centre(node) {
             // This node does not know how long the member has been unreachable within its own data
             // centre.
             let wait = self.settings.downing.stable_after.for_members(self.gossip.member_count());
             return now + self.detection_time() + wait;
         }
-        if !self.view().unreachable().contains(node) {
+        if !self.perspective().unreachable().contains(node) {
             return now + self.detection_time() + self.stable_after();
         }
         if self.is_down(node) {
@@ -203,11 +218,11 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn stable_after(&self) -> Duration {
-        self.settings.downing.stable_after.for_members(self.view().neighbours().count())
+        self.settings.downing.stable_after.for_members(self.perspective().neighbours().count())
     }
 
     /// Returns whether this node will be downed if nothing changes.
-    fn is_outvoted(&self, now: Instant) -> bool {
+    fn is_on_losing_side(&self, now: Instant) -> bool {
         self.forecast(now).is_some_and(|forecast| forecast.nodes.contains(&self.own))
     }
 }

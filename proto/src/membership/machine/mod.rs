@@ -23,13 +23,13 @@
 //! | `leading` | Leader actions |
 //! | `downing` | Downing members |
 //! | `overruling` | The consequences of manual downing |
-//! | `ending` | Ending this node's membership |
+//! | `termination` | Ending this node's membership |
 //! | `renewing` | Rejoining as a new incarnation |
 //! | `reuniting` | Merging two clusters |
 //! | `islands` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
 //! | `outsiders` | Tracking missing and refused nodes |
-//! | `acquaintances` | Tracking peers that only exchange messages with this node |
+//! | `peer_discovery` | Tracking peers that only exchange messages with this node |
 //! | `reporting` | Snapshots and explanations |
 //! | `trust` | Deciding which senders are accepted |
 //! | `interface` | Input and output types |
@@ -74,12 +74,12 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use self::cluster_merge::Pledges;
+use self::cluster_merge::MergeState;
 use self::events::ReportedState;
 pub use self::interface::{JoinError, MAX_SEEDS, Phase, RequestError, Setup, Transmit};
-use self::other_clusters::KnownIsland;
-use self::peer_discovery::Acquaintances;
-use self::termination::OwnEnd;
+use self::other_clusters::OtherCluster;
+use self::peer_discovery::PeerDiscovery;
+use self::termination::Termination;
 use super::card::Card;
 use super::cluster_id::ClusterId;
 use super::convergence::Perspective;
@@ -89,14 +89,14 @@ use super::gossip::{Gossip, OwnMark, RemovalTime};
 use super::heartbeat::{Heartbeats, Signal};
 use super::join::Joiner;
 use super::member::{Member, MemberStatus};
-use super::non_members::Strangers;
+use super::non_members::NonMembers;
 use super::pdu::{Beat, MembershipPdu, SharedSettings};
 use super::profile::Profile;
 use super::refusals::{Refusals, RefusedPdu};
 use super::send_queue::{PendingSend, SendQueue};
 use super::settings::{ClusterSettings, ClusterSettingsError};
 use super::state::ClusterState;
-use super::tombstone_expiry::Removals;
+use super::tombstone_expiry::TombstoneExpiry;
 use crate::address::{Address, UniqueAddress};
 
 /// The membership state machine of a single node.
@@ -130,7 +130,7 @@ pub struct Membership {
     profile: Arc<Profile>,
     settings: ClusterSettings,
     /// The settings that must be equal on all members.
-    shared: SharedSettings,
+    shared_settings: SharedSettings,
     started: (Instant, RemovalTime),
     rng: fastrand::Rng,
     phase: Phase,
@@ -138,23 +138,23 @@ pub struct Membership {
     /// When this node became a member.
     joined_at: Option<Instant>,
     gossip: Gossip,
-    removals: Removals,
+    tombstone_expiry: TombstoneExpiry,
     /// The members as of the latest version that all relevant members have seen.
-    agreed: Arc<LiteMap<UniqueAddress, Member>>,
+    agreed_members: Arc<LiteMap<UniqueAddress, Member>>,
     /// The members known to have terminated or to have finished their handoff.
-    ended: BTreeSet<UniqueAddress>,
+    finished_members: BTreeSet<UniqueAddress>,
     /// The `Down` members, each with the set of members that were unreachable when this node
     /// learned of the downing.
-    late_losses: LiteMap<UniqueAddress, Arc<BTreeSet<UniqueAddress>>>,
+    unannounced_downs: LiteMap<UniqueAddress, Arc<BTreeSet<UniqueAddress>>>,
     /// The `Down` members that lost a downing decision against this side. While this node is in no
     /// cluster, the list refers to its former cluster.
-    outvoted: Vec<UniqueAddress>,
+    decision_losers: Vec<UniqueAddress>,
     /// The members that may still be running without knowing that they were downed, for example
     /// manually. Each entry has the time at which the strategy would have decided.
-    unwarned: LiteMap<UniqueAddress, Instant>,
+    possibly_running: LiteMap<UniqueAddress, Instant>,
     /// For an `Exiting` node: the time since which some remaining members have been unreachable,
     /// and whether they may be the surviving side.
-    out_of_reach: Option<(Instant, bool)>,
+    exit_partition: Option<(Instant, bool)>,
     /// Whether the state has changed and `settle` has yet to derive the consequences.
     is_changed: bool,
     exiting_confirmed: BTreeSet<UniqueAddress>,
@@ -166,73 +166,73 @@ pub struct Membership {
     rounds: Rounds,
     /// The time since which this node has been the leader without convergence.
     unconverged_since: Option<Instant>,
-    ending: OwnEnd,
+    termination: Termination,
     /// The other clusters that have been reported to subscribers.
-    islands: LiteMap<ClusterId, KnownIsland>,
+    islands: LiteMap<ClusterId, OtherCluster>,
     /// The refused joiners, possibly including this node, each with the refusing member and the
     /// reason.
     refused: LiteMap<UniqueAddress, (UniqueAddress, JoinRefusal)>,
     /// When the member recorded in `refused` last refused this node.
     refused_at: Option<Instant>,
     /// The nodes that this member refuses because of their settings, each with its latest request.
-    turned_away: LiteMap<Address, non_member_diagnostics::TurnedAway>,
-    pledges: Pledges,
-    strangers: Strangers,
-    acquaintances: Acquaintances,
+    refused_joiners: LiteMap<Address, non_member_diagnostics::RefusedJoiner>,
+    merge_state: MergeState,
+    non_members: NonMembers,
+    peer_discovery: PeerDiscovery,
     /// The cluster into which this node's cluster has dissolved.
-    destination: Option<Card>,
+    merge_target: Option<Card>,
     /// When this node should rejoin, if its membership has ended.
-    renewal_at: Option<Instant>,
+    rejoin_at: Option<Instant>,
     /// The number of consecutive short-lived memberships, which determines the rejoin backoff.
-    futile_returns: u32,
+    failed_rejoins: u32,
     /// The view of the former cluster at the time this node's membership ended.
-    former: Option<View>,
+    former_view: Option<View>,
     /// The views of the former cluster's data centres that decide independently, in addition to
-    /// `former`.
+    /// `former_view`.
     former_centres: Vec<View>,
     /// Whether the former cluster is known only from a members file written by an earlier process.
-    is_former_remembered: bool,
+    is_former_from_file: bool,
     /// The members of the former cluster that were downed while others were unreachable.
-    former_losses: Vec<rejoin::LateLoss>,
+    former_downs: Vec<rejoin::UnannouncedDown>,
     /// The members that were leaving the former cluster and are not known to have finished.
     former_leavers: Vec<ViewMember>,
     /// When a member of another data centre was last downed or removed.
-    far_loss_at: Option<Instant>,
+    remote_loss_at: Option<Instant>,
     /// The time since which enough former members have been present to form a cluster without the
     /// rest.
     can_form_since: Option<Instant>,
     /// How long after `can_form_since` this node waits for another node to form the cluster.
-    turn: Duration,
+    formation_delay: Duration,
     /// The basis on which this node formed a cluster to replace its former cluster.
-    claim: Option<rejoin::Claim>,
+    formation_basis: Option<rejoin::FormationBasis>,
     /// The first heartbeat round after a process pause long enough for this node to have been
     /// removed. Cleared once enough members have answered.
     ///
     /// Replies to earlier rounds prove nothing, because they may have been queued during the pause.
     /// A few replies are not enough either, because other members may have been paused at the same
     /// time.
-    woke_in: Option<u64>,
-    /// The members found to be replaced by a new incarnation while the replies to `woke_in` may
+    pause_check_round: Option<u64>,
+    /// The members found to be replaced by a new incarnation while the replies to `pause_check_round` may
     /// still be in flight. Downing them is deferred.
     replaced: Vec<UniqueAddress>,
     /// The former members that have shut down gracefully since this node's membership ended.
     departed: Vec<Address>,
     /// The description of the latest local decision, until `poll_decided` takes it.
-    decided: Option<String>,
+    decision_log: Option<String>,
     /// Whether a seed was found in a cluster that is kept apart, and the driver has yet to be told.
-    is_order_futile: bool,
+    is_join_command_rejected: bool,
     probation: probation::Probation,
     /// Whether this node needs the driver's permission to form its first cluster.
-    asks_first: bool,
+    needs_formation_permit: bool,
     /// The cluster that this node will form once the driver gives permission.
-    forming: Option<(ClusterId, Option<rejoin::Claim>)>,
+    pending_formation: Option<(ClusterId, Option<rejoin::FormationBasis>)>,
     /// The addresses of lost members, which are probed for other clusters.
-    lost: VecDeque<Address>,
+    lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
-    met_seeds: BTreeSet<Address>,
+    member_seeds: BTreeSet<Address>,
     /// The peers recently told that they or this node are not members. Used to rate-limit such
     /// notices.
-    warned: LiteMap<UniqueAddress, Instant>,
+    notice_times: LiteMap<UniqueAddress, Instant>,
     send_queue: SendQueue,
     reported: ReportedState,
     events: VecDeque<ClusterEvent>,
@@ -260,26 +260,26 @@ impl Membership {
         settings.check()?;
         let heartbeat = settings.heartbeat.clone();
         let detector = settings.detector.detector(heartbeat.interval);
-        let mut profile = profile.marked();
+        let mut profile = profile.with_capabilities();
         if settings.islands == super::settings::Islands::KeepApart {
-            profile.mark_apart();
+            profile.add_keep_apart_role();
         }
         Ok(Self {
             profile: Arc::new(profile),
-            shared: settings.shared(&*strategy),
+            shared_settings: settings.shared(&*strategy),
             started,
             rng: fastrand::Rng::with_seed(seed),
             phase: Phase::Idle,
             cluster: None,
             joined_at: None,
             gossip: Gossip::default(),
-            removals: Removals::default(),
-            agreed: Arc::default(),
-            ended: BTreeSet::new(),
-            late_losses: LiteMap::new(),
-            outvoted: Vec::new(),
-            unwarned: LiteMap::new(),
-            out_of_reach: None,
+            tombstone_expiry: TombstoneExpiry::default(),
+            agreed_members: Arc::default(),
+            finished_members: BTreeSet::new(),
+            unannounced_downs: LiteMap::new(),
+            decision_losers: Vec::new(),
+            possibly_running: LiteMap::new(),
+            exit_partition: None,
             is_changed: false,
             exiting_confirmed: BTreeSet::new(),
             joiner: Joiner::new(own.address().clone(), settings.join.clone()),
@@ -288,37 +288,37 @@ impl Membership {
             is_view_stale: false,
             rounds: Rounds::default(),
             unconverged_since: None,
-            ending: OwnEnd::default(),
+            termination: Termination::default(),
             islands: LiteMap::new(),
             refused: LiteMap::new(),
             refused_at: None,
-            turned_away: LiteMap::new(),
-            pledges: Pledges::default(),
-            strangers: Strangers::default(),
-            acquaintances: Acquaintances::default(),
-            destination: None,
-            renewal_at: None,
-            futile_returns: 0,
-            former: None,
-            is_former_remembered: false,
-            former_losses: Vec::new(),
-            far_loss_at: None,
+            refused_joiners: LiteMap::new(),
+            merge_state: MergeState::default(),
+            non_members: NonMembers::default(),
+            peer_discovery: PeerDiscovery::default(),
+            merge_target: None,
+            rejoin_at: None,
+            failed_rejoins: 0,
+            former_view: None,
+            is_former_from_file: false,
+            former_downs: Vec::new(),
+            remote_loss_at: None,
             former_centres: Vec::new(),
             former_leavers: Vec::new(),
             can_form_since: None,
-            turn: Duration::ZERO,
-            claim: None,
-            woke_in: None,
+            formation_delay: Duration::ZERO,
+            formation_basis: None,
+            pause_check_round: None,
             replaced: Vec::new(),
             departed: Vec::new(),
-            decided: None,
-            is_order_futile: false,
+            decision_log: None,
+            is_join_command_rejected: false,
             probation: probation::Probation::default(),
-            asks_first: false,
-            forming: None,
-            lost: VecDeque::new(),
-            met_seeds: BTreeSet::new(),
-            warned: LiteMap::new(),
+            needs_formation_permit: false,
+            pending_formation: None,
+            lost_addresses: VecDeque::new(),
+            member_seeds: BTreeSet::new(),
+            notice_times: LiteMap::new(),
             send_queue: SendQueue::new(settings.max_queued),
             reported: ReportedState::default(),
             events: VecDeque::new(),
@@ -333,8 +333,8 @@ impl Membership {
     /// handshake.
     pub fn handle_pdu(&mut self, now: Instant, from: &UniqueAddress, pdu: MembershipPdu) {
         match self.check_peer(from, &pdu) {
-            Ok(()) => self.take(now, pdu.bounded()),
-            Err(why) => self.refusals.note(why),
+            Ok(()) => self.process_pdu(now, pdu.truncate_lists()),
+            Err(reason) => self.refusals.record(reason),
         }
         self.settle(now);
     }
@@ -348,8 +348,8 @@ impl Membership {
             Some(status) if status.is_ending() || self.exiting_confirmed.contains(from) => {}
             Some(_) => self.heartbeats.handle_traffic(now, from),
             None => {
-                self.meet_successor(now, from);
-                self.meet(now, from);
+                self.detect_restart(now, from);
+                self.record_peer_traffic(now, from);
             }
         }
     }
@@ -358,11 +358,11 @@ impl Membership {
     /// proves that `node` is dead. Immediately asks the new incarnation whether it belongs to a
     /// cluster.
     pub fn handle_replaced(&mut self, now: Instant, node: &UniqueAddress) {
-        self.unwarned.remove(node);
+        self.possibly_running.remove(node);
         if self.is_member() && self.gossip.contains(node) {
             self.await_successor(now, node);
             self.down_replaced(node);
-            self.ask_stranger(node.address().clone());
+            self.probe(node.address().clone());
             self.settle(now);
         }
     }
@@ -381,14 +381,14 @@ impl Membership {
         self.joiner.handle_timeout(now);
         if self.is_member() {
             self.heartbeats.handle_timeout(now);
-            self.take_findings(now);
+            self.apply_findings(now);
             self.settle(now);
             self.refresh_downing_view(now);
             self.apply_verdict(now);
             self.lead_if_due(now);
             self.gossip_if_due(now);
             self.probe_if_due(now);
-            self.greet_if_due(now);
+            self.send_discovery_if_due(now);
         }
         self.settle(now);
     }
@@ -396,7 +396,7 @@ impl Membership {
     /// Returns the next PDU to send, if any.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         while let Some(entry) = self.next_pending_send() {
-            if let Some(transmit) = self.transmit_of(entry) {
+            if let Some(transmit) = self.build_transmit(entry) {
                 return Some(transmit);
             }
         }
@@ -460,8 +460,8 @@ impl Membership {
     /// on a losing side.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
-        let at = self.downing.gives_way_at().or(self.leaver_gives_way_at())?;
-        at.checked_sub(self.heartbeats.head_start()).or(Some(at))
+        let at = self.downing.gives_way_at().or(self.exit_takeover_at())?;
+        at.checked_sub(self.heartbeats.detection_lag()).or(Some(at))
     }
 
     /// Returns the counts of refused PDUs, by reason.
@@ -476,20 +476,20 @@ impl Membership {
         self.send_queue.dropped()
     }
 
-    fn take(&mut self, now: Instant, pdu: MembershipPdu) {
+    fn process_pdu(&mut self, now: Instant, pdu: MembershipPdu) {
         if let Phase::Stopped(cause) = self.phase {
-            self.answer_stopped(now, &pdu, cause);
+            self.reply_as_stopped(now, &pdu, cause);
         } else if self.cluster.is_none() {
             if matches!(&pdu, MembershipPdu::Heartbeat(beat) if beat.is_proof()) {
                 // Only a member can answer a membership challenge.
                 return;
             }
-            self.note_refusing(now, &pdu);
-            self.take_as_non_member(now, pdu);
+            self.update_refusing_member(now, &pdu);
+            self.process_as_non_member(now, pdu);
         } else if pdu.fence().is_some_and(|cluster| self.cluster != Some(cluster)) {
-            self.answer_other_cluster(now, &pdu);
+            self.reply_to_other_cluster(now, &pdu);
         } else {
-            self.weigh(now, pdu);
+            self.authorize_and_process(now, pdu);
         }
     }
 
@@ -507,75 +507,77 @@ impl Membership {
     }
 
     /// Dispatches a PDU that has passed the sender checks in `trust`.
-    fn take_as_member(&mut self, now: Instant, pdu: MembershipPdu) {
+    fn process_as_member(&mut self, now: Instant, pdu: MembershipPdu) {
         match pdu {
             MembershipPdu::InitJoin { from, cluster, settings } => {
-                self.take_question(now, &from, cluster, &settings);
+                self.process_init_join(now, &from, cluster, &settings);
             }
             MembershipPdu::InitJoinAck { from, cluster, admission } => {
-                if !self.take_objection(now, &from, (cluster, &admission)) {
-                    self.take_ack_as_member(now, &from, cluster, &admission);
+                if !self.process_discovery_reply(now, &from, (cluster, &admission)) {
+                    self.process_ack_as_member(now, &from, cluster, &admission);
                 }
             }
             // A probed seed is not in any cluster, which needs no action.
             MembershipPdu::InitJoinNack { .. } => {}
-            MembershipPdu::Join { from, profile, .. } => self.let_in(now, &from, profile),
-            MembershipPdu::Welcome { .. } => self.refusals.note(RefusedPdu::Unasked),
-            MembershipPdu::Status(status) => self.take_status(now, &status),
-            MembershipPdu::Gossip(envelope) => self.take_state(now, envelope),
-            MembershipPdu::Heartbeat(beat) => self.take_beat(now, &beat),
-            MembershipPdu::HeartbeatReply(beat) if beat.is_proof() => self.take_proof(now, &beat),
+            MembershipPdu::Join { from, profile, .. } => self.admit(now, &from, profile),
+            MembershipPdu::Welcome { .. } => self.refusals.record(RefusedPdu::Unasked),
+            MembershipPdu::Status(status) => self.process_status(now, &status),
+            MembershipPdu::Gossip(envelope) => self.process_state(now, envelope),
+            MembershipPdu::Heartbeat(beat) => self.process_heartbeat(now, &beat),
+            MembershipPdu::HeartbeatReply(beat) if beat.is_proof() => {
+                self.process_challenge_response(now, &beat)
+            }
             MembershipPdu::HeartbeatReply(Beat { from, sequence, .. }) => {
                 self.heartbeats.handle_answer(now, &from, sequence);
-                self.take_findings(now);
-                self.weigh_offer(now);
+                self.apply_findings(now);
+                self.retry_pending_offer(now);
             }
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),
-            MembershipPdu::Card { from, card } => self.take_card(now, &from, card),
+            MembershipPdu::Card { from, card } => self.process_summary(now, &from, card),
             // The rejoining node will send its own request once it discovers this cluster.
             MembershipPdu::Returning { .. } => {}
-            MembershipPdu::Offer { from, to, card, removed } => {
-                self.take_offer(now, cluster_merge::Offer { from, to, card, removed });
+            MembershipPdu::Offer { from, to, card: summary, removed } => {
+                self.process_offer(now, cluster_merge::Offer { from, to, summary, removed });
             }
-            MembershipPdu::Promise { to, card, .. } => self.take_promise(now, to, card),
-            MembershipPdu::Move { into, .. } => self.take_move(now, into),
+            MembershipPdu::Promise { to, card, .. } => self.process_promise(now, to, card),
+            MembershipPdu::Move { into, .. } => self.process_dissolve(now, into),
         }
     }
 
     /// Derives the consequences of state changes, repeating until no further change occurs.
     fn settle(&mut self, now: Instant) {
-        self.take_join_steps(now);
+        self.run_join_steps(now);
         self.stop_if_exit_is_seen(now);
-        // A reply from a member in `unheard` does not change the gossip, so always check again.
-        self.is_changed |= !self.reported.unheard.is_empty();
+        // A reply from a member in `silent_members` does not change the gossip, so always check again.
+        self.is_changed |= !self.reported.silent_members.is_empty();
         while std::mem::take(&mut self.is_changed) {
             self.snapshot = OnceLock::new();
             self.remove_clients();
-            self.note_removals(now);
-            self.note_agreement();
-            self.note_warned();
-            self.note_far_losses(now);
+            self.record_removals(now);
+            self.update_agreed_members();
+            self.prune_possibly_running();
+            self.record_remote_losses(now);
             self.end_probations(now);
             self.report_changes(now);
-            self.follow_own_status(now);
-            self.take_findings(now);
+            self.update_phase(now);
+            self.apply_findings(now);
             self.stop_if_exit_is_seen(now);
         }
         self.report_stop();
     }
 
     /// Increments the vector clock after a local change.
-    fn stamp(&mut self) {
-        self.gossip.stamp(&self.own, self.mark());
+    fn bump_version(&mut self) {
+        self.gossip.stamp(&self.own, self.seen_mark());
         self.is_changed = true;
     }
 
     /// Returns whether this node marks its state as seen. An `Exiting` node withholds the mark
     /// until its handoff is complete.
-    fn mark(&self) -> OwnMark {
+    fn seen_mark(&self) -> OwnMark {
         match self.own_status() {
-            Some(MemberStatus::Exiting) if self.ending.duties_done_at.is_none() => {
+            Some(MemberStatus::Exiting) if self.termination.handoff_done_at.is_none() => {
                 OwnMark::Withhold
             }
             _ => OwnMark::Give,
@@ -591,7 +593,7 @@ impl Membership {
         matches!(self.phase, Phase::Member | Phase::Exiting)
     }
 
-    fn view(&self) -> Perspective<'_> {
+    fn perspective(&self) -> Perspective<'_> {
         Perspective {
             gossip: &self.gossip,
             own: &self.own,
@@ -602,8 +604,8 @@ impl Membership {
 
     /// Converts `now` to the wall-clock timestamp used for tombstones.
     fn removal_time(&self, now: Instant) -> RemovalTime {
-        let (at, time) = self.started;
-        time.plus(now.saturating_duration_since(at))
+        let (started_at, wall_time) = self.started;
+        wall_time.plus(now.saturating_duration_since(started_at))
     }
 
     fn next_pending_send(&mut self) -> Option<PendingSend> {

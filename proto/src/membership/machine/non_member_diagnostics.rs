@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::joining::MOST_REFUSED;
-use super::rejoin::MOST_LOST;
+use super::joining::MAX_REFUSED_JOINERS;
+use super::rejoin::MAX_LOST_ADDRESSES;
 use super::{Membership, Phase};
 use crate::address::Address;
 use crate::membership::downing::{View, ViewStatus};
@@ -12,16 +12,16 @@ use crate::membership::event::{JoinRefusal, StopCause};
 use crate::membership::explain::Missing;
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{Admission, MembershipPdu};
-use crate::membership::rejoin_state::Returning;
+use crate::membership::rejoin_state::RejoinState;
 use crate::membership::sets::set_of;
 use crate::membership::shared_settings::SharedSettings;
 
 /// The latest request from a node with incompatible settings.
 #[derive(Debug, Clone)]
-pub(super) struct TurnedAway {
-    at: Instant,
-    why: JoinRefusal,
-    contrast: Option<String>,
+pub(super) struct RefusedJoiner {
+    requested_at: Instant,
+    reason: JoinRefusal,
+    settings_diff: Option<String>,
 }
 
 impl Membership {
@@ -29,42 +29,47 @@ impl Membership {
     ///
     /// Other refusals are not tracked: a full cluster is not the joiner's fault, and a removed node
     /// rejoins as a new incarnation.
-    pub(super) fn note_turned_away(
+    pub(super) fn record_refused_joiner(
         &mut self,
         now: Instant,
         joiner: &Address,
-        why: Option<&JoinRefusal>,
+        reason: Option<&JoinRefusal>,
         settings: &SharedSettings,
     ) {
-        self.turned_away.retain(|_, it| now < it.at + ASKS_AGAIN_WITHIN);
-        let Some(why @ JoinRefusal::Settings { .. }) = why else {
-            self.turned_away.remove(joiner);
+        self.refused_joiners.retain(|_, request| now < request.requested_at + REFUSED_JOINER_TTL);
+        let Some(reason @ JoinRefusal::Settings { .. }) = reason else {
+            self.refused_joiners.remove(joiner);
             return;
         };
-        if self.turned_away.len() < MOST_REFUSED || self.turned_away.contains_key(joiner) {
-            let contrast = settings.contrast(&self.shared);
-            self.turned_away
-                .insert(joiner.clone(), TurnedAway { at: now, why: why.clone(), contrast });
+        if self.refused_joiners.len() < MAX_REFUSED_JOINERS
+            || self.refused_joiners.contains_key(joiner)
+        {
+            let settings_diff = settings.describe_differences(&self.shared_settings);
+            self.refused_joiners.insert(
+                joiner.clone(),
+                RefusedJoiner { requested_at: now, reason: reason.clone(), settings_diff },
+            );
         }
     }
 
     /// Updates the record of the member that refuses this node. If the recorded member has stopped
     /// refusing, another member takes its place, because the recorded member may have left the
     /// cluster.
-    pub(super) fn note_refusing(&mut self, now: Instant, pdu: &MembershipPdu) {
+    pub(super) fn update_refusing_member(&mut self, now: Instant, pdu: &MembershipPdu) {
         let MembershipPdu::InitJoinAck {
             from, admission: Admission::Incompatible { names }, ..
         } = pdu
         else {
             return;
         };
-        let is_awaited = self.is_awaited(pdu);
-        let Some((by, JoinRefusal::Settings { names: known })) = self.refused.get_mut(&self.own)
+        let is_awaited = self.is_expected(pdu);
+        let Some((by, JoinRefusal::Settings { names: known_names })) =
+            self.refused.get_mut(&self.own)
         else {
             return;
         };
-        let is_over = self.refused_at.is_none_or(|at| now >= at + REFUSES_AGAIN_WITHIN);
-        if is_awaited && names == known && (by == from || is_over) {
+        let is_expired = self.refused_at.is_none_or(|at| now >= at + REFUSAL_TTL);
+        if is_awaited && names == known_names && (by == from || is_expired) {
             by.clone_from(from);
             self.refused_at = Some(now);
         }
@@ -73,30 +78,34 @@ impl Membership {
     /// Returns whether the last refusal of this node is recent enough to still apply. The refusing
     /// member, or its whole cluster, may be gone.
     pub(super) fn is_still_refused(&self, now: Instant) -> bool {
-        let holds = REFUSES_AGAIN_WITHIN + 5 * self.settings.join.ask_interval;
-        self.phase == Phase::Joining && self.refused_at.is_none_or(|at| now < at + holds)
+        let ttl = REFUSAL_TTL + 5 * self.settings.join.ask_interval;
+        self.phase == Phase::Joining && self.refused_at.is_none_or(|at| now < at + ttl)
     }
 
     /// Returns the refused nodes still asking for admission, with the reasons for refusal.
-    pub(super) fn turned_away(&self, now: Instant) -> Vec<(Address, JoinRefusal)> {
-        let still_asks = |joiner: &Address, at: Instant| {
+    pub(super) fn refused_joiners(&self, now: Instant) -> Vec<(Address, JoinRefusal)> {
+        let is_retrying = |joiner: &Address, requested_at: Instant| {
             let mut former = self.gossip.members_at(joiner);
-            now < at + ASKS_AGAIN_WITHIN && former.all(|it| it.status() == MemberStatus::Down)
+            now < requested_at + REFUSED_JOINER_TTL
+                && former.all(|member| member.status() == MemberStatus::Down)
         };
-        let lately = self.turned_away.iter().filter(|(joiner, it)| still_asks(joiner, it.at));
-        lately.map(|(joiner, it)| (joiner.clone(), it.why.clone())).collect()
+        let recent = self
+            .refused_joiners
+            .iter()
+            .filter(|(joiner, request)| is_retrying(joiner, request.requested_at));
+        recent.map(|(joiner, request)| (joiner.clone(), request.reason.clone())).collect()
     }
 
     /// Returns, for each refused node, a description of the differences from the cluster's
     /// settings.
-    pub(super) fn contrasts(&self) -> Vec<(Address, String)> {
-        let mut all = Vec::new();
-        for (joiner, question) in &self.turned_away {
-            if let Some(contrast) = &question.contrast {
-                all.push((joiner.clone(), contrast.clone()));
+    pub(super) fn settings_diffs(&self) -> Vec<(Address, String)> {
+        let mut diffs = Vec::new();
+        for (joiner, request) in &self.refused_joiners {
+            if let Some(settings_diff) = &request.settings_diff {
+                diffs.push((joiner.clone(), settings_diff.clone()));
             }
         }
-        all
+        diffs
     }
 
     /// Returns the seeds that may belong to another cluster.
@@ -111,31 +120,37 @@ impl Membership {
         }
         let is_alone = self.gossip.member_count() <= 1;
         let was_removed = |seed: &Address| {
-            self.gossip.tombstones().any(|(removed, _)| is_same_place(removed.address(), seed))
+            self.gossip
+                .tombstones()
+                .any(|(removed, _)| is_same_host_and_port(removed.address(), seed))
         };
         // If a seed was removed before this node joined, the reason may be unknown to all current
         // members.
         let is_known = |seed: &Address| match is_alone {
-            true => !self.lost.contains(seed) && self.has_met(seed) && was_removed(seed),
-            false => self.has_met(seed) || self.joiner.is_only_told(seed),
+            true => {
+                !self.lost_addresses.contains(seed)
+                    && self.is_or_was_member(seed)
+                    && was_removed(seed)
+            }
+            false => self.is_or_was_member(seed) || self.joiner.is_command_only_seed(seed),
         };
         self.joiner.other_seeds().filter(|seed| !is_known(seed)).cloned().collect()
     }
 
     /// Returns the addresses to probe for other clusters: the seeds and the lost members.
     pub fn known_elsewhere(&self) -> impl Iterator<Item = &Address> {
-        self.joiner.other_seeds().chain(&self.lost)
+        self.joiner.other_seeds().chain(&self.lost_addresses)
     }
 
     /// Returns the addresses of recently removed members.
     ///
     /// A member that left gracefully may be restarted outside its cluster, for example with itself
-    /// as the only seed. After `SOUGHT_FOR`, the member is assumed to be permanently gone and is no
+    /// as the only seed. After `REMOVED_PROBE_PERIOD`, the member is assumed to be permanently gone and is no
     /// longer dialled.
-    pub(super) fn left_lately(&self, now: Instant) -> impl Iterator<Item = &Address> {
-        let since = self.removal_time(now).minus(SOUGHT_FOR);
-        let lately = self.gossip.tombstones().filter(move |(_, removed)| *removed >= since);
-        lately.map(|(node, _)| node.address())
+    pub(super) fn recently_removed(&self, now: Instant) -> impl Iterator<Item = &Address> {
+        let since = self.removal_time(now).minus(REMOVED_PROBE_PERIOD);
+        let recent = self.gossip.tombstones().filter(move |(_, removed)| *removed >= since);
+        recent.map(|(node, _)| node.address())
     }
 
     /// Returns whether a removed member with this address still has a tombstone.
@@ -144,34 +159,39 @@ impl Membership {
     }
 
     /// Records which seeds are or were members, because their tombstones expire after a day.
-    pub(super) fn note_met_seeds(&mut self) {
-        let met = self.joiner.other_seeds().filter(|seed| self.has_met(seed)).cloned().collect();
-        self.met_seeds = met;
+    pub(super) fn record_member_seeds(&mut self) {
+        let seeds =
+            self.joiner.other_seeds().filter(|seed| self.is_or_was_member(seed)).cloned().collect();
+        self.member_seeds = seeds;
     }
 
     /// Marks any seed with the host and port of a removed member as a former member.
-    pub(super) fn note_removed_seed(&mut self, node: &Address) {
-        let is_it = |seed: &&Address| is_same_place(seed, node);
-        self.met_seeds.extend(self.joiner.other_seeds().filter(is_it).cloned());
+    pub(super) fn record_removed_seed(&mut self, node: &Address) {
+        let is_same_node = |seed: &&Address| is_same_host_and_port(seed, node);
+        self.member_seeds.extend(self.joiner.other_seeds().filter(is_same_node).cloned());
     }
 
     /// Returns whether `node` is or was a member of this node's current or former cluster.
-    fn has_met(&self, node: &Address) -> bool {
-        let former = self.joiner.before().into_iter().flat_map(Returning::former);
+    fn is_or_was_member(&self, node: &Address) -> bool {
+        let former = self.joiner.rejoin_state().into_iter().flat_map(RejoinState::former);
         let members = self.gossip.members().map(|member| member.node().address());
-        self.met_seeds.contains(node) || members.chain(former).any(|it| is_same_place(it, node))
+        self.member_seeds.contains(node)
+            || members.chain(former).any(|address| is_same_host_and_port(address, node))
     }
 
     /// Records the graceful shutdown of a node that was between this node's former cluster and the
     /// next cluster. Neither cluster's state shows such a departure.
-    pub(super) fn note_departed(&mut self, node: &Address) {
-        let is_between = match self.phase {
+    pub(super) fn record_departure(&mut self, node: &Address) {
+        let is_between_clusters = match self.phase {
             Phase::Stopped(StopCause::Merged) => self.gossip.members_at(node).next().is_some(),
             // Where processes exit when their membership ends, a goodbye does not indicate an
             // intentional shutdown.
-            _ => !self.is_former_remembered && self.lost.contains(node),
+            _ => !self.is_former_from_file && self.lost_addresses.contains(node),
         };
-        if is_between && self.departed.len() < MOST_LOST && !self.departed.contains(node) {
+        if is_between_clusters
+            && self.departed.len() < MAX_LOST_ADDRESSES
+            && !self.departed.contains(node)
+        {
             self.departed.push(node.clone());
         }
     }
@@ -182,66 +202,69 @@ impl Membership {
     /// Returns an empty list if the former cluster survived, because its members then know which
     /// nodes were downed. A newcomer on the host of a missing member, at a port that no former
     /// member had, counts as the restart of the missing member.
-    pub(super) fn missing(&self, now: Instant) -> Vec<Missing> {
+    pub(super) fn missing_members(&self, now: Instant) -> Vec<Missing> {
         // If the former cluster is still running, its members are not missing. The cluster has its
         // own diagnostic.
-        let is_new = |former: &&Returning| {
-            Some(former.cluster()) != self.cluster && !self.hears_of(now, former.cluster())
+        let is_new = |former: &&RejoinState| {
+            Some(former.cluster()) != self.cluster
+                && !self.is_cluster_recently_seen(now, former.cluster())
         };
-        let former = self.joiner.before().filter(is_new).filter(|_| self.is_member());
+        let former = self.joiner.rejoin_state().filter(is_new).filter(|_| self.is_member());
         let (Some(former), Some(joined)) = (former, self.joined_at) else { return Vec::new() };
         // A former member is reported once the failure detection time has passed. If a formation
         // command ended the wait, silent members are reported immediately.
         let age = now.saturating_duration_since(joined);
         let is_early = age < self.detection_time();
-        if is_early && !self.joiner.was_told_to_form || age >= MISSED_FOR {
+        if is_early && !self.joiner.had_formation_command || age >= MISSING_REPORT_PERIOD {
             return Vec::new();
         }
         let members = self.gossip.members().map(|member| member.node().address());
         let removed = self.gossip.tombstones().map(|(removed, _)| removed.address());
-        let mut here = set_of(members.chain(removed));
+        let mut present = set_of(members.chain(removed));
         let mut missing: Vec<_> = former
             .former()
-            .filter(|node| !here.contains(node) && !self.departed.contains(node))
+            .filter(|node| !present.contains(node) && !self.departed.contains(node))
             .collect();
-        missing.retain(|node| !is_early || !self.joiner.has_heard(now, node));
+        missing.retain(|node| !is_early || !self.joiner.has_recent_reply(now, node));
         // Members that were asked to leave, or never became `Up`, are not reported.
-        let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
+        let views = self.former_view.iter().flat_map(View::members).chain(&self.former_leavers);
         for member in views {
-            let is_unmissed = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
+            let is_exempt = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
                 || member.up_number == u64::MAX
                 || self.former_leavers.contains(member);
-            missing.retain(|node| !is_unmissed || *node != member.address.address());
+            missing.retain(|node| !is_exempt || *node != member.address.address());
         }
         // A member that was still joining the former cluster may be a moved node whose old address
         // had not been removed yet, so treat the member as a newcomer.
-        let known = self.former.iter().chain(&self.former_centres).flat_map(View::members);
+        let known = self.former_view.iter().chain(&self.former_centres).flat_map(View::members);
         let settled: Vec<_> = known.filter(|member| !member.status.is_arriving()).collect();
-        here.retain(|node| !settled.iter().any(|member| member.address.address() == *node));
-        for newcomer in here {
-            if let Some(place) = missing.iter().position(|node| node.host() == newcomer.host()) {
-                missing.remove(place);
+        present.retain(|node| !settled.iter().any(|member| member.address.address() == *node));
+        for newcomer in present {
+            if let Some(index) = missing.iter().position(|node| node.host() == newcomer.host()) {
+                missing.remove(index);
             }
         }
         let missing = missing.into_iter();
-        missing.map(|node| Missing { node: node.clone(), over_in: MISSED_FOR - age }).collect()
+        missing
+            .map(|node| Missing { node: node.clone(), over_in: MISSING_REPORT_PERIOD - age })
+            .collect()
     }
 }
 
 /// Returns whether two addresses have the same host and port, and thus belong to the same node.
 /// While a cluster migrates to another transport, its seeds are listed under both schemes.
-pub(super) fn is_same_place(one: &Address, other: &Address) -> bool {
+pub(super) fn is_same_host_and_port(one: &Address, other: &Address) -> bool {
     (one.host(), one.port()) == (other.host(), other.port())
 }
 
 /// The maximum expected interval between the join requests of a refused node. The value is twice
 /// the longest dial backoff over a WAN.
-const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(60);
+const REFUSED_JOINER_TTL: Duration = Duration::from_secs(60);
 /// The maximum expected interval between a member's refusals of this node. The value spans several
 /// rounds of join requests.
-const REFUSES_AGAIN_WITHIN: Duration = Duration::from_secs(5);
+const REFUSAL_TTL: Duration = Duration::from_secs(5);
 /// How long the address of a removed member is probed, in case the member has been restarted.
-const SOUGHT_FOR: Duration = Duration::from_secs(60);
+const REMOVED_PROBE_PERIOD: Duration = Duration::from_secs(60);
 /// How long a former member is reported as missing. An on-call operator is expected to have
 /// responded by then.
-const MISSED_FOR: Duration = Duration::from_secs(15 * 60);
+const MISSING_REPORT_PERIOD: Duration = Duration::from_secs(15 * 60);

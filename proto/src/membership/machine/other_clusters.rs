@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::{Card, MOST_CONTACTS, Stance};
+use crate::membership::card::{Card, MAX_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Island, IslandOutlook};
@@ -15,68 +15,75 @@ use crate::membership::settings::Islands;
 
 /// The known facts about another cluster.
 #[derive(Debug)]
-pub(super) struct KnownIsland {
-    met: Instant,
-    heard: Instant,
+pub(super) struct OtherCluster {
+    first_seen: Instant,
+    last_seen: Instant,
     /// The member from which this node heard most recently.
     member: UniqueAddress,
     /// The members heard from earlier, with the times. Without a summary, no other members are
     /// known.
-    others: Vec<(Address, Instant)>,
+    earlier_members: Vec<(Address, Instant)>,
     /// The cluster's summary. Legacy members do not send a summary.
-    card: Option<Card>,
+    summary: Option<Card>,
     /// The number of replies received without a summary.
-    bare_answers: u8,
+    replies_without_summary: u8,
     /// The names of the settings that differ from the local settings.
-    differs: Vec<Label>,
+    differing_settings: Vec<Label>,
     /// Whether the cluster is known only through a discovery heartbeat to a peer that exchanges
     /// messages with this node.
-    is_passing: bool,
+    is_known_by_traffic_only: bool,
     /// Whether the local cluster had `Islands::KeepApart` at the last contact. The other cluster is
     /// then not probed, even after the member with the setting has gone.
-    is_apart: bool,
+    is_kept_apart: bool,
     /// Whether `member` has joined the local cluster since the last contact.
-    has_come: bool,
+    has_joined_local: bool,
 }
 
 impl Membership {
     /// Records contact with a member of another cluster, and emits an event on first discovery. If
     /// the node is also listed as a local member, marks the node as terminated.
-    pub(super) fn note_island(&mut self, now: Instant, cluster: ClusterId, member: &UniqueAddress) {
+    pub(super) fn record_other_cluster(
+        &mut self,
+        now: Instant,
+        cluster: ClusterId,
+        member: &UniqueAddress,
+    ) {
         // A node removed during a process pause, or the other side of a split, has the local
         // cluster id.
         if self.cluster == Some(cluster) {
             return;
         }
         // The node is no longer trying to join.
-        self.turned_away.remove(member.address());
-        let (is_apart, is_recent) = (self.keeps_apart(), self.hears_of(now, cluster));
-        if let Some(known) = self.islands.get_mut(&cluster) {
-            let (before, node) = (known.member.address(), member.address());
-            if before != node {
-                known.others.retain(|(other, _)| other != node);
-                known.others.insert(0, (before.clone(), known.heard));
-                known.others.truncate(MOST_CONTACTS);
+        self.refused_joiners.remove(member.address());
+        let (is_kept_apart, is_recent) =
+            (self.keeps_apart(), self.is_cluster_recently_seen(now, cluster));
+        if let Some(entry) = self.islands.get_mut(&cluster) {
+            let (previous, node) = (entry.member.address(), member.address());
+            if previous != node {
+                entry.earlier_members.retain(|(other, _)| other != node);
+                entry.earlier_members.insert(0, (previous.clone(), entry.last_seen));
+                entry.earlier_members.truncate(MAX_CONTACTS);
             }
-            (known.heard, known.is_passing, known.member) = (now, false, member.clone());
-            (known.is_apart, known.has_come) = (is_apart, false);
+            (entry.last_seen, entry.is_known_by_traffic_only, entry.member) =
+                (now, false, member.clone());
+            (entry.is_kept_apart, entry.has_joined_local) = (is_kept_apart, false);
             if !is_recent {
-                known.met = now;
+                entry.first_seen = now;
             }
-        } else if self.has_room_for_island(now) {
-            let known = KnownIsland {
-                met: now,
-                heard: now,
+        } else if self.has_capacity_for_cluster(now) {
+            let entry = OtherCluster {
+                first_seen: now,
+                last_seen: now,
                 member: member.clone(),
-                others: Vec::new(),
-                card: None,
-                bare_answers: 0,
-                differs: Vec::new(),
-                is_passing: false,
-                is_apart,
-                has_come: false,
+                earlier_members: Vec::new(),
+                summary: None,
+                replies_without_summary: 0,
+                differing_settings: Vec::new(),
+                is_known_by_traffic_only: false,
+                is_kept_apart,
+                has_joined_local: false,
             };
-            self.islands.insert(cluster, known);
+            self.islands.insert(cluster, entry);
             self.events.push_back(ClusterEvent::Island { cluster, member: member.clone() });
         }
         if self.gossip.contains(member) {
@@ -85,40 +92,45 @@ impl Membership {
     }
 
     /// Records another cluster that neither side probes for, found through a discovery heartbeat.
-    pub(super) fn note_passing_island(
+    pub(super) fn record_discovered_cluster(
         &mut self,
         now: Instant,
         cluster: ClusterId,
         member: &UniqueAddress,
     ) {
-        let is_passing = match self.islands.get(&cluster) {
+        let is_known_by_traffic_only = match self.islands.get(&cluster) {
             // The clusters are separate on purpose.
-            Some(known) if known.stays_apart() => return,
-            Some(known) => known.is_passing || !self.is_recent(now, known),
+            Some(entry) if entry.stays_apart() => return,
+            Some(entry) => entry.is_known_by_traffic_only || !self.is_recent(now, entry),
             None => true,
         };
-        self.note_island(now, cluster, member);
-        if let Some(known) = self.islands.get_mut(&cluster) {
-            known.is_passing = is_passing;
+        self.record_other_cluster(now, cluster, member);
+        if let Some(entry) = self.islands.get_mut(&cluster) {
+            entry.is_known_by_traffic_only = is_known_by_traffic_only;
         }
     }
 
     /// Records a summary sent by a member of another cluster. Returns whether this is the first
     /// summary of a cluster that may merge with the local cluster.
-    pub(super) fn note_card(&mut self, now: Instant, from: &UniqueAddress, card: &Card) -> bool {
-        self.note_island(now, card.cluster, from);
-        let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
-        let is_first = known.card.replace(card.clone()).is_none();
-        known.differs.clear();
-        let may_reunite = !known.stays_apart();
-        if may_reunite {
+    pub(super) fn record_summary(
+        &mut self,
+        now: Instant,
+        from: &UniqueAddress,
+        summary: &Card,
+    ) -> bool {
+        self.record_other_cluster(now, summary.cluster, from);
+        let Some(entry) = self.islands.get_mut(&summary.cluster) else { return false };
+        let is_first = entry.summary.replace(summary.clone()).is_none();
+        entry.differing_settings.clear();
+        let may_merge = !entry.stays_apart();
+        if may_merge {
             // Keep probing the speaker, because a partition may outlast the record of the other
             // cluster.
-            self.note_lost(card.speaker.address());
+            self.record_lost_address(summary.speaker.address());
         } else {
-            self.is_order_futile |= self.joiner.has_seed(from.address());
+            self.is_join_command_rejected |= self.joiner.has_seed(from.address());
         }
-        may_reunite && is_first
+        may_merge && is_first
     }
 
     /// Returns `true` once after a seed was found in a cluster that is kept apart from the local
@@ -128,7 +140,7 @@ impl Membership {
     /// downed in either cluster would rejoin the other cluster through these seeds.
     #[doc(hidden)]
     pub fn poll_futile_order(&mut self) -> bool {
-        std::mem::take(&mut self.is_order_futile)
+        std::mem::take(&mut self.is_join_command_rejected)
     }
 
     /// Returns whether this node or any member has `Islands::KeepApart`.
@@ -142,61 +154,61 @@ impl Membership {
     }
 
     /// Records the differing settings of another cluster, if the admission check found any.
-    pub(super) fn note_admission(&mut self, cluster: ClusterId, admission: &Admission) {
-        if let (Some(known), Admission::Incompatible { names }) =
+    pub(super) fn record_differing_settings(&mut self, cluster: ClusterId, admission: &Admission) {
+        if let (Some(entry), Admission::Incompatible { names }) =
             (self.islands.get_mut(&cluster), admission)
         {
-            known.differs.clone_from(names);
+            entry.differing_settings.clone_from(names);
         }
     }
 
     /// Counts a reply from a cluster that has sent no summary, and returns the total. Returns
     /// `None` if the cluster is unknown or has sent a summary.
-    pub(super) fn note_bare_answer(&mut self, cluster: ClusterId) -> Option<u8> {
-        let known = self.islands.get_mut(&cluster).filter(|known| known.card.is_none())?;
-        known.bare_answers = known.bare_answers.saturating_add(1);
-        Some(known.bare_answers)
+    pub(super) fn record_reply_without_summary(&mut self, cluster: ClusterId) -> Option<u8> {
+        let entry = self.islands.get_mut(&cluster).filter(|entry| entry.summary.is_none())?;
+        entry.replies_without_summary = entry.replies_without_summary.saturating_add(1);
+        Some(entry.replies_without_summary)
     }
 
     /// Returns whether this node has recently heard from another cluster.
-    pub(super) fn hears_of(&self, now: Instant, cluster: ClusterId) -> bool {
-        self.islands.get(&cluster).is_some_and(|known| self.is_recent(now, known))
+    pub(super) fn is_cluster_recently_seen(&self, now: Instant, cluster: ClusterId) -> bool {
+        self.islands.get(&cluster).is_some_and(|entry| self.is_recent(now, entry))
     }
 
     /// Returns the summaries received from other clusters.
-    pub(super) fn other_cards(&self) -> impl Iterator<Item = &Card> {
-        self.islands.values().filter_map(|known| known.card.as_ref())
+    pub(super) fn other_summaries(&self) -> impl Iterator<Item = &Card> {
+        self.islands.values().filter_map(|entry| entry.summary.as_ref())
     }
 
     /// Returns the other clusters from which this node has recently heard.
     pub(super) fn other_clusters(&self, now: Instant) -> Vec<Island> {
-        let own = self.card();
-        let lately = self.islands.iter().filter(|(_, it)| self.is_there(now, it));
-        let island = |(cluster, known): (&ClusterId, &KnownIsland)| Island {
+        let local = self.summary();
+        let active = self.islands.iter().filter(|(_, entry)| self.is_cluster_active(now, entry));
+        let island = |(cluster, entry): (&ClusterId, &OtherCluster)| Island {
             cluster: *cluster,
-            member: known.member.clone(),
-            members: known.card.as_ref().map(|card| card.size).filter(|size| *size > 0),
-            contacts: self.contacts_of(now, known),
-            is_sought: self.is_sought(known),
-            speakers: match (&own, &known.card) {
-                (Some(own), Some(other)) => Some((own.speaker.clone(), other.speaker.clone())),
+            member: entry.member.clone(),
+            members: entry.summary.as_ref().map(|summary| summary.size).filter(|size| *size > 0),
+            contacts: self.contacts_of(now, entry),
+            is_sought: self.is_probed(entry),
+            speakers: match (&local, &entry.summary) {
+                (Some(local), Some(other)) => Some((local.speaker.clone(), other.speaker.clone())),
                 _ => None,
             },
-            outlook: known.outlook(own.as_ref()),
-            known_for: known.heard.saturating_duration_since(known.met),
+            outlook: entry.outlook(local.as_ref()),
+            known_for: entry.last_seen.saturating_duration_since(entry.first_seen),
         };
-        lately.map(island).collect()
+        active.map(island).collect()
     }
 
     /// Returns the contacts in another cluster's summary or, without a summary, the members heard
     /// from recently.
-    fn contacts_of(&self, now: Instant, known: &KnownIsland) -> Vec<Address> {
-        if let Some(card) = &known.card {
-            return card.contacts.clone();
+    fn contacts_of(&self, now: Instant, entry: &OtherCluster) -> Vec<Address> {
+        if let Some(summary) = &entry.summary {
+            return summary.contacts.clone();
         }
         let mut contacts = Vec::new();
-        for (other, heard) in &known.others {
-            if self.holds(now, *heard) {
+        for (other, last_seen) in &entry.earlier_members {
+            if self.is_contact_fresh(now, *last_seen) {
                 contacts.push(other.clone());
             }
         }
@@ -211,12 +223,15 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn last_stray_formed(&self, now: Instant) -> Option<u64> {
-        let mut last = self.pledges.taken_in;
-        for (cluster, known) in self.islands.iter() {
-            let has_run = known.card.as_ref().map_or(!known.differs.is_empty(), |it| it.size > 0);
-            let is_other = self.cluster != Some(*cluster) && !known.stays_apart();
-            if has_run && is_other && !self.is_there(now, known) {
-                last = last.max(Some(cluster.formed(self.removal_time(known.heard))));
+        let mut last = self.merge_state.last_absorbed_formed_at;
+        for (cluster, entry) in self.islands.iter() {
+            let has_run = entry
+                .summary
+                .as_ref()
+                .map_or(!entry.differing_settings.is_empty(), |summary| summary.size > 0);
+            let is_other = self.cluster != Some(*cluster) && !entry.stays_apart();
+            if has_run && is_other && !self.is_cluster_active(now, entry) {
+                last = last.max(Some(cluster.formation_secs(self.removal_time(entry.last_seen))));
             }
         }
         last
@@ -225,23 +240,23 @@ impl Membership {
     /// Returns whether another cluster appears to still exist. The cluster must have been heard
     /// from recently, and its last known member must not have moved to the local cluster or to a
     /// third cluster.
-    fn is_there(&self, now: Instant, known: &KnownIsland) -> bool {
-        let mut is_over =
-            known.has_come || self.gossip.members_at(known.member.address()).next().is_some();
+    fn is_cluster_active(&self, now: Instant, entry: &OtherCluster) -> bool {
+        let mut is_gone = entry.has_joined_local
+            || self.gossip.members_at(entry.member.address()).next().is_some();
         for other in self.islands.values() {
-            is_over |= known.has_moved_to(other);
+            is_gone |= entry.has_moved_to(other);
         }
-        self.is_recent(now, known) && !is_over
+        self.is_recent(now, entry) && !is_gone
     }
 
     /// Returns several members of each cluster that may merge with the local cluster. A single
     /// contact is not enough, because either of the two nodes that met may be gone before both
     /// clusters are ready.
-    pub(super) fn other_members(&self, now: Instant) -> Vec<&Address> {
-        let own = self.card();
-        let may_reunite = move |known: &&KnownIsland| {
-            let outlook = known.outlook(own.as_ref());
-            self.is_recent(now, known)
+    pub(super) fn merge_contacts(&self, now: Instant) -> Vec<&Address> {
+        let local = self.summary();
+        let may_merge = move |entry: &&OtherCluster| {
+            let outlook = entry.outlook(local.as_ref());
+            self.is_recent(now, entry)
                 && matches!(
                     outlook,
                     IslandOutlook::Reuniting
@@ -250,74 +265,75 @@ impl Membership {
                 )
         };
         let mut members = Vec::new();
-        for known in self.islands.values().filter(may_reunite) {
-            members.push(known.member.address());
-            if let Some(card) = &known.card {
-                members.extend(&card.contacts);
+        for entry in self.islands.values().filter(may_merge) {
+            members.push(entry.member.address());
+            if let Some(summary) = &entry.summary {
+                members.extend(&summary.contacts);
             }
         }
         members
     }
 
-    fn is_sought(&self, known: &KnownIsland) -> bool {
-        let mut is_sought = self.looks_for(known.member.address());
-        if let Some(card) = &known.card {
-            for contact in &card.contacts {
-                is_sought |= self.looks_for(contact);
+    fn is_probed(&self, entry: &OtherCluster) -> bool {
+        let mut is_probed = self.is_member_or_probed(entry.member.address());
+        if let Some(summary) = &entry.summary {
+            for contact in &summary.contacts {
+                is_probed |= self.is_member_or_probed(contact);
             }
         }
-        is_sought
+        is_probed
     }
 
     /// Returns whether another cluster can be tracked. Evicts expired entries if the table is full.
-    fn has_room_for_island(&mut self, now: Instant) -> bool {
-        if self.islands.len() >= MOST_ISLANDS {
+    fn has_capacity_for_cluster(&mut self, now: Instant) -> bool {
+        if self.islands.len() >= MAX_OTHER_CLUSTERS {
             let mut islands = std::mem::take(&mut self.islands);
-            islands.retain(|_, known| self.is_recent(now, known));
+            islands.retain(|_, entry| self.is_recent(now, entry));
             self.islands = islands;
         }
-        self.islands.len() < MOST_ISLANDS
+        self.islands.len() < MAX_OTHER_CLUSTERS
     }
 
-    fn is_recent(&self, now: Instant, known: &KnownIsland) -> bool {
-        self.holds(now, known.heard)
+    fn is_recent(&self, now: Instant, entry: &OtherCluster) -> bool {
+        self.is_contact_fresh(now, entry.last_seen)
     }
 
-    /// Returns whether information about another cluster received at `heard` is still valid.
-    fn holds(&self, now: Instant, heard: Instant) -> bool {
-        now < heard + self.settings.join.probe_interval * ISLAND_HOLDS
+    /// Returns whether information about another cluster received at `last_seen` is still valid.
+    fn is_contact_fresh(&self, now: Instant, last_seen: Instant) -> bool {
+        now < last_seen + self.settings.join.probe_interval * OTHER_CLUSTER_TTL_FACTOR
     }
 }
 
-impl KnownIsland {
+impl OtherCluster {
     /// Records that `node` has joined the local cluster.
-    pub(super) fn note_newcomer(&mut self, node: &UniqueAddress) {
-        self.has_come |= node.address() == self.member.address();
+    pub(super) fn record_newcomer(&mut self, node: &UniqueAddress) {
+        self.has_joined_local |= node.address() == self.member.address();
     }
 
     fn stays_apart(&self) -> bool {
-        self.is_apart || matches!(self.card, Some(Card { stance: Stance::Apart, .. }))
+        self.is_kept_apart || matches!(self.summary, Some(Card { stance: Stance::Apart, .. }))
     }
 
     /// Returns whether this cluster's last known member has since been seen in the cluster `other`.
     fn has_moved_to(&self, other: &Self) -> bool {
         let member = self.member.address();
-        let is_named = matches!(&other.card, Some(card) if card.contacts.contains(member));
-        other.heard > self.heard && (is_named || other.member.address() == member)
+        let is_listed =
+            matches!(&other.summary, Some(summary) if summary.contacts.contains(member));
+        other.last_seen > self.last_seen && (is_listed || other.member.address() == member)
     }
 
-    fn outlook(&self, own: Option<&Card>) -> IslandOutlook {
-        if !self.differs.is_empty() {
-            return IslandOutlook::Settings { names: self.differs.clone() };
+    fn outlook(&self, local: Option<&Card>) -> IslandOutlook {
+        if !self.differing_settings.is_empty() {
+            return IslandOutlook::Settings { names: self.differing_settings.clone() };
         }
         if self.stays_apart() {
             return IslandOutlook::KeptApart;
         }
-        if self.is_passing {
+        if self.is_known_by_traffic_only {
             return IslandOutlook::Unsought;
         }
-        let theirs = self.card.as_ref().map_or(Stance::Fixed, |card| card.stance);
-        match (own.map(|card| card.stance), theirs) {
+        let other_stance = self.summary.as_ref().map_or(Stance::Fixed, |summary| summary.stance);
+        match (local.map(|summary| summary.stance), other_stance) {
             (Some(Stance::Apart), _) | (_, Stance::Apart) => IslandOutlook::KeptApart,
             (Some(Stance::Fixed), Stance::Fixed) => IslandOutlook::FirstVersion,
             (None | Some(Stance::Unsettled), _) => IslandOutlook::Unsettled,
@@ -330,6 +346,6 @@ impl KnownIsland {
 }
 
 /// The maximum number of other clusters that are tracked. Only a malicious peer would cause more.
-const MOST_ISLANDS: usize = 64;
+const MAX_OTHER_CLUSTERS: usize = 64;
 /// How long information about another cluster stays valid, as a multiple of `join.probe_interval`.
-const ISLAND_HOLDS: u32 = 3;
+const OTHER_CLUSTER_TTL_FACTOR: u32 = 3;

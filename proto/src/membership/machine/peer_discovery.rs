@@ -1,4 +1,4 @@
-//! Cluster discovery through traffic: [`Acquaintances`] tracks peers that send messages to this
+//! Cluster discovery through traffic: [`PeerDiscovery`] tracks peers that send messages to this
 //! node but are not in its cluster.
 //!
 //! Such a peer may belong to another cluster that probing would never find, because neither cluster
@@ -22,60 +22,61 @@ use litemap::LiteMap;
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
-use crate::membership::pdu::{Admission, Beat, FIRST_PROOF, MembershipPdu};
+use crate::membership::pdu::{Admission, Beat, MIN_CHALLENGE, MembershipPdu};
 
 /// The peers that send messages to this node and are not known to be members.
 #[derive(Debug, Default)]
-pub(super) struct Acquaintances(LiteMap<UniqueAddress, Acquaintance>);
+pub(super) struct PeerDiscovery(LiteMap<UniqueAddress, TrackedPeer>);
 
 #[derive(Debug)]
-struct Acquaintance {
-    heard: Instant,
+struct TrackedPeer {
+    last_traffic: Instant,
     /// When the next discovery heartbeat is due. The initial delay gives a joining node time to
     /// become a member.
-    next: Instant,
+    next_heartbeat: Instant,
 }
 
-impl Acquaintances {
-    fn handle_traffic(&mut self, now: Instant, node: &UniqueAddress, pause: Duration) {
-        if let Some(known) = self.0.get_mut(node) {
-            known.heard = now;
-        } else if self.0.len() < MOST_ACQUAINTANCES {
-            let known = Acquaintance { heard: now, next: now + pause };
-            self.0.insert(node.clone(), known);
+impl PeerDiscovery {
+    fn handle_traffic(&mut self, now: Instant, node: &UniqueAddress, interval: Duration) {
+        if let Some(peer) = self.0.get_mut(node) {
+            peer.last_traffic = now;
+        } else if self.0.len() < MAX_TRACKED_PEERS {
+            let peer = TrackedPeer { last_traffic: now, next_heartbeat: now + interval };
+            self.0.insert(node.clone(), peer);
         }
     }
 
     /// Returns the next peer that is due for a discovery heartbeat, and forgets peers that have
     /// fallen silent.
-    fn next(&mut self, now: Instant, pause: Duration) -> Option<UniqueAddress> {
-        self.0.retain(|_, known| now < known.heard + pause * 2);
+    fn next_due(&mut self, now: Instant, interval: Duration) -> Option<UniqueAddress> {
+        self.0.retain(|_, peer| now < peer.last_traffic + interval * 2);
         // Select only peers with recent traffic. A heartbeat to a departed peer would dial the peer
         // and cause needless reports.
-        let (node, known) = self.0.iter_mut().find(|(_, known)| known.next <= known.heard)?;
-        known.next = now + pause;
+        let (node, peer) =
+            self.0.iter_mut().find(|(_, peer)| peer.next_heartbeat <= peer.last_traffic)?;
+        peer.next_heartbeat = now + interval;
         Some(node.clone())
     }
 }
 
 impl Membership {
     /// Records traffic from a non-member.
-    pub(super) fn meet(&mut self, now: Instant, node: &UniqueAddress) {
-        let is_of_interest =
+    pub(super) fn record_peer_traffic(&mut self, now: Instant, node: &UniqueAddress) {
+        let should_track =
             self.is_member() && !node.address().is_nowhere() && !self.gossip.has_tombstone(node);
-        if is_of_interest {
-            self.acquaintances.handle_traffic(now, node, self.settings.join.probe_interval);
+        if should_track {
+            self.peer_discovery.handle_traffic(now, node, self.settings.join.probe_interval);
         }
     }
 
     /// Sends a discovery heartbeat to the next peer that is due, if any.
-    pub(super) fn greet_if_due(&mut self, now: Instant) {
+    pub(super) fn send_discovery_if_due(&mut self, now: Instant) {
         let Some(cluster) = self.cluster.filter(|_| self.is_member()) else { return };
-        let next = self.acquaintances.next(now, self.settings.join.probe_interval);
+        let next = self.peer_discovery.next_due(now, self.settings.join.probe_interval);
         if let Some(node) =
-            next.filter(|node| !self.looks_for(node.address()) && !self.keeps_apart())
+            next.filter(|node| !self.is_member_or_probed(node.address()) && !self.keeps_apart())
         {
-            let beat = Beat { from: self.own.clone(), cluster, sequence: FIRST_PROOF };
+            let beat = Beat { from: self.own.clone(), cluster, sequence: MIN_CHALLENGE };
             self.send(&node, MembershipPdu::Heartbeat(beat));
         }
     }
@@ -85,30 +86,33 @@ impl Membership {
     ///
     /// The PDU is taken as such a reply if this node does not probe the sender. The heartbeat
     /// itself is not tracked, because it may have involved an earlier incarnation of either node.
-    pub(super) fn take_objection(
+    pub(super) fn process_discovery_reply(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         (cluster, admission): (ClusterId, &Admission),
     ) -> bool {
-        let is_all = *admission == Admission::Full
+        let is_discovery_reply = *admission == Admission::Full
             && self.cluster != Some(cluster)
-            && !self.looks_for(from.address())
+            && !self.is_member_or_probed(from.address())
             && !self.was_member(from.address());
-        if is_all {
-            self.note_passing_island(now, cluster, from);
+        if is_discovery_reply {
+            self.record_discovered_cluster(now, cluster, from);
         }
-        is_all
+        is_discovery_reply
     }
 
     /// Returns whether `address` belongs to a member, or is probed for other clusters.
-    pub(super) fn looks_for(&self, address: &Address) -> bool {
+    pub(super) fn is_member_or_probed(&self, address: &Address) -> bool {
         self.joiner.other_seeds().any(|seed| seed == address)
-            || self.lost.contains(address)
+            || self.lost_addresses.contains(address)
             || self.gossip.members_at(address).next().is_some()
-            || self.strangers.hearsay().any(|card| card.contacts.contains(address))
+            || self
+                .non_members
+                .reported_clusters()
+                .any(|summary| summary.contacts.contains(address))
     }
 }
 
 /// The maximum number of tracked peers. A single peer is enough to discover a cluster.
-const MOST_ACQUAINTANCES: usize = 64;
+const MAX_TRACKED_PEERS: usize = 64;

@@ -26,23 +26,23 @@ pub(super) struct Probation {
 
 impl Membership {
     /// Records a request for admission, and returns whether the node must wait.
-    pub(super) fn holds_back(&mut self, now: Instant, node: &UniqueAddress) -> bool {
-        let (time, host) = (self.probation_time(), node.address().host());
+    pub(super) fn check_probation(&mut self, now: Instant, node: &UniqueAddress) -> bool {
+        let (period, host) = (self.probation_period(), node.address().host());
         if self.gossip.members_at(node.address()).next().is_some() {
             return false;
         }
         self.end_probations(now);
         if let Some(since) = self.probation.since.get(node) {
-            return now < *since + time;
+            return now < *since + period;
         }
-        let mut is_held = self.loses_newcomers_of(host);
+        let mut must_wait = self.is_crash_looping(host);
         for (other, _) in &self.probation.since {
-            is_held |= other.address().host() == host;
+            must_wait |= other.address().host() == host;
         }
-        if is_held && self.probation.since.len() < MOST_HELD {
+        if must_wait && self.probation.since.len() < MAX_PROBATION_ENTRIES {
             self.probation.since.insert(node.clone(), now);
         }
-        is_held
+        must_wait
     }
 
     /// Removes expired entries, and all entries of a host once one of its nodes has been admitted.
@@ -50,26 +50,26 @@ impl Membership {
         if self.probation.since.is_empty() {
             return;
         }
-        let (kept_for, mut passed) = (2 * self.probation_time(), Vec::new());
+        let (retention, mut admitted_hosts) = (2 * self.probation_period(), Vec::new());
         for (node, _) in &self.probation.since {
             if self.gossip.contains(node) {
-                passed.push(node.address().host().to_owned());
+                admitted_hosts.push(node.address().host().to_owned());
             }
         }
         self.probation.since.retain(|node, since| {
-            now < *since + kept_for && !passed.contains(&node.address().host().to_owned())
+            now < *since + retention && !admitted_hosts.contains(&node.address().host().to_owned())
         });
     }
 
     /// Returns a diagnostic for each host with nodes on probation.
-    pub(super) fn probations(&self, now: Instant) -> Vec<Diagnostic> {
-        let time = self.probation_time();
+    pub(super) fn probation_diagnostics(&self, now: Instant) -> Vec<Diagnostic> {
+        let period = self.probation_period();
         let message = format!(
             "its nodes are lost soon after joining, as in a crash loop; the next node is admitted \
              once it has run for {}",
-            seconds(time)
+            seconds(period)
         );
-        let current = self.probation.since.iter().filter(|(_, since)| now < **since + time);
+        let current = self.probation.since.iter().filter(|(_, since)| now < **since + period);
         deduplicate(current.map(|(node, _)| {
             let host = Subject::new(SubjectKind::Host, node.address().host());
             Diagnostic::new(Code::MemberProbation, host, &message)
@@ -78,29 +78,30 @@ impl Membership {
 
     /// Returns whether several members on `host` are unreachable, including a member that never
     /// became `Up`.
-    fn loses_newcomers_of(&self, host: &str) -> bool {
-        let (mut lost, mut has_newcomer) = (0, false);
+    fn is_crash_looping(&self, host: &str) -> bool {
+        let (mut unreachable, mut has_newcomer) = (0, false);
         for node in &self.reported.unreachable {
             if let Some(member) = self.gossip.member(node).filter(|_| node.address().host() == host)
             {
-                lost += 1;
+                unreachable += 1;
                 has_newcomer |= member.up_number().is_none();
             }
         }
-        lost > 1 && has_newcomer
+        unreachable > 1 && has_newcomer
     }
 
     /// Returns the probation period: the time to detect a failure, decide on downing and recover.
     /// The period is capped, so that a cluster configured to wait for its operator does not block
     /// admission for as long.
-    fn probation_time(&self) -> Duration {
-        let usual = StableAfter::Scaled.for_members(self.gossip.member_count());
-        2 * self.detection_time().min(LONGEST_DETECTION) + self.stable_after().min(usual)
+    fn probation_period(&self) -> Duration {
+        let default_stable_after = StableAfter::Scaled.for_members(self.gossip.member_count());
+        2 * self.detection_time().min(MAX_DETECTION_TIME)
+            + self.stable_after().min(default_stable_after)
     }
 }
 
 /// The cap on the detection time in the probation period. The configured time may be unbounded.
-const LONGEST_DETECTION: Duration = Duration::from_secs(60);
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(60);
 /// The maximum number of tracked nodes. The probation of further nodes starts once there is
 /// capacity.
-const MOST_HELD: usize = 256;
+const MAX_PROBATION_ENTRIES: usize = 256;

@@ -28,31 +28,39 @@ impl Membership {
     /// Explains the current state of the cluster, including the reasons for any delays.
     #[must_use]
     pub fn explain(&self, now: Instant) -> Explanation {
-        let view = self.view();
-        let obstacles = view.obstacles();
+        let view = self.perspective();
+        let blockers = view.obstacles();
         let joining = self.joiner.progress(now);
         let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
-            self.is_still_refused(now) && !self.joiner.is_refusal_over(now, by.address())
+            self.is_still_refused(now) && !self.joiner.is_refusal_resolved(now, by.address())
         });
-        let (lack, waiting) = (self.settings.minimum.lack(&self.gossip), self.waiting(&view));
-        let mut reported = self.probations(now);
-        let search = self.search_obstacles(now, joining.as_ref().filter(|_| refused.is_none()));
-        let own = self.own.address();
-        reported.extend(search.iter().map(|text| Diagnostic::new(Code::NodeNotJoined, own, text)));
-        reported.extend(self.frailty(now, &view));
+        let (shortfall, waiting) =
+            (self.settings.minimum.shortfall(&self.gossip), self.waiting_members(&view));
+        let mut reported = self.probation_diagnostics(now);
+        let delays = self.describe_join_delays(now, joining.as_ref().filter(|_| refused.is_none()));
+        let self_address = self.own.address();
+        reported.extend(
+            delays.iter().map(|text| Diagnostic::new(Code::NodeNotJoined, self_address, text)),
+        );
+        reported.extend(self.fragility_diagnostic(now, &view));
         if self.is_member() && self.may_be_removed() {
             let message = format!(
                 "the process was paused, and {}; it admits no new members until half of the \
                  members that it monitors have answered",
                 phrase::MAY_BE_REMOVED
             );
-            reported.push(Diagnostic::new(Code::NodePaused, own, message));
+            reported.push(Diagnostic::new(Code::NodePaused, self_address, message));
         }
-        let is_at_work = self.phase == Phase::Exiting && self.ending.duties_done_at.is_none();
-        if is_at_work && !obstacles.unreachable.is_empty() {
-            reported.push(Diagnostic::new(Code::NodeExiting, own, EXITING));
+        let is_handing_off =
+            self.phase == Phase::Exiting && self.termination.handoff_done_at.is_none();
+        if is_handing_off && !blockers.unreachable.is_empty() {
+            reported.push(Diagnostic::new(Code::NodeExiting, self_address, EXITING_MESSAGE));
         }
-        reported.extend(lack.as_ref().and_then(|lack| self.shrinkage(lack, &waiting)));
+        reported.extend(
+            shortfall
+                .as_ref()
+                .and_then(|shortfall| self.below_minimum_diagnostic(shortfall, &waiting)),
+        );
         Explanation {
             own: self.own.clone(),
             phase: self.phase,
@@ -60,26 +68,26 @@ impl Membership {
             leader: leader::leader(&view).cloned(),
             members: self.gossip.member_count(),
             joining,
-            wanted: self.joiner.wanted(now),
+            awaited_nodes: self.joiner.awaited_nodes(now),
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),
             refused,
             islands: self.other_clusters(now),
-            not_seen: obstacles.not_seen.into_iter().cloned().collect(),
-            unreachable_data_centres: self.lost_data_centres(),
-            accusations: self.accusations(&obstacles.unreachable),
-            across_centres: self.across_centres(),
-            turned_away: self.turned_away(now),
-            contrasts: self.contrasts(),
-            lack,
-            leavers: self.exiting_confirmed.clone(),
+            not_seen: blockers.not_seen.into_iter().cloned().collect(),
+            unreachable_data_centres: self.unreachable_data_centres(),
+            accusations: self.unreachability_reports(&blockers.unreachable),
+            cross_centre_outcomes: self.cross_centre_outcomes(),
+            turned_away: self.refused_joiners(now),
+            setting_differences: self.settings_diffs(),
+            shortfall,
+            departed: self.exiting_confirmed.clone(),
             removed: self.gossip.shared_tombstones().clone(),
-            missing: self.missing(now),
+            missing: self.missing_members(now),
             waiting,
             // After an even split, the outcome is unknown until the lease request has been
             // answered.
-            downing: self.forecast(now).filter(|_| self.downing.poll_halves().is_none()),
+            downing: self.forecast(now).filter(|_| self.downing.poll_lease_request().is_none()),
             refusals: self.refusals.clone(),
             remarks: reported.iter().map(Diagnostic::to_string).collect(),
             reported,
@@ -90,60 +98,68 @@ impl Membership {
 
     /// Describes what else delays a node that is looking for its cluster. `progress` is `None`
     /// while members refuse the node, because the refusal is the more useful reason.
-    fn search_obstacles(&self, now: Instant, progress: Option<&JoinProgress>) -> Vec<String> {
-        let mut remarks = Vec::new();
-        self.joiner.add_uncounted(now, &mut remarks);
-        remarks.extend(self.outside_count(now));
+    fn describe_join_delays(&self, now: Instant, progress: Option<&JoinProgress>) -> Vec<String> {
+        let mut messages = Vec::new();
+        self.joiner.describe_uncounted(now, &mut messages);
+        messages.extend(self.describe_uncounted(now));
         if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
-            let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
-            remarks
+            let time =
+                seconds(self.formation_delay.saturating_sub(now.saturating_duration_since(since)));
+            messages
                 .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
         }
-        let Some(progress) = progress else { return remarks };
-        let unlike = self.joiner.awaited_seeds(now).or_else(|| self.joiner.unlike_seeds(now));
-        remarks.extend(unlike.or_else(|| self.joiner.held_up_by(now)));
+        let Some(progress) = progress else { return messages };
+        let incompatible = self
+            .joiner
+            .describe_awaited_seeds(now)
+            .or_else(|| self.joiner.describe_incompatible_seed(now));
+        messages.extend(incompatible.or_else(|| self.joiner.describe_formation_delay(now)));
         let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
         if reaches_none && !self.former_centres.is_empty() {
-            remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
+            messages
+                .push("enough of each data centre are needed, as each goes on alone".to_owned());
         }
-        remarks
+        messages
     }
 
     /// Returns a diagnostic if the cluster would not survive the loss of a single member.
-    fn frailty(&self, now: Instant, view: &Perspective<'_>) -> Option<Diagnostic> {
+    fn fragility_diagnostic(&self, now: Instant, view: &Perspective<'_>) -> Option<Diagnostic> {
         if !self.is_member() || view.neighbours().nth(1).is_none() {
             return None;
         }
-        let flaw = self.downing.flaw(&self.downing_view(now))?;
+        let flaw = self.downing.describe_misconfiguration(&self.downing_view(now))?;
         let message = format!("all members go as soon as one is lost: {flaw}");
-        Some(about_cluster(Code::ClusterFragile, &message))
+        Some(cluster_diagnostic(Code::ClusterFragile, &message))
     }
 
     /// Returns a diagnostic for a cluster below its minimum size. Returns `None` if a member is
     /// waiting for the minimum, because the waiting member already has a diagnostic.
-    fn shrinkage(&self, lack: &str, waiting: &[Waiting]) -> Option<Diagnostic> {
-        let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
-        let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
-        (is_up && self.is_member() && !is_said)
-            .then(|| about_cluster(Code::ClusterBelowMinimum, BELOW_MINIMUM).with_detail(lack))
+    fn below_minimum_diagnostic(&self, shortfall: &str, waiting: &[Waiting]) -> Option<Diagnostic> {
+        let is_reported = waiting.iter().any(|entry| entry.reason == WaitReason::TooFewMembers);
+        let is_up =
+            self.gossip.member(&self.own).is_some_and(|member| member.status() == MemberStatus::Up);
+        (is_up && self.is_member() && !is_reported).then(|| {
+            cluster_diagnostic(Code::ClusterBelowMinimum, BELOW_MINIMUM_MESSAGE)
+                .with_detail(shortfall)
+        })
     }
 
     fn take_snapshot(&self) -> ClusterState {
-        let view = self.view();
+        let view = self.perspective();
         let is_converged = self.cluster.is_some() && view.is_converged();
         let lost = self.gossip.reachability().unreachable_from(&self.own);
         let mut unreachable_centres = BTreeSet::new();
-        unreachable_centres.extend(self.reported.lost_centres.keys().cloned());
+        unreachable_centres.extend(self.reported.unreachable_centres.keys().cloned());
         let mut unreachable = self.unreachable();
-        for node in &self.reported.unheard {
+        for node in &self.reported.silent_members {
             unreachable.insert(node.clone());
         }
         ClusterState::new(StateParts {
-            own: self.own.clone(),
+            self_node: self.own.clone(),
             cluster: self.cluster,
             members: self.gossip.members().cloned().collect(),
             unreachable,
-            lost: lost.into_iter().cloned().collect(),
+            locally_unreachable: lost.into_iter().cloned().collect(),
             unreachable_centres,
             leader: leader::leader(&view).cloned(),
             seen: self.gossip.seen().cloned().collect(),
@@ -151,9 +167,9 @@ impl Membership {
         })
     }
 
-    fn lost_data_centres(&self) -> Vec<LostDataCentre> {
-        let mut lost = Vec::new();
-        for (name, observers) in &self.reported.lost_centres {
+    fn unreachable_data_centres(&self) -> Vec<LostDataCentre> {
+        let mut centres = Vec::new();
+        for (name, observers) in &self.reported.unreachable_centres {
             let (mut members, mut addresses) = (0, Vec::new());
             for member in self.gossip.members() {
                 if member.profile().data_centre() == name {
@@ -164,12 +180,12 @@ impl Membership {
                 }
             }
             let (name, observers) = (name.clone(), observers.iter().cloned().collect());
-            lost.push(LostDataCentre { name, members, observers, addresses });
+            centres.push(LostDataCentre { name, members, observers, addresses });
         }
-        lost
+        centres
     }
 
-    fn accusations(&self, blocking: &[&UniqueAddress]) -> Vec<Accusation> {
+    fn unreachability_reports(&self, blocking: &[&UniqueAddress]) -> Vec<Accusation> {
         let reachability = self.gossip.reachability();
         let accusation = |subject: &UniqueAddress| Accusation {
             subject: subject.clone(),
@@ -184,7 +200,7 @@ impl Membership {
         reachability.all_unreachable().into_iter().map(accusation).collect()
     }
 
-    fn waiting(&self, view: &Perspective<'_>) -> Vec<Waiting> {
+    fn waiting_members(&self, view: &Perspective<'_>) -> Vec<Waiting> {
         let entering = self.gossip.members().filter(|member| member.status().is_entering());
         let (is_converged, has_enough) =
             (view.is_converged(), self.settings.minimum.is_met(&self.gossip));
@@ -208,22 +224,23 @@ impl Membership {
             true => self.downing.forecast_with(now, &self.downing_view(now)),
             false => self.downing.forecast(),
         };
-        let (at, verdict) = forecast.filter(|(_, it)| self.is_member() && !self.is_in_vain(it))?;
+        let (deadline, verdict) = forecast
+            .filter(|(_, verdict)| self.is_member() && !self.is_pointless_self_down(verdict))?;
         let by = match verdict.cause {
             Cause::Unstable => None,
-            Cause::Stable | Cause::Quarantined => leader::leader(&self.view()).cloned(),
+            Cause::Stable | Cause::Quarantined => leader::leader(&self.perspective()).cloned(),
         };
-        let due_in = at.saturating_duration_since(now);
+        let due_in = deadline.saturating_duration_since(now);
         let (decision, cause, nodes) = (verdict.decision, verdict.cause, verdict.nodes);
         Some(Forecast { due_in, decision, cause, nodes, by })
     }
 }
 
-fn about_cluster(code: Code, message: &str) -> Diagnostic {
+fn cluster_diagnostic(code: Code, message: &str) -> Diagnostic {
     Diagnostic::new(code, Subject::cluster(), message)
 }
 
-const EXITING: &str = "leaves without waiting for downing, once it has handed over its work or the \
+const EXITING_MESSAGE: &str = "leaves without waiting for downing, once it has handed over its work or the \
     time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";
-const BELOW_MINIMUM: &str = "the cluster is below the setting `minimum` of this node: if the leader \
+const BELOW_MINIMUM_MESSAGE: &str = "the cluster is below the setting `minimum` of this node: if the leader \
     has the same setting, a restarted member does not come Up until there are enough members";

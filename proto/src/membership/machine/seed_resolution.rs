@@ -18,11 +18,11 @@ impl Membership {
     /// are ignored.
     pub fn handle_seeds(&mut self, now: Instant, nodes: Vec<Address>, names: Vec<Address>) {
         let system = self.own.address().system();
-        let ours = |seeds: Vec<Address>| {
+        let valid_seeds = |seeds: Vec<Address>| {
             seeds.into_iter().filter(|seed| seed.system() == system).take(MAX_SEEDS).collect()
         };
-        let (nodes, names) = (ours(nodes), ours(names));
-        self.joiner.handle_found(now, nodes, names);
+        let (nodes, names) = (valid_seeds(nodes), valid_seeds(names));
+        self.joiner.handle_resolved_seeds(now, nodes, names);
         self.settle(now);
     }
 }

@@ -13,16 +13,16 @@ use crate::membership::refusals::RefusedPdu;
 
 /// The progress of this node's membership termination.
 #[derive(Debug, Default)]
-pub(super) struct OwnEnd {
+pub(super) struct Termination {
     /// When this `Exiting` node finished its handoff.
-    pub(super) duties_done_at: Option<Instant>,
+    pub(super) handoff_done_at: Option<Instant>,
     /// Whether an `Up` member has seen that this node is `Exiting`.
     is_exit_known: bool,
     /// The number of leader rounds since this node became `Down`, or `None` if the node is not
     /// `Down`.
     pub(super) rounds_while_down: Option<u32>,
     /// The members that have reported this node's removal.
-    pub(super) witnesses: BTreeSet<UniqueAddress>,
+    pub(super) removal_witnesses: BTreeSet<UniqueAddress>,
     /// Whether the final `Stopped` event has been emitted.
     is_reported: bool,
 }
@@ -35,12 +35,12 @@ impl Membership {
     /// changes may have been leader actions, which the next leader must know about, and the
     /// departure must not be mistaken for a crash.
     pub fn handle_exit_done(&mut self, now: Instant) {
-        if self.phase != Phase::Exiting || self.ending.duties_done_at.is_some() {
+        if self.phase != Phase::Exiting || self.termination.handoff_done_at.is_some() {
             return;
         }
-        self.ending.duties_done_at = Some(now);
+        self.termination.handoff_done_at = Some(now);
         self.gossip.mark_seen(&self.own, OwnMark::Give);
-        self.gossip_to_some(FAREWELLS);
+        self.gossip_to_some(EXIT_GOSSIP_FANOUT);
         self.settle(now);
     }
 
@@ -50,20 +50,20 @@ impl Membership {
     /// the others. The last member then marks them `Exiting`, which was their status before they
     /// stopped.
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
-        self.unwarned.remove(node);
+        self.possibly_running.remove(node);
         let status = self.gossip.member(node).map(Member::status);
-        self.note_departed(node.address());
-        let is_going = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
+        self.record_departure(node.address());
+        let is_leaving = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // A remaining member learns of the exit by gossip from the members that saw it.
-        let goes_too = self.is_member() && self.own_status().is_some_and(is_going);
-        if !goes_too || !status.is_some_and(is_going) {
+        let is_self_leaving = self.is_member() && self.own_status().is_some_and(is_leaving);
+        if !is_self_leaving || !status.is_some_and(is_leaving) {
             return;
         }
         // The transition fails if the member is already `Exiting`.
-        let is_news = self.gossip.advance(node, MemberStatus::Exiting).is_ok();
+        let has_changed = self.gossip.advance(node, MemberStatus::Exiting).is_ok();
         self.terminate(node);
-        if is_news {
-            self.stamp();
+        if has_changed {
+            self.bump_version();
         }
         self.settle(now);
     }
@@ -74,15 +74,15 @@ impl Membership {
         if self.phase != Phase::Exiting {
             return;
         }
-        let is_needed = self.is_needed_by_those_that_stay();
-        let Some(since) = self.ending.duties_done_at else { return };
+        let is_needed = self.is_needed_by_remaining_members();
+        let Some(since) = self.termination.handoff_done_at else { return };
         let waited = now.saturating_duration_since(since);
         // By this deadline the remaining members have decided, even if the partition has healed and
         // the links are slow to reconnect.
         if is_needed && waited < self.detection_time().saturating_add(self.stable_after() * 3 / 2) {
             return;
         }
-        if !self.is_exit_seen() && waited < self.settings.gossip_interval * MOST_FAREWELL_ROUNDS {
+        if !self.is_exit_seen() && waited < self.settings.gossip_interval * MAX_EXIT_ROUNDS {
             return;
         }
         for leader in self.next_leaders() {
@@ -92,9 +92,9 @@ impl Membership {
     }
 
     /// Stops a node that is leaving before becoming `Up` and is unknown to some members.
-    pub(super) fn go_unseen(&mut self, now: Instant) {
+    pub(super) fn leave_before_up(&mut self, now: Instant) {
         let mut others = Vec::new();
-        for member in self.others_within_reach().take(MOST_TOLD_UNSEEN) {
+        for member in self.reachable_peers().take(EARLY_LEAVE_FANOUT) {
             others.push(member.node().clone());
         }
         for other in &others {
@@ -104,15 +104,15 @@ impl Membership {
     }
 
     /// Updates the phase to match this node's status in the cluster state.
-    pub(super) fn follow_own_status(&mut self, now: Instant) {
+    pub(super) fn update_phase(&mut self, now: Instant) {
         match self.own_status() {
             Some(MemberStatus::Exiting) if self.phase == Phase::Member => {
                 self.phase = Phase::Exiting;
             }
             Some(MemberStatus::Down) if self.is_member() => {
-                if self.ending.rounds_while_down.is_none() {
-                    self.ending.rounds_while_down = Some(0);
-                    self.gossip_to_some(FAREWELLS);
+                if self.termination.rounds_while_down.is_none() {
+                    self.termination.rounds_while_down = Some(0);
+                    self.gossip_to_some(EXIT_GOSSIP_FANOUT);
                 }
                 if self.may_stop_as_down() {
                     self.stop(now, StopCause::Downed);
@@ -128,19 +128,19 @@ impl Membership {
             return;
         }
         self.phase = Phase::Stopped(cause);
-        self.plan_renewal(now, cause);
+        self.schedule_rejoin(now, cause);
         self.departed = Vec::new();
         self.rounds = Rounds::default();
         self.joiner.handle_end();
-        self.joiner.spend_order();
+        self.joiner.consume_formation_command();
         self.heartbeats.handle_members(now, &BTreeSet::new(), &BTreeSet::new());
         self.is_changed = true;
     }
 
     /// Emits the `Stopped` event once, after all other events.
     pub(super) fn report_stop(&mut self) {
-        if let (Phase::Stopped(cause), false) = (self.phase, self.ending.is_reported) {
-            self.ending.is_reported = true;
+        if let (Phase::Stopped(cause), false) = (self.phase, self.termination.is_reported) {
+            self.termination.is_reported = true;
             self.events.push_back(ClusterEvent::Stopped(cause));
         }
     }
@@ -149,14 +149,14 @@ impl Membership {
     ///
     /// Every monitoring member is told, because the process may keep running and its other traffic
     /// counts as a sign of life.
-    pub(super) fn answer_stopped(&mut self, now: Instant, pdu: &MembershipPdu, cause: StopCause) {
+    pub(super) fn reply_as_stopped(&mut self, now: Instant, pdu: &MembershipPdu, cause: StopCause) {
         let from = pdu.sender();
         match pdu {
             MembershipPdu::InitJoin { cluster, settings, .. } => {
                 // A node that is not about to rejoin stays silent, so as not to count toward
                 // forming a cluster.
                 if self.former_cluster(now).is_some() {
-                    self.answer_as_non_member(now, from, *cluster, settings);
+                    self.reply_as_non_member(now, from, *cluster, settings);
                 }
                 return;
             }
@@ -174,21 +174,21 @@ impl Membership {
             | MembershipPdu::Promise { .. }
             | MembershipPdu::Move { .. } => return,
         }
-        let is_of_cluster = pdu.fence() == self.cluster;
-        let is_known = is_of_cluster && self.gossip.contains(from);
+        let is_same_cluster = pdu.fence() == self.cluster;
+        let is_known = is_same_cluster && self.gossip.contains(from);
         match cause {
             // Also answer newcomers that this node has never heard of.
-            StopCause::Left if is_of_cluster && self.may_warn(now, from) => {
+            StopCause::Left if is_same_cluster && self.try_notify(now, from) => {
                 self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
             }
-            StopCause::Downed if is_known => self.tell_state(now, from),
-            StopCause::Merged if is_known => self.tell_move(now, from),
+            StopCause::Downed if is_known => self.notify_with_state(now, from),
+            StopCause::Merged if is_known => self.notify_dissolved(now, from),
             _ if matches!(pdu, MembershipPdu::Heartbeat(_)) => {
-                return self.disown_membership(now, from);
+                return self.deny_membership(now, from);
             }
             _ => {}
         }
-        self.refusals.note(RefusedPdu::NoMember);
+        self.refusals.record(RefusedPdu::NoMember);
     }
 
     /// Returns whether this `Down` node may stop: the other `Down` members have seen the state or
@@ -202,64 +202,66 @@ impl Membership {
                 && !self.gossip.has_seen(node)
                 && !unreachable.contains(node)
         };
-        let looks = self.ending.rounds_while_down.unwrap_or(0);
-        looks >= MOST_ROUNDS_WHILE_DOWN || !self.view().neighbours().any(is_waiting)
+        let rounds = self.termination.rounds_while_down.unwrap_or(0);
+        rounds >= MAX_ROUNDS_WHILE_DOWN || !self.perspective().neighbours().any(is_waiting)
     }
 
     /// Returns whether the remaining members could down themselves if this node stopped now.
     ///
     /// The risk exists if the remaining members do not outnumber the `Exiting` members, which they
     /// keep counting until one of them has seen the `Exiting` status.
-    fn is_needed_by_those_that_stay(&mut self) -> bool {
-        let (mut staying, mut going, mut is_known) = (0, 0, self.ending.is_exit_known);
-        for member in self.view().neighbours() {
-            if member.status() == MemberStatus::Up && !self.ended.contains(member.node()) {
+    fn is_needed_by_remaining_members(&mut self) -> bool {
+        let (mut staying, mut exiting, mut is_known) = (0, 0, self.termination.is_exit_known);
+        for member in self.perspective().neighbours() {
+            if member.status() == MemberStatus::Up && !self.finished_members.contains(member.node())
+            {
                 staying += 1;
                 is_known |= self.gossip.has_seen(member.node());
             }
-            going += usize::from(member.status() == MemberStatus::Exiting);
+            exiting += usize::from(member.status() == MemberStatus::Exiting);
         }
-        self.ending.is_exit_known = is_known;
-        !is_known && (1..=going).contains(&staying)
+        self.termination.is_exit_known = is_known;
+        !is_known && (1..=exiting).contains(&staying)
     }
 
     /// Returns whether a reachable remaining member has seen the state. If no such member exists,
     /// another exiting member suffices.
     fn is_exit_seen(&self) -> bool {
         let is_alive = |member: &&Member| member.status() != MemberStatus::Down;
-        let others: Vec<_> = self.others_within_reach().filter(is_alive).collect();
+        let others: Vec<_> = self.reachable_peers().filter(is_alive).collect();
         let stays = |member: &&&Member| !member.status().is_ending();
         let staying: Vec<_> = others.iter().filter(stays).copied().collect();
         let witnesses = if staying.is_empty() { others } else { staying };
-        witnesses.is_empty() || witnesses.iter().any(|it| self.gossip.has_seen(it.node()))
+        witnesses.is_empty() || witnesses.iter().any(|member| self.gossip.has_seen(member.node()))
     }
 
     /// Returns the next two leaders after this node, because the first may be leaving too. If this
     /// node is the last in its data centre, returns members of other data centres.
     fn next_leaders(&self) -> Vec<UniqueAddress> {
-        let unreachable = self.view().unreachable();
+        let unreachable = self.perspective().unreachable();
         let may_lead = |member: &&Member| {
             *member.node() != self.own
                 && member.status().takes_part()
                 && !unreachable.contains(member.node())
         };
-        let is_last = !self.view().neighbours().any(|it| may_lead(&it));
-        let heirs = self.gossip.members().filter(|it| is_last || self.is_near(it));
-        let leaders = heirs.filter(may_lead).take(NEXT_LEADERS);
+        let is_last = !self.perspective().neighbours().any(|member| may_lead(&member));
+        let candidates =
+            self.gossip.members().filter(|member| is_last || self.is_in_local_centre(member));
+        let leaders = candidates.filter(may_lead).take(EXIT_CONFIRMATION_FANOUT);
         leaders.map(|member| member.node().clone()).collect()
     }
 }
 
 /// The number of members that immediately receive the state when this node exits or is downed.
-const FAREWELLS: usize = 5;
-/// The number of members notified by `go_unseen`. The number is higher because some of them may not
+const EXIT_GOSSIP_FANOUT: usize = 5;
+/// The number of members notified by `leave_before_up`. The number is higher because some of them may not
 /// know this node.
-const MOST_TOLD_UNSEEN: usize = 16;
+const EARLY_LEAVE_FANOUT: usize = 16;
 /// The maximum number of gossip rounds that an exiting node waits for another member to see its
 /// status.
-const MOST_FAREWELL_ROUNDS: u32 = 5;
+const MAX_EXIT_ROUNDS: u32 = 5;
 /// The maximum number of leader rounds that a `Down` node spends telling other members that they
 /// are `Down`.
-const MOST_ROUNDS_WHILE_DOWN: u32 = 4;
+const MAX_ROUNDS_WHILE_DOWN: u32 = 4;
 /// The number of members that are told that this node may be removed.
-const NEXT_LEADERS: usize = 2;
+const EXIT_CONFIRMATION_FANOUT: usize = 2;

@@ -5,7 +5,7 @@ mod generated;
 
 use clap::{Arg, Command, CommandFactory};
 
-use super::{Arguments, CODES};
+use super::{Arguments, EXIT_CODES};
 
 #[test]
 fn command_line_reference_is_current() {
@@ -14,7 +14,7 @@ fn command_line_reference_is_current() {
     let mut page = String::from("## Global options\n\n");
     page += &table(root.get_arguments().filter(|argument| argument.is_global_set()));
     page += "## Exit codes\n\n| Code | Meaning |\n|---:|---|\n";
-    for (code, meaning) in CODES.lines().filter_map(|line| line.trim().split_once("  ")) {
+    for (code, meaning) in EXIT_CODES.lines().filter_map(|line| line.trim().split_once("  ")) {
         page += &format!("| {code} | {meaning} |\n");
     }
     page += "\n## Commands\n\n";
@@ -25,13 +25,13 @@ fn command_line_reference_is_current() {
 fn section(command: &Command) -> String {
     let about = command.get_about().expect("every command has a help text");
     let usage = command.clone().render_usage().to_string();
-    let is_own = |argument: &&Arg| !argument.is_global_set() && argument.get_id() != "help";
+    let is_local = |argument: &&Arg| !argument.is_global_set() && argument.get_id() != "help";
     format!(
         "### tellwire {}\n\n{}\n\n```text\n{}\n```\n\n{}",
         command.get_name(),
         generated::wrap(&format!("{about}.")),
         usage.trim_start_matches("Usage: "),
-        table(command.get_arguments().filter(is_own)),
+        table(command.get_arguments().filter(is_local)),
     )
 }
 

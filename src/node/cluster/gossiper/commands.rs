@@ -10,39 +10,41 @@ use crate::membership::event::StopCause;
 use crate::membership::machine::{JoinError, Phase, RequestError};
 use crate::node::clock::now;
 use crate::node::cluster::ClusterCommand;
-use crate::node::cluster::leaving::Duties;
+use crate::node::cluster::leaving::PendingWork;
 
 impl Gossiper {
-    pub(super) fn command(&mut self, command: ClusterCommand) {
+    pub(super) fn handle_command(&mut self, handle_command: ClusterCommand) {
         // The caller may have stopped waiting, so a failure to send the result is ignored.
-        match command {
+        match handle_command {
             // Dropping `done` tells the caller that the node has stopped.
-            ClusterCommand::Join { done, .. } if self.is_ending() => drop(done),
-            ClusterCommand::Join { seeds, is_for_once, done } => {
-                if is_for_once {
+            ClusterCommand::Join { done, .. } if self.is_stopping_unjoined() => drop(done),
+            ClusterCommand::Join { seeds, is_one_time, done } => {
+                if is_one_time {
                     self.machine.handle_await_seeds(now());
                 }
                 let outcome = self.join(seeds);
-                self.carry_out();
+                self.flush_output();
                 drop(done.send(outcome));
             }
             ClusterCommand::Seeds(found) => {
                 let now = self.wake();
-                self.machine.handle_seeds(now, found.nodes, found.names);
+                self.machine.handle_seeds(now, found.nodes, found.aliases);
                 // The resolved seeds may be nodes that this node cannot dial.
-                self.refused();
+                self.handle_refused_handshake();
             }
-            ClusterCommand::Leave { duties, done } => {
-                let outcome = self.leave(duties);
-                self.carry_out();
+            ClusterCommand::Leave { duties: pending_work, done } => {
+                let outcome = self.leave(pending_work);
+                self.flush_output();
                 drop(done.send(outcome));
             }
             ClusterCommand::Down { node, done } => {
                 let outcome = self.machine.handle_down_with_warnings(now(), &node);
-                if let Some(warnings) = outcome.as_ref().ok().filter(|it| !it.is_empty()) {
+                if let Some(warnings) =
+                    outcome.as_ref().ok().filter(|warnings| !warnings.is_empty())
+                {
                     warn(&format!("declared dead by hand: {}", warnings.join("; ")));
                 }
-                self.carry_out();
+                self.flush_output();
                 drop(done.send(outcome));
             }
             ClusterCommand::Explain { done } => drop(done.send(self.explain())),
@@ -50,12 +52,12 @@ impl Gossiper {
     }
 
     fn join(&mut self, seeds: Vec<Address>) -> Result<(), JoinError> {
-        if self.is_over() {
+        if self.has_ended() {
             let cause = match self.machine.phase() {
                 Phase::Stopped(cause) => cause,
                 _ => StopCause::Downed,
             };
-            return Err(match self.returns_after(cause) {
+            return Err(match self.rejoins_after(cause) {
                 true => JoinError::BeginsAnew(cause),
                 false => JoinError::Stopped(cause),
             });
@@ -68,40 +70,42 @@ impl Gossiper {
             self.machine.handle_join_by_order(now(), seeds)?;
         }
         self.founding = Founding::Never;
-        self.one_cluster.note_order();
+        self.one_cluster.reset_command_timeout();
         self.ends.view.send_modify(|view| view.refused = None);
         Ok(())
     }
 
     /// Starts leaving the cluster, and prevents a rejoin regardless of how the membership ends.
     /// Also cancels the pending rejoin of a node whose membership has already ended.
-    fn leave(&mut self, duties: Duties) -> Result<(), RequestError> {
-        let would_return = self.renewal().is_some();
+    fn leave(&mut self, pending_work: PendingWork) -> Result<(), RequestError> {
+        let would_rejoin = self.rejoin_at().is_some();
         // A node that is shutting down keeps its pending work, even if another caller also asks the
         // node to leave.
-        if !matches!(self.duties, Duties::Open(_)) {
-            self.duties = duties;
+        if !matches!(self.pending_work, PendingWork::ShuttingDown(_)) {
+            self.pending_work = pending_work;
         }
-        let own = self.core.address().clone();
-        let outcome = self.machine.handle_leave(now(), &own);
-        if outcome.is_ok() && matches!(self.duties, Duties::None) {
-            self.duties = Duties::HandingOver(self.hand_over());
+        let local = self.core.address().clone();
+        let outcome = self.machine.handle_leave(now(), &local);
+        if outcome.is_ok() && matches!(self.pending_work, PendingWork::None) {
+            self.pending_work = PendingWork::HandingOver(self.hand_over());
         }
-        self.stays_out |= would_return || outcome.is_ok() || matches!(self.duties, Duties::Open(_));
-        if would_return { Ok(()) } else { outcome }
+        self.stays_out |= would_rejoin
+            || outcome.is_ok()
+            || matches!(self.pending_work, PendingWork::ShuttingDown(_));
+        if would_rejoin { Ok(()) } else { outcome }
     }
 
     /// Runs the services' handoff and leave hooks in a task. The returned receiver completes when
     /// the hooks have finished.
     fn hand_over(&self) -> oneshot::Receiver<()> {
-        let (working, ended) = oneshot::channel();
+        let (done_tx, done_rx) = oneshot::channel();
         let core = Arc::clone(&self.core);
         self.core.tasks.spawn(async move {
-            let time = core.settings.cluster.leave_timeout / 4;
-            core.directory.services().hand_over(2 * time).await;
-            core.directory.services().take_leave(time, None).await;
-            drop(working);
+            let timeout = core.settings.cluster.leave_timeout / 4;
+            core.directory.services().run_handoff_hooks(2 * timeout).await;
+            core.directory.services().run_leave_hooks(timeout, None).await;
+            drop(done_tx);
         });
-        ended
+        done_rx
     }
 }

@@ -10,10 +10,11 @@ use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::machine::Phase;
 use crate::node::clock::now;
-use crate::node::cluster::address_check::advice;
+use crate::node::cluster::address_check::join_advice;
 use crate::node::cluster::handshakes::{by_relevance, unresolved};
 use crate::node::cluster::join_diagnostics::{
-    has_no_voice, hopeless, is_unproven, link_error, silent_seeds, unheard,
+    all_seeds_incompatible, fails_authentication, is_ignored_by_all_seeds, link_error,
+    silent_foreign_seeds, silent_seeds,
 };
 use crate::node::diagnostics::HandshakeFailure;
 use crate::transport::LinkError;
@@ -29,12 +30,12 @@ impl Gossiper {
 
         core.check_certificates();
         core.diagnostics().active().into_iter().for_each(|problem| explanation.report(problem));
-        let blocked = self.one_cluster.obstacle(&self.machine);
+        let blocked = self.one_cluster.blocked_reason(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| blocked.is_some());
         }
-        let unproven = self.machine.waits_for_proof().then_some(UNPROVEN);
-        for reason in blocked.as_deref().into_iter().chain(unproven) {
+        let unauthenticated = self.machine.waits_for_proof().then_some(UNAUTHENTICATED);
+        for reason in blocked.as_deref().into_iter().chain(unauthenticated) {
             let message = format!("it {}: {reason}", phrase::FORMS_NO_CLUSTER);
             explanation.report(Diagnostic::new(
                 Code::ClusterFormationBlocked,
@@ -42,7 +43,7 @@ impl Gossiper {
                 message,
             ));
         }
-        if let Some(advice) = advice(core, explanation.joining.as_ref()) {
+        if let Some(advice) = join_advice(core, explanation.joining.as_ref()) {
             explanation.report(Diagnostic::new(Code::NodeNotJoined, core.address(), advice));
         }
         self.add_refusals(&mut explanation, refusals);
@@ -58,7 +59,7 @@ impl Gossiper {
         explanation.link_errors = accused.chain(missing).chain(centres).filter_map(error).collect();
 
         let silent = silent_seeds(&self.core, &self.machine, explanation);
-        let unheard = unheard(&self.core, &self.machine);
+        let unheard = silent_foreign_seeds(&self.core, &self.machine);
         let seed = |(address, error): &(Address, LinkError)| SilentSeed {
             address: address.clone(),
             why: error.to_string(),
@@ -94,39 +95,41 @@ impl Gossiper {
     }
 
     /// Notifies waiting callers if no seed can ever admit this node.
-    pub(super) fn refused(&self) {
+    pub(super) fn handle_refused_handshake(&self) {
         if self.machine.phase() != Phase::Joining {
             return;
         }
         let progress = self.machine.explain(now()).joining;
-        let hopeless = hopeless(&self.core, progress.as_ref());
+        let hopeless = all_seeds_incompatible(&self.core, progress.as_ref());
         self.ends.view.send_if_modified(|view| {
-            let is_new = hopeless != view.hopeless;
-            view.hopeless = hopeless;
+            let is_new = hopeless != view.incompatible_seed;
+            view.incompatible_seed = hopeless;
             is_new
         });
     }
 
     /// Tells the state machine whether authentication failures or this node's configuration prevent
     /// contact with the seeds.
-    pub(super) fn note_proof(&mut self, now: Instant) {
-        let found = is_unproven(&self.core, &self.machine);
-        let is_voiceless = found.is_none() && has_no_voice(&self.core, &self.machine);
-        let was_voiceless = self.waits_for_voice;
-        self.waits_for_voice = is_voiceless && (was_voiceless || !self.machine.waits_for_proof());
-        if found.is_some() || is_voiceless || was_voiceless {
-            self.machine.handle_unproven(now, found.unwrap_or(is_voiceless));
+    pub(super) fn update_authentication(&mut self, now: Instant) {
+        let has_auth_failure = fails_authentication(&self.core, &self.machine);
+        let is_misconfigured =
+            has_auth_failure.is_none() && is_ignored_by_all_seeds(&self.core, &self.machine);
+        let was_misconfigured = self.is_misconfigured;
+        self.is_misconfigured =
+            is_misconfigured && (was_misconfigured || !self.machine.waits_for_proof());
+        if has_auth_failure.is_some() || is_misconfigured || was_misconfigured {
+            self.machine.handle_unproven(now, has_auth_failure.unwrap_or(is_misconfigured));
         }
     }
 
     /// Clears the handshake failures that are resolved. This must happen promptly, because the
     /// evidence disappears when the peers are gone.
-    pub(super) fn forget_mended(&self) {
+    pub(super) fn clear_resolved_handshakes(&self) {
         unresolved(&self.core, &self.machine.state());
     }
 }
 
 /// The message for a first seed that forms no cluster because authentication with the other seeds
 /// fails.
-const UNPROVEN: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
+const UNAUTHENTICATED: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
     tell it to `join` with its own address";

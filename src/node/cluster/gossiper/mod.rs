@@ -22,16 +22,16 @@ use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{self, MembershipPdu};
 use crate::node::clock::{now, sleep_until};
-use crate::node::cluster::HandleEnds;
-use crate::node::cluster::address_check::Newcomers;
-use crate::node::cluster::dial_back::OneWay;
-use crate::node::cluster::formation_lease::OneCluster;
-use crate::node::cluster::join_diagnostics::SearchWatch;
-use crate::node::cluster::leaving::Duties;
+use crate::node::cluster::TaskChannels;
+use crate::node::cluster::address_check::PendingJoiners;
+use crate::node::cluster::dial_back::DialBackCheck;
+use crate::node::cluster::formation_lease::FormationGuard;
+use crate::node::cluster::join_diagnostics::ReportSchedule;
+use crate::node::cluster::leaving::PendingWork;
 use crate::node::cluster::quarantine::PendingQuarantines;
-use crate::node::cluster::recently_removed::Lost;
+use crate::node::cluster::recently_removed::RecentlyRemoved;
 use crate::node::cluster::redial::Redial;
-use crate::node::cluster::tie_break::HalvesAsker;
+use crate::node::cluster::tie_break::TieBreaker;
 use crate::node::core::Core;
 use crate::node::observers::{EventStream, log_error};
 use crate::node::peer::Peer;
@@ -41,32 +41,32 @@ use crate::settings::WhenDowned;
 pub(crate) struct Gossiper {
     core: Arc<Core>,
     machine: Membership,
-    ends: HandleEnds,
+    ends: TaskChannels,
     /// The node's events, which report incarnations that have ended.
-    associations: EventStream,
+    events: EventStream,
     founding: Founding,
     /// The node that told this node about a cluster while this node knew of no cluster.
-    told_by: Option<Address>,
+    introduced_by: Option<Address>,
     /// The removed members that are waiting to be quarantined.
     quarantines: PendingQuarantines,
     /// The time of the last traffic from each peer, as of the latest report to the state machine.
-    heard: HashMap<Address, Instant>,
-    lost: Lost,
+    last_traffic: HashMap<Address, Instant>,
+    lost: RecentlyRemoved,
     redial: Redial,
-    search: SearchWatch,
-    newcomers: Newcomers,
-    one_way: OneWay,
-    duties: Duties,
-    halves: HalvesAsker,
-    one_cluster: OneCluster,
+    search: ReportSchedule,
+    newcomers: PendingJoiners,
+    one_way: DialBackCheck,
+    pending_work: PendingWork,
+    tie_breaker: TieBreaker,
+    one_cluster: FormationGuard,
     /// Whether this node was asked to leave or is shutting down, and so must not rejoin.
     stays_out: bool,
     /// Whether only this node's own configuration prevents the node from forming a cluster; see
-    /// `has_no_voice`.
-    waits_for_voice: bool,
+    /// `is_ignored_by_all_seeds`.
+    is_misconfigured: bool,
     /// Whether the cluster is known to have dropped this node, because the node learned of its end
     /// from a member.
-    is_given_up: bool,
+    is_end_confirmed: bool,
     /// The encoding buffer for outgoing PDUs.
     buffer: Vec<u8>,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Gossiper {
 /// The inputs for creating a `Gossiper`.
 pub(crate) struct GossiperParts {
     pub(crate) machine: Membership,
-    pub(crate) ends: HandleEnds,
+    pub(crate) ends: TaskChannels,
     pub(crate) founding: Founding,
 }
 
@@ -90,29 +90,30 @@ pub(crate) enum Founding {
 impl Gossiper {
     pub(crate) fn new(core: Arc<Core>, parts: GossiperParts) -> Self {
         let GossiperParts { machine, ends, founding } = parts;
-        let associations = core.observers.events();
+        let events = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
-        let (halves, one_cluster) = (HalvesAsker::new(&core), OneCluster::new(&core, &machine));
+        let (tie_breaker, one_cluster) =
+            (TieBreaker::new(&core), FormationGuard::new(&core, &machine));
         Self {
             core,
             machine,
             ends,
-            associations,
+            events,
             founding,
-            told_by: None,
+            introduced_by: None,
             quarantines,
-            heard: HashMap::new(),
-            lost: Lost::default(),
+            last_traffic: HashMap::new(),
+            lost: RecentlyRemoved::default(),
             redial: Redial::default(),
-            search: SearchWatch::default(),
-            newcomers: Newcomers::default(),
-            one_way: OneWay::default(),
-            duties: Duties::None,
-            halves,
+            search: ReportSchedule::default(),
+            newcomers: PendingJoiners::default(),
+            one_way: DialBackCheck::default(),
+            pending_work: PendingWork::None,
+            tie_breaker,
             one_cluster,
             stays_out: false,
-            waits_for_voice: false,
-            is_given_up: false,
+            is_misconfigured: false,
+            is_end_confirmed: false,
             buffer: Vec::new(),
         }
     }
@@ -123,37 +124,37 @@ impl Gossiper {
         let (phase, detection_time) = (self.machine.phase(), self.machine.detection_time());
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
         loop {
-            self.carry_out();
-            self.halves.look(&core, &mut self.machine);
-            self.one_cluster.look(&core, &mut self.machine);
-            self.one_way.look(&core, &self.machine);
-            let timer = self.timer();
+            self.flush_output();
+            self.tie_breaker.poll(&core, &mut self.machine);
+            self.one_cluster.poll(&core, &mut self.machine);
+            self.one_way.poll(&core, &self.machine);
+            let deadline = self.next_deadline();
             // The select is biased. Shutdown comes first. The end of an incarnation must be handled
             // before gossip from the next incarnation. Commands are rare. The timer comes last,
-            // because queued input may resolve a timeout, but `keep_time` runs after every
+            // because queued input may resolve a timeout, but `handle_timers` runs after every
             // iteration, so timers cannot starve.
             tokio::select! { biased;
                 () = core.tasks.cancel.cancelled() => break,
-                Some(event) = self.associations.next() => self.association(event),
-                Some(command) = self.ends.commands.recv() => self.command(command),
-                () = self.duties.done() => {}
-                (node, pdus) = self.newcomers.met(&core) => {
+                Some(event) = self.events.next() => self.handle_node_event(event),
+                Some(command) = self.ends.commands.recv() => self.handle_command(command),
+                () = self.pending_work.done() => {}
+                (node, pdus) = self.newcomers.next_verified(&core) => {
                     let now = self.wake();
                     pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
                 }
-                answer = self.halves.answered(&core) => answer.into_iter().for_each(|(halves, is_won)| {
+                answer = self.tie_breaker.next_result(&core) => answer.into_iter().for_each(|(halves, is_won)| {
                     self.machine.handle_halves(now(), halves, is_won);
                 }),
-                may_form = self.one_cluster.answered(&core) => may_form.into_iter().for_each(|id| {
+                may_form = self.one_cluster.next_result(&core) => may_form.into_iter().for_each(|id| {
                     self.machine.handle_may_form(now(), id);
                 }),
-                () = self.one_way.dialled(&core) => {}
-                () = inbox.arrived() => self.read(),
-                () = sleep_until(timer) => {}
+                () = self.one_way.finish_dial(&core) => {}
+                () = inbox.arrived() => self.read_inbox(),
+                () = sleep_until(deadline) => {}
             }
-            self.keep_time();
-            if self.renewal().is_some_and(|due| due <= now()) {
-                self.renew().await;
+            self.handle_timers();
+            if self.rejoin_at().is_some_and(|due| due <= now()) {
+                self.rejoin().await;
             }
         }
     }
@@ -165,12 +166,12 @@ impl Gossiper {
         now
     }
 
-    fn timer(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let timers = [
             self.machine.poll_timeout(),
             self.quarantines.poll_timeout(),
-            self.renewal(),
-            self.halves.poll_timeout(&self.machine),
+            self.rejoin_at(),
+            self.tie_breaker.poll_timeout(&self.machine),
             self.one_cluster.poll_timeout(&self.machine),
             self.one_way.poll_timeout(),
         ];
@@ -179,13 +180,13 @@ impl Gossiper {
 
     /// Returns the time at which this node rejoins, if its membership has ended and the node is to
     /// rejoin.
-    fn renewal(&self) -> Option<Instant> {
+    fn rejoin_at(&self) -> Option<Instant> {
         let Phase::Stopped(cause) = self.machine.phase() else { return None };
-        self.machine.poll_renewal().filter(|_| self.returns_after(cause))
+        self.machine.poll_renewal().filter(|_| self.rejoins_after(cause))
     }
 
     /// Returns whether this node rejoins after its membership ends for the given cause.
-    fn returns_after(&self, cause: StopCause) -> bool {
+    fn rejoins_after(&self, cause: StopCause) -> bool {
         let core = &self.core;
         let rejoins =
             cause != StopCause::Left && core.settings.cluster.when_downed == WhenDowned::Rejoin;
@@ -194,43 +195,43 @@ impl Gossiper {
     }
 
     /// Rejoins as a new incarnation, by resetting first all links and then the membership.
-    async fn renew(&mut self) {
+    async fn rejoin(&mut self) {
         self.quarantines =
             PendingQuarantines::new(self.core.settings.cluster.quarantine_left_after);
-        self.heard.clear();
-        self.is_given_up = false;
-        let own = self.core.renew().await;
-        tracing::info!(%own, "beginning anew");
-        self.machine.handle_renewal(now(), own);
+        self.last_traffic.clear();
+        self.is_end_confirmed = false;
+        let local = self.core.new_incarnation().await;
+        tracing::info!(%local, "beginning anew");
+        self.machine.handle_renewal(now(), local);
     }
 
     /// Returns whether this node's membership has ended, or is about to end because the node is
     /// `Down`.
-    fn is_over(&self) -> bool {
-        let own = self.machine.gossip().member(self.machine.own());
+    fn has_ended(&self) -> bool {
+        let member = self.machine.gossip().member(self.machine.own());
         matches!(self.machine.phase(), Phase::Stopped(_))
-            || own.is_some_and(|own| own.status() == MemberStatus::Down)
+            || member.is_some_and(|member| member.status() == MemberStatus::Down)
     }
 
     /// Returns whether this node is shutting down without having joined a cluster.
-    fn is_ending(&self) -> bool {
+    fn is_stopping_unjoined(&self) -> bool {
         self.stays_out && self.machine.phase() == Phase::Idle
     }
 
-    /// Processes up to `READ_AT_ONCE` PDUs from the inbox.
-    fn read(&mut self) {
-        for _ in 0..READ_AT_ONCE {
-            let Some((from, bytes)) = self.ends.inbox.take() else { return };
+    /// Processes up to `MAX_PDUS_PER_BATCH` PDUs from the inbox.
+    fn read_inbox(&mut self) {
+        for _ in 0..MAX_PDUS_PER_BATCH {
+            let Some((from, bytes)) = self.ends.inbox.pop() else { return };
             match pdu::decode(&bytes) {
                 Ok(pdu) => {
-                    self.found(&from, &pdu);
+                    self.handle_init_join(&from, &pdu);
                     let is_member = self.machine.gossip().contains(&from);
                     let pdu = match is_member {
                         true => Some(pdu),
                         false => self.newcomers.receive(&self.core, &from, (pdu, bytes.len())),
                     };
                     if let Some(pdu) = pdu {
-                        self.hear(&from, pdu);
+                        self.handle_pdu(&from, pdu);
                     }
                 }
                 Err(error) => {
@@ -244,15 +245,15 @@ impl Gossiper {
 
     /// Passes a PDU to the state machine. If the PDU ends this node's membership and comes from a
     /// member that stays in the cluster, the cluster evidently knows of the end.
-    fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
-        let was_over = self.is_over();
+    fn handle_pdu(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
+        let had_ended = self.has_ended();
         let now = self.wake();
         self.machine.handle_pdu(now, from, pdu);
-        if was_over || !self.is_over() {
+        if had_ended || !self.has_ended() {
             return;
         }
         let stays = |node: &Member| !node.status().is_ending();
-        self.is_given_up |= self.machine.gossip().member(from).is_some_and(stays);
+        self.is_end_confirmed |= self.machine.gossip().member(from).is_some_and(stays);
         if !matches!(self.machine.phase(), Phase::Stopped(StopCause::Left | StopCause::Merged)) {
             tracing::info!(%from, "this node has heard of its end; the node that decided logs why");
         }
@@ -263,21 +264,25 @@ impl Gossiper {
     /// If the requester is in no cluster and this node knows of no cluster, this node forms a
     /// cluster. If the requester is a member that is probing for other clusters, this node joins
     /// the requester's cluster, and forms its own only if that cluster does not answer.
-    fn found(&mut self, peer: &UniqueAddress, pdu: &MembershipPdu) {
+    fn handle_init_join(&mut self, peer: &UniqueAddress, pdu: &MembershipPdu) {
         let MembershipPdu::InitJoin { from, cluster, .. } = pdu else { return };
-        if from != peer || self.founding == Founding::Never || self.is_ending() {
+        if from != peer || self.founding == Founding::Never || self.is_stopping_unjoined() {
             return;
         }
-        let own = self.core.address();
+        let local = self.core.address();
         let joined = match (self.machine.phase(), cluster) {
-            (Phase::Idle, None) => self.machine.handle_join(now(), vec![own.clone()]),
+            (Phase::Idle, None) => self.machine.handle_join(now(), vec![local.clone()]),
             (Phase::Idle, Some(_)) => {
-                self.told_by = Some(from.address().clone());
+                self.introduced_by = Some(from.address().clone());
                 self.machine.handle_join(now(), vec![from.address().clone()])
             }
             (Phase::Joining, None) => {
-                if let Some(told_by) = self.told_by.take() {
-                    self.machine.handle_seeds(now(), vec![own.clone(), told_by], Vec::new());
+                if let Some(introduced_by) = self.introduced_by.take() {
+                    self.machine.handle_seeds(
+                        now(),
+                        vec![local.clone(), introduced_by],
+                        Vec::new(),
+                    );
                 }
                 Ok(())
             }
@@ -290,7 +295,7 @@ impl Gossiper {
 
     /// Handles the state machine's timeout if it is due, after reporting recent traffic from peers.
     /// Also applies the quarantines that are due.
-    fn keep_time(&mut self) {
+    fn handle_timers(&mut self) {
         let now = self.wake();
         // The warning comes first, because a join attempt that is about to time out is more
         // informative than the next attempt.
@@ -300,26 +305,27 @@ impl Gossiper {
             tracing::warn!(%code, %explanation, "this node has not found its cluster yet");
         }
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
-            self.note_traffic();
+            self.report_traffic();
             if self.machine.phase() == Phase::Joining {
-                self.note_proof(now);
+                self.update_authentication(now);
             }
             self.machine.handle_timeout(now);
         }
         let core = &self.core;
-        let is_awaited = |node: &UniqueAddress| {
-            let is_awaited = |peer: &Peer| peer.view().up_since.is_some() && peer.asks.len() > 0;
-            core.peers.get(node.address()).is_some_and(|peer| is_awaited(&peer))
+        let has_pending_asks = |node: &UniqueAddress| {
+            let has_pending_asks =
+                |peer: &Peer| peer.view().up_since.is_some() && peer.asks.len() > 0;
+            core.peers.get(node.address()).is_some_and(|peer| has_pending_asks(&peer))
         };
-        while let Some(removed) = self.quarantines.poll(now, is_awaited) {
+        while let Some(removed) = self.quarantines.poll(now, has_pending_asks) {
             self.quarantine(&removed);
         }
     }
 }
 
-fn warn(words: &dyn std::fmt::Display) {
-    tracing::warn!("{words}");
+fn warn(message: &dyn std::fmt::Display) {
+    tracing::warn!("{message}");
 }
 
 /// The maximum number of PDUs processed before the timers are checked.
-const READ_AT_ONCE: usize = 64;
+const MAX_PDUS_PER_BATCH: usize = 64;

@@ -13,22 +13,25 @@ use crate::membership::machine::{Phase, Transmit};
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{self, MembershipPdu};
 use crate::node::clock::now;
-use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
+use crate::node::cluster::view::{EventSummary, OwnMembership, downed_member};
 use crate::node::observers::log_error;
 use crate::node::shutdown;
 use crate::settings::WhenDowned;
 
 impl Gossiper {
     /// Sends and publishes all pending output of the state machine.
-    pub(super) fn carry_out(&mut self) {
-        if self.machine.phase() == Phase::Exiting && !self.duties.are_open() {
+    pub(super) fn flush_output(&mut self) {
+        if self.machine.phase() == Phase::Exiting && !self.pending_work.is_pending() {
             self.machine.handle_exit_done(now());
         }
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
         }
         if self.machine.poll_futile_order()
-            && self.ends.given.send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
+            && self
+                .ends
+                .given_seeds
+                .send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
         {
             warn(&"an order to join was refused, and is forgotten: the clusters are kept apart");
         }
@@ -37,16 +40,16 @@ impl Gossiper {
         }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
-        let is_change = |it: &ClusterEvent| {
+        let is_change = |event: &ClusterEvent| {
             use ClusterEvent::{Joined, Removed, Up, WeaklyUp};
-            matches!(it, Joined(_) | WeaklyUp(_) | Up(_) | Removed { .. })
+            matches!(event, Joined(_) | WeaklyUp(_) | Up(_) | Removed { .. })
         };
         if events.iter().any(is_change) {
-            self.one_way.note_members(&self.core, &self.machine);
-            self.forget_mended();
+            self.one_way.update_members(&self.core, &self.machine);
+            self.clear_resolved_handshakes();
         }
         for event in events {
-            self.act_on(&event);
+            self.handle_cluster_event(&event);
         }
     }
 
@@ -61,14 +64,18 @@ impl Gossiper {
         }
         match pdu {
             MembershipPdu::Heartbeat(beat) if !beat.is_proof() => {
-                self.redial.beat(&self.core, &self.ends.view.borrow().state, beat.sequence);
+                self.redial.handle_heartbeat(
+                    &self.core,
+                    &self.ends.view.borrow().state,
+                    beat.sequence,
+                );
             }
             _ => {}
         }
         match self.core.peer(to) {
             Ok(peer) => {
                 if self.machine.phase() == Phase::Joining {
-                    peer.seek();
+                    peer.mark_discovery_target();
                 }
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
                     tracing::debug!(peer = %to, "no room for gossip; the next round will do");
@@ -76,7 +83,7 @@ impl Gossiper {
                 // After a process pause, the accumulated link failures would cause a long backoff
                 // before the next dial.
                 if matches!(pdu, MembershipPdu::InitJoin { .. }) || self.machine.may_be_removed() {
-                    self.redial.ask(now(), &peer);
+                    self.redial.handle_query(now(), &peer);
                 }
             }
             Err(error) => tracing::debug!(peer = %to, %error, "gossip to nobody"),
@@ -87,8 +94,8 @@ impl Gossiper {
     /// numbered, so that a subscriber that starts in between can skip them.
     fn publish(&mut self, events: &[ClusterEvent]) {
         for event in events {
-            if let Some(member) = loss(event) {
-                self.lost.note(member.node());
+            if let Some(member) = downed_member(event) {
+                self.lost.record(member.node());
             }
             if let ClusterEvent::Downed(member) | ClusterEvent::Removed { member, .. } = event {
                 if let Some(peer) = self.core.peers.get(member.node().address()) {
@@ -97,67 +104,70 @@ impl Gossiper {
             }
         }
         let state = self.machine.state();
-        let lost = self.lost.last(&self.core, &state, self.machine.detection_time()).cloned();
-        let own = OwnMembership {
+        let lost =
+            self.lost.latest_within(&self.core, &state, self.machine.detection_time()).cloned();
+        let membership = OwnMembership {
             phase: self.machine.phase(),
             state,
-            begins_anew: self.renewal().is_some(),
-            gives_way_at: self.machine.gives_way_at(),
-            missed_since: self.machine.missed_since(),
-            stray_formed: self.machine.last_stray_formed(now()),
+            will_rejoin: self.rejoin_at().is_some(),
+            assume_downed_at: self.machine.gives_way_at(),
+            silent_since: self.machine.missed_since(),
+            other_cluster_formed_at: self.machine.last_stray_formed(now()),
             lost: lost.max(self.machine.last_unwarned()),
-            is_given_up: self.is_given_up,
+            was_removed_first: self.is_end_confirmed,
         };
         let summary = EventSummary::new(events, self.machine.own());
-        let (generation, first) = (&self.ends.generation, self.ends.view.borrow().last + 1);
+        let (generation, first) =
+            (&self.ends.generation, self.ends.view.borrow().last_sequence + 1);
         self.ends.view.send_if_modified(|view| {
-            if own.phase != view.phase || own.state.members() != view.state.members() {
+            if membership.phase != view.phase || membership.state.members() != view.state.members()
+            {
                 // The view is locked here, so a reader that sees the new generation waits for the
                 // updated view.
                 generation.fetch_add(1, Ordering::Release);
             }
-            view.update(own, summary)
+            view.update(membership, summary)
         });
         for (number, event) in (first..).zip(events) {
             match (event, self.machine.cluster()) {
                 (ClusterEvent::Stopped(StopCause::Left), None) => {
                     tracing::info!("this node looks for no cluster any more");
                 }
-                _ => log(event, self.machine.gossip()),
+                _ => log_event(event, self.machine.gossip()),
             }
             // A send fails only if there are no subscribers.
             drop(self.ends.events.send((number, event.clone())));
         }
     }
 
-    fn act_on(&mut self, event: &ClusterEvent) {
+    fn handle_cluster_event(&mut self, event: &ClusterEvent) {
         if let ClusterEvent::Removed { member, previous } = event {
             self.quarantines.handle_removed(now(), member.node(), *previous);
             // The actors of a removed member are no longer expected to answer.
             if let Some(peer) = self.core.peers.get(member.node().address()) {
-                peer.asks.forget_silence();
+                peer.asks.clear_unresponsive();
             }
         }
         let ClusterEvent::Stopped(cause) = event else { return };
         // Applications match on the variant's name. The cluster event has already been logged.
-        let why = format!("{cause:?}");
-        self.core.observers.publish_event(NodeEvent::MembershipEnded { why });
-        if self.renewal().is_some() {
+        let reason = format!("{cause:?}");
+        self.core.observers.publish_event(NodeEvent::MembershipEnded { why: reason });
+        if self.rejoin_at().is_some() {
             // Unacknowledged messages would count as lost once the links are closed, even if they
             // were received.
-            self.core.peers.remote().iter().for_each(|peer| peer.settle_soon());
+            self.core.peers.remote().iter().for_each(|peer| peer.request_ack_exchange());
         }
-        let is_given_up = matches!(cause, StopCause::Downed | StopCause::Removed);
-        if is_given_up && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
+        let is_evicted = matches!(cause, StopCause::Downed | StopCause::Removed);
+        if is_evicted && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
             tracing::error!(%cause, "the cluster has given this node up; shutting down");
-            shutdown::begin(&self.core, self.ends.view.borrow().is_left());
+            shutdown::begin(&self.core, self.ends.view.borrow().has_left());
         }
     }
 }
 
 /// Logs a cluster event. The lines are not throttled, because their number is bounded by the number
 /// of cluster changes.
-fn log(event: &ClusterEvent, gossip: &Gossip) {
+fn log_event(event: &ClusterEvent, gossip: &Gossip) {
     let warn_with = |code: Code| tracing::warn!(%code, "{event}");
     match event {
         // A member that leaves gracefully may stop before all other members know, so no warning is

@@ -11,11 +11,11 @@ use std::sync::{Arc, Weak};
 use super::{Leftover, Route, TypedRoute};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
-use crate::node::mailbox::backlog::{Backlog, Parked};
+use crate::node::mailbox::backlog::{Backlog, PendingMessage};
 use crate::node::mailbox::bounded::MailboxSender;
-use crate::node::mailbox::decode::{Convert, open};
-use crate::node::mailbox::deferred::{Decoding, EncodedFrame};
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::decode::{Convert, decode_delivery};
+use crate::node::mailbox::deferred::{DecodeJob, EncodedFrame};
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::queue::{LazyDecoder, MessageQueue};
 use crate::node::mailbox::rejected::{Rejected, TellSource};
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused};
@@ -46,24 +46,27 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
     }
 
     /// Attaches the route to the envelope of a message that is delivered in decoded form.
-    fn sourced(&self, envelope: Envelope) -> Envelope {
+    fn attach_source(&self, envelope: Envelope) -> Envelope {
         Envelope { source: Some(Arc::clone(self.decoder.source())), ..envelope }
     }
 
-    /// Drains the batch, decoding each message, wrapping the message with `why`, and passing the
+    /// Drains the batch, decoding each message, wrapping the message with `to_leftover`, and passing the
     /// result to `on_leftover`.
     ///
     /// Returns the number of messages, excluding messages that failed to decode.
     fn drain_batch(
         &mut self,
         on_leftover: &mut dyn FnMut(Leftover),
-        why: impl Fn(&Self, Delivery<T>) -> Leftover,
+        to_leftover: impl Fn(&Self, Delivery<T>) -> Leftover,
     ) -> u64 {
         let (mut drained, mut message) = (0, None);
         while let Some(envelope) = self.batch.pop(&mut message) {
             if let Some(message) = message.take() {
                 drained += 1;
-                on_leftover(why(self, Delivery::new(message, self.sourced(envelope))));
+                on_leftover(to_leftover(
+                    self,
+                    Delivery::new(message, self.attach_source(envelope)),
+                ));
             }
         }
         drained
@@ -79,9 +82,11 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
             self.batch.push_encoded(&self.decoder, payload);
             return Ok(());
         }
-        let envelope = self.sourced(envelope);
+        let envelope = self.attach_source(envelope);
         let TypedRoute { codec, decode, convert, .. } = &self.typed;
-        open(codec, (*decode, convert), payload, envelope, |delivery| self.batch.push(delivery))
+        decode_delivery(codec, (*decode, convert), payload, envelope, |delivery| {
+            self.batch.push(delivery)
+        })
     }
 
     fn push_tells(&mut self, tells: &PlainTells<'_>) -> bool {
@@ -89,8 +94,12 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
         true
     }
 
-    fn defer(&self, encoded: EncodedFrame, envelope: Envelope) -> (Box<dyn Parked>, Decoding) {
-        self.typed.defer(encoded, self.sourced(envelope))
+    fn defer(
+        &self,
+        encoded: EncodedFrame,
+        envelope: Envelope,
+    ) -> (Box<dyn PendingMessage>, DecodeJob) {
+        self.typed.defer(encoded, self.attach_source(envelope))
     }
 
     fn flush(&mut self, on_leftover: &mut dyn FnMut(Leftover)) -> u64 {
@@ -98,7 +107,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
         if self.registered().backlog().is_some_and(Backlog::is_waiting) {
             return offered
                 - self.drain_batch(on_leftover, |route, delivery| {
-                    Leftover::Waits(route.typed.park(delivery))
+                    Leftover::Backlogged(route.typed.to_pending(delivery))
                 });
         }
         let inbox = self.inbox.upgrade();
@@ -108,11 +117,11 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
             Err(Reason::MailboxFull) => {
                 offered
                     - self.drain_batch(on_leftover, |route, delivery| {
-                        route.typed.refusal(Refused::Full(delivery))
+                        route.typed.backlog_or_reject(Refused::Full(delivery))
                     })
             }
             Err(_) => {
-                while let Some(envelope) = self.batch.pop_unread() {
+                while let Some(envelope) = self.batch.pop_undecoded() {
                     on_leftover(Leftover::Rejected(Rejected::new(Reason::MailboxGone, envelope)));
                 }
                 0
@@ -120,12 +129,12 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
         }
     }
 
-    fn registered(&self) -> &Arc<Registered> {
+    fn registered(&self) -> &Arc<RegistrationState> {
         &self.typed.registered
     }
 
     fn shrink(&mut self) {
-        self.batch.shrink(KEPT);
+        self.batch.shrink(RETAINED_BYTES);
     }
 }
 
@@ -135,4 +144,4 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
 /// thread allocated.
 pub(crate) const MAX_ENCODED: usize = 4 * 1024;
 /// The buffer capacity in bytes that a route retains when its link has many routes.
-const KEPT: usize = 4 * 1024;
+const RETAINED_BYTES: usize = 4 * 1024;

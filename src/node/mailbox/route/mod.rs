@@ -19,11 +19,11 @@ use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
 use crate::codec::{CodecEntry, Decode, RemoteMessage};
 use crate::event::Reason;
-use crate::node::mailbox::backlog::{Backlog, Parked};
+use crate::node::mailbox::backlog::{Backlog, PendingMessage};
 use crate::node::mailbox::bounded::MailboxSender;
-use crate::node::mailbox::decode::{Convert, decode, open};
-use crate::node::mailbox::deferred::{self, Decoding, EncodedFrame};
-use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::decode::{Convert, decode, decode_delivery};
+use crate::node::mailbox::deferred::{self, DecodeJob, EncodedFrame};
+use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, TellOrigin, TellSource};
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused, Room};
 use crate::node::observers::Observers;
@@ -37,31 +37,31 @@ pub(crate) trait Acceptor: Send + Sync {
     fn route(
         &self,
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>>;
 
     /// Finds the codec entry of a composite type. Codec registries do not contain composite types.
-    fn entry(&self, _wire_name: &str) -> Option<&'static CodecEntry> {
+    fn codec_entry(&self, _wire_name: &str) -> Option<&'static CodecEntry> {
         None
     }
 
     /// Returns whether the actor has handled every message, ignoring a message that the task
     /// `asking` is handling. Custom mailboxes report their own state.
-    fn is_idle(&self, _asking: Option<task::Id>) -> bool {
+    fn is_idle(&self, _caller: Option<task::Id>) -> bool {
         true
     }
 
     /// Returns how many times the actor has fetched messages, or 0 for a custom mailbox.
-    fn turns(&self) -> u64 {
+    fn fetch_count(&self) -> u64 {
         0
     }
 
     /// Returns how many times the actor has fetched messages, if messages are queued. Always
     /// returns `None` for a custom mailbox.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
-    fn turns_if_awaited(&self) -> Option<u64> {
+    fn fetch_count_if_pending(&self) -> Option<u64> {
         None
     }
 
@@ -84,22 +84,26 @@ pub(crate) trait Route: Send {
     }
     /// Splits a large message into a placeholder for the backlog and a decoding job. The batch must
     /// be empty.
-    fn defer(&self, encoded: EncodedFrame, envelope: Envelope) -> (Box<dyn Parked>, Decoding);
+    fn defer(
+        &self,
+        encoded: EncodedFrame,
+        envelope: Envelope,
+    ) -> (Box<dyn PendingMessage>, DecodeJob);
     /// Delivers the batch, and returns the number of messages that the mailbox accepted. Passes the
     /// remaining messages to `on_leftover`.
     fn flush(&mut self, on_leftover: &mut dyn FnMut(Leftover)) -> u64;
     /// Returns the registration that the route leads to.
-    fn registered(&self) -> &Arc<Registered>;
+    fn registered(&self) -> &Arc<RegistrationState>;
     /// Releases memory left over from an earlier burst. The batch must be empty.
     fn shrink(&mut self) {}
 }
 
 /// A route that a peer has been authorized to use.
-pub(crate) struct Grant {
+pub(crate) struct AuthorizedRoute {
     pub(crate) route: Box<dyn Route>,
     /// Whether the route is restricted to certain peers. A restricted grant is valid only until the
     /// membership changes.
-    pub(crate) is_limited: bool,
+    pub(crate) is_restricted: bool,
 }
 
 /// A message from a batch that the mailbox did not accept.
@@ -107,12 +111,12 @@ pub(crate) enum Leftover {
     /// The message was rejected permanently.
     Rejected(Rejected),
     /// The message must wait in the registration's backlog.
-    Waits(Box<dyn Parked>),
+    Backlogged(Box<dyn PendingMessage>),
 }
 
 /// Creates an acceptor for a mailbox of messages of type `M`.
 pub(crate) fn acceptor<M: RemoteMessage>(mailbox: Arc<dyn Mailbox<M>>) -> Box<dyn Acceptor> {
-    Box::new(MailboxAcceptor { mailbox, names_source: false })
+    Box::new(MailboxAcceptor { mailbox, attaches_source: false })
 }
 
 /// Creates an acceptor for a mailbox that may reject a message after accepting the message.
@@ -120,34 +124,38 @@ pub(crate) fn acceptor<M: RemoteMessage>(mailbox: Arc<dyn Mailbox<M>>) -> Box<dy
 pub(crate) fn rejecting_acceptor<M: RemoteMessage>(
     mailbox: Arc<dyn Mailbox<M>>,
 ) -> Box<dyn Acceptor> {
-    Box::new(MailboxAcceptor { mailbox, names_source: true })
+    Box::new(MailboxAcceptor { mailbox, attaches_source: true })
 }
 
 /// The acceptor for a custom mailbox.
 struct MailboxAcceptor<M> {
     mailbox: Arc<dyn Mailbox<M>>,
     /// Whether each message carries its route in its envelope.
-    names_source: bool,
+    attaches_source: bool,
 }
 
 impl<M: RemoteMessage> Acceptor for MailboxAcceptor<M> {
     fn route(
         &self,
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
-        let as_it_is = |message: M| message;
-        let route = TypedRoute::new(codec, registered, Arc::downgrade(&self.mailbox), as_it_is)?;
-        Some(Box::new(if self.names_source { route.with_source(observers, peer) } else { route }))
+        let identity = |message: M| message;
+        let route = TypedRoute::new(codec, registered, Arc::downgrade(&self.mailbox), identity)?;
+        Some(Box::new(if self.attaches_source {
+            route.with_source(observers, peer)
+        } else {
+            route
+        }))
     }
 
     fn is_idle(&self, _: Option<task::Id>) -> bool {
         self.mailbox.is_idle()
     }
 
-    fn entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
+    fn codec_entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
         M::ENTRY(wire_name)
     }
 
@@ -175,7 +183,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
     fn route(
         &self,
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
@@ -184,20 +192,20 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
         Some(Box::new(EncodedRoute::new(&self.inbox, source, self.convert.clone())?))
     }
 
-    fn entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
+    fn codec_entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
         M::ENTRY(wire_name)
     }
 
-    fn is_idle(&self, asking: Option<task::Id>) -> bool {
-        self.inbox.is_idle(asking)
+    fn is_idle(&self, caller: Option<task::Id>) -> bool {
+        self.inbox.is_idle(caller)
     }
 
-    fn turns(&self) -> u64 {
-        self.inbox.turns()
+    fn fetch_count(&self) -> u64 {
+        self.inbox.swap_count()
     }
 
-    fn turns_if_awaited(&self) -> Option<u64> {
-        self.inbox.turns_if_awaited()
+    fn fetch_count_if_pending(&self) -> Option<u64> {
+        self.inbox.swap_count_if_pending()
     }
 }
 
@@ -205,7 +213,7 @@ pub(in crate::node::mailbox) struct TypedRoute<M, T, F> {
     codec: &'static CodecEntry,
     decode: Decode<M>,
     convert: F,
-    registered: Arc<Registered>,
+    registered: Arc<RegistrationState>,
     /// The mailbox. The reference is weak, so that the mailbox is dropped with its registration
     /// instead of with the last link that used the route.
     mailbox: Weak<dyn Mailbox<T>>,
@@ -220,18 +228,22 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
     fn push(&mut self, payload: &[u8], mut envelope: Envelope) -> Result<(), Rejected> {
         let batch = &mut self.batch;
         envelope.source.clone_from(&self.source);
-        open(self.codec, (self.decode, &self.convert), payload, envelope, |delivery| {
+        decode_delivery(self.codec, (self.decode, &self.convert), payload, envelope, |delivery| {
             batch.push_back(delivery);
         })
     }
 
-    fn defer(&self, encoded: EncodedFrame, envelope: Envelope) -> (Box<dyn Parked>, Decoding) {
+    fn defer(
+        &self,
+        encoded: EncodedFrame,
+        envelope: Envelope,
+    ) -> (Box<dyn PendingMessage>, DecodeJob) {
         let (codec, decoder, mailbox) = (self.codec, self.decode, Weak::clone(&self.mailbox));
         let convert = self.convert.clone();
         let source = self.source.clone().or(envelope.source);
         let envelope = Envelope { source, ..envelope };
         let decode = move |payload: &[u8]| {
-            decode(codec, (decoder, &convert), payload, |message| message).map_err(|why| *why)
+            decode(codec, (decoder, &convert), payload, |message| message).map_err(|error| *error)
         };
         deferred::defer(codec, mailbox, encoded, envelope, decode)
     }
@@ -239,24 +251,24 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
     fn flush(&mut self, on_leftover: &mut dyn FnMut(Leftover)) -> u64 {
         if self.registered.backlog().is_some_and(Backlog::is_waiting) {
             while let Some(delivery) = self.batch.pop_front() {
-                on_leftover(Leftover::Waits(self.park(delivery)));
+                on_leftover(Leftover::Backlogged(self.to_pending(delivery)));
             }
             return 0;
         }
         let Some(mailbox) = self.mailbox.upgrade() else {
-            let gone = self.batch.drain(..).map(|delivery| untaken(&Ok(()), delivery));
+            let gone = self.batch.drain(..).map(|delivery| reject_undelivered(&Ok(()), delivery));
             gone.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
             return 0;
         };
         let (offered, lost) = (self.batch.len(), self.deliver(&*mailbox, on_leftover));
         let lost = lost + self.refused.len();
         for refused in std::mem::take(&mut self.refused) {
-            on_leftover(self.refusal(refused));
+            on_leftover(self.backlog_or_reject(refused));
         }
         (offered - lost.min(offered)) as u64
     }
 
-    fn registered(&self) -> &Arc<Registered> {
+    fn registered(&self) -> &Arc<RegistrationState> {
         &self.registered
     }
 }
@@ -265,19 +277,19 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     /// Creates a route to a mailbox. Returns `None` if `codec` decodes a type other than `M`.
     fn new(
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         mailbox: Weak<dyn Mailbox<T>>,
         convert: F,
     ) -> Option<Self> {
-        Some(Self::by(codec.decoder()?, codec, registered, mailbox, convert))
+        Some(Self::with_decoder(codec.decoder()?, codec, registered, mailbox, convert))
     }
 
     /// Creates a route that decodes messages with `decode`, regardless of the type that `codec`
     /// decodes.
-    pub(in crate::node::mailbox) fn by(
+    pub(in crate::node::mailbox) fn with_decoder(
         decode: Decode<M>,
         codec: &'static CodecEntry,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegistrationState>,
         mailbox: Weak<dyn Mailbox<T>>,
         convert: F,
     ) -> Self {
@@ -322,8 +334,9 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
             if self.batch.len() == before {
                 // The mailbox made no progress, so retrying would loop forever.
                 lost += before;
-                let untaken = self.batch.drain(..).map(|delivery| untaken(&outcome, delivery));
-                untaken.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
+                let rejections =
+                    self.batch.drain(..).map(|delivery| reject_undelivered(&outcome, delivery));
+                rejections.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
             } else if outcome.is_err() {
                 lost += 1;
                 on_leftover(Leftover::Rejected(Rejected::panicked(
@@ -337,42 +350,44 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
 
     /// Moves a refused message to the backlog if the mailbox is full and the registration has a
     /// backlog. Rejects the message otherwise.
-    fn refusal(&self, refused: Refused<T>) -> Leftover {
+    fn backlog_or_reject(&self, refused: Refused<T>) -> Leftover {
         match refused {
             Refused::Full(delivery) if self.registered.backlog().is_some() => {
-                Leftover::Waits(self.park(delivery))
+                Leftover::Backlogged(self.to_pending(delivery))
             }
             refused => Leftover::Rejected(refused.into()),
         }
     }
 
-    fn park(&self, delivery: Delivery<T>) -> Box<dyn Parked> {
-        Box::new(TypedParked { codec: self.codec, mailbox: Weak::clone(&self.mailbox), delivery })
+    fn to_pending(&self, delivery: Delivery<T>) -> Box<dyn PendingMessage> {
+        Box::new(TypedPending { codec: self.codec, mailbox: Weak::clone(&self.mailbox), delivery })
     }
 }
 
 /// A decoded message in a backlog.
-pub(crate) struct TypedParked<T> {
+pub(crate) struct TypedPending<T> {
     pub(crate) codec: &'static CodecEntry,
     pub(crate) mailbox: Weak<dyn Mailbox<T>>,
     pub(crate) delivery: Delivery<T>,
 }
 
-impl<T: Send + 'static> Parked for TypedParked<T> {
+impl<T: Send + 'static> PendingMessage for TypedPending<T> {
     fn bytes(&self) -> u64 {
         self.delivery.envelope.bytes as u64
     }
 
     fn offer(self: Box<Self>) -> Result<(), Leftover> {
         let Self { codec, mailbox, delivery } = *self;
-        let Some(alive) = mailbox.upgrade() else {
-            return Err(Leftover::Rejected(untaken(&Ok(()), delivery)));
+        let Some(strong_mailbox) = mailbox.upgrade() else {
+            return Err(Leftover::Rejected(reject_undelivered(&Ok(()), delivery)));
         };
-        let outcome = catch_unwind(AssertUnwindSafe(|| alive.try_deliver(delivery)));
+        let outcome = catch_unwind(AssertUnwindSafe(|| strong_mailbox.try_deliver(delivery)));
         let panicked =
             |_| Leftover::Rejected(Rejected::panicked("the mailbox", Envelope::default()));
         outcome.map_err(panicked)?.map_err(|refused| match refused {
-            Refused::Full(delivery) => Leftover::Waits(Box::new(Self { codec, mailbox, delivery })),
+            Refused::Full(delivery) => {
+                Leftover::Backlogged(Box::new(Self { codec, mailbox, delivery }))
+            }
             other => Leftover::Rejected(other.into()),
         })
     }
@@ -381,7 +396,7 @@ impl<T: Send + 'static> Parked for TypedParked<T> {
         Rejected::new(reason, self.delivery.envelope)
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<Room> {
         let mailbox = self.mailbox.upgrade()?;
         catch_unwind(AssertUnwindSafe(|| mailbox.room())).ok().flatten()
     }
@@ -392,7 +407,7 @@ impl<T: Send + 'static> Parked for TypedParked<T> {
 }
 
 /// Creates the rejection for a message that its mailbox left in the batch.
-fn untaken<T>(outcome: &std::thread::Result<()>, delivery: Delivery<T>) -> Rejected {
+fn reject_undelivered<T>(outcome: &std::thread::Result<()>, delivery: Delivery<T>) -> Rejected {
     match outcome {
         Ok(()) => Rejected::new(Reason::MailboxGone, delivery.envelope),
         Err(_) => Rejected::panicked("the mailbox", delivery.envelope),

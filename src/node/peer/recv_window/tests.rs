@@ -8,7 +8,7 @@ use crate::node::outbox::send_window::SendWindow;
 
 /// Returns modified settings. The structs are non-exhaustive, so other crates cannot use struct
 /// literals.
-fn changed<T>(mut settings: T, change: impl FnOnce(&mut T)) -> T {
+fn modified<T>(mut settings: T, change: impl FnOnce(&mut T)) -> T {
     change(&mut settings);
     settings
 }
@@ -21,16 +21,16 @@ fn id(number: u16) -> AccountId {
 }
 
 fn settings(capacity: usize) -> InboundSettings {
-    changed(InboundSettings::default(), |it| it.mailbox_capacity = capacity)
+    modified(InboundSettings::default(), |inbound| inbound.mailbox_capacity = capacity)
 }
 
 /// A model of the sender, the receiver, the link between them, and a mailbox shared by two
 /// accounts.
-struct World {
+struct Model {
     /// Whether the mailbox accepts messages immediately while the backlog is empty.
     is_fast: bool,
     credit: SendWindow,
-    receiving: RecvWindow,
+    receiver: RecvWindow,
     target_window: Arc<TargetWindow>,
     /// The tells that have been offered but not yet written.
     lane: VecDeque<(u16, u64)>,
@@ -47,16 +47,16 @@ enum Step {
     Take(usize),
     Grant,
     Break,
-    Pace(bool),
+    SetFast(bool),
 }
 
-impl World {
+impl Model {
     fn new(settings: &InboundSettings) -> Self {
         Self {
             is_fast: false,
             credit: SendWindow::default(),
             target_window: TargetWindow::new(window(settings)),
-            receiving: RecvWindow::new(settings),
+            receiver: RecvWindow::new(settings),
             lane: VecDeque::new(),
             link: VecDeque::new(),
             backlog: VecDeque::new(),
@@ -77,15 +77,15 @@ impl World {
             Step::Read(count) => (0..count).for_each(|_| self.read()),
             Step::Take(count) => {
                 let count = count.min(self.backlog.len());
-                self.backlog.drain(..count).for_each(|ticket| self.receiving.leave(&ticket));
+                self.backlog.drain(..count).for_each(|ticket| self.receiver.leave_backlog(&ticket));
             }
             Step::Grant => {
-                for Grant { account, granted } in self.receiving.take_due() {
+                for Grant { account, granted } in self.receiver.take_due() {
                     self.credit.grant(id(account), granted);
                 }
             }
             Step::Break => self.break_link(),
-            Step::Pace(is_fast) => self.is_fast = is_fast,
+            Step::SetFast(is_fast) => self.is_fast = is_fast,
         }
     }
 
@@ -93,27 +93,27 @@ impl World {
     /// empty.
     fn read(&mut self) {
         let Some((account, bytes)) = self.link.pop_front() else { return };
-        let mut ended = Amount::default();
+        let mut freed = Amount::default();
         if self.is_fast && self.backlog.is_empty() {
-            ended = Amount::one(bytes);
+            freed = Amount::one(bytes);
         } else {
-            let ticket = self.receiving.wait(id(account), bytes);
+            let ticket = self.receiver.enter_backlog(id(account), bytes);
             self.backlog.push_back(ticket.expect("an honest sender is never refused"));
         }
-        self.receiving.free(id(account), ended, Some(&self.target_window));
+        self.receiver.free(id(account), freed, Some(&self.target_window));
     }
 
     fn break_link(&mut self) {
         self.link.clear();
-        let waiting = self.lane.iter().map(|(account, bytes)| (id(*account), *bytes));
-        self.credit.begin_link(waiting);
-        self.receiving.standing().iter().for_each(|standing| self.credit.settle(standing));
-        self.credit.settle_rest();
+        let queued = self.lane.iter().map(|(account, bytes)| (id(*account), *bytes));
+        self.credit.begin_link(queued);
+        self.receiver.account_totals().iter().for_each(|totals| self.credit.reconcile(totals));
+        self.credit.reconcile_unreported();
     }
 
     /// Writes, reads and delivers all pending tells and applies the grants, without breaking the
     /// link.
-    fn come_to_rest(&mut self) {
+    fn quiesce(&mut self) {
         for step in [Step::Write(99_999), Step::Read(99_999), Step::Take(99_999), Step::Grant] {
             self.step(&step);
         }
@@ -130,7 +130,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         6 => (0..200_usize).prop_map(Step::Take),
         6 => any::<bool>().prop_map(|_| Step::Grant),
         1 => any::<bool>().prop_map(|_| Step::Break),
-        2 => any::<bool>().prop_map(Step::Pace),
+        2 => any::<bool>().prop_map(Step::SetFast),
     ];
     collection::vec(step, 0..2000)
 }
@@ -141,148 +141,148 @@ proptest! {
         steps in steps(), capacity in 1..300_usize, max_window in 0..2000_usize,
         mailbox_bytes in 1024..1_000_000_usize,
     ) {
-        let settings = changed(settings(capacity), |it| {
-            (it.max_window, it.mailbox_bytes) = (max_window, mailbox_bytes);
+        let settings = modified(settings(capacity), |inbound| {
+            (inbound.max_window, inbound.mailbox_bytes) = (max_window, mailbox_bytes);
         });
-        let mut world = World::new(&settings);
+        let mut model = Model::new(&settings);
         for step in &steps {
-            world.step(step);
-            let most = (capacity + max_window) as u64 + 2 * INITIAL.messages;
-            prop_assert!(world.backlog.len() as u64 <= most, "{} wait", world.backlog.len());
-            let RecvWindow { accounts, spare, .. } = &world.receiving;
+            model.step(step);
+            let limit = (capacity + max_window) as u64 + 2 * INITIAL_CREDIT.messages;
+            prop_assert!(model.backlog.len() as u64 <= limit, "{} wait", model.backlog.len());
+            let RecvWindow { accounts, spare, .. } = &model.receiver;
             let reserved = accounts.iter().map(|account| account.reserved).sum::<u64>();
             prop_assert!(spare + reserved == max_window as u64);
             // The peer may use all granted credit at once, so credit beyond the capacity must be
             // reserved.
             for account in accounts {
-                let beyond = account.outstanding().messages.saturating_sub(capacity as u64);
-                prop_assert!(beyond <= account.reserved);
+                let excess = account.outstanding().messages.saturating_sub(capacity as u64);
+                prop_assert!(excess <= account.reserved);
             }
         }
-        world.come_to_rest();
+        model.quiesce();
         for account in [A, B] {
             // Liveness: after any history, a sender can keep making progress.
             for _ in 0..3 {
                 let tells = (0..256).filter(|_| {
-                    world.step(&Step::Tell(account, 1));
-                    !world.lane.is_empty()
+                    model.step(&Step::Tell(account, 1));
+                    !model.lane.is_empty()
                 });
                 prop_assert!(tells.count() > 0, "account {account} is stuck");
-                world.come_to_rest();
+                model.quiesce();
             }
         }
-        prop_assert!(world.backlog.is_empty() && world.receiving.held == 0);
+        prop_assert!(model.backlog.is_empty() && model.receiver.held_bytes == 0);
     }
 }
 
 #[test]
 fn a_target_in_use_gets_a_larger_window_and_word_of_it_each_half() {
-    let mut receiving = RecvWindow::new(&changed(settings(1000), |it| it.max_window = 0));
+    let mut receiver = RecvWindow::new(&modified(settings(1000), |inbound| inbound.max_window = 0));
     let target_window = TargetWindow::new(window(&settings(1000)));
-    receiving.free(id(7), Amount::one(1), Some(&target_window));
-    let grant = receiving.take_due()[0];
+    receiver.free(id(7), Amount::one(1), Some(&target_window));
+    let grant = receiver.take_due()[0];
     assert_eq!((grant.account, grant.granted.messages), (7, 1 + 256 + 1000));
-    let mut words = 0;
+    let mut grants = 0;
     for _ in 0..10_000 {
-        receiving.free(id(7), Amount::one(1), Some(&target_window));
-        words += receiving.take_due().len();
+        receiver.free(id(7), Amount::one(1), Some(&target_window));
+        grants += receiver.take_due().len();
     }
-    assert_eq!(words, 10_000 / (1256 / 2));
+    assert_eq!(grants, 10_000 / (1256 / 2));
 }
 
 /// Frees messages until the next grant, and returns the granted window excluding the initial
 /// window.
-fn next_window(receiving: &mut RecvWindow, number: u16, target_window: &Arc<TargetWindow>) -> u64 {
+fn next_window(receiver: &mut RecvWindow, number: u16, target_window: &Arc<TargetWindow>) -> u64 {
     loop {
-        receiving.free(id(number), Amount::one(1), Some(target_window));
-        if let [Grant { granted, .. }] = receiving.take_due()[..] {
-            let freed = receiving.account(id(number)).freed;
-            return granted.minus(freed).messages - INITIAL.messages;
+        receiver.free(id(number), Amount::one(1), Some(target_window));
+        if let [Grant { granted, .. }] = receiver.take_due()[..] {
+            let freed = receiver.account(id(number)).freed;
+            return granted.minus(freed).messages - INITIAL_CREDIT.messages;
         }
     }
 }
 
 #[test]
 fn a_window_doubles_until_something_has_to_wait() {
-    let settings = changed(settings(1000), |it| it.max_window = 5000);
-    let mut receiving = RecvWindow::new(&settings);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
+    let mut receiver = RecvWindow::new(&settings);
     let target_window = TargetWindow::new(window(&settings));
     for expected in [1000, 2000, 4000, 5000, 5000] {
-        assert_eq!(next_window(&mut receiving, 0, &target_window), expected);
+        assert_eq!(next_window(&mut receiver, 0, &target_window), expected);
     }
-    let ticket = receiving.wait(id(0), 1).unwrap();
-    assert_eq!(next_window(&mut receiving, 0, &target_window), 1000);
-    assert_eq!(next_window(&mut receiving, 0, &target_window), 1000, "it waits still");
-    receiving.leave(&ticket);
-    assert_eq!(next_window(&mut receiving, 0, &target_window), 1000);
-    assert_eq!(next_window(&mut receiving, 0, &target_window), 2000);
+    let ticket = receiver.enter_backlog(id(0), 1).unwrap();
+    assert_eq!(next_window(&mut receiver, 0, &target_window), 1000);
+    assert_eq!(next_window(&mut receiver, 0, &target_window), 1000, "it waits still");
+    receiver.leave_backlog(&ticket);
+    assert_eq!(next_window(&mut receiver, 0, &target_window), 1000);
+    assert_eq!(next_window(&mut receiver, 0, &target_window), 2000);
 }
 
 #[test]
 fn windows_share_what_they_may_have_beyond_their_budgets() {
-    let settings = changed(settings(1000), |it| it.max_window = 5000);
-    let mut receiving = RecvWindow::new(&settings);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
+    let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
     for expected in [1000, 2000, 4000] {
-        assert_eq!(next_window(&mut receiving, 0, &target_windows[0]), expected);
+        assert_eq!(next_window(&mut receiver, 0, &target_windows[0]), expected);
     }
     for expected in [1000, 2000, 3000] {
-        assert_eq!(next_window(&mut receiving, 1, &target_windows[1]), expected);
+        assert_eq!(next_window(&mut receiver, 1, &target_windows[1]), expected);
     }
-    receiving.restart();
+    receiver.restart();
     for expected in [1000, 2000, 4000] {
-        assert_eq!(next_window(&mut receiving, 1, &target_windows[1]), expected);
+        assert_eq!(next_window(&mut receiver, 1, &target_windows[1]), expected);
     }
 }
 
 #[test]
 fn what_is_granted_beyond_a_share_is_nobody_else_s_until_it_is_used_up() {
-    let settings = changed(settings(1000), |it| it.max_window = 5000);
-    let mut receiving = RecvWindow::new(&settings);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
+    let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
     for expected in [1000, 2000, 4000, 5000] {
-        assert_eq!(next_window(&mut receiving, 0, &target_windows[0]), expected);
+        assert_eq!(next_window(&mut receiver, 0, &target_windows[0]), expected);
     }
-    let ticket = receiving.wait(id(0), 1).unwrap();
+    let ticket = receiver.enter_backlog(id(0), 1).unwrap();
     for expected in [1000, 2000, 2000] {
-        assert_eq!(next_window(&mut receiving, 1, &target_windows[1]), expected);
+        assert_eq!(next_window(&mut receiver, 1, &target_windows[1]), expected);
     }
-    assert_eq!(next_window(&mut receiving, 0, &target_windows[0]), 1000);
-    receiving.leave(&ticket);
+    assert_eq!(next_window(&mut receiver, 0, &target_windows[0]), 1000);
+    receiver.leave_backlog(&ticket);
     for expected in [4000, 5000, 5000] {
-        assert_eq!(next_window(&mut receiving, 1, &target_windows[1]), expected);
+        assert_eq!(next_window(&mut receiver, 1, &target_windows[1]), expected);
     }
 }
 
 #[test]
 fn what_a_target_is_about_to_be_granted_is_kept_for_nobody() {
-    let settings = changed(settings(1000), |it| it.max_window = 5000);
-    let mut receiving = RecvWindow::new(&settings);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
+    let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 9].map(|()| TargetWindow::new(window(&settings)));
     for (number, target_window) in (0..).zip(&target_windows) {
-        assert_eq!(next_window(&mut receiving, number, target_window), 1000);
+        assert_eq!(next_window(&mut receiver, number, target_window), 1000);
     }
     for expected in [2000, 4000, 5000] {
-        assert_eq!(next_window(&mut receiving, 8, &target_windows[8]), expected);
+        assert_eq!(next_window(&mut receiver, 8, &target_windows[8]), expected);
     }
 }
 
 #[test]
 fn another_registration_of_a_target_starts_with_its_own_share() {
-    let settings = changed(settings(1000), |it| it.max_window = 5000);
-    let mut receiving = RecvWindow::new(&settings);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
+    let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
     for expected in [1000, 2000, 4000] {
-        assert_eq!(next_window(&mut receiving, 0, &target_windows[0]), expected);
+        assert_eq!(next_window(&mut receiver, 0, &target_windows[0]), expected);
     }
     for expected in [1000, 2000] {
-        assert_eq!(next_window(&mut receiving, 0, &target_windows[1]), expected);
+        assert_eq!(next_window(&mut receiver, 0, &target_windows[1]), expected);
     }
 }
 
 #[test]
 fn senders_to_one_target_share_its_window() {
-    let settings = changed(settings(1000), |it| it.max_window = 8000);
+    let settings = modified(settings(1000), |inbound| inbound.max_window = 8000);
     let mut peers = [(); 2].map(|()| RecvWindow::new(&settings));
     let target_window = TargetWindow::new(window(&settings));
     let [one, other] = &mut peers;
@@ -296,37 +296,37 @@ fn senders_to_one_target_share_its_window() {
 
 #[test]
 fn a_peer_without_credit_is_refused_and_so_is_one_that_holds_too_much() {
-    let mut receiving = RecvWindow::new(&settings(1));
-    let tickets: Vec<_> = (0..1000).map_while(|_| receiving.wait(id(0), 0)).collect();
+    let mut receiver = RecvWindow::new(&settings(1));
+    let tickets: Vec<_> = (0..1000).map_while(|_| receiver.enter_backlog(id(0), 0)).collect();
     assert_eq!(tickets.len(), 256);
-    let settings = changed(settings(1), |it| it.max_held_bytes = 100_000);
-    let mut receiving = RecvWindow::new(&settings);
-    let held = (0..1000).filter(|number| receiving.wait(id(*number), 10_000).is_some());
+    let settings = modified(settings(1), |inbound| inbound.max_held_bytes = 100_000);
+    let mut receiver = RecvWindow::new(&settings);
+    let held = (0..1000).filter(|number| receiver.enter_backlog(id(*number), 10_000).is_some());
     assert_eq!(held.count(), 9);
 }
 
 #[test]
 fn what_is_not_decoded_yet_leaves_room_for_full_mailboxes() {
-    let settings = changed(settings(1), |it| it.max_held_bytes = 100_000);
-    let mut receiving = RecvWindow::new(&settings);
-    assert!(receiving.may_defer(id(0), 70_000));
-    let first = receiving.wait(id(0), 70_000).unwrap();
-    assert!(!receiving.may_defer(id(0), 1), "no credit is left");
-    assert!(receiving.may_defer(id(1), 1000));
-    assert!(!receiving.may_defer(id(1), 10_000));
-    assert!(receiving.wait(id(1), 10_000).is_some());
-    receiving.leave(&first);
-    assert!(receiving.may_defer(id(0), 10_000), "credit alone is the sender's to keep");
+    let settings = modified(settings(1), |inbound| inbound.max_held_bytes = 100_000);
+    let mut receiver = RecvWindow::new(&settings);
+    assert!(receiver.may_defer(id(0), 70_000));
+    let first = receiver.enter_backlog(id(0), 70_000).unwrap();
+    assert!(!receiver.may_defer(id(0), 1), "no credit is left");
+    assert!(receiver.may_defer(id(1), 1000));
+    assert!(!receiver.may_defer(id(1), 10_000));
+    assert!(receiver.enter_backlog(id(1), 10_000).is_some());
+    receiver.leave_backlog(&first);
+    assert!(receiver.may_defer(id(0), 10_000), "credit alone is the sender's to keep");
 }
 
 #[test]
 fn a_new_incarnation_inherits_no_account_but_what_still_waits_is_counted() {
-    let mut receiving = RecvWindow::new(&settings(1));
-    let old = receiving.wait(id(0), 500).unwrap();
-    receiving.restart();
-    assert!(receiving.standing().is_empty());
-    let held = receiving.held;
-    receiving.leave(&old);
-    assert!(receiving.held < held);
-    assert!(receiving.standing().is_empty(), "nothing of the new one has come");
+    let mut receiver = RecvWindow::new(&settings(1));
+    let old = receiver.enter_backlog(id(0), 500).unwrap();
+    receiver.restart();
+    assert!(receiver.account_totals().is_empty());
+    let held = receiver.held_bytes;
+    receiver.leave_backlog(&old);
+    assert!(receiver.held_bytes < held);
+    assert!(receiver.account_totals().is_empty(), "nothing of the new one has come");
 }

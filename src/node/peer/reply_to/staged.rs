@@ -9,7 +9,7 @@ use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::error::TellError;
 use crate::node::outbox::WireName;
-use crate::node::peer::encode::{Unsent, encode_within};
+use crate::node::peer::encode::{SendFailure, encode_within};
 use crate::node::peer::turn::{Turn, TurnError};
 
 impl ReplyTo {
@@ -24,10 +24,10 @@ impl ReplyTo {
     /// A handle that is used in a later turn also waits for the later turn, because the reply may
     /// reveal state that the later turn writes.
     pub(crate) fn after_commit(mut self, answer: impl FnOnce(Self) + Send + 'static) {
-        let Some(own) = self.0.turn.take() else { return answer(self) };
-        match Turn::current().filter(|current| !Arc::ptr_eq(current, &own)) {
-            Some(later) => self.wait_for(&own, move |asker| asker.wait_for(&later, answer)),
-            None => self.wait_for(&own, answer),
+        let Some(turn) = self.0.turn.take() else { return answer(self) };
+        match Turn::current().filter(|current| !Arc::ptr_eq(current, &turn)) {
+            Some(later) => self.wait_for(&turn, move |handle| handle.wait_for(&later, answer)),
+            None => self.wait_for(&turn, answer),
         }
     }
 
@@ -35,8 +35,8 @@ impl ReplyTo {
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
         if self.is_of_record() {
-            let how = Unhandled::outcome_of(reply);
-            self.after_commit(|mut record| _ = record.end(how));
+            let outcome = Unhandled::outcome_of(reply);
+            self.after_commit(|mut record| _ = record.run_callback(outcome));
             return Ok(());
         }
         let mut payload = Vec::new();
@@ -45,7 +45,8 @@ impl ReplyTo {
             Ok(chosen.wire_name())
         });
         let name = encoded.map_err(TellError::from);
-        let name = name.inspect_err(|error| self.note_replied(Err(error), formats_of::<R>))?;
+        let name =
+            name.inspect_err(|error| self.record_reply_result(Err(error), formats_of::<R>))?;
         self.stage_payload(name, payload);
         Ok(())
     }
@@ -62,17 +63,19 @@ impl ReplyTo {
             return Ok(());
         }
         let format = || wire_name.split(':').take(1).collect();
-        let name =
-            self.name(wire_name).inspect_err(|error| self.note_replied(Err(error), format))?;
+        let name = self
+            .resolve_name(wire_name)
+            .inspect_err(|error| self.record_reply_result(Err(error), format))?;
         self.stage_payload(name, payload.to_vec());
         Ok(())
     }
 
     fn stage_payload(self, name: WireName, payload: Vec<u8>) {
-        self.after_commit(move |mut asker| {
-            let sent = asker.0.peer.reply(asker.0.correlation, name, &payload);
-            let sent = sent.map_err(|error| TellError::from(Unsent::of(error, payload.len())));
-            asker.note_replied(sent.as_ref().map(drop), BTreeSet::new);
+        self.after_commit(move |mut handle| {
+            let sent = handle.0.peer.reply(handle.0.correlation, name, &payload);
+            let sent = sent
+                .map_err(|error| TellError::from(SendFailure::from_offer(error, payload.len())));
+            handle.record_reply_result(sent.as_ref().map(drop), BTreeSet::new);
         });
     }
 
@@ -98,15 +101,15 @@ mod tests {
     use super::*;
     use crate::Settings;
     use crate::node::peer::Peer;
-    use crate::node::peer::reply_to::Handling;
+    use crate::node::peer::reply_to::CompletionCallback;
 
     /// Records whether the record was confirmed.
     #[derive(Default)]
     struct Follower(Mutex<Option<bool>>);
 
-    impl Handling for Follower {
-        fn ended(self: Arc<Self>, how: Result<(), Unhandled>) {
-            *self.0.lock() = Some(how.is_ok());
+    impl CompletionCallback for Follower {
+        fn complete(self: Arc<Self>, outcome: Result<(), Unhandled>) {
+            *self.0.lock() = Some(outcome.is_ok());
         }
 
         fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
@@ -127,7 +130,8 @@ mod tests {
             for outcome in [Ok(()), Err(TurnError::CommitFailed("the store is down".into()))] {
                 let follower = Arc::new(Follower::default());
                 let turn = Turn::begin();
-                let mut record = ReplyTo::of_service(Arc::clone(&peer), Arc::clone(&follower) as _);
+                let mut record =
+                    ReplyTo::for_service(Arc::clone(&peer), Arc::clone(&follower) as _);
                 record.join(&turn);
                 confirm(record);
                 assert_eq!(*follower.0.lock(), None);

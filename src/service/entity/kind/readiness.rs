@@ -14,14 +14,14 @@ use crate::node::core::Core;
 /// The results of a host's checks of its database.
 #[derive(Debug)]
 pub(super) struct Readiness {
-    tenure: Tenure,
+    lease_status: LeaseStatus,
     /// Whether this host cannot reach the database although another host can.
     is_cut_off: bool,
 }
 
 /// Which cluster holds the lease of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::service::entity) enum Tenure {
+pub(in crate::service::entity) enum LeaseStatus {
     /// The kind is not persisted in a database.
     NotNeeded,
     Unknown,
@@ -31,64 +31,69 @@ pub(in crate::service::entity) enum Tenure {
 
 impl Readiness {
     pub(super) fn new(has_database: bool) -> Self {
-        let tenure = if has_database { Tenure::Unknown } else { Tenure::NotNeeded };
-        Self { tenure, is_cut_off: false }
+        let lease_status = if has_database { LeaseStatus::Unknown } else { LeaseStatus::NotNeeded };
+        Self { lease_status, is_cut_off: false }
     }
 
     /// Forgets the lease, because the node may have joined another cluster.
     pub(super) fn rejoin(&mut self) {
-        if self.tenure != Tenure::NotNeeded {
-            self.tenure = Tenure::Unknown;
+        if self.lease_status != LeaseStatus::NotNeeded {
+            self.lease_status = LeaseStatus::Unknown;
         }
     }
 }
 
 impl Hosted {
-    pub(super) fn takes_shards(&self) -> bool {
-        let Readiness { tenure, is_cut_off } = self.readiness;
-        !self.is_leaving && !is_cut_off && matches!(tenure, Tenure::NotNeeded | Tenure::Held)
+    pub(super) fn accepts_shards(&self) -> bool {
+        let Readiness { lease_status, is_cut_off } = self.readiness;
+        !self.is_leaving
+            && !is_cut_off
+            && matches!(lease_status, LeaseStatus::NotNeeded | LeaseStatus::Held)
     }
 
     /// Registers the state machine as a host. A host that cannot serve shards is put on standby.
     pub(super) fn offer_to(&self, machine: &mut Host) {
         machine.offer(self.offer);
-        if !self.takes_shards() {
+        if !self.accepts_shards() {
             machine.leave();
         }
     }
 }
 
 impl Kind {
-    pub(in crate::service::entity) fn tenure(&self) -> Tenure {
+    pub(in crate::service::entity) fn lease_status(&self) -> LeaseStatus {
         let hosting = self.hosting.lock();
-        hosting.hosted.as_ref().map_or(Tenure::NotNeeded, |hosted| hosted.readiness.tenure)
+        hosting
+            .hosted
+            .as_ref()
+            .map_or(LeaseStatus::NotNeeded, |hosted| hosted.readiness.lease_status)
     }
 
     /// Records which cluster holds the lease, unless the node has rejoined since the incarnation
-    /// `asked_as` made the request.
-    pub(in crate::service::entity) fn set_tenure(
+    /// `requester` made the request.
+    pub(in crate::service::entity) fn set_lease_status(
         self: &Arc<Self>,
         core: &Arc<Core>,
-        asked_as: &UniqueAddress,
-        tenure: Tenure,
+        requester: &UniqueAddress,
+        lease_status: LeaseStatus,
     ) {
         let hosting = &mut *self.hosting.lock();
-        let Some(hosted) = hosting.hosted.as_mut().filter(|_| hosting.own == *asked_as) else {
+        let Some(hosted) = hosting.hosted.as_mut().filter(|_| hosting.local == *requester) else {
             return;
         };
-        match (std::mem::replace(&mut hosted.readiness.tenure, tenure), tenure) {
-            (before, _) if before == tenure => return,
-            (_, Tenure::HeldByOther) => {
+        match (std::mem::replace(&mut hosted.readiness.lease_status, lease_status), lease_status) {
+            (before, _) if before == lease_status => return,
+            (_, LeaseStatus::HeldByOther) => {
                 tracing::warn!(code = %Code::EntityStoreConflict, kind = %self.name, "another cluster runs these entities on the same database; waiting until it stops");
             }
-            (Tenure::HeldByOther, _) => {
+            (LeaseStatus::HeldByOther, _) => {
                 tracing::info!(kind = %self.name, "the other cluster has released these entities");
             }
             _ => {}
         }
         self.publish_readiness(core, hosting);
         // The other cluster has begun to change the states that are cached here.
-        if tenure == Tenure::HeldByOther {
+        if lease_status == LeaseStatus::HeldByOther {
             self.act_on(core, hosting, |host, _, steps| host.release(steps));
         }
     }
@@ -98,7 +103,7 @@ impl Kind {
         let Some(hosted) = &mut hosting.hosted else { return };
         hosted.readiness.is_cut_off = is_cut_off;
         // Running turns are waiting for the database, and would delay the handoff for 30 s.
-        hosted.running.set_urgent(is_cut_off);
+        hosted.runtime.set_urgent(is_cut_off);
         if is_cut_off {
             tracing::warn!(code = %Code::EntityStoreUnreachable, kind = %self.name, "store is unreachable from this host only; handing off its shards");
         } else {
@@ -114,7 +119,7 @@ impl Kind {
                 Code::EntityStoreUnreachable,
                 "this node cannot reach its store, and hands its shards to hosts that can",
             )),
-            Readiness { tenure: Tenure::HeldByOther, .. } => Some((
+            Readiness { lease_status: LeaseStatus::HeldByOther, .. } => Some((
                 Code::EntityStoreConflict,
                 "another cluster uses this store; this node waits until that cluster stops",
             )),
@@ -126,10 +131,10 @@ impl Kind {
     #[cfg(feature = "store")]
     pub(in crate::service::entity) fn answer_store_check(&self, core: &Core, asker: ReplyTo) {
         let permit = Arc::clone(&self.store_checks).try_acquire_owned().ok();
-        let Some((running, permit)) = self.running().zip(permit) else { return };
+        let Some((running, permit)) = self.runtime().zip(permit) else { return };
         core.tasks.spawn(async move {
             if crate::service::entity::standby::reaches_store(&*running).await {
-                asker.answer(&crate::entity::pdu::EntityAnswer::Done);
+                asker.reply_from_service(&crate::entity::pdu::EntityAnswer::Done);
             }
             drop(permit);
         });
@@ -142,6 +147,6 @@ impl Kind {
         if let Some(hosted) = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host()) {
             hosted.offer_to(&mut hosting.machine);
         }
-        self.say(core, hosting);
+        self.publish(core, hosting);
     }
 }

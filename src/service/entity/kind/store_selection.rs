@@ -11,71 +11,75 @@ use std::sync::atomic::Ordering;
 use super::{Hosting, Kind};
 use crate::diagnostic::Code;
 use crate::node::core::Core;
-use crate::service::entity::diagnostics::{REPLACED, UNUSED};
-use crate::service::entity::routing_table::{Database, OwnFile};
+use crate::service::entity::diagnostics::{FILE_REPLACED, FILE_UNUSED};
+use crate::service::entity::routing_table::{Database, FileStore};
 
 impl Kind {
     /// Offers this node as a host, unless the states are in a store that this node lacks.
-    pub(super) fn look_at_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
+    pub(super) fn select_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let Some(hosted) = &hosting.hosted else { return };
-        if hosted.has_file && !self.is_informed(core, hosting) {
+        if hosted.has_file && !self.is_synchronized(core, hosting) {
             return;
         }
-        let (own, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
+        let (local_store, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
-        let file = self.fact::<OwnFile>();
+        let file = self.property::<FileStore>();
         let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
-        match file.map(|file| file.store).or_else(|| Some(self.fact::<Database>()?.0)) {
-            Some(store) if store != own && (hosted.has_file || !has_shards) => {
+        match file.map(|file| file.store).or_else(|| Some(self.property::<Database>()?.0)) {
+            Some(store) if store != local_store && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
                 self.warn_of_unused_file(hosting, had_file);
             }
             None if has_shards && hosted.has_file => {
-                self.announce(core, &OwnFile { store: own, node: core.address().clone() });
+                self.announce(
+                    core,
+                    &FileStore { store: local_store, node: core.address().clone() },
+                );
             }
-            None if has_shards && own != 0 => self.announce(core, &Database(own)),
+            None if has_shards && local_store != 0 => self.announce(core, &Database(local_store)),
             _ if !hosted.is_leaving => hosted.offer_to(&mut hosting.machine),
             _ => {}
         }
     }
 
     /// Returns whether this node has had states in a file, but the cluster uses a different store.
-    pub(in crate::service::entity) fn is_file_passed_over(&self) -> bool {
+    pub(in crate::service::entity) fn is_file_unused(&self) -> bool {
         let hosting = self.hosting.lock();
-        hosting.hosted.as_ref().is_some_and(|it| it.is_passed_over) && !hosting.machine.is_host()
+        hosting.hosted.as_ref().is_some_and(|hosted| hosted.is_file_unused)
+            && !hosting.machine.is_host()
     }
 
     /// Warns once that the local file is not used. `had_file` is true if an earlier incarnation of
     /// this node had the store that is in use.
     fn warn_of_unused_file(&self, hosting: &mut Hosting, had_file: bool) {
         let Some(hosted) = &mut hosting.hosted else { return };
-        if hosted.is_passed_over || !(had_file || self.has_used_file.load(Ordering::Relaxed)) {
+        if hosted.is_file_unused || !(had_file || self.has_used_file.load(Ordering::Relaxed)) {
             return;
         }
-        hosted.is_passed_over = true;
+        hosted.is_file_unused = true;
         let (code, kind) = (Code::EntityHostMismatch, &self.name);
         if had_file {
-            tracing::warn!(%code, %kind, "no entities run: this node {REPLACED}");
+            tracing::warn!(%code, %kind, "no entities run: this node {FILE_REPLACED}");
         } else {
-            tracing::warn!(%code, %kind, "states of entities in the file of this node {UNUSED}");
+            tracing::warn!(%code, %kind, "states of entities in the file of this node {FILE_UNUSED}");
         }
     }
 
     /// Returns whether this incarnation has synchronized the shared state with the other members.
     /// If not, starts a task that waits for the synchronization.
-    fn is_informed(&self, core: &Arc<Core>, hosting: &Hosting) -> bool {
-        let own = hosting.own.uid().get();
-        let is_informed = hosting.informed.load(Ordering::Acquire) == own;
-        if !is_informed && !hosting.is_asking.swap(true, Ordering::AcqRel) {
-            let (states, core_of_task) = (Arc::clone(&self.states), Arc::clone(core));
-            let (informed, is_asking) =
-                (Arc::clone(&hosting.informed), Arc::clone(&hosting.is_asking));
+    fn is_synchronized(&self, core: &Arc<Core>, hosting: &Hosting) -> bool {
+        let uid = hosting.local.uid().get();
+        let is_synchronized = hosting.synchronized_uid.load(Ordering::Acquire) == uid;
+        if !is_synchronized && !hosting.is_synchronizing.swap(true, Ordering::AcqRel) {
+            let (states, task_core) = (Arc::clone(&self.states), Arc::clone(core));
+            let (synchronized_uid, is_synchronizing) =
+                (Arc::clone(&hosting.synchronized_uid), Arc::clone(&hosting.is_synchronizing));
             core.tasks.spawn(async move {
-                states.when_ready(&core_of_task).await;
-                informed.store(own, Ordering::Release);
-                is_asking.store(false, Ordering::Release);
+                states.wait_for_sync(&task_core).await;
+                synchronized_uid.store(uid, Ordering::Release);
+                is_synchronizing.store(false, Ordering::Release);
             });
         }
-        is_informed
+        is_synchronized
     }
 }

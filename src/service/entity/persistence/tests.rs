@@ -8,8 +8,8 @@ async fn node() -> Node {
     Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap()
 }
 
-fn keep(store: &Store) -> Keep {
-    Keep::new("carts".into(), store.clone())
+fn entity_store(store: &Store) -> EntityStore {
+    EntityStore::new("carts".into(), store.clone())
 }
 
 fn entity(key: &str, epoch: u64) -> Entity {
@@ -23,7 +23,7 @@ fn state(byte: u8) -> Encoded {
 /// Passes a shard back and forth between two hosts, while the first host keeps its cached state.
 async fn check_stale_writes(first: &Store, second: &Store) {
     let node = node().await;
-    let (first, second) = (keep(first), keep(second));
+    let (first, second) = (entity_store(first), entity_store(second));
     let [one, two, three] = [1, 2, 3].map(|epoch| entity("ada", epoch));
     let absent = first.read(node.core(), (0, &one)).await.unwrap();
     assert_eq!((absent.state, absent.version), (None, Version::NONE));
@@ -31,10 +31,10 @@ async fn check_stale_writes(first: &Store, second: &Store) {
 
     assert_eq!(second.read(node.core(), (0, &two)).await.unwrap().version, cached);
     let current = second.write((0, &two), cached, Some(&state(2))).await.unwrap();
-    assert_eq!(first.write((0, &one), current, None).await, Err(NotKept::Overtaken(2)));
+    assert_eq!(first.write((0, &one), current, None).await, Err(PersistError::Fenced(2)));
     for base in [cached, Version::NONE] {
         for new in [Some(&state(3)), None] {
-            assert_eq!(first.write((0, &three), base, new).await, Err(NotKept::Stale));
+            assert_eq!(first.write((0, &three), base, new).await, Err(PersistError::Stale));
         }
     }
     let stored = first.read(node.core(), (0, &three)).await.unwrap();
@@ -43,12 +43,12 @@ async fn check_stale_writes(first: &Store, second: &Store) {
     // When writes with the same base version share a commit, only the first write succeeds.
     let write = async |byte| first.write((0, &three), current, Some(&state(byte))).await;
     let (winner, loser, other) = tokio::join!(write(4), write(5), write(6));
-    assert_eq!((loser, other), (Err(NotKept::Stale), Err(NotKept::Stale)));
+    assert_eq!((loser, other), (Err(PersistError::Stale), Err(PersistError::Stale)));
 
     // A stale write does not revive a removed state.
     let last = winner.unwrap();
     assert_eq!(first.write((0, &three), last, None).await, Ok(Version::NONE));
-    assert_eq!(first.write((0, &three), last, Some(&state(7))).await, Err(NotKept::Stale));
+    assert_eq!(first.write((0, &three), last, Some(&state(7))).await, Err(PersistError::Stale));
     assert_eq!(first.probe().await, Ok(()));
 }
 
@@ -82,16 +82,19 @@ mod postgres {
     async fn change_by_a_released_node_is_not_overwritten_after_the_epoch_was_lost() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
-        let keep = keep(&Store::connect(&url).await.unwrap());
+        let carts = entity_store(&Store::connect(&url).await.unwrap());
         let ada = entity("ada", 5);
-        let mut base = keep.write((0, &ada), Version::NONE, Some(&state(1))).await.unwrap();
+        let mut base = carts.write((0, &ada), Version::NONE, Some(&state(1))).await.unwrap();
         for change in ["state = 'other'", "format = 'other'"] {
             let sql = format!("UPDATE tellwire.entities SET {change}; DELETE FROM tellwire.shards");
             server.run(&url, &sql).unwrap();
-            assert_eq!(keep.write((0, &ada), base, Some(&state(2))).await, Err(NotKept::Stale));
-            base = keep.read(node().await.core(), (0, &ada)).await.unwrap().version;
+            assert_eq!(
+                carts.write((0, &ada), base, Some(&state(2))).await,
+                Err(PersistError::Stale)
+            );
+            base = carts.read(node().await.core(), (0, &ada)).await.unwrap().version;
         }
-        assert!(keep.write((0, &ada), base, Some(&state(2))).await.is_ok());
+        assert!(carts.write((0, &ada), base, Some(&state(2))).await.is_ok());
     }
 
     /// Clusters with different shard counts put the same key into different shards.
@@ -99,15 +102,17 @@ mod postgres {
     async fn one_of_two_writes_through_different_shards_wins() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
-        let first = keep(&Store::connect(&url).await.unwrap());
-        let second = keep(&Store::connect(&url).await.unwrap());
+        let first = entity_store(&Store::connect(&url).await.unwrap());
+        let second = entity_store(&Store::connect(&url).await.unwrap());
         for key in 0..50 {
             let entity = entity(&key.to_string(), 1);
             let mut base = Version::NONE;
             for [one, other] in [[1, 2].map(state), [3, 4].map(state)] {
                 let one = first.write((0, &entity), base, Some(&one));
                 base = match tokio::join!(one, second.write((1, &entity), base, Some(&other))) {
-                    (Ok(won), Err(NotKept::Stale)) | (Err(NotKept::Stale), Ok(won)) => won,
+                    (Ok(won), Err(PersistError::Stale)) | (Err(PersistError::Stale), Ok(won)) => {
+                        won
+                    }
                     both => panic!("{both:?}"),
                 };
             }
@@ -119,19 +124,19 @@ mod postgres {
         let Some(server) = Postgres::start().unwrap() else { return };
         let run = |sql: &str| server.run(&server.url("postgres", "postgres"), sql).unwrap();
         run("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
-        let keep = keep(&Store::connect(&server.url("app", "postgres")).await.unwrap());
+        let carts = entity_store(&Store::connect(&server.url("app", "postgres")).await.unwrap());
         let recovers = async || {
-            let probing = async { while keep.probe().await.is_err() {} };
+            let probing = async { while carts.probe().await.is_err() {} };
             timeout(Duration::from_secs(60), probing).await.unwrap();
         };
         for privilege in ["SELECT", "UPDATE"] {
             run(&format!("REVOKE {privilege} ON tellwire.entities FROM app"));
-            assert!(keep.probe().await.is_err(), "without {privilege}");
+            assert!(carts.probe().await.is_err(), "without {privilege}");
             run(&format!("GRANT {privilege} ON tellwire.entities TO app"));
             recovers().await;
         }
         server.crash().unwrap();
-        while keep.probe().await.is_ok() {}
+        while carts.probe().await.is_ok() {}
         server.start_again().unwrap();
         recovers().await;
     }
@@ -145,23 +150,23 @@ mod postgres {
         let runtime = runtime.worker_threads(1).max_blocking_threads(24).enable_all();
         runtime.build().unwrap().block_on(async {
             let (node, store) = (node().await, Store::connect(&url).await.unwrap());
-            let keep = Arc::new(keep(&store));
+            let carts = Arc::new(entity_store(&store));
             // Together, the states exceed the byte limit of one query.
             let state = |key: u16| Encoded { payload: key.to_be_bytes().repeat(5_000), ..state(0) };
             for key in 0..KEYS {
                 let entity = entity(&key.to_string(), 1);
-                keep.write((key % 64, &entity), Version::NONE, Some(&state(key))).await.unwrap();
+                carts.write((key % 64, &entity), Version::NONE, Some(&state(key))).await.unwrap();
             }
             let journal = node.journal::<u64>("numbers", &store).unwrap();
             let log = || fs::read_to_string(server.socket().with_file_name("log")).unwrap();
             let calls = || ["tellwire.entities", "write_2("].map(|sql| log().matches(sql).count());
             server.crash().unwrap();
-            while keep.probe().await.is_ok() {}
+            while carts.probe().await.is_ok() {}
             let before = calls();
 
             let mut reads = JoinSet::new();
             for key in 0..KEYS {
-                let (reader, core) = (Arc::clone(&keep), Arc::clone(node.core()));
+                let (reader, core) = (Arc::clone(&carts), Arc::clone(node.core()));
                 reads.spawn(async move {
                     // Half of the shards have a new epoch to claim.
                     let entity = entity(&key.to_string(), 1 + u64::from(key % 2));
@@ -171,15 +176,16 @@ mod postgres {
                 });
             }
             for shard in 0..64 {
-                let (keep, core) = (Arc::clone(&keep), Arc::clone(node.core()));
+                let (carts, core) = (Arc::clone(&carts), Arc::clone(node.core()));
                 let slots = shard << 10..=shard << 10 | 1_023;
-                reads.spawn(async move { keep.keys(&core, slots, "".into()).await.unwrap().len() });
+                reads
+                    .spawn(async move { carts.keys(&core, slots, "".into()).await.unwrap().len() });
                 let journal = journal.clone();
                 reads.spawn(async move { journal.newest().await.unwrap().try_into().unwrap() });
             }
             sleep(Duration::from_millis(200)).await;
-            let own_work = timeout(Duration::from_secs(15), spawn_blocking(|| ()));
-            own_work.await.expect("the blocking pool has a free thread").unwrap();
+            let blocking_task = timeout(Duration::from_secs(15), spawn_blocking(|| ()));
+            blocking_task.await.expect("the blocking pool has a free thread").unwrap();
 
             server.start_again().unwrap();
             assert_eq!(reads.join_all().await.into_iter().sum::<usize>(), usize::from(KEYS));

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::futures::Notified;
 
-use super::Running;
+use super::EntityRuntime;
 use super::gate::{Poll, Queues, Stage};
-use super::queue::{Queued, note_lost_messages, reject};
-use super::shard::{Cached, Life, Row, Shard, Step, unconfirmed};
+use super::queue::{Queued, record_lost_messages, reject};
+use super::shard::{Cached, EntityState, Row, Shard, Step, unconfirmed};
 use super::task::Task;
 use super::transfer::Arrival;
 use crate::address::Address;
@@ -22,16 +22,18 @@ use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, ReplyTo, TellError};
 #[cfg(feature = "store")]
-use crate::service::entity::persistence::Keep;
+use crate::service::entity::persistence::EntityStore;
 use crate::service::entity::persistence::Version;
 use crate::service::entity::service::NOT_HERE;
 use crate::service::entity::shard_of;
 use crate::service::entity::watch_list::{Targets, Watchlist};
 use crate::service::watch::Terminated;
-use crate::service::watch::entity::Watched;
+use crate::service::watch::entity::TargetName;
 
 /// The entities of a kind, with their types erased.
-pub(in crate::service::entity) trait Runs: Send + Sync {
+pub(in crate::service::entity) trait RuntimeControl:
+    Send + Sync
+{
     /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
     /// shards. Returns the transferred watches.
     fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)>;
@@ -62,25 +64,25 @@ pub(in crate::service::entity) trait Runs: Send + Sync {
     /// epoch in which the shard is known to have been open on any node.
     fn end(&self, shards: &[(u16, u64)]);
     /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
-    fn active(&self) -> Vec<(u16, u32)>;
+    fn entities_per_shard(&self) -> Vec<(u16, u32)>;
     /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
-    fn longest_awaited(&self) -> Option<(Instant, Arc<str>)>;
+    fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)>;
     /// Returns the number of entities in memory.
-    fn here(&self) -> usize;
+    fn entity_count(&self) -> usize;
     /// Returns the number of entities whose state is only in memory.
-    fn states(&self) -> usize;
+    fn volatile_state_count(&self) -> usize;
     /// Passivates idle entities, and restarts remembered entities.
     fn maintain(&self);
     /// Returns whether the actors need a graceful stop instead of just being dropped.
-    fn has_end(&self) -> bool;
+    fn needs_graceful_stop(&self) -> bool;
     /// Returns whether a shard accepts messages on this node.
-    fn has(&self, shard: u16) -> bool;
+    fn accepts_shard(&self, shard: u16) -> bool;
     /// Returns the shards for which the store has reported a later epoch.
     fn take_overtaken(&self) -> Vec<(u16, u64)>;
     /// Returns the store of a persistent kind.
     #[cfg(feature = "store")]
-    fn keep(&self) -> Option<&Keep>;
+    fn store(&self) -> Option<&EntityStore>;
     /// Returns whether a commit has succeeded since the last call.
     #[cfg(feature = "store")]
     fn take_has_committed(&self) -> bool;
@@ -91,13 +93,18 @@ pub(in crate::service::entity) trait Runs: Send + Sync {
     fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist));
     /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
     /// shard is not open on this node.
-    fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool;
+    fn notify_terminated(
+        &self,
+        key: &Arc<str>,
+        watched: &TargetName,
+        terminated: &Terminated,
+    ) -> bool;
 }
 
 /// The entries of a shard transfer, by entity key.
 pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, TellError>;
 
-/// The result of [`Runs::poll`].
+/// The result of [`RuntimeControl::poll`].
 #[derive(Debug, Default)]
 pub(in crate::service::entity) struct Progress {
     /// The shards that have reached the stage.
@@ -106,7 +113,7 @@ pub(in crate::service::entity) struct Progress {
     pub(in crate::service::entity) deadline: Option<Instant>,
 }
 
-impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
     fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
         let mut watches = Vec::new();
         let Some(core) = self.core.upgrade() else { return watches };
@@ -123,8 +130,8 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn pause(&self, shards: &[u16]) {
         for shard in shards {
-            if let Some(here) = self.place(*shard).as_mut() {
-                here.gate.pause(now());
+            if let Some(local) = self.lock_shard(*shard).as_mut() {
+                local.gate.pause(now());
             }
         }
     }
@@ -137,14 +144,15 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn close(&self, shard: u16, queues: Queues) {
         let Some(core) = self.core.upgrade() else { return };
-        let mut place = self.place(shard);
-        let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else { return };
-        here.gate.close(queues, now());
-        here.wake_tasks(&core.tasks.interrupted);
-        if self.recipe.ends_before_move() {
-            let idle = here.rows.iter().filter(|(_, row)| matches!(row.life, Life::Idle { .. }));
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
+        local.gate.close(queues, now());
+        local.wake_tasks(&core.tasks.interrupted);
+        if self.factory.stops_before_move() {
+            let idle =
+                local.rows.iter().filter(|(_, row)| matches!(row.state, EntityState::Idle { .. }));
             for key in idle.map(|(key, _)| Arc::clone(key)).collect::<Vec<_>>() {
-                let task = Task::new(self, here, shard, &key, Some(Step::Stop));
+                let task = Task::new(self, local, shard, &key, Some(Step::Stop));
                 task.into_iter().for_each(Task::spawn);
             }
         }
@@ -181,19 +189,19 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed> {
         let mut left_behind = Vec::new();
-        let mut place = self.place(shard);
-        let here =
-            place.as_mut().filter(|here| here.gate.is_closed() && here.epoch < next_epoch)?;
-        let error = here.loss();
-        let packed = self.pack_shard(here, next_epoch, to, &mut left_behind);
-        drop(place);
+        let mut guard = self.lock_shard(shard);
+        let local =
+            guard.as_mut().filter(|local| local.gate.is_closed() && local.epoch < next_epoch)?;
+        let error = local.loss_error();
+        let packed = self.pack_shard(local, next_epoch, to, &mut left_behind);
+        drop(guard);
         self.dispose(left_behind, error, ());
         Some(packed)
     }
 
     fn transfer_failed(&self, shard: u16, next_epoch: u64) {
-        let mut place = self.place(shard);
-        let transfer = place.as_mut().and_then(|here| here.transfer.as_mut());
+        let mut guard = self.lock_shard(shard);
+        let transfer = guard.as_mut().and_then(|local| local.transfer.as_mut());
         if let Some(transfer) = transfer.filter(|transfer| transfer.next_epoch == next_epoch) {
             transfer.in_doubt = transfer.in_doubt.saturating_sub(1);
         }
@@ -217,49 +225,50 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
-            let Some(mut ended) = self.place(*shard).take() else { continue };
+            let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
             ended.cancel.cancel();
             ended.wake.cancel();
             // Active entities are subtracted from the count by their own tasks.
-            self.idle.ended(ended.rows.len() - ended.tasks);
+            self.idle.decrement(ended.rows.len() - ended.tasks);
             let queued = ended.extract(|_| true);
             let is_transferred = ended.is_in_doubt()
                 && ended.transfer.is_some_and(|transfer| transfer.next_epoch == *last_epoch);
             if is_transferred {
-                self.dispose(Vec::new(), ended.loss(), (ended.rows, queued));
+                self.dispose(Vec::new(), ended.loss_error(), (ended.rows, queued));
             } else {
-                self.dispose(queued, ended.loss(), ended.rows);
+                self.dispose(queued, ended.loss_error(), ended.rows);
             }
         }
         let is_ended = |shard: u16| shards.iter().any(|(ended, _)| *ended == shard);
-        self.watchers.all_ended(|key| is_ended(shard_of(key, self.of())));
+        self.watchers.notify_matching(|key| is_ended(shard_of(key, self.shard_count())));
         self.progress.notify_waiters();
     }
 
     #[cfg(feature = "admin")]
-    fn longest_awaited(&self) -> Option<(Instant, Arc<str>)> {
-        let of_shard =
-            |shard| self.place(shard).as_mut().filter(|here| here.tasks > 0)?.longest_awaited();
-        (0..self.of()).filter_map(of_shard).min()
+    fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
+        let shard_backlog = |shard| {
+            self.lock_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
+        };
+        (0..self.shard_count()).filter_map(shard_backlog).min()
     }
 
-    fn active(&self) -> Vec<(u16, u32)> {
+    fn entities_per_shard(&self) -> Vec<(u16, u32)> {
         let count = |shard: u16| {
-            let place = self.place(shard);
-            let here = place.as_ref().filter(|here| !here.rows.is_empty())?;
-            let count = u32::try_from(here.rows.len()).ok();
-            let count = count.filter(|_| !here.has_turn_older_than(LONG_TURN));
+            let guard = self.lock_shard(shard);
+            let local = guard.as_ref().filter(|local| !local.rows.is_empty())?;
+            let count = u32::try_from(local.rows.len()).ok();
+            let count = count.filter(|_| !local.has_turn_older_than(LONG_TURN));
             Some((shard, count.unwrap_or(Holdings::BUSY)))
         };
-        (0..self.of()).filter_map(count).collect()
+        (0..self.shard_count()).filter_map(count).collect()
     }
 
-    fn here(&self) -> usize {
+    fn entity_count(&self) -> usize {
         self.idle.count()
     }
 
-    fn states(&self) -> usize {
-        if self.keep.is_none() && self.recipe.travel.is_some() { self.here() } else { 0 }
+    fn volatile_state_count(&self) -> usize {
+        if self.store.is_none() && self.factory.codec.is_some() { self.entity_count() } else { 0 }
     }
 
     fn maintain(&self) {
@@ -273,8 +282,8 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
     }
 
     #[cfg(feature = "store")]
-    fn keep(&self) -> Option<&Keep> {
-        self.keep.as_ref()
+    fn store(&self) -> Option<&EntityStore> {
+        self.store.as_ref()
     }
 
     #[cfg(feature = "store")]
@@ -283,115 +292,123 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
     }
 
     fn watch(&self, key: Arc<str>, asker: ReplyTo) {
-        let place = self.place(shard_of(&key, self.of()));
+        let guard = self.lock_shard(shard_of(&key, self.shard_count()));
         // A persistent entity exists even while passivated.
-        let exists = |here: &Shard<T, A>| self.keep.is_some() || here.rows.contains_key(&key);
-        if place.as_ref().is_some_and(exists) {
+        let exists = |local: &Shard<T, A>| self.store.is_some() || local.rows.contains_key(&key);
+        if guard.as_ref().is_some_and(exists) {
             self.watchers.add(key, asker);
         } else {
-            asker.answer(&NOT_HERE);
+            asker.reply_from_service(&NOT_HERE);
         }
     }
 
     fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist)) {
-        if let Some(here) = self.place(shard_of(key, self.of())).as_mut() {
-            let list = here.watching.entry(Arc::clone(key)).or_default();
+        if let Some(local) = self.lock_shard(shard_of(key, self.shard_count())).as_mut() {
+            let list = local.watches.entry(Arc::clone(key)).or_default();
             change(list);
             if list.is_empty() {
-                here.watching.remove(key);
+                local.watches.remove(key);
             }
         }
     }
 
-    fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool {
-        let shard = shard_of(key, self.of());
+    fn notify_terminated(
+        &self,
+        key: &Arc<str>,
+        watched: &TargetName,
+        terminated: &Terminated,
+    ) -> bool {
+        let shard = shard_of(key, self.shard_count());
         // The watch may have been created on a node whose program accepts `Terminated`, although
         // this program does not.
         let Some(wrap) = self.wrap_terminated.get() else { return true };
-        let mut place = self.place(shard);
-        let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else { return false };
-        here.watching.get_mut(key).into_iter().for_each(|list| list.remove(watched));
-        let sender = Some(Arc::new(end.path.clone()));
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
+            return false;
+        };
+        local.watches.get_mut(key).into_iter().for_each(|list| list.remove(watched));
+        let sender = Some(Arc::new(terminated.path.clone()));
         let envelope = Envelope { sender, ..Envelope::default() };
-        self.push_to(place, shard, key, Delivery::new(wrap(end.clone()), envelope));
+        self.push_to(guard, shard, key, Delivery::new(wrap(terminated.clone()), envelope));
         true
     }
 
-    fn has_end(&self) -> bool {
-        self.recipe.end.is_some()
+    fn needs_graceful_stop(&self) -> bool {
+        self.factory.stop.is_some()
     }
 
-    fn has(&self, shard: u16) -> bool {
-        self.place(shard).as_ref().is_some_and(|here| !here.gate.is_closed())
+    fn accepts_shard(&self, shard: u16) -> bool {
+        self.lock_shard(shard).as_ref().is_some_and(|local| !local.gate.is_closed())
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     fn open_shard(&self, core: &Core, shard: u16, epoch: u64, arrival: Option<Arrival<A>>) {
         let (actors, tells) = arrival.map_or_else(Default::default, |arrival| {
             let unpack = |(key, tell)| Some((key, self.unpack_tell(core, &arrival.from, &tell)?));
             (arrival.actors, arrival.tells.into_iter().filter_map(unpack).collect::<Vec<_>>())
         });
-        let mut place = self.place(shard);
-        if let Some(here) = place.as_mut() {
-            self.reopen(core, here);
+        let mut guard = self.lock_shard(shard);
+        if let Some(local) = guard.as_mut() {
+            self.reopen(core, local);
         }
-        let here = place.get_or_insert_with(|| {
+        let local = guard.get_or_insert_with(|| {
             let instance = self.instances.fetch_add(1, Ordering::Relaxed);
-            Shard::new(instance, &core.tasks.interrupted, Arc::clone(&self.waiting))
+            Shard::new(instance, &core.tasks.interrupted, Arc::clone(&self.queued_bytes))
         });
-        here.epoch = epoch;
+        local.epoch = epoch;
         for (key, actor) in actors {
-            if here.rows.contains_key(&key) {
+            if local.rows.contains_key(&key) {
                 continue;
             }
             let since = now();
-            self.idle.began();
-            self.idle.rests(shard, &key, since);
-            let life = Life::Idle { cached: Cached { actor, version: Version::NONE }, since };
-            here.rows.insert(key, Row { life, is_listed: self.idle.is_bounded() });
+            self.idle.increment();
+            self.idle.push_idle(shard, &key, since);
+            let state =
+                EntityState::Idle { cached: Cached { actor, version: Version::NONE }, since };
+            local.rows.insert(key, Row { state, is_listed: self.idle.is_bounded() });
         }
         for (key, queued) in tells {
-            self.enqueue(here, shard, &key, queued).into_iter().for_each(Task::spawn);
+            self.enqueue(local, shard, &key, queued).into_iter().for_each(Task::spawn);
         }
     }
 
     /// Takes back a shard whose handoff has failed. Another node may have owned the shard in the
     /// meantime.
-    fn reopen(&self, core: &Core, here: &mut Shard<T, A>) {
-        let in_doubt = if here.is_in_doubt() { here.extract(|_| true) } else { Vec::new() };
+    fn reopen(&self, core: &Core, local: &mut Shard<T, A>) {
+        let in_doubt = if local.is_in_doubt() { local.extract(|_| true) } else { Vec::new() };
         let (stale, removed_rows) =
-            if self.caches_stored_state() { here.evict() } else { Default::default() };
-        self.idle.ended(removed_rows);
+            if self.caches_stored_state() { local.evict() } else { Default::default() };
+        self.idle.decrement(removed_rows);
         self.dispose(in_doubt, unconfirmed(), stale);
-        here.transfer = None;
-        here.gate.reopen();
-        here.wake_tasks(&core.tasks.interrupted);
+        local.transfer = None;
+        local.gate.reopen();
+        local.wake_tasks(&core.tasks.interrupted);
     }
 
     fn poll_shard(&self, core: &Core, shard: u16, stage: Stage) -> Poll {
-        let mut place = self.place(shard);
-        let Some(here) = place.as_mut() else { return Poll::Abandoned };
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut() else { return Poll::Abandoned };
         let now = now();
-        let hurried =
-            self.is_urgent.load(Ordering::Relaxed).then(|| here.gate.hurry(now)).flatten();
-        let poll = hurried.unwrap_or_else(|| {
-            let has_work = here.has_work(self.recipe.ends_before_move());
-            here.gate.poll(stage, now, has_work)
+        let expedited =
+            self.is_urgent.load(Ordering::Relaxed).then(|| local.gate.expedite(now)).flatten();
+        let poll = expedited.unwrap_or_else(|| {
+            let has_work = local.has_work(self.factory.stops_before_move());
+            local.gate.poll(stage, now, has_work)
         });
         match poll {
-            Poll::Resume => here.wake_tasks(&core.tasks.interrupted),
+            Poll::Resume => local.wake_tasks(&core.tasks.interrupted),
             Poll::Cancel => {
-                here.cancel_turns(&core.tasks.interrupted);
+                local.cancel_turns(&core.tasks.interrupted);
                 if let Some(held_back) = core.log.admit() {
-                    let turns = here.gate.running();
+                    let turns = local.gate.running();
                     tracing::warn!(kind = %self.kind, shard, turns, held_back, "cancelling running entity handlers to hand off their shard");
                 }
             }
             // Asks are not transferred. Their callers retry at the next owner.
             Poll::Reached if stage == Stage::Closed => {
-                let asks = here.extract(|queued| queued.envelope.reply.is_some());
-                drop(place);
+                let asks = local.extract(|queued| queued.envelope.reply.is_some());
+                drop(guard);
                 let askers = asks.into_iter().filter_map(|ask| ask.envelope.reply);
                 askers.for_each(|asker| asker.fail(Reason::MailboxGone));
             }
@@ -404,7 +421,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     /// `Drop` runs application code. A shutdown waits for the task.
     fn dispose(&self, lost: Vec<Queued<T>>, error: DeliverError, values: impl Send + 'static) {
         let Some(core) = self.core.upgrade() else { return };
-        note_lost_messages(&core, &lost);
+        record_lost_messages(&core, &lost);
         core.tasks.spawn_actor(async move {
             lost.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
             drop(values);

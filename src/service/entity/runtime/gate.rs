@@ -140,9 +140,9 @@ impl Gate {
     /// Advances towards `stage`. `has_work` states whether queues must still be drained, or actors
     /// stopped, before the shard is closed.
     pub(super) fn poll(&mut self, stage: Stage, now: Instant, has_work: bool) -> Poll {
-        let is_quiet = self.running == 0;
+        let is_idle = self.running == 0;
         match (stage, self.phase) {
-            (Stage::Paused, Phase::Pausing { .. }) if is_quiet => {
+            (Stage::Paused, Phase::Pausing { .. }) if is_idle => {
                 self.phase = Phase::Paused;
                 Poll::Reached
             }
@@ -151,7 +151,7 @@ impl Gate {
                 self.phase = Phase::Yielding { since, resumed: now, slow: self.running };
                 Poll::Resume
             }
-            (Stage::Closed, Phase::Draining | Phase::Closing { .. }) if is_quiet && !has_work => {
+            (Stage::Closed, Phase::Draining | Phase::Closing { .. }) if is_idle && !has_work => {
                 self.phase = Phase::Closed;
                 Poll::Reached
             }
@@ -163,7 +163,7 @@ impl Gate {
 
     /// Stops admitting turns for an urgent handoff. Returns the next action if turns are still
     /// running; otherwise, [`poll`](Self::poll) decides.
-    pub(super) fn hurry(&mut self, now: Instant) -> Option<Poll> {
+    pub(super) fn expedite(&mut self, now: Instant) -> Option<Poll> {
         match self.phase {
             Phase::Yielding { .. } => self.pause(now),
             Phase::Draining => self.close(Queues::Move, now),
@@ -219,13 +219,13 @@ mod tests {
         let start = Instant::now();
         let mut gate = Gate::default();
         gate.turn_began();
-        assert_eq!(gate.hurry(start), None, "an open shard is not moving");
+        assert_eq!(gate.expedite(start), None, "an open shard is not moving");
         gate.close(Queues::Drain, start);
-        assert_eq!(gate.hurry(start), Some(Poll::Wait(Some(start + CANCEL_AFTER))));
+        assert_eq!(gate.expedite(start), Some(Poll::Wait(Some(start + CANCEL_AFTER))));
         assert!(!gate.admits_turns());
-        assert_eq!(gate.hurry(start + CANCEL_AFTER), Some(Poll::Cancel));
+        assert_eq!(gate.expedite(start + CANCEL_AFTER), Some(Poll::Cancel));
         gate.turn_ended(start, start + SECOND);
-        assert_eq!(gate.hurry(start + SECOND), None);
+        assert_eq!(gate.expedite(start + SECOND), None);
         assert_eq!(gate.poll(Stage::Closed, start + SECOND, false), Poll::Reached);
     }
 }

@@ -19,8 +19,8 @@ use crate::node::{Delivery, Encoded, Envelope, RemoteRef, Room, TellError};
 
 /// A message for an entity that handles `T`.
 pub(in crate::service::entity) enum Message<T> {
-    Own(T, Encode<T>),
-    Other(Box<dyn Convertible<T>>),
+    Native(T, Encode<T>),
+    Convertible(Box<dyn Convertible<T>>),
 }
 
 /// A queued message with its envelope.
@@ -55,11 +55,11 @@ pub(super) struct Queue<T> {
 
 impl<T: Send + 'static> Message<T> {
     /// Returns the wrapper for messages that need no conversion.
-    pub(in crate::service::entity) fn own() -> Wrap<T, T>
+    pub(in crate::service::entity) fn native() -> Wrap<T, T>
     where
         T: RemoteMessage,
     {
-        Arc::new(|message| Self::Own(message, RemoteRef::encode_value))
+        Arc::new(|message| Self::Native(message, RemoteRef::encode_value))
     }
 
     /// Returns the wrapper for messages that `convert` turns into `T`.
@@ -68,24 +68,24 @@ impl<T: Send + 'static> Message<T> {
     ) -> Wrap<M, T> {
         let convert = Arc::new(convert);
         Arc::new(move |message| {
-            Self::Other(Box::new(Unconverted { message, convert: Arc::clone(&convert) }))
+            Self::Convertible(Box::new(Unconverted { message, convert: Arc::clone(&convert) }))
         })
     }
 
     /// Converts the message into the type that the entity handles. Returns `None` if the
     /// application's conversion panics.
-    pub(super) fn open(self) -> Option<T> {
+    pub(super) fn into_inner(self) -> Option<T> {
         match self {
-            Self::Own(message, _) => Some(message),
-            Self::Other(message) => catch_unwind(AssertUnwindSafe(|| message.convert())).ok(),
+            Self::Native(message, _) => Some(message),
+            Self::Convertible(message) => catch_unwind(AssertUnwindSafe(|| message.convert())).ok(),
         }
     }
 
     /// Encodes the message in a version and format that the peer accepts.
     pub(super) fn encode(&self, to: &RemoteRef) -> Result<Encoded, TellError> {
         match self {
-            Self::Own(message, encode) => encode(to, message),
-            Self::Other(message) => message.encode(to),
+            Self::Native(message, encode) => encode(to, message),
+            Self::Convertible(message) => message.encode(to),
         }
     }
 }
@@ -207,9 +207,9 @@ impl<T> Default for Queue<T> {
 
 /// Marks the shutdown report as incomplete if queued messages are lost during a shutdown,
 /// regardless of their dead letter reason.
-pub(super) fn note_lost_messages<T>(core: &Core, lost: &[Queued<T>]) {
+pub(super) fn record_lost_messages<T>(core: &Core, lost: &[Queued<T>]) {
     if !lost.is_empty() && core.is_stopping() {
-        hooks::leave_undone(core);
+        hooks::mark_handover_incomplete(core);
     }
 }
 

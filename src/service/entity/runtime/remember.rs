@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, interval, sleep};
 
-use super::Running;
-use super::shard::{Life, Step};
+use super::EntityRuntime;
+use super::shard::{EntityState, Step};
 use super::task::{Absence, Task};
 use crate::backoff::Backoff;
 use crate::diagnostic::Code;
@@ -40,9 +40,9 @@ struct Restart {
     is_pending: bool,
 }
 
-type Pace = Arc<tokio::sync::Mutex<Interval>>;
+type RateLimiter = Arc<tokio::sync::Mutex<Interval>>;
 
-impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Enables remembered entities for this kind.
     pub(in crate::service::entity) fn remember(&self) {
         self.remembered.get_or_init(Remembered::default);
@@ -50,8 +50,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
 
     /// Activates the stored entities of shards that have opened.
     pub(super) fn activate_remembered(&self, core: &Arc<Core>, shards: &[(u16, u64)]) {
-        if let Some(running) = self.remembered.get().and(self.own.upgrade()) {
-            core.tasks.spawn(running.activate_shards(Arc::clone(core), shards.to_vec()));
+        if let Some(runtime) = self.remembered.get().and(self.this.upgrade()) {
+            core.tasks.spawn(runtime.activate_shards(Arc::clone(core), shards.to_vec()));
         }
     }
 
@@ -88,54 +88,61 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         for key in due.iter().take_while(|_| !self.idle.is_full()) {
             self.activate_absent(key);
         }
-        if let Some(has_ended) = self.recipe.has_ended {
+        if let Some(has_stopped) = self.factory.has_stopped {
             let mut checked_at = remembered.checked_at.lock();
-            if checked_at.is_none_or(|at| at + CHECK_INTERVAL <= now) {
+            if checked_at.is_none_or(|checked_at| checked_at + CHECK_INTERVAL <= now) {
                 *checked_at = Some(now);
-                (0..self.of()).for_each(|shard| self.stop_ended_actors(shard, has_ended));
+                (0..self.shard_count())
+                    .for_each(|shard| self.stop_ended_actors(shard, has_stopped));
             }
         }
     }
 
     /// Removes the idle actors of other frameworks that have stopped on their own.
-    fn stop_ended_actors(&self, shard: u16, has_ended: fn(&A) -> bool) {
-        let mut place = self.place(shard);
-        let Some(here) = place.as_mut().filter(|here| here.gate.is_open()) else { return };
-        let ended = here.rows.iter().filter(
-            |(_, row)| matches!(&row.life, Life::Idle { cached, .. } if has_ended(&cached.actor)),
+    fn stop_ended_actors(&self, shard: u16, has_stopped: fn(&A) -> bool) {
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut().filter(|local| local.gate.is_open()) else { return };
+        let ended = local.rows.iter().filter(
+            |(_, row)| matches!(&row.state, EntityState::Idle { cached, .. } if has_stopped(&cached.actor)),
         );
         for key in ended.map(|(key, _)| Arc::clone(key)).collect::<Vec<_>>() {
-            Task::new(self, here, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
+            Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
         }
     }
 
     async fn activate_shards(self: Arc<Self>, core: Arc<Core>, shards: Vec<(u16, u64)>) {
         let Some(remembered) = self.remembered.get() else { return };
         let _activating = remembered.activating.lock().await;
-        let pace = Arc::new(tokio::sync::Mutex::new(interval(ACTIVATION_INTERVAL)));
+        let limiter = Arc::new(tokio::sync::Mutex::new(interval(ACTIVATION_INTERVAL)));
         // Concurrent listings share their round trips to the store.
         for batch in shards.chunks(CONCURRENT_SHARDS) {
             let mut tasks = JoinSet::new();
             for (shard, epoch) in batch {
-                let (core_of_task, pace) = (Arc::clone(&core), Arc::clone(&pace));
-                let task = Arc::clone(&self).activate_shard(core_of_task, *shard, *epoch, pace);
+                let (task_core, limiter) = (Arc::clone(&core), Arc::clone(&limiter));
+                let task = Arc::clone(&self).activate_shard(task_core, *shard, *epoch, limiter);
                 tasks.spawn_on(task, &core.tasks.runtime);
             }
             while tasks.join_next().await.is_some() {}
         }
     }
 
-    async fn activate_shard(self: Arc<Self>, core: Arc<Core>, shard: u16, epoch: u64, pace: Pace) {
-        let Some(keep) = &self.keep else { return };
-        let mut slots = slots(shard, self.of());
+    async fn activate_shard(
+        self: Arc<Self>,
+        core: Arc<Core>,
+        shard: u16,
+        epoch: u64,
+        limiter: RateLimiter,
+    ) {
+        let Some(store) = &self.store else { return };
+        let mut slots = slots(shard, self.shard_count());
         let mut after = Arc::<str>::from("");
         let is_open = || {
-            self.place(shard)
+            self.lock_shard(shard)
                 .as_ref()
-                .is_some_and(|here| here.gate.is_open() && here.epoch == epoch)
+                .is_some_and(|local| local.gate.is_open() && local.epoch == epoch)
         };
         while is_open() {
-            let Ok(keys) = keep.keys(&core, slots.clone(), Arc::clone(&after)).await else {
+            let Ok(keys) = store.keys(&core, slots.clone(), Arc::clone(&after)).await else {
                 sleep(MIN_BACKOFF).await;
                 continue;
             };
@@ -143,7 +150,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
             slots = slot_of(last)..=*slots.end();
             after = Arc::clone(last);
             for key in &keys {
-                pace.lock().await.tick().await;
+                limiter.lock().await.tick().await;
                 if self.idle.is_full() {
                     return;
                 }
@@ -155,19 +162,19 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     /// Activates an entity, unless the entity is in memory or its shard is not open. A shard that
     /// reopens activates all of its entities.
     fn activate_absent(&self, key: &Arc<str>) {
-        let shard = shard_of(key, self.of());
-        let mut place = self.place(shard);
-        let here =
-            place.as_mut().filter(|here| here.gate.is_open() && !here.rows.contains_key(key));
-        let task = here.and_then(|here| Task::new(self, here, shard, key, Some(Step::Activate)));
-        drop(place);
+        let shard = shard_of(key, self.shard_count());
+        let mut guard = self.lock_shard(shard);
+        let local =
+            guard.as_mut().filter(|local| local.gate.is_open() && !local.rows.contains_key(key));
+        let task = local.and_then(|local| Task::new(self, local, shard, key, Some(Step::Activate)));
+        drop(guard);
         task.into_iter().for_each(Task::spawn);
     }
 }
 
 /// Returns the range of store slots that contains the keys of a shard.
-fn slots(shard: u16, of: u16) -> RangeInclusive<u16> {
-    let bits = u16::BITS - of.trailing_zeros();
+fn slots(shard: u16, shard_count: u16) -> RangeInclusive<u16> {
+    let bits = u16::BITS - shard_count.trailing_zeros();
     let first = shard << bits;
     first..=first | !(u16::MAX << bits)
 }
@@ -190,11 +197,14 @@ mod tests {
 
     #[test]
     fn the_slots_of_a_shard_are_those_of_its_keys() {
-        for of in [16, 1_024, 16_384] {
+        for shard_count in [16, 1_024, 16_384] {
             for key in (0..2_000).map(|key| key.to_string()) {
-                assert!(slots(shard_of(&key, of), of).contains(&slot_of(&key)));
+                assert!(slots(shard_of(&key, shard_count), shard_count).contains(&slot_of(&key)));
             }
-            assert_eq!((*slots(0, of).start(), *slots(of - 1, of).end()), (0, u16::MAX));
+            assert_eq!(
+                (*slots(0, shard_count).start(), *slots(shard_count - 1, shard_count).end()),
+                (0, u16::MAX)
+            );
         }
     }
 }

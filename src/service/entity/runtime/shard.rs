@@ -37,14 +37,14 @@ pub(super) struct Shard<T, A> {
     pub(super) tasks: usize,
     pub(super) rows: HashMap<Arc<str>, Row<T, A>>,
     /// The number of bytes queued for all entities of the node.
-    pub(super) total: Arc<AtomicUsize>,
+    pub(super) queued_bytes: Arc<AtomicUsize>,
     /// The state of the queue transfer, after the first attempt.
     pub(super) transfer: Option<Transfer>,
     /// The watches of the shard's entities, including passivated persistent entities.
-    pub(super) watching: HashMap<Arc<str>, Watchlist>,
+    pub(super) watches: HashMap<Arc<str>, Watchlist>,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
-    pub(super) awaited: HashMap<Arc<str>, Instant>,
+    pub(super) backlog_since: HashMap<Arc<str>, Instant>,
 }
 
 /// The attempts to send a closed shard to its next owner.
@@ -56,12 +56,12 @@ pub(super) struct Transfer {
 }
 
 pub(super) struct Row<T, A> {
-    pub(super) life: Life<T, A>,
+    pub(super) state: EntityState<T, A>,
     /// Whether the entity is in the list of candidates for passivation.
     pub(super) is_listed: bool,
 }
 
-pub(super) enum Life<T, A> {
+pub(super) enum EntityState<T, A> {
     Idle {
         cached: Cached<A>,
         since: Instant,
@@ -109,19 +109,23 @@ pub(super) enum Step<T> {
 }
 
 impl<T, A> Shard<T, A> {
-    pub(super) fn new(instance: u64, node: &CancellationToken, total: Arc<AtomicUsize>) -> Self {
+    pub(super) fn new(
+        instance: u64,
+        parent: &CancellationToken,
+        queued_bytes: Arc<AtomicUsize>,
+    ) -> Self {
         Self {
             instance,
             epoch: 0,
             gate: Gate::default(),
-            cancel: node.child_token(),
-            wake: node.child_token(),
+            cancel: parent.child_token(),
+            wake: parent.child_token(),
             tasks: 0,
             rows: HashMap::new(),
-            total,
+            queued_bytes,
             transfer: None,
-            watching: HashMap::new(),
-            awaited: HashMap::new(),
+            watches: HashMap::new(),
+            backlog_since: HashMap::new(),
         }
     }
 
@@ -131,14 +135,14 @@ impl<T, A> Shard<T, A> {
         self.tasks += 1;
         let active = || {
             let queue = Queue::default();
-            Life::Active(Box::new(Active { queue, turn_began: None, parked: None }))
+            EntityState::Active(Box::new(Active { queue, turn_began: None, parked: None }))
         };
         let Some(row) = self.rows.get_mut(key) else {
-            self.rows.insert(Arc::clone(key), Row { life: active(), is_listed: false });
+            self.rows.insert(Arc::clone(key), Row { state: active(), is_listed: false });
             return true;
         };
-        let parked = mem::replace(&mut row.life, active()).into_cached();
-        if let Some(active) = row.life.active() {
+        let parked = mem::replace(&mut row.state, active()).into_cached();
+        if let Some(active) = row.state.active() {
             active.parked = parked;
         }
         false
@@ -146,7 +150,7 @@ impl<T, A> Shard<T, A> {
 
     /// Begins a turn of an active entity, and returns its parked actor.
     pub(super) fn begin_turn(&mut self, key: &str) -> Option<Cached<A>> {
-        let active = self.rows.get_mut(key)?.life.active()?;
+        let active = self.rows.get_mut(key)?.state.active()?;
         active.turn_began = Some(now());
         self.gate.turn_began();
         active.parked.take()
@@ -164,7 +168,7 @@ impl<T, A> Shard<T, A> {
         stops_before_move: bool,
     ) -> Step<T> {
         let Some(row) = self.rows.get_mut(key) else { return Step::Gone };
-        let Life::Active(active) = &mut row.life else { return Step::Gone };
+        let EntityState::Active(active) = &mut row.state else { return Step::Gone };
         let now = now();
         if let Some(began) = active.turn_began.take() {
             self.gate.turn_ended(began, now);
@@ -174,14 +178,17 @@ impl<T, A> Shard<T, A> {
         }
         let message = if self.gate.is_draining() {
             // A handoff must not wait for a peer that does not read its replies.
-            active.queue.pop_any(&self.total)
+            active.queue.pop_any(&self.queued_bytes)
         } else {
-            self.gate.admits_turns().then(|| active.queue.pop_ready(&self.total, core)).flatten()
+            self.gate
+                .admits_turns()
+                .then(|| active.queue.pop_ready(&self.queued_bytes, core))
+                .flatten()
         };
         let must_stop = stops_before_move && cached.is_some() && self.gate.is_closing();
         if let Some(step) = message.map(Step::Handle).or(must_stop.then_some(Step::Stop)) {
-            if !self.awaited.is_empty() {
-                self.awaited.remove(key);
+            if !self.backlog_since.is_empty() {
+                self.backlog_since.remove(key);
             }
             active.turn_began = Some(now);
             self.gate.turn_began();
@@ -199,13 +206,13 @@ impl<T, A> Shard<T, A> {
             self.rows.remove(key);
             return Step::Gone;
         };
-        row.life = Life::Idle { cached, since: now };
+        row.state = EntityState::Idle { cached, since: now };
         Step::Idle((!mem::replace(&mut row.is_listed, true)).then_some(now))
     }
 
     /// Returns the queue of an active entity, with the counter of all queued bytes.
     pub(super) fn queue(&mut self, key: &str) -> Option<(&mut Queue<T>, &AtomicUsize)> {
-        Some((&mut self.rows.get_mut(key)?.life.active()?.queue, &self.total))
+        Some((&mut self.rows.get_mut(key)?.state.active()?.queue, &self.queued_bytes))
     }
 
     /// Removes all messages of an active entity.
@@ -218,20 +225,20 @@ impl<T, A> Shard<T, A> {
     }
 
     /// Wakes the tasks that wait for the gate.
-    pub(super) fn wake_tasks(&mut self, node: &CancellationToken) {
-        mem::replace(&mut self.wake, node.child_token()).cancel();
+    pub(super) fn wake_tasks(&mut self, parent: &CancellationToken) {
+        mem::replace(&mut self.wake, parent.child_token()).cancel();
     }
 
-    pub(super) fn cancel_turns(&mut self, node: &CancellationToken) {
-        mem::replace(&mut self.cancel, node.child_token()).cancel();
+    pub(super) fn cancel_turns(&mut self, parent: &CancellationToken) {
+        mem::replace(&mut self.cancel, parent.child_token()).cancel();
     }
 
     /// Removes the queued messages that `select` picks.
     pub(super) fn extract(&mut self, mut select: impl FnMut(&Queued<T>) -> bool) -> Vec<Queued<T>> {
         let mut removed = Vec::new();
         if self.tasks > 0 {
-            for active in self.rows.values_mut().filter_map(|row| row.life.active()) {
-                active.queue.extract(&mut removed, &self.total, &mut select);
+            for active in self.rows.values_mut().filter_map(|row| row.state.active()) {
+                active.queue.extract(&mut removed, &self.queued_bytes, &mut select);
             }
         }
         removed
@@ -242,11 +249,11 @@ impl<T, A> Shard<T, A> {
         let mut evicted = Vec::new();
         let before = self.rows.len();
         for (key, mut row) in mem::take(&mut self.rows) {
-            if let Some(active) = row.life.active() {
+            if let Some(active) = row.state.active() {
                 evicted.extend(active.parked.take());
                 self.rows.insert(key, row);
             } else {
-                evicted.extend(row.life.into_cached());
+                evicted.extend(row.state.into_cached());
             }
         }
         (evicted, before - self.rows.len())
@@ -255,8 +262,10 @@ impl<T, A> Shard<T, A> {
     /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
     pub(super) fn has_work(&self, stops_before_move: bool) -> bool {
         let has_work = |row: &Row<T, A>| {
-            let has_queue = matches!(&row.life, Life::Active(active) if !active.queue.is_empty());
-            has_queue && self.gate.is_draining() || stops_before_move && row.life.cached().is_some()
+            let has_queue =
+                matches!(&row.state, EntityState::Active(active) if !active.queue.is_empty());
+            has_queue && self.gate.is_draining()
+                || stops_before_move && row.state.cached().is_some()
         };
         self.gate.is_closing() && (self.gate.running() > 0 || self.rows.values().any(has_work))
     }
@@ -264,9 +273,11 @@ impl<T, A> Shard<T, A> {
     /// Returns whether a turn has been running for `duration` or longer.
     pub(super) fn has_turn_older_than(&self, duration: Duration) -> bool {
         let now = now();
-        let is_old = |row: &Row<T, A>| match &row.life {
-            Life::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
-            Life::Idle { .. } => false,
+        let is_old = |row: &Row<T, A>| match &row.state {
+            EntityState::Active(active) => {
+                active.turn_began.is_some_and(|began| began + duration <= now)
+            }
+            EntityState::Idle { .. } => false,
         };
         self.gate.running() > 0 && self.rows.values().any(is_old)
     }
@@ -277,23 +288,23 @@ impl<T, A> Shard<T, A> {
     }
 
     /// Returns the error for queued messages that this node will not handle.
-    pub(super) fn loss(&self) -> DeliverError {
+    pub(super) fn loss_error(&self) -> DeliverError {
         if self.is_in_doubt() { unconfirmed() } else { Reason::ActorStopped.into() }
     }
 
     /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
-    pub(super) fn longest_awaited(&mut self) -> Option<(Instant, Arc<str>)> {
+    pub(super) fn oldest_backlog(&mut self) -> Option<(Instant, Arc<str>)> {
         for (key, row) in &self.rows {
-            if matches!(&row.life, Life::Active(active) if !active.queue.is_empty()) {
-                self.awaited.entry(Arc::clone(key)).or_insert_with(now);
+            if matches!(&row.state, EntityState::Active(active) if !active.queue.is_empty()) {
+                self.backlog_since.entry(Arc::clone(key)).or_insert_with(now);
             }
         }
-        self.awaited.iter().map(|(key, since)| (*since, Arc::clone(key))).min()
+        self.backlog_since.iter().map(|(key, since)| (*since, Arc::clone(key))).min()
     }
 }
 
-impl<T, A> Life<T, A> {
+impl<T, A> EntityState<T, A> {
     pub(super) fn active(&mut self) -> Option<&mut Active<T, A>> {
         match self {
             Self::Active(active) => Some(active),

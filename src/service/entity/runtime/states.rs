@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Running;
+use super::EntityRuntime;
 use super::queue::reject;
 use super::shard::Cached;
 use super::task::{Absence, Task};
@@ -24,13 +24,13 @@ use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Context, Encoded, Entity, Envelope};
 use crate::service::entity::diagnostics::report;
-use crate::service::entity::persistence::{NotKept, Stored, Version};
+use crate::service::entity::persistence::{PersistError, Stored, Version};
 
 /// The reason why an entity could not be activated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ActivationError {
     #[error("{}", describe(.0))]
-    Store(NotKept),
+    Store(PersistError),
     #[error("a kept state cannot be read by this program: {0}")]
     Unreadable(String),
     #[error("the entity cannot begin: its factory panicked")]
@@ -40,7 +40,7 @@ pub(super) enum ActivationError {
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Waits until this node may run entities, and creates the actor if necessary.
     pub(super) async fn activate(&mut self) -> Result<(), ActivationError> {
-        self.running.pulse.sure().await;
+        self.runtime.membership.wait_until_confirmed().await;
         if self.cached.is_some() {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             Ok(stored) => self.create_actor(stored).await,
             Err(error) => Err(ActivationError::Store(error)),
         };
-        self.note_activation(activated)
+        self.record_activation(activated)
     }
 
     /// Activates a remembered entity, unless the entity has been forgotten.
@@ -56,14 +56,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     pub(super) async fn activate_if_stored(&mut self) {
         let cancel = self.cancel.clone();
         let activation = async {
-            self.running.pulse.sure().await;
+            self.runtime.membership.wait_until_confirmed().await;
             let activated = match self.read().await {
                 Ok(Stored { state: None, .. }) => return self.absence = Absence::Retired,
                 Ok(stored) => self.create_actor(stored).await,
                 Err(error) => Err(ActivationError::Store(error)),
             };
             // No message is waiting for the error. The failure is reported with the restart.
-            drop(self.note_activation(activated));
+            drop(self.record_activation(activated));
         };
         cancel.run_until_cancelled(activation).await;
     }
@@ -77,21 +77,21 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         handled: Handled,
     ) -> bool {
         if handled == Handled::Failed {
-            let key = format!("most recently `{}`", self.entity.key);
+            let detail = format!("most recently `{}`", self.entity.key);
             report(
                 &self.core,
-                &self.running.kind,
+                &self.runtime.kind,
                 Code::EntityPanicked,
                 "a handler has panicked",
-                key,
+                detail,
             );
             return false;
         }
-        if self.running.keep.is_none() {
+        if self.runtime.store.is_none() {
             return true;
         }
-        let forgets = handled == Handled::Stops { forgets: true };
-        let state = if forgets { Ok(None) } else { self.running.state_of(&cached.actor) };
+        let forgets = handled == Handled::Stops { deletes_state: true };
+        let state = if forgets { Ok(None) } else { self.runtime.encode_state(&cached.actor) };
         let result = match state {
             Ok(state) if state == self.committed && !forgets => Ok(()),
             Ok(state) => self.write_unless_cancelled(cached.version, state).await.map(|version| {
@@ -100,7 +100,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             Err(error) => {
                 report(
                     &self.core,
-                    &self.running.kind,
+                    &self.runtime.kind,
                     Code::EntityStateFailed,
                     "a state cannot be kept",
                     &error,
@@ -108,13 +108,13 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 Err(format!("its state cannot be kept: {error}"))
             }
         };
-        if let Err(why) = &result {
-            if let Some(held_back) = self.core.log.admit_once((&self.running.kind, why)) {
-                tracing::warn!(entity = ?self.entity, why, held_back, "the state of an entity is not kept");
+        if let Err(error) = &result {
+            if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
+                tracing::warn!(entity = ?self.entity, error, held_back, "the state of an entity is not kept");
             }
         }
         let is_committed = result.is_ok();
-        cx.held().release(result);
+        cx.staged().release(result);
         is_committed
     }
 
@@ -136,7 +136,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Ok(version)
     }
 
-    fn note_activation(
+    fn record_activation(
         &mut self,
         activated: Result<Cached<A>, ActivationError>,
     ) -> Result<(), ActivationError> {
@@ -147,13 +147,13 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     async fn create_actor(&mut self, stored: Stored) -> Result<Cached<A>, ActivationError> {
-        let actor = self.running.make(&self.core, &self.entity, stored.state.as_ref())?;
+        let actor = self.runtime.build_actor(&self.core, &self.entity, stored.state.as_ref())?;
         let mut version = stored.version;
         // Store the key before the first turn, so that the entity is remembered even after a crash
         // during that turn.
-        if stored.state.is_none() && self.running.stores_keys() {
-            let state = self.running.state_of(&actor).map_err(|error| {
-                ActivationError::Store(NotKept::Failed(format!(
+        if stored.state.is_none() && self.runtime.stores_keys() {
+            let state = self.runtime.encode_state(&actor).map_err(|error| {
+                ActivationError::Store(PersistError::Failed(format!(
                     "its state cannot be kept: {error}"
                 )))
             })?;
@@ -162,29 +162,37 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Ok(Cached { actor, version })
     }
 
-    async fn read(&mut self) -> Result<Stored, NotKept> {
-        let running = Arc::clone(&self.running);
-        let Some(keep) = &running.keep else {
+    async fn read(&mut self) -> Result<Stored, PersistError> {
+        let runtime = Arc::clone(&self.runtime);
+        let Some(store) = &runtime.store else {
             return Ok(Stored { state: None, version: Version::NONE });
         };
         let mut entity = self.entity.clone();
         loop {
-            match keep.read(&self.core, (self.shard, &entity)).await {
-                Err(NotKept::Overtaken(epoch)) => entity.number = self.catch_up(&entity, epoch)?,
+            match store.read(&self.core, (self.shard, &entity)).await {
+                Err(PersistError::Fenced(epoch)) => {
+                    entity.number = self.retry_epoch(&entity, epoch)?
+                }
                 read => return read,
             }
         }
     }
 
-    async fn write(&mut self, base: Version, state: Option<&Encoded>) -> Result<Version, NotKept> {
-        let running = Arc::clone(&self.running);
-        let Some(keep) = &running.keep else { return Ok(base) };
+    async fn write(
+        &mut self,
+        base: Version,
+        state: Option<&Encoded>,
+    ) -> Result<Version, PersistError> {
+        let runtime = Arc::clone(&self.runtime);
+        let Some(store) = &runtime.store else { return Ok(base) };
         let mut entity = self.entity.clone();
         loop {
-            match keep.write((self.shard, &entity), base, state).await {
-                Err(NotKept::Overtaken(epoch)) => entity.number = self.catch_up(&entity, epoch)?,
+            match store.write((self.shard, &entity), base, state).await {
+                Err(PersistError::Fenced(epoch)) => {
+                    entity.number = self.retry_epoch(&entity, epoch)?
+                }
                 written => {
-                    running.has_committed.fetch_or(written.is_ok(), Ordering::Relaxed);
+                    runtime.has_committed.fetch_or(written.is_ok(), Ordering::Relaxed);
                     return written;
                 }
             }
@@ -193,22 +201,22 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     /// Returns the epoch for retrying a call that the store has refused because of the epoch
     /// `stored`. Fails if `stored` belongs to another owner.
-    fn catch_up(&self, entity: &Entity, stored: u64) -> Result<u64, NotKept> {
-        let own = self.with_shard(|here| here.epoch);
-        own.filter(|own| *own >= stored && *own > entity.number).ok_or_else(|| {
-            self.running.overtaken.lock().push((self.shard, stored));
-            NotKept::Overtaken(stored)
+    fn retry_epoch(&self, entity: &Entity, stored: u64) -> Result<u64, PersistError> {
+        let current = self.with_shard(|local| local.epoch);
+        current.filter(|current| *current >= stored && *current > entity.number).ok_or_else(|| {
+            self.runtime.overtaken.lock().push((self.shard, stored));
+            PersistError::Fenced(stored)
         })
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Returns the state of an actor in its stored form, or `None` without a store. For a custom
     /// actor type, the state is empty, because only the key is stored.
-    pub(super) fn state_of(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
-        match (&self.keep, &self.recipe.travel) {
+    pub(super) fn encode_state(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
+        match (&self.store, &self.factory.codec) {
             (None, _) => Ok(None),
-            (Some(_), Some(travel)) => (travel.write)(actor).map(Some),
+            (Some(_), Some(codec)) => (codec.encode_stored)(actor).map(Some),
             (Some(_), None) => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
         }
     }
@@ -219,26 +227,26 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         if self.remembered.get().is_some() {
             return true;
         }
-        self.keep.is_some() && self.recipe.travel.is_none()
+        self.store.is_some() && self.factory.codec.is_none()
     }
 
     /// Creates an actor from its stored state, or else with the factory.
-    fn make(
+    fn build_actor(
         &self,
         core: &Core,
         entity: &Entity,
         state: Option<&Encoded>,
     ) -> Result<A, ActivationError> {
-        if let Some((state, travel)) = state.zip(self.recipe.travel.as_ref()) {
-            return (travel.unpack)(core, state).map_err(|error| {
+        if let Some((state, codec)) = state.zip(self.factory.codec.as_ref()) {
+            return (codec.unpack)(core, state).map_err(|error| {
                 let error = ActivationError::Unreadable(error.to_string());
                 report(core, &self.kind, Code::EntityStateFailed, "a state cannot be read", &error);
                 error
             });
         }
-        catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone()))).map_err(|_| {
-            let key = format!("most recently for `{}`", entity.key);
-            report(core, &self.kind, Code::EntityPanicked, "their factory has panicked", key);
+        catch_unwind(AssertUnwindSafe(|| (self.factory.create)(entity.clone()))).map_err(|_| {
+            let detail = format!("most recently for `{}`", entity.key);
+            report(core, &self.kind, Code::EntityPanicked, "their factory has panicked", detail);
             ActivationError::Factory
         })
     }
@@ -249,7 +257,7 @@ impl ActivationError {
     pub(super) fn refuse(self, mut envelope: Envelope) {
         match (envelope.reply.take(), &self) {
             // The caller retries the ask at the new owner.
-            (Some(asker), Self::Store(NotKept::Overtaken(_))) => asker.fail(Reason::MailboxGone),
+            (Some(asker), Self::Store(PersistError::Fenced(_))) => asker.fail(Reason::MailboxGone),
             (Some(asker), _) => asker.fail_with(self),
             (None, _) => {
                 let detail = Some(self.to_string());
@@ -259,11 +267,11 @@ impl ActivationError {
     }
 }
 
-fn describe(error: &NotKept) -> String {
+fn describe(error: &PersistError) -> String {
     match error {
-        NotKept::Failed(why) => why.clone(),
-        NotKept::Stale => "the stored state changed since the entity read it".to_owned(),
-        NotKept::Overtaken(_) => "another node has the entity by now".to_owned(),
+        PersistError::Failed(message) => message.clone(),
+        PersistError::Stale => "the stored state changed since the entity read it".to_owned(),
+        PersistError::Fenced(_) => "another node has the entity by now".to_owned(),
     }
 }
 

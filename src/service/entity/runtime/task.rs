@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
-use super::Running;
-use super::queue::{Queued, note_lost_messages, reject};
+use super::EntityRuntime;
+use super::queue::{Queued, record_lost_messages, reject};
 use super::shard::{Cached, Shard, Step};
 use crate::event::Reason;
 use crate::node::actor::entity::Handled;
@@ -17,7 +17,7 @@ use crate::service::entity::HANDLING;
 
 /// The state of an entity's task.
 pub(super) struct Task<T, A> {
-    pub(super) running: Arc<Running<T, A>>,
+    pub(super) runtime: Arc<EntityRuntime<T, A>>,
     pub(super) core: Arc<Core>,
     pub(super) shard: u16,
     /// The [`Shard::instance`] to which the task belongs.
@@ -49,29 +49,29 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Makes an idle or absent entity active. A `first` step begins a turn without consulting the
     /// gate. Returns `None` if the node has been dropped.
     pub(super) fn new(
-        running: &Running<T, A>,
-        here: &mut Shard<T, A>,
+        runtime: &EntityRuntime<T, A>,
+        local: &mut Shard<T, A>,
         shard: u16,
         key: &Arc<str>,
         first: Option<Step<T>>,
     ) -> Option<Self> {
-        let core = running.core.upgrade()?;
-        let running = running.own.upgrade()?;
-        running.tasks.fetch_add(1, Ordering::Relaxed);
-        if here.activate(key) {
-            running.idle.began();
+        let core = runtime.core.upgrade()?;
+        let runtime = runtime.this.upgrade()?;
+        runtime.tasks.fetch_add(1, Ordering::Relaxed);
+        if local.activate(key) {
+            runtime.idle.increment();
         }
         Some(Self {
             core,
             shard,
-            instance: here.instance,
-            entity: Entity::new(Arc::clone(&running.kind), Arc::clone(key), here.epoch),
-            cancel: here.cancel.clone(),
-            cached: first.as_ref().and_then(|_| here.begin_turn(key)),
+            instance: local.instance,
+            entity: Entity::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch),
+            cancel: local.cancel.clone(),
+            cached: first.as_ref().and_then(|_| local.begin_turn(key)),
             committed: None,
             absence: Absence::Unloaded,
             first,
-            running,
+            runtime,
         })
     }
 
@@ -82,8 +82,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     /// Runs `action` on the shard, unless this node has released the shard since the task began.
     pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard<T, A>) -> R) -> Option<R> {
-        let mut place = self.running.place(self.shard);
-        place.as_mut().filter(|here| here.instance == self.instance).map(action)
+        let mut guard = self.runtime.lock_shard(self.shard);
+        guard.as_mut().filter(|local| local.instance == self.instance).map(action)
     }
 
     async fn run(mut self) {
@@ -109,61 +109,61 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 Step::Passivate => {
                     self.stop_actor(Absence::Retired).await;
                     // The entity was excluded from the count while its actor was stopping.
-                    self.running.idle.began();
+                    self.runtime.idle.increment();
                 }
                 Step::Wait(wake) => wake.cancelled().await,
                 Step::WaitForPeers(ready) => ready.await,
                 Step::Idle(None) => break,
                 Step::Idle(Some(since)) => {
-                    break self.running.idle.rests(self.shard, &self.entity.key, since);
+                    break self.runtime.idle.push_idle(self.shard, &self.entity.key, since);
                 }
                 Step::Gone => break self.report_gone(),
             }
         }
-        self.running.tasks.fetch_sub(1, Ordering::Release);
+        self.runtime.tasks.fetch_sub(1, Ordering::Release);
     }
 
     fn context(&self) -> Context {
-        let running = &self.running;
-        let registration = running.registered.get().map_or(0, |registered| registered.number);
+        let runtime = &self.runtime;
+        let registration = runtime.registered.get().map_or(0, |registered| registered.number);
         let entity = self.entity.clone();
-        Context::of_entity(Arc::clone(&self.core), running.path.clone(), registration, entity)
+        Context::for_entity(Arc::clone(&self.core), runtime.path.clone(), registration, entity)
     }
 
     /// Ends the current turn, and returns the next step.
     fn next(&mut self) -> Step<T> {
-        let running = &self.running;
+        let runtime = &self.runtime;
         // Declared before the guard, so that the application's `Drop` does not run under the lock.
         let mut _stale = None;
-        let mut place = running.place(self.shard);
-        let Some(here) = place.as_mut().filter(|here| here.instance == self.instance) else {
+        let mut guard = runtime.lock_shard(self.shard);
+        let Some(local) = guard.as_mut().filter(|local| local.instance == self.instance) else {
             return Step::Gone;
         };
-        if here.epoch != self.entity.number {
-            self.entity.number = here.epoch;
-            _stale = self.cached.take_if(|_| running.caches_stored_state());
+        if local.epoch != self.entity.number {
+            self.entity.number = local.epoch;
+            _stale = self.cached.take_if(|_| runtime.caches_stored_state());
         }
         let mut lost = None;
         if self.cancel.is_cancelled() {
-            self.cancel = here.cancel.clone();
+            self.cancel = local.cancel.clone();
             // A fresh token is cancelled only if the node is stopping.
             if self.cancel.is_cancelled() {
-                lost = Some((here.take_queue(&self.entity.key), here.loss()));
+                lost = Some((local.take_queue(&self.entity.key), local.loss_error()));
             }
         }
-        let step = here.next(
+        let step = local.next(
             &self.core,
             &self.entity.key,
             &mut self.cached,
-            running.recipe.ends_before_move(),
+            runtime.factory.stops_before_move(),
         );
-        let needs_poll = here.gate.needs_poll();
-        drop(place);
+        let needs_poll = local.gate.needs_poll();
+        drop(guard);
         if needs_poll {
-            running.progress.notify_waiters();
+            runtime.progress.notify_waiters();
         }
         if let Some((queue, error)) = lost {
-            note_lost_messages(&self.core, &queue);
+            record_lost_messages(&self.core, &queue);
             queue.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
         }
         step
@@ -173,14 +173,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     async fn turn(&mut self, cx: &mut Context, queued: Queued<T>) {
         let Some(queued) = self.prepare(queued).await else { return };
         let Some(mut cached) = self.cached.take() else { return };
-        let Some(message) = queued.message.open() else {
+        let Some(message) = queued.message.into_inner() else {
             self.cached = Some(cached);
             return reject(queued.envelope, Reason::Panicked);
         };
         if self.committed.is_none() {
-            self.committed = self.running.state_of(&cached.actor).unwrap_or_default();
+            self.committed = self.runtime.encode_state(&cached.actor).unwrap_or_default();
         }
-        cx.held().is_wanted = self.running.keep.is_some();
+        cx.staged().is_persistent = self.runtime.store.is_some();
         let handling = cx.handle(&mut cached.actor, message, queued.envelope);
         let mut has_begun = false;
         let handling = async {
@@ -188,15 +188,15 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             handling.await
         };
         let Some(handled) = self.cancel.run_until_cancelled(handling).await else {
-            cx.end_early(has_begun);
+            cx.fail_unfinished(has_begun);
             // The handler may have left the state half changed.
-            return self.note_stopped(Absence::Stopped);
+            return self.mark_stopped(Absence::Stopped);
         };
         let is_committed = self.commit(cx, &mut cached, handled).await;
         self.cached = Some(cached);
         match handled {
-            Handled::GoesOn if is_committed => {}
-            Handled::Stops { forgets: true } if is_committed => {
+            Handled::Continues if is_committed => {}
+            Handled::Stops { deletes_state: true } if is_committed => {
                 self.forget_watches();
                 self.stop_actor(Absence::Retired).await;
             }
@@ -207,7 +207,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Activates the entity for a message. Returns the message if the handler should run;
     /// otherwise, the message has been rejected or requeued.
     async fn prepare(&mut self, queued: Queued<T>) -> Option<Queued<T>> {
-        let is_ready = self.cached.is_some() && self.running.pulse.is_sure();
+        let is_ready = self.cached.is_some() && self.runtime.membership.is_confirmed();
         if !is_ready && !queued.envelope.is_expired() {
             let cancel = self.cancel.clone();
             match cancel.run_until_cancelled(self.activate()).await {
@@ -228,7 +228,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
-        let is_draining = || self.with_shard(|here| here.gate.is_draining()) == Some(true);
+        let is_draining = || self.with_shard(|local| local.gate.is_draining()) == Some(true);
         if must_wait(&queued.envelope) && !is_draining() {
             self.requeue(queued);
             return None;
@@ -239,8 +239,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Puts a message whose handler has not started back at the front of the queue.
     fn requeue(&self, queued: Queued<T>) {
         let mut queued = Some(queued);
-        self.with_shard(|here| {
-            let (queue, total) = here.queue(&self.entity.key)?;
+        self.with_shard(|local| {
+            let (queue, total) = local.queue(&self.entity.key)?;
             queue.push_front(queued.take()?, total);
             Some(())
         });
@@ -252,37 +252,37 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Drops the actor. For an actor of another framework, also waits until the actor has stopped.
     async fn stop_actor(&mut self, absence: Absence) {
         let actor = self.cached.take().map(|cached| cached.actor);
-        if let Some((end, actor)) = self.running.recipe.end.as_ref().zip(actor) {
-            self.cancel.run_until_cancelled(end(actor)).await;
+        if let Some((stop, actor)) = self.runtime.factory.stop.as_ref().zip(actor) {
+            self.cancel.run_until_cancelled(stop(actor)).await;
         }
-        self.note_stopped(absence);
+        self.mark_stopped(absence);
     }
 
-    fn note_stopped(&mut self, absence: Absence) {
+    fn mark_stopped(&mut self, absence: Absence) {
         self.absence = absence;
         self.committed = None;
         // The watches of a persistent entity outlive its actor.
-        if self.running.keep.is_none() {
+        if self.runtime.store.is_none() {
             self.forget_watches();
         }
     }
 
     fn forget_watches(&self) {
         // Drop the watches outside the lock, because dropping them wakes tasks.
-        drop(self.with_shard(|here| here.watching.remove(&self.entity.key)));
+        drop(self.with_shard(|local| local.watches.remove(&self.entity.key)));
     }
 
     fn report_gone(&self) {
-        let running = &self.running;
-        running.idle.ended(1);
-        if running.keep.is_none() || self.absence != Absence::Unloaded {
-            running.watchers.ended(&self.entity.key);
+        let runtime = &self.runtime;
+        runtime.idle.decrement(1);
+        if runtime.store.is_none() || self.absence != Absence::Unloaded {
+            runtime.watchers.notify_terminated(&self.entity.key);
         }
         #[cfg(feature = "store")]
         if self.absence != Absence::Retired
-            && self.with_shard(|here| here.gate.is_open()) == Some(true)
+            && self.with_shard(|local| local.gate.is_open()) == Some(true)
         {
-            running.schedule_restart(&self.core, &self.entity.key, self.absence);
+            runtime.schedule_restart(&self.core, &self.entity.key, self.absence);
         }
     }
 }

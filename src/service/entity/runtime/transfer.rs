@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::Running;
+use super::EntityRuntime;
 use super::queue::{Message, Queued, Wrap, reject};
 use super::shard::{Shard, Transfer};
 use crate::address::Address;
@@ -65,7 +65,7 @@ pub(super) fn decoder<M: RemoteMessage, T: 'static>(wrap: Wrap<M, T>) -> Decoder
     })
 }
 
-impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Returns whether queues can be transferred between this node and `node`.
     pub(super) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
         let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
@@ -75,20 +75,20 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     /// Encodes a closed shard for its next owner.
     pub(super) fn pack_shard(
         &self,
-        here: &mut Shard<T, A>,
+        local: &mut Shard<T, A>,
         next_epoch: u64,
         to: &RemoteRef,
         left_behind: &mut Vec<Queued<T>>,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
-        let mut entries = self.pack_states(here, to)?;
-        let takes_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
+        let mut entries = self.pack_states(local, to)?;
+        let accepts_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
         let mut failure = None;
-        for (key, row) in &mut here.rows {
-            let Some(active) = row.life.active() else { continue };
-            active.queue.extract(left_behind, &here.total, |queued| {
+        for (key, row) in &mut local.rows {
+            let Some(active) = row.state.active() else { continue };
+            active.queue.extract(left_behind, &local.queued_bytes, |queued| {
                 let unknown = TellError::UnknownToPeer { manifest: QueuedTell::MANIFEST };
-                match if takes_queues { pack_tell(queued, to) } else { Err(unknown) } {
+                match if accepts_queues { pack_tell(queued, to) } else { Err(unknown) } {
                     Ok(tell) => entries.push((key.to_string(), tell)),
                     // Losing this tell is better than losing the whole shard.
                     Err(_) if is_urgent => return true,
@@ -100,21 +100,21 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         if let Some(error) = failure {
             return Err(error);
         }
-        here.transfer.get_or_insert(Transfer { next_epoch, in_doubt: 0 }).in_doubt += 1;
+        local.transfer.get_or_insert(Transfer { next_epoch, in_doubt: 0 }).in_doubt += 1;
         Ok(entries)
     }
 
     fn pack_states(
         &self,
-        here: &Shard<T, A>,
+        local: &Shard<T, A>,
         to: &RemoteRef,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
-        let Some(travel) = &self.recipe.travel else { return Ok(Vec::new()) };
-        let watches = here.watching.iter().map(|(key, list)| Ok((key.to_string(), list.pack())));
+        let Some(codec) = &self.factory.codec else { return Ok(Vec::new()) };
+        let watches = local.watches.iter().map(|(key, list)| Ok((key.to_string(), list.pack())));
         // The next owner reads persistent states from the store.
-        let rows = here.rows.iter().filter(|_| self.keep.is_none());
+        let rows = local.rows.iter().filter(|_| self.store.is_none());
         let states = rows.filter_map(|(key, row)| {
-            let state = (travel.pack)(&row.life.cached()?.actor, to);
+            let state = (codec.pack)(&row.state.cached()?.actor, to);
             Some(state.map(|state| (key.to_string(), state)))
         });
         watches.chain(states).collect()
@@ -129,20 +129,21 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     ) -> Result<Arrivals<A>, DecodeError> {
         let mut arrivals = Arrivals::new();
         for (key, entry) in entries {
-            let arrival = arrivals.entry(shard_of(&key, self.of())).or_insert_with(|| Arrival {
-                from: from.clone(),
-                actors: Vec::new(),
-                watches: Vec::new(),
-                tells: Vec::new(),
-            });
+            let arrival =
+                arrivals.entry(shard_of(&key, self.shard_count())).or_insert_with(|| Arrival {
+                    from: from.clone(),
+                    actors: Vec::new(),
+                    watches: Vec::new(),
+                    tells: Vec::new(),
+                });
             let key = Arc::<str>::from(key);
             if entry.wire_name == QUEUED_TELL {
                 arrival.tells.push((key, decode_reply(None, QUEUED_TELL, &entry.payload)?));
-            } else if let Some(travel) = &self.recipe.travel {
+            } else if let Some(codec) = &self.factory.codec {
                 if let Some(targets) = watch_list::unpack(&entry) {
                     arrival.watches.push((key, targets));
-                } else if self.keep.is_none() {
-                    arrival.actors.push((key, (travel.unpack)(core, &entry)?));
+                } else if self.store.is_none() {
+                    arrival.actors.push((key, (codec.unpack)(core, &entry)?));
                 }
             }
         }
@@ -205,7 +206,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
 
     /// Returns whether `only_from` lets a node send to these entities.
     fn admits(&self, core: &Core, node: &Address) -> bool {
-        let peers = self.registered.get().and_then(|registered| registered.from());
+        let peers = self.registered.get().and_then(|registered| registered.allowed_peers());
         peers.is_none_or(|peers| core.is_among(peers, node))
     }
 }

@@ -9,7 +9,7 @@ use crate::service::state::pdu::Entry;
 
 /// The value of a group membership entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Seated {
+pub(super) struct GroupEntry {
     /// The incarnation of the member's node.
     pub(super) uid: u64,
     /// The registration number of the actor on its node.
@@ -19,14 +19,14 @@ pub(super) struct Seated {
     pub(super) registration: Option<u64>,
 }
 
-impl Seated {
+impl GroupEntry {
     /// Decodes a group entry. The returned path is `None` if the entry describes a standby node
     /// instead of an actor.
     pub(super) fn read(entry: &Entry) -> Option<(Option<ActorPath>, Self)> {
-        let seated: Self = entry.content.decode(SEATED)?;
-        match seated.registration {
-            None | Some(0) => Some((None, seated)),
-            Some(_) => Some((Some(entry.key.parse().ok()?), seated)),
+        let value: Self = entry.content.decode(GROUP_ENTRY)?;
+        match value.registration {
+            None | Some(0) => Some((None, value)),
+            Some(_) => Some((Some(entry.key.parse().ok()?), value)),
         }
     }
 }
@@ -44,8 +44,8 @@ pub(super) fn state_of(name: &str) -> String {
 
 /// The name prefix of the shared states that store groups.
 pub(super) const PREFIX: &str = "\0group/";
-/// The wire name of [`Seated`].
-pub(super) const SEATED: &str = "bincode:tellwire.v1.Seated";
+/// The wire name of [`GroupEntry`].
+pub(super) const GROUP_ENTRY: &str = "bincode:tellwire.v1.Seated";
 
 #[cfg(test)]
 mod tests {
@@ -55,20 +55,20 @@ mod tests {
     #[test]
     fn what_nodes_of_other_versions_say_about_groups_stays_the_same() {
         let entry = |key: &str, bytes: &[u8]| {
-            let content = Content::Value { by: SEATED.to_owned(), bytes: bytes.to_vec() };
+            let content = Content::Value { by: GROUP_ENTRY.to_owned(), bytes: bytes.to_vec() };
             Entry { state: "\0group/a".to_owned(), key: key.to_owned(), version: 1, content }
         };
         let path = "tcp://Test@127.0.0.1:1/user/a";
         for (key, registration, bytes) in
             [(path, Some(3), &[7, 1, 3][..]), ("tcp://Test@127.0.0.1:1", None, &[7, 0])]
         {
-            let seated = Seated { uid: 7, registration };
-            assert_eq!(Content::encode(SEATED, &seated), entry(key, bytes).content);
-            let (actor, read) = Seated::read(&entry(key, bytes)).unwrap();
-            assert_eq!((actor.is_some(), read), (registration.is_some(), seated));
+            let value = GroupEntry { uid: 7, registration };
+            assert_eq!(Content::encode(GROUP_ENTRY, &value), entry(key, bytes).content);
+            let (actor, read) = GroupEntry::read(&entry(key, bytes)).unwrap();
+            assert_eq!((actor.is_some(), read), (registration.is_some(), value));
         }
         assert_eq!(state_of("a"), "\0group/a");
-        assert!(Seated::read(&entry("no path", &[7, 1, 3])).is_none());
-        assert!(Seated::read(&entry(path, &[7])).is_none());
+        assert!(GroupEntry::read(&entry("no path", &[7, 1, 3])).is_none());
+        assert!(GroupEntry::read(&entry(path, &[7])).is_none());
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::entry::{PREFIX, Seated, is_about};
-use super::{Groups, MOST_DIRTY, Present, PresentNode};
+use super::entry::{GroupEntry, PREFIX, is_about};
+use super::{Groups, LiveNode, LiveNodes, MAX_DIRTY};
 use crate::address::UniqueAddress;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
@@ -17,13 +17,13 @@ use crate::node::core::Core;
 
 /// Orphaned entries, whose nodes are not members. Maps the state, key and version of each entry to
 /// the time at which this node first found the entry orphaned.
-type Stray = HashMap<(String, String, u64), Instant>;
+type OrphanedEntries = HashMap<(String, String, u64), Instant>;
 
 impl Groups {
     /// Starts the maintenance task, unless the task is already running.
-    pub(crate) fn wake(self: &Arc<Self>, core: &Arc<Core>) {
-        if !self.is_awake.swap(true, Ordering::AcqRel) {
-            self.states.wake(core);
+    pub(crate) fn ensure_started(self: &Arc<Self>, core: &Arc<Core>) {
+        if !self.is_polling.swap(true, Ordering::AcqRel) {
+            self.states.ensure_started(core);
             core.tasks.spawn(Arc::clone(self).run());
         }
     }
@@ -32,7 +32,7 @@ impl Groups {
         let mut view = self.cluster.view();
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut has_cluster, mut ticks, mut stray) = (true, 0_u64, Stray::new());
+        let (mut has_cluster, mut ticks, mut orphans) = (true, 0_u64, OrphanedEntries::new());
         loop {
             let is_tick = tokio::select! {
                 changed = view.changed(), if has_cluster => {
@@ -42,13 +42,13 @@ impl Groups {
                 _ = tick.tick() => true,
             };
             let Some(core) = self.core.upgrade() else { return };
-            self.look(&core);
+            self.refresh_members(&core);
             if is_tick {
                 ticks += 1;
-                self.set_right(&core);
-                self.forget_unused();
-                if ticks % SWEEP_EVERY == 0 {
-                    self.sweep(&core, &mut stray);
+                self.reconcile_entries(&core);
+                self.release_unused();
+                if ticks % SWEEP_INTERVAL_TICKS == 0 {
+                    self.sweep(&core, &mut orphans);
                 }
             }
         }
@@ -56,116 +56,127 @@ impl Groups {
 
     /// Refreshes the cached cluster membership, and invalidates the views of all groups if the
     /// membership has changed.
-    pub(super) fn look(&self, core: &Core) {
-        let (state, own) = (self.cluster.state(), core.local());
-        let open = |status| !matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
+    pub(super) fn refresh_members(&self, core: &Core) {
+        let (state, local) = (self.cluster.state(), core.local());
+        let is_staying = |status| !matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // A node that other members cannot reach may still have a link to this node.
         let has_link = |node: &UniqueAddress| {
             core.live_incarnation(node.address()).is_some_and(|live| live == *node)
         };
-        let is_lost = |node: &UniqueAddress| {
+        let is_unreachable = |node: &UniqueAddress| {
             state.unreachable().contains(node) && (state.has_lost(node) || !has_link(node))
         };
         // Once this node's membership has ended, its member list is stale.
-        let is_out = matches!(self.cluster.phase(), Phase::Stopped(_));
-        let is_joining = state.self_member().is_some_and(|it| it.status() == MemberStatus::Joining);
-        let before = Arc::clone(&self.present.read());
-        let as_before = |node: &UniqueAddress| {
-            before.0.get(node.address()).is_some_and(|it| it.uid == node.uid() && it.has_heard)
+        let is_stopped = matches!(self.cluster.phase(), Phase::Stopped(_));
+        let is_joining =
+            state.self_member().is_some_and(|member| member.status() == MemberStatus::Joining);
+        let before = Arc::clone(&self.live_nodes.read());
+        let knew_before = |node: &UniqueAddress| {
+            before
+                .0
+                .get(node.address())
+                .is_some_and(|previous| previous.uid == node.uid() && previous.knows_local_node)
         };
         // A node that has seen an earlier state of this node's current membership still knows about
         // this node.
-        let has_heard = |node: &UniqueAddress| {
+        let knows_local_node = |node: &UniqueAddress| {
             !is_joining
-                || *node == own
+                || *node == local
                 || state.seen().contains(node)
-                || as_before(node) && as_before(&own)
+                || knew_before(node) && knew_before(&local)
         };
         let members = state.members().iter();
-        let members = members.filter(|it| !is_out && it.status() != MemberStatus::Down);
+        let members = members.filter(|member| !is_stopped && member.status() != MemberStatus::Down);
         let members = members.map(|member| {
             let (node, profile) = (member.node(), Arc::clone(member.profile()));
-            let is_open =
-                open(member.status()) && !is_lost(node) && !core.keeps_out(node.address());
+            let is_available = is_staying(member.status())
+                && !is_unreachable(node)
+                && !core.is_excluded(node.address());
             (
                 node.address().clone(),
-                PresentNode {
+                LiveNode {
                     uid: node.uid(),
                     profile,
-                    is_open,
-                    has_heard: has_heard(node),
-                    stays_out: false,
+                    is_available,
+                    knows_local_node: knows_local_node(node),
+                    has_left: false,
                 },
             )
         });
-        let mut present: HashMap<_, _> = members.collect();
+        let mut live_nodes: HashMap<_, _> = members.collect();
         let profile = Arc::clone(self.cluster.profile());
-        let stays_out = self.cluster.stays_out();
-        let itself =
-            || PresentNode { uid: own.uid(), profile, is_open: true, has_heard: true, stays_out };
-        present.entry(own.address().clone()).or_insert_with(itself);
-        let present = Arc::new(Present(present));
-        let mut known = self.present.write();
-        if *known != present {
-            *known = present;
-            drop(known);
+        let has_left = self.cluster.will_not_rejoin();
+        let local_node = || LiveNode {
+            uid: local.uid(),
+            profile,
+            is_available: true,
+            knows_local_node: true,
+            has_left,
+        };
+        live_nodes.entry(local.address().clone()).or_insert_with(local_node);
+        let live_nodes = Arc::new(LiveNodes(live_nodes));
+        let mut cached = self.live_nodes.write();
+        if *cached != live_nodes {
+            *cached = live_nodes;
+            drop(cached);
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
-            topics.iter().for_each(|topic| topic.change());
+            topics.iter().for_each(|topic| topic.invalidate());
         }
     }
 
     /// Rewrites this node's entries that other nodes have changed. After a rejoin, rewrites all of
     /// this node's entries with the new UID.
-    fn set_right(&self, core: &Arc<Core>) {
+    fn reconcile_entries(&self, core: &Arc<Core>) {
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
-        if dirty.len() >= MOST_DIRTY {
+        if dirty.len() >= MAX_DIRTY {
             // The dirty set is full and may have missed changes, so check all of this node's
             // entries.
-            let entries = self.states.of_prefix(PREFIX).into_iter();
-            let own = entries.filter(|entry| is_about(core.address(), entry));
-            dirty.extend(own.map(|entry| (entry.state.clone(), entry.key.clone())));
+            let entries = self.states.entries_with_prefix(PREFIX).into_iter();
+            let local_entries = entries.filter(|entry| is_about(core.address(), entry));
+            dirty.extend(local_entries.map(|entry| (entry.state.clone(), entry.key.clone())));
         }
-        let mut own = self.own.lock();
+        let mut local = self.local.lock();
         let uid = core.local().uid();
-        let mut places: Vec<_> = dirty.into_iter().collect();
-        if own.uid.is_some_and(|known| known != uid) {
-            own.uid = Some(uid);
-            own.joined.values_mut().for_each(|seated| seated.uid = uid.get());
-            places = own.joined.keys().cloned().collect();
+        let mut entry_ids: Vec<_> = dirty.into_iter().collect();
+        if local.uid.is_some_and(|previous| previous != uid) {
+            local.uid = Some(uid);
+            local.joined.values_mut().for_each(|value| value.uid = uid.get());
+            entry_ids = local.joined.keys().cloned().collect();
         }
-        for place in places {
-            let truth = own.joined.get(&place).copied();
-            let there = self.states.get(&place.0, &place.1);
-            let said = there.and_then(|entry| Seated::read(&entry)).map(|(_, seated)| seated);
-            if truth != said {
-                drop(self.write(core, &place, truth));
+        for entry_id in entry_ids {
+            let expected = local.joined.get(&entry_id).copied();
+            let stored = self.states.get(&entry_id.0, &entry_id.1);
+            let actual = stored.and_then(|entry| GroupEntry::read(&entry)).map(|(_, value)| value);
+            if expected != actual {
+                drop(self.write(core, &entry_id, expected));
             }
         }
     }
 
     /// Removes the entries of nodes that are no longer members. Only the leader sweeps.
-    fn sweep(&self, core: &Arc<Core>, stray: &mut Stray) {
-        let (state, known) = (self.cluster.state(), std::mem::take(stray));
+    fn sweep(&self, core: &Arc<Core>, orphans: &mut OrphanedEntries) {
+        let (state, previous) = (self.cluster.state(), std::mem::take(orphans));
         if state.leader() != Some(state.own()) {
             return;
         }
-        let present = Arc::clone(&self.present.read());
+        let live_nodes = Arc::clone(&self.live_nodes.read());
         let now = now();
-        for entry in self.states.of_prefix(PREFIX) {
-            let Some((path, seated)) = Seated::read(&entry) else { continue };
-            let address = path.map_or_else(|| entry.key.parse().ok(), |it| it.address().cloned());
-            let node = address.and_then(|it| present.0.get(&it));
-            let is_there = node.is_some_and(|node| node.uid.get() == seated.uid);
-            if is_there {
+        for entry in self.states.entries_with_prefix(PREFIX) {
+            let Some((path, value)) = GroupEntry::read(&entry) else { continue };
+            let address =
+                path.map_or_else(|| entry.key.parse().ok(), |path| path.address().cloned());
+            let node = address.and_then(|address| live_nodes.0.get(&address));
+            let is_member = node.is_some_and(|node| node.uid.get() == value.uid);
+            if is_member {
                 continue;
             }
             // The entry of a joining node may arrive before the gossip about the node.
-            let place = (entry.state.clone(), entry.key.clone(), entry.version);
-            let since = known.get(&place).copied().unwrap_or(now);
-            if now.saturating_duration_since(since) >= GRACE {
-                drop(self.write(core, &(place.0, place.1), None));
+            let orphan_id = (entry.state.clone(), entry.key.clone(), entry.version);
+            let since = previous.get(&orphan_id).copied().unwrap_or(now);
+            if now.saturating_duration_since(since) >= ORPHAN_GRACE_PERIOD {
+                drop(self.write(core, &(orphan_id.0, orphan_id.1), None));
             } else {
-                stray.insert(place, since);
+                orphans.insert(orphan_id, since);
             }
         }
     }
@@ -174,6 +185,6 @@ impl Groups {
 /// The period of the tick that repairs this node's entries and evicts unused groups.
 pub(super) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks between two sweeps. A sweep reads the entries of all groups.
-const SWEEP_EVERY: u64 = 10;
+const SWEEP_INTERVAL_TICKS: u64 = 10;
 /// The grace period before an entry whose node is not a member is removed.
-const GRACE: Duration = Duration::from_secs(30);
+const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(30);

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::timeout;
 
-use self::entry::{PREFIX, SEATED, Seated, is_about, state_of};
+use self::entry::{GROUP_ENTRY, GroupEntry, PREFIX, is_about, state_of};
 use super::GroupError;
 use super::topic::{Selector, Topic, View};
 use crate::address::{Address, Uid};
@@ -28,32 +28,32 @@ use crate::node::mailbox::route::Acceptor;
 use crate::path::ActorPath;
 use crate::service::state::Write;
 use crate::service::state::pdu::{Content, Entry};
-use crate::service::state::service::States;
+use crate::service::state::service::StateService;
 
 /// The group service of one node.
 pub(crate) struct Groups {
     core: Weak<Core>,
     cluster: Cluster,
-    pub(super) states: Arc<States>,
-    own: Mutex<Own>,
+    pub(super) states: Arc<StateService>,
+    local: Mutex<LocalEntries>,
     topics: Mutex<HashMap<Box<str>, Weak<Topic>>>,
     /// Recently used groups, retained briefly even without a handle. Many programs create a new
     /// handle for each message, which would otherwise rebuild the member list every time.
     recent: Mutex<Vec<Arc<Topic>>>,
     /// The round-robin counters, by group name and selector.
-    turns: Mutex<HashMap<String, Arc<AtomicUsize>>>,
-    present: RwLock<Arc<Present>>,
+    round_robins: Mutex<HashMap<String, Arc<AtomicUsize>>>,
+    live_nodes: RwLock<Arc<LiveNodes>>,
     /// The state names and keys of changed entries with this node's address, regardless of which
     /// node wrote the change.
     dirty: Mutex<HashSet<(String, String)>>,
-    is_awake: AtomicBool,
+    is_polling: AtomicBool,
 }
 
 /// The group memberships of this node.
 #[derive(Debug, Default)]
-struct Own {
+struct LocalEntries {
     /// The entries, by the group's state name and the entry's key.
-    joined: HashMap<(String, String), Seated>,
+    joined: HashMap<(String, String), GroupEntry>,
     by_registration: HashMap<u64, HashSet<(String, String)>>,
     /// The node UID that the entries carry.
     uid: Option<Uid>,
@@ -61,57 +61,57 @@ struct Own {
 
 /// The nodes whose entries are valid: the cluster members and this node.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Present(HashMap<Address, PresentNode>);
+struct LiveNodes(HashMap<Address, LiveNode>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct PresentNode {
+struct LiveNode {
     uid: Uid,
     profile: Arc<Profile>,
     /// Whether the node accepts new messages from this node, meaning that the node is neither
     /// leaving nor unreachable from here.
-    is_open: bool,
+    is_available: bool,
     /// Whether the node knows that this node is a member. Until then, its actors may refuse
     /// messages from this node.
-    has_heard: bool,
+    knows_local_node: bool,
     /// Whether the node's membership has ended without a rejoin, so that the node will run no
     /// singleton.
-    stays_out: bool,
+    has_left: bool,
 }
 
 /// Starts the service during node startup.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let groups = Groups::new(core, cluster, core.slots.get()?);
-    core.slots.put(Arc::clone(&groups));
+    core.slots.insert(Arc::clone(&groups));
     hooks::on_end(core, &groups, |groups, registration, _| groups.registration_ended(registration));
     // A singleton may take a long time to move, so the hook is registered several times. Each wait
     // is limited by the remaining deadline.
-    for _ in 0..TURNS_TO_TELL {
-        hooks::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
-            drop(timeout(time, groups.when_told()).await);
+    for _ in 0..LEAVE_WAIT_ROUNDS {
+        hooks::before_leaving(core, &groups, |groups: Arc<Groups>, limit| async move {
+            drop(timeout(limit, groups.wait_until_flushed()).await);
         });
     }
     None
 }
 
 impl Groups {
-    fn new(core: &Arc<Core>, cluster: &Cluster, states: Arc<States>) -> Arc<Self> {
+    fn new(core: &Arc<Core>, cluster: &Cluster, states: Arc<StateService>) -> Arc<Self> {
         let groups = Arc::new(Self {
             core: Arc::downgrade(core),
             cluster: cluster.clone(),
-            own: Mutex::default(),
+            local: Mutex::default(),
             topics: Mutex::default(),
             recent: Mutex::default(),
-            turns: Mutex::default(),
-            present: RwLock::default(),
+            round_robins: Mutex::default(),
+            live_nodes: RwLock::default(),
             dirty: Mutex::default(),
-            is_awake: AtomicBool::new(false),
+            is_polling: AtomicBool::new(false),
             states: Arc::clone(&states),
         });
-        groups.look(core);
+        groups.refresh_members(core);
         let listener = Arc::downgrade(&groups);
         states.listen(move |entry| {
             if let Some(groups) = listener.upgrade() {
-                groups.note(entry);
+                groups.on_entry(entry);
             }
         });
         groups
@@ -120,7 +120,7 @@ impl Groups {
     /// Returns the topic of a group. All callers share one topic for as long as a reference to the
     /// topic exists.
     pub(super) fn topic(self: &Arc<Self>, core: &Arc<Core>, name: &str) -> Arc<Topic> {
-        self.wake(core);
+        self.ensure_started(core);
         let mut topics = self.topics.lock();
         if let Some(topic) = topics.get(name).and_then(Weak::upgrade) {
             topic.is_used.store(true, Ordering::Relaxed);
@@ -133,14 +133,14 @@ impl Groups {
         topics.insert(name.into(), Arc::downgrade(&topic));
         drop(topics);
         let mut recent = self.recent.lock();
-        if recent.len() < MOST_RECENT {
+        if recent.len() < MAX_RECENT {
             recent.push(Arc::clone(&topic));
         }
         topic
     }
 
     /// Releases the retained groups that have not been requested since the last call.
-    fn forget_unused(&self) {
+    fn release_unused(&self) {
         let recent = std::mem::take(&mut *self.recent.lock()).into_iter();
         let (used, unused): (Vec<_>, Vec<_>) =
             recent.partition(|topic| topic.is_used.swap(false, Ordering::Relaxed));
@@ -150,23 +150,23 @@ impl Groups {
 
     /// Returns the round-robin counter for a group and selector. All matching handles share the
     /// counter, because many programs create a new handle for each message.
-    pub(super) fn turn(&self, name: &str, selector: &Selector) -> Arc<AtomicUsize> {
-        let (mut turns, key) = (self.turns.lock(), format!("{name}\0{selector}"));
-        if let Some(turn) = turns.get(&key) {
-            return Arc::clone(turn);
+    pub(super) fn round_robin(&self, name: &str, selector: &Selector) -> Arc<AtomicUsize> {
+        let (mut counters, key) = (self.round_robins.lock(), format!("{name}\0{selector}"));
+        if let Some(counter) = counters.get(&key) {
+            return Arc::clone(counter);
         }
-        if turns.len() >= UNUSED_TURNS && turns.len().is_power_of_two() {
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        if counters.len() >= COUNTER_PRUNE_THRESHOLD && counters.len().is_power_of_two() {
+            counters.retain(|_, counter| Arc::strong_count(counter) > 1);
         }
-        Arc::clone(turns.entry(key).or_default())
+        Arc::clone(counters.entry(key).or_default())
     }
 
     /// Returns the sorted names of the groups that have members.
     pub(super) fn names(&self) -> Vec<String> {
-        let entries = self.states.of_prefix(PREFIX);
+        let entries = self.states.entries_with_prefix(PREFIX);
         let mut names: Vec<_> =
             entries.iter().filter_map(|entry| entry.state.strip_prefix(PREFIX)).collect();
-        names.retain(|name| !name.starts_with(OF_SERVICES));
+        names.retain(|name| !name.starts_with(INTERNAL_SINGLETON_PREFIX));
         names.sort_unstable();
         names.dedup();
         let has_members =
@@ -176,54 +176,58 @@ impl Groups {
 
     /// Returns the current members of a group.
     pub(super) fn view(&self, topic: &Topic, selector: &Selector) -> View {
-        let number = topic.number();
-        let present = Arc::clone(&self.present.read());
-        let (mut members, mut away, mut has_stand_ins) = (Vec::new(), Vec::new(), false);
-        for entry in self.states.of_state(&state_of(&topic.name)) {
-            let Some((path, seated)) = Seated::read(&entry) else { continue };
-            let address =
-                path.as_ref().map_or_else(|| entry.key.parse().ok(), |it| it.address().cloned());
-            let Some(node) = address.and_then(|it| present.0.get(&it)) else { continue };
-            if node.uid.get() != seated.uid || !selector.includes(&node.profile) {
+        let number = topic.version();
+        let live_nodes = Arc::clone(&self.live_nodes.read());
+        let (mut members, mut unavailable, mut has_standby) = (Vec::new(), Vec::new(), false);
+        for entry in self.states.entries(&state_of(&topic.name)) {
+            let Some((path, value)) = GroupEntry::read(&entry) else { continue };
+            let address = path
+                .as_ref()
+                .map_or_else(|| entry.key.parse().ok(), |path| path.address().cloned());
+            let Some(node) = address.and_then(|address| live_nodes.0.get(&address)) else {
+                continue;
+            };
+            if node.uid.get() != value.uid || !selector.includes(&node.profile) {
                 continue;
             }
-            let life = (node.uid, seated.registration.unwrap_or(0));
+            let incarnation = (node.uid, value.registration.unwrap_or(0));
             match path {
-                None => has_stand_ins |= !node.stays_out,
-                Some(_) if !node.has_heard => {}
-                Some(path) if node.is_open => members.push((path, life)),
-                Some(path) => away.push((path, life)),
+                None => has_standby |= !node.has_left,
+                Some(_) if !node.knows_local_node => {}
+                Some(path) if node.is_available => members.push((path, incarnation)),
+                Some(path) => unavailable.push((path, incarnation)),
             }
         }
         // A possibly unreachable member is better than an empty group, unless a standby node will
         // soon replace the member.
-        if members.is_empty() && !has_stand_ins {
-            members = away;
+        if members.is_empty() && !has_standby {
+            members = unavailable;
         }
-        View::new(number, topic.members(members), has_stand_ins)
+        View::new(number, topic.members(members), has_standby)
     }
 
     /// Adds a local actor to an ordinary group.
     pub(super) fn join(&self, name: &str, path: ActorPath) -> Result<Write, GroupError> {
-        if self.is_of_singleton(name) {
+        if self.is_singleton_group(name) {
             return Err(GroupError::Singleton { name: name.to_owned() });
         }
-        self.seat(name, path)
+        self.join_unchecked(name, path)
     }
 
     /// Adds a local actor to a group, without rejecting the groups of singletons. A singleton uses
     /// this method to join its own group.
-    pub(crate) fn seat(&self, name: &str, path: ActorPath) -> Result<Write, GroupError> {
+    pub(crate) fn join_unchecked(&self, name: &str, path: ActorPath) -> Result<Write, GroupError> {
         let core = self.core.upgrade().ok_or(GroupError::Stopped)?;
         if path.address().is_some_and(|address| address != core.address()) {
             return Err(GroupError::NotLocal { path });
         }
-        let living = || core.directory.living(path.local()).map(|it| it.number);
+        let live_registration =
+            || core.directory.live_registration(path.local()).map(|registered| registered.number);
         let registration =
-            living().ok_or_else(|| GroupError::NotRegistered { path: path.clone() })?;
-        let whole = path.at(core.address())?;
-        let write = self.put(&core, (name, whole.to_string()), Some(registration))?;
-        if living() != Some(registration) {
+            live_registration().ok_or_else(|| GroupError::NotRegistered { path: path.clone() })?;
+        let full_path = path.at(core.address())?;
+        let write = self.put(&core, (name, full_path.to_string()), Some(registration))?;
+        if live_registration() != Some(registration) {
             self.registration_ended(registration);
             return Err(GroupError::NotRegistered { path });
         }
@@ -237,15 +241,15 @@ impl Groups {
 
     /// Returns the address of a node that has a member of this group, but is leaving or unreachable
     /// from this node.
-    pub(crate) fn closed_member(&self, name: &str) -> Option<Address> {
-        let present = Arc::clone(&self.present.read());
-        let closed = |entry: &Arc<Entry>| {
-            let (path, seated) = Seated::read(entry)?;
+    pub(crate) fn unavailable_member(&self, name: &str) -> Option<Address> {
+        let live_nodes = Arc::clone(&self.live_nodes.read());
+        let unavailable = |entry: &Arc<Entry>| {
+            let (path, value) = GroupEntry::read(entry)?;
             let address = path?.address()?.clone();
-            let node = present.0.get(&address)?;
-            (node.uid.get() == seated.uid && !node.is_open).then_some(address)
+            let node = live_nodes.0.get(&address)?;
+            (node.uid.get() == value.uid && !node.is_available).then_some(address)
         };
-        self.states.of_state(&state_of(name)).iter().find_map(closed)
+        self.states.entries(&state_of(name)).iter().find_map(unavailable)
     }
 
     fn put(
@@ -254,44 +258,44 @@ impl Groups {
         (name, key): (&str, String),
         registration: Option<u64>,
     ) -> Result<Write, GroupError> {
-        if name.is_empty() || name.len() > MAX_NAME {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(GroupError::Name { length: name.len() });
         }
-        let place = (state_of(name), key);
+        let entry_id = (state_of(name), key);
         let uid = core.local().uid();
-        let seated = Seated { uid: uid.get(), registration };
-        let mut own = self.own.lock();
-        let entry = self.write(core, &place, Some(seated))?;
-        own.uid = Some(uid);
-        own.forget(&place);
-        if let Some(registration) = registration.filter(|it| *it != 0) {
-            own.by_registration.entry(registration).or_default().insert(place.clone());
+        let value = GroupEntry { uid: uid.get(), registration };
+        let mut local = self.local.lock();
+        let entry = self.write(core, &entry_id, Some(value))?;
+        local.uid = Some(uid);
+        local.remove(&entry_id);
+        if let Some(registration) = registration.filter(|number| *number != 0) {
+            local.by_registration.entry(registration).or_default().insert(entry_id.clone());
         }
-        own.joined.insert(place, seated);
+        local.joined.insert(entry_id, value);
         Ok(entry)
     }
 
     /// Removes a local actor from a group. Returns `None` if the actor was not in the group.
     pub(crate) fn leave(&self, name: &str, path: &ActorPath) -> Option<Write> {
         let core = self.core.upgrade()?;
-        let whole = path.at(core.address()).ok()?;
-        self.take_away(&core, &(state_of(name), whole.to_string()))
+        let full_path = path.at(core.address()).ok()?;
+        self.remove_entry(&core, &(state_of(name), full_path.to_string()))
     }
 
-    fn take_away(&self, core: &Arc<Core>, place: &(String, String)) -> Option<Write> {
-        let mut own = self.own.lock();
-        own.forget(place)?;
-        self.write(core, place, None).ok()
+    fn remove_entry(&self, core: &Arc<Core>, entry_id: &(String, String)) -> Option<Write> {
+        let mut local = self.local.lock();
+        local.remove(entry_id)?;
+        self.write(core, entry_id, None).ok()
     }
 
     /// Removes a terminated actor from its groups.
     fn registration_ended(&self, registration: u64) {
         let Some(core) = self.core.upgrade() else { return };
-        let mut own = self.own.lock();
-        for place in own.by_registration.remove(&registration).into_iter().flatten() {
-            own.joined.remove(&place);
-            if let Err(error) = self.write(&core, &place, None) {
-                tracing::debug!(group = place.0, %error, "an actor that has ended is still in a group");
+        let mut local = self.local.lock();
+        for entry_id in local.by_registration.remove(&registration).into_iter().flatten() {
+            local.joined.remove(&entry_id);
+            if let Err(error) = self.write(&core, &entry_id, None) {
+                tracing::debug!(group = entry_id.0, %error, "an actor that has ended is still in a group");
             }
         }
     }
@@ -300,57 +304,58 @@ impl Groups {
         &self,
         core: &Arc<Core>,
         (state, key): &(String, String),
-        seated: Option<Seated>,
+        value: Option<GroupEntry>,
     ) -> Result<Write, GroupError> {
-        let content = seated.map_or(Content::NOTHING, |seated| Content::encode(SEATED, &seated));
+        let content =
+            value.map_or(Content::TOMBSTONE, |value| Content::encode(GROUP_ENTRY, &value));
         let entry = self.states.write(core, (state, key), content, None)?;
         Ok(Write::new(Arc::clone(core), entry))
     }
 
     /// Handles a new entry in the shared state table. Called under the table's lock.
-    fn note(self: &Arc<Self>, entry: &Entry) {
+    fn on_entry(self: &Arc<Self>, entry: &Entry) {
         let Some(name) = entry.state.strip_prefix(PREFIX) else { return };
         let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
-        topic.into_iter().for_each(|topic| topic.change());
+        topic.into_iter().for_each(|topic| topic.invalidate());
         let Some(core) = self.core.upgrade() else { return };
-        self.wake(&core);
+        self.ensure_started(&core);
         if is_about(core.address(), entry) {
             let mut dirty = self.dirty.lock();
-            if dirty.len() < MOST_DIRTY {
+            if dirty.len() < MAX_DIRTY {
                 dirty.insert((entry.state.clone(), entry.key.clone()));
             }
         }
     }
 }
 
-impl Own {
-    fn forget(&mut self, place: &(String, String)) -> Option<Seated> {
-        let seated = self.joined.remove(place)?;
-        if let Some(registration) = seated.registration {
-            if let Some(places) = self.by_registration.get_mut(&registration) {
-                places.remove(place);
-                if places.is_empty() {
+impl LocalEntries {
+    fn remove(&mut self, entry_id: &(String, String)) -> Option<GroupEntry> {
+        let value = self.joined.remove(entry_id)?;
+        if let Some(registration) = value.registration {
+            if let Some(entry_ids) = self.by_registration.get_mut(&registration) {
+                entry_ids.remove(entry_id);
+                if entry_ids.is_empty() {
                     self.by_registration.remove(&registration);
                 }
             }
         }
-        Some(seated)
+        Some(value)
     }
 }
 
 /// The name prefix of the singletons that services use internally.
-pub(crate) const OF_SERVICES: &str = "entity:";
+pub(crate) const INTERNAL_SINGLETON_PREFIX: &str = "entity:";
 /// The maximum length of a group name, in bytes.
-const MAX_NAME: usize = 512;
+const MAX_NAME_BYTES: usize = 512;
 /// The maximum number of changed entries about this node that are recorded between two polls.
-const MOST_DIRTY: usize = 16_384;
+const MAX_DIRTY: usize = 16_384;
 /// The number of round-robin counters from which counters without a handle are pruned.
-const UNUSED_TURNS: usize = 1_024;
+const COUNTER_PRUNE_THRESHOLD: usize = 1_024;
 /// The maximum number of groups that are retained without a handle.
-const MOST_RECENT: usize = 1_024;
+const MAX_RECENT: usize = 1_024;
 /// The number of times that a leaving node waits for its buffered tells to singletons. Each wait
 /// gets the time limit of one service hook.
-const TURNS_TO_TELL: usize = 3;
+const LEAVE_WAIT_ROUNDS: usize = 3;
 #[cfg(test)]
 mod tests {
     use super::maintenance::TICK_INTERVAL;

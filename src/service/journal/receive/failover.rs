@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use super::in_flight::STORE_FAILED;
-use super::{AtHand, Followed, Subscription};
+use super::{InFlightRecord, JournalReceiver, Subscription};
 use crate::node::peer::reply_to::Unhandled;
-use crate::store::{Store, StoreError, of_any_term};
+use crate::store::{Store, StoreError, key_without_term};
 
-impl AtHand {
+impl InFlightRecord {
     /// Returns the number of the last earlier record whose transaction was committed, or 0.
-    pub(in crate::service::journal) fn behind(&self) -> u64 {
-        self.subscription.state.lock().committed
+    pub(in crate::service::journal) fn last_committed(&self) -> u64 {
+        self.subscription.state.lock().last_committed
     }
 
     /// Processes the result of this record's transaction, which the store has either written or
@@ -24,42 +24,49 @@ impl AtHand {
     ///
     /// Returns `StoreError` if the transaction was refused because earlier transactions were lost,
     /// or if the cause of the refusal cannot be determined.
-    pub(in crate::service::journal) async fn committed(
+    pub(in crate::service::journal) async fn on_commit_result(
         &self,
         store: &Store,
         is_refused: bool,
     ) -> Result<(), StoreError> {
         if !is_refused {
             let state = &mut *self.subscription.state.lock();
-            state.committed = self.number;
+            state.last_committed = self.number;
             state.first_committed.get_or_insert(self.number);
             return Ok(());
         }
-        let behind = self.behind();
-        if behind == 0 || store.tables().shared().is_none() {
+        let last_committed = self.last_committed();
+        if last_committed == 0 || store.backend().shared().is_none() {
             return Ok(());
         }
-        let stopped = || store.tables().error_of("this node has stopped");
-        let followed = self.subscription.followed.upgrade().ok_or_else(stopped)?;
-        let (core, key) = followed.core.upgrade().zip(self.key_in(store)).ok_or_else(stopped)?;
-        let of_task = store.clone();
-        let read = move || of_task.tables().shared().map(|shared| shared.position(&key));
-        let (position, exact) = store.block(&core, read).await.flatten().ok_or_else(stopped)??;
-        if position.1 >= behind {
+        let stopped = || store.backend().store_error("this node has stopped");
+        let receiver = self.subscription.receiver.upgrade().ok_or_else(stopped)?;
+        let (core, key) =
+            receiver.core.upgrade().zip(self.stored_key(store)).ok_or_else(stopped)?;
+        let task_store = store.clone();
+        let read = move || task_store.backend().shared().map(|shared| shared.position(&key));
+        let (position, exact) =
+            store.run_blocking(&core, read).await.flatten().ok_or_else(stopped)??;
+        if position.1 >= last_committed {
             return Ok(());
         }
-        followed.go_back(&self.subscription, position, exact);
-        Err(store.tables().error_of(UNDONE))
+        receiver.revert_to_stored_position(&self.subscription, position, exact);
+        Err(store.backend().store_error(COMMITS_LOST))
     }
 }
 
-impl Followed {
+impl JournalReceiver {
     /// Discards the actor's in-memory position, and falls back to the position in the store.
-    fn go_back(&self, of: &Arc<Subscription>, position: (u64, u64), exact: Option<u64>) {
-        let (journal, actor) = (of.key.split('\0').nth(1), &of.follower);
+    fn revert_to_stored_position(
+        &self,
+        subscription: &Arc<Subscription>,
+        position: (u64, u64),
+        exact: Option<u64>,
+    ) {
+        let (journal, actor) = (subscription.key.split('\0').nth(1), &subscription.follower);
         let (first, last) = {
-            let state = of.state.lock();
-            (state.first_committed.unwrap_or(1), state.committed)
+            let state = subscription.state.lock();
+            (state.first_committed.unwrap_or(1), state.last_committed)
         };
         // If all transactions were lost, the actor returns to its starting position. Time 1 is a
         // lower bound for the time of any record.
@@ -67,16 +74,16 @@ impl Followed {
             (_, 0) => ((u64::from(first > 1), first - 1), Some(first - 1)),
             _ => (position, exact),
         };
-        let left = position.1;
-        let comes_again = self.store.get().is_some() && exact.is_some();
-        tracing::warn!(journal, actor, left, last, comes_again, "{UNDONE}");
-        of.state.lock().is_undone = true;
+        let last_stored = position.1;
+        let will_redeliver = self.store.get().is_some() && exact.is_some();
+        tracing::warn!(journal, actor, last_stored, last, will_redeliver, "{COMMITS_LOST}");
+        subscription.state.lock().has_lost_commits = true;
         let mut subscriptions = self.subscriptions.lock();
-        subscriptions.remove(of);
+        subscriptions.remove(subscription);
         if self.store.get().is_some() {
-            subscriptions.note_kept(&of.key, position);
-            if let Some((place, number)) = of_any_term(&of.key).zip(exact) {
-                self.remembered.lock().remember(place, number);
+            subscriptions.cache_position(&subscription.key, position);
+            if let Some((any_term_key, number)) = key_without_term(&subscription.key).zip(exact) {
+                self.stored_positions.lock().insert(any_term_key, number);
             }
         }
     }
@@ -84,8 +91,8 @@ impl Followed {
 
 /// Returns the failure that causes the current record to be redelivered after transactions were
 /// lost.
-pub(super) fn unhandled() -> Unhandled {
-    Unhandled { reason: STORE_FAILED, why: Some(UNDONE.to_owned()) }
+pub(super) fn lost_commits_failure() -> Unhandled {
+    Unhandled { reason: STORE_FAILED, detail: Some(COMMITS_LOST.to_owned()) }
 }
 
-const UNDONE: &str = "a failover has undone the last transactions of an actor";
+const COMMITS_LOST: &str = "a failover has undone the last transactions of an actor";

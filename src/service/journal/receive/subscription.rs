@@ -17,24 +17,24 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{AtHand, Followed, failover, send};
+use super::{InFlightRecord, JournalReceiver, failover, send_answer};
 use crate::codec::{CodecEntry, DecodeError};
 use crate::event::Reason;
 use crate::format;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::mailbox::route::{Grant, Leftover};
+use crate::node::mailbox::route::{AuthorizedRoute, Leftover};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
-use crate::node::peer::reply_to::{Handling, Unhandled};
+use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
 use crate::node::{Envelope, ReplyTo};
-use crate::service::journal::pdu::{Batch, Handled, Trouble};
-use crate::service::journal::subscriptions::{Place, Waiting};
+use crate::service::journal::pdu::{Batch, BatchResult, Failure};
+use crate::service::journal::subscriptions::{QueuedRecords, SubscriptionId};
 use crate::store::{Position, Record, was_handled};
 
 /// The delivery state for one journal and one local actor.
 pub(in crate::service::journal) struct Subscription {
-    pub(super) followed: Weak<Followed>,
+    pub(super) receiver: Weak<JournalReceiver>,
     /// The position key, which consists of the source ID, the journal name and the actor path.
     pub(super) key: Arc<str>,
     /// The actor's registration number.
@@ -51,58 +51,58 @@ pub(super) struct State {
     /// The records that the actor has handled.
     position: Position,
     /// Whether the batch contains a single record, as it does for a retry.
-    is_alone: bool,
+    is_single_record: bool,
     saved_at: Option<Instant>,
     /// Whether the actor has handled a previously skipped record since the position was last saved.
-    is_made_up: bool,
+    has_filled_gap: bool,
     /// The number of the last record whose transaction was committed, or 0.
-    pub(super) committed: u64,
+    pub(super) last_committed: u64,
     pub(super) first_committed: Option<u64>,
     /// Whether the store has lost committed transactions.
-    pub(super) is_undone: bool,
+    pub(super) has_lost_commits: bool,
     /// The time and the number of the record that the actor is processing.
-    at_hand: Option<(u64, u64)>,
+    in_flight: Option<(u64, u64)>,
     /// The remaining records of the batch.
-    queue: Waiting,
+    queue: QueuedRecords,
     formats: Vec<Decoder>,
     /// The cached route to the actor.
-    way: Option<Way>,
+    cached_route: Option<CachedRoute>,
     peer: Option<Arc<Peer>>,
     /// The reply handle of the current batch, and the time at which the wait began.
-    asker: Option<(ReplyTo, Instant)>,
+    reply_to: Option<(ReplyTo, Instant)>,
     /// The number of the last handled record of the batch.
     through: u64,
-    /// Whether a call to `go_on` is currently delivering a record.
+    /// Whether a call to `deliver_next` is currently delivering a record.
     is_delivering: bool,
     /// Whether the journal was asked to confirm that the actor starts after record 1.
-    has_doubted: bool,
+    has_requested_confirmation: bool,
     /// Whether positions are persisted in a store that has no position for this journal.
     pub(super) has_new_store: bool,
     /// Whether the journal has resent the batch to query the progress of the current record, which
     /// means that other records are waiting.
-    is_awaited: bool,
+    has_others_waiting: bool,
 }
 
 /// The codec of a format: `None` if this node lacks the codec, or an error if the schemas differ.
 type Decoder = Result<Option<&'static CodecEntry>, DecodeError>;
 
 /// A route to an actor for records of one format.
-struct Way {
+struct CachedRoute {
     format: u16,
-    grant: Grant,
+    grant: AuthorizedRoute,
     /// The membership generation at which the route was granted.
-    members: Option<u64>,
+    generation: Option<u64>,
 }
 
 impl Subscription {
     pub(in crate::service::journal) fn new(
-        (followed, (actor, key)): (Weak<Followed>, Place),
+        (receiver, (actor, key)): (Weak<JournalReceiver>, SubscriptionId),
         follower: &str,
         is_shared: bool,
         position: Position,
     ) -> Self {
         let state = Mutex::new(State { position, ..State::default() });
-        Self { followed, key, actor, follower: follower.to_owned(), is_shared, state }
+        Self { receiver, key, actor, follower: follower.to_owned(), is_shared, state }
     }
 
     /// Returns the actor's current position.
@@ -111,51 +111,53 @@ impl Subscription {
     }
 
     /// Marks a previously skipped record as handled.
-    pub(in crate::service::journal) fn make_up(&self, record: (u64, u64)) {
-        self.state.lock().position.note(record);
+    pub(in crate::service::journal) fn fill_gap(&self, record: (u64, u64)) {
+        self.state.lock().position.mark_handled(record);
     }
 
     /// Discards the queued records and resets the actor's position.
     ///
     /// If the actor is still processing a record, the position is kept and the record's number is
     /// returned. The journal must then repeat the request.
-    pub(in crate::service::journal) fn begin_anew(&self) -> Option<u64> {
+    pub(in crate::service::journal) fn reset_position(&self) -> Option<u64> {
         let state = &mut *self.state.lock();
-        state.queue = Waiting::default();
-        let busy = state.at_hand.map(|(_, number)| number);
+        state.queue = QueuedRecords::default();
+        let busy = state.in_flight.map(|(_, number)| number);
         if busy.is_none() {
-            (state.position, state.has_doubted) = (Position::default(), false);
+            (state.position, state.has_requested_confirmation) = (Position::default(), false);
         }
         busy
     }
 
-    /// Returns the number of the current record if the actor has spent at least `longest` on the
+    /// Returns the number of the current record if the actor has spent at least `threshold` on the
     /// record while other records wait.
     #[cfg(feature = "admin")]
-    pub(in crate::service::journal) fn slow(&self, longest: Duration) -> Option<u64> {
+    pub(in crate::service::journal) fn slow_record(&self, threshold: Duration) -> Option<u64> {
         let state = self.state.lock();
         // `since` applies to the current record: if another record had ended since then, the asker
         // would have been answered.
-        let (_, since) =
-            state.asker.as_ref().filter(|(by, _)| state.is_awaited && by.is_heard())?;
-        let (_, number) = state.at_hand?;
-        (now() >= *since + longest).then_some(number)
+        let (_, since) = state
+            .reply_to
+            .as_ref()
+            .filter(|(reply_to, _)| state.has_others_waiting && reply_to.is_connected())?;
+        let (_, number) = state.in_flight?;
+        (now() >= *since + threshold).then_some(number)
     }
 
     /// Returns whether no record is in progress or queued, and no batch awaits an answer.
     pub(in crate::service::journal) fn is_idle(&self) -> bool {
         let state = self.state.lock();
-        state.at_hand.is_none() && state.asker.is_none() && state.queue.is_empty()
+        state.in_flight.is_none() && state.reply_to.is_none() && state.queue.is_empty()
     }
 
     /// Accepts a batch and replaces the queue. The new batch includes any unhandled records of the
     /// previous batch.
-    pub(super) fn take(
+    pub(super) fn accept_batch(
         &self,
         core: &Core,
         batch: Batch,
-        (peer, waiting): (Arc<Peer>, Arc<AtomicUsize>),
-        asker: ReplyTo,
+        (peer, queued_bytes): (Arc<Peer>, Arc<AtomicUsize>),
+        reply_to: ReplyTo,
     ) {
         // A batch cannot need more formats than it has records.
         let formats = batch.formats.iter().take(batch.records.len());
@@ -165,43 +167,55 @@ impl Subscription {
         };
         let formats = formats.map(decoder).collect();
         let state = &mut *self.state.lock();
-        if let Some((_, number)) = state.at_hand.filter(|_| self.is_shared) {
+        if let Some((_, number)) = state.in_flight.filter(|_| self.is_shared) {
             // The actor is still processing a record of an earlier batch, which may have been
             // reassigned to another member.
-            let trouble = Some(Trouble::busy(number, batch.records.first()));
-            return send(Some((asker, Handled { through: 0, trouble, took: 0 })));
+            let failure = Some(Failure::busy(number, batch.records.first()));
+            return send_answer(Some((
+                reply_to,
+                BatchResult { through: 0, trouble: failure, took: 0 },
+            )));
         }
-        if let Some(first) = batch.records.first().filter(|it| !self.is_shared && state.doubts(it))
+        if let Some(first) = batch
+            .records
+            .first()
+            .filter(|record| !self.is_shared && state.needs_start_confirmation(record))
         {
-            return send(Some((asker, Handled::doubt(first.number, state.has_new_store))));
+            return send_answer(Some((
+                reply_to,
+                BatchResult::confirm_start(first.number, state.has_new_store),
+            )));
         }
         if std::mem::take(&mut state.has_new_store) {
             self.warn_of_new_store(batch.records.first());
         }
         let mut records = VecDeque::from(batch.records);
-        state.is_alone = records.len() == 1;
-        let through = state.leave_unhandled(&mut records);
-        let next = records.front().map(Record::at);
-        let is_beyond = |at_hand: &_| next.is_some_and(|next| was_handled(*at_hand, next));
-        if state.at_hand == next {
+        state.is_single_record = records.len() == 1;
+        let through = state.retain_unhandled(&mut records);
+        let next = records.front().map(Record::time_and_number);
+        let is_beyond = |in_flight: &_| next.is_some_and(|next| was_handled(*in_flight, next));
+        if state.in_flight == next {
             records.pop_front();
-        } else if let Some((_, number)) = state.at_hand.filter(is_beyond) {
+        } else if let Some((_, number)) = state.in_flight.filter(is_beyond) {
             // The batch starts before the current record. Completing the current record would
             // falsely confirm the earlier records too.
-            state.queue = Waiting::default();
-            let trouble = Some(Trouble::busy(number, None));
-            return send(Some((asker, Handled { through, trouble, took: 0 })));
+            state.queue = QueuedRecords::default();
+            let failure = Some(Failure::busy(number, None));
+            return send_answer(Some((
+                reply_to,
+                BatchResult { through, trouble: failure, took: 0 },
+            )));
         }
         (state.formats, state.through) = (formats, through);
-        (state.queue, state.way) = (Waiting::new(records, waiting), None);
-        let former = state.asker.take().filter(|_| state.at_hand.is_some());
-        state.is_awaited = former.is_some();
-        state.asker = Some((asker, former.map_or_else(now, |(_, since)| since)));
+        (state.queue, state.cached_route) = (QueuedRecords::new(records, queued_bytes), None);
+        let previous = state.reply_to.take().filter(|_| state.in_flight.is_some());
+        state.has_others_waiting = previous.is_some();
+        state.reply_to = Some((reply_to, previous.map_or_else(now, |(_, since)| since)));
         state.peer = Some(peer);
-        if state.is_awaited && state.through > 0 {
+        if state.has_others_waiting && state.through > 0 {
             // Answer a repeated request immediately, so that the journal learns which record is
             // slow.
-            send(state.answer(None));
+            send_answer(state.take_answer(None));
         }
     }
 
@@ -222,33 +236,34 @@ impl Subscription {
 
     /// Delivers the next record, unless the actor is still processing a record. Answers the batch
     /// when the queue is empty or the node is stopping.
-    pub(super) fn go_on(self: &Arc<Self>, core: &Arc<Core>) {
+    pub(super) fn deliver_next(self: &Arc<Self>, core: &Arc<Core>) {
         loop {
             let mut state = self.state.lock();
             // A record can end during its delivery, which calls this function again.
-            if state.is_delivering || state.at_hand.is_some() {
+            if state.is_delivering || state.in_flight.is_some() {
                 return;
             }
             if core.directory.is_closing() {
-                let answer = state.answer(Some(Trouble::of(Reason::NodeStopped)));
-                state.rest();
+                let answer = state.take_answer(Some(Failure::new(Reason::NodeStopped)));
+                state.release();
                 drop(state);
-                return send(answer);
+                return send_answer(answer);
             }
             let Some(record) = state.queue.next() else {
-                let answer = state.answer(None);
-                state.rest();
+                let answer = state.take_answer(None);
+                state.release();
                 drop(state);
                 self.save();
-                return send(answer);
+                return send_answer(answer);
             };
-            (state.at_hand, state.is_delivering) = (Some((record.time, record.number)), true);
-            let (way, peer) = (state.way.take(), state.peer.clone());
+            (state.in_flight, state.is_delivering) = (Some((record.time, record.number)), true);
+            let (cached_route, peer) = (state.cached_route.take(), state.peer.clone());
             let codec = state.formats.get(usize::from(record.format)).cloned().unwrap_or(Ok(None));
             drop(state);
-            let way = peer.and_then(|peer| self.deliver(core, &peer, record, codec, way));
+            let cached_route =
+                peer.and_then(|peer| self.deliver(core, &peer, record, codec, cached_route));
             let mut state = self.state.lock();
-            (state.way, state.is_delivering) = (way, false);
+            (state.cached_route, state.is_delivering) = (cached_route, false);
         }
     }
 
@@ -260,101 +275,113 @@ impl Subscription {
         peer: &Arc<Peer>,
         record: Record,
         codec: Decoder,
-        way: Option<Way>,
-    ) -> Option<Way> {
-        let at_hand = Arc::new(AtHand::new(Arc::clone(self), record.at()));
-        let way = way.filter(|way| way.format == record.format && way.is_open(core));
+        cached_route: Option<CachedRoute>,
+    ) -> Option<CachedRoute> {
+        let in_flight = Arc::new(InFlightRecord::new(Arc::clone(self), record.time_and_number()));
+        let cached_route = cached_route.filter(|cached_route| {
+            cached_route.format == record.format && cached_route.is_valid(core)
+        });
         // A schema mismatch counts as undecodable, so that the record is parked in the end.
-        let find = || Way::find(core, &self.follower, (record.format, codec?), peer);
-        let mut way = match way.map_or_else(find, Ok) {
-            Ok(way) => way,
+        let find = || CachedRoute::find(core, &self.follower, (record.format, codec?), peer);
+        let mut cached_route = match cached_route.map_or_else(find, Ok) {
+            Ok(cached_route) => cached_route,
             Err(error) => {
-                at_hand.ended(Err(Unhandled { reason: error.reason, why: error.detail }));
+                in_flight.complete(Err(Unhandled { reason: error.reason, detail: error.detail }));
                 return None;
             }
         };
-        let reply = Some(ReplyTo::of_service(Arc::clone(peer), at_hand));
+        let reply = Some(ReplyTo::for_service(Arc::clone(peer), in_flight));
         let envelope = Envelope { reply, bytes: record.message.0.len(), ..Envelope::default() };
-        let route = &mut way.grant.route;
+        let route = &mut cached_route.grant.route;
         let mut rejected = route.push(&record.message.0, envelope).err();
         route.flush(&mut |leftover| {
             rejected = Some(match leftover {
                 Leftover::Rejected(rejected) => rejected,
                 // The journal resends the record after a backoff.
-                Leftover::Waits(parked) => parked.reject(Reason::MailboxFull),
+                Leftover::Backlogged(parked) => parked.reject(Reason::MailboxFull),
             });
         });
-        let reply = rejected.and_then(|it| Some((it.envelope.reply?, it.why)));
-        let Some((reply, why)) = reply else { return Some(way) };
-        reply.refuse(why.reason, why.detail.as_deref());
+        let reply = rejected.and_then(|rejected| Some((rejected.envelope.reply?, rejected.error)));
+        let Some((reply, error)) = reply else { return Some(cached_route) };
+        reply.refuse(error.reason, error.detail.as_deref());
         None
     }
 
     /// Processes the result of the current record, and continues with the next record.
-    pub(super) fn ended(self: &Arc<Self>, at_hand: &AtHand, how: Result<(), Unhandled>) {
-        let Some(followed) = self.followed.upgrade() else { return };
+    pub(super) fn on_record_finished(
+        self: &Arc<Self>,
+        in_flight: &InFlightRecord,
+        result: Result<(), Unhandled>,
+    ) {
+        let Some(receiver) = self.receiver.upgrade() else { return };
         let mut state = self.state.lock();
-        if state.at_hand != Some((at_hand.time, at_hand.number)) {
+        if state.in_flight != Some((in_flight.time, in_flight.number)) {
             return;
         }
-        state.at_hand = None;
+        state.in_flight = None;
         // After lost transactions, the record fails regardless of how the actor treated the commit
         // error.
-        let how = if state.is_undone { Err(failover::unhandled()) } else { how };
-        let record = (at_hand.time, at_hand.number);
-        let may_make_up = how.is_ok() && self.is_shared && state.is_alone;
-        let answer = match how {
+        let result =
+            if state.has_lost_commits { Err(failover::lost_commits_failure()) } else { result };
+        let record = (in_flight.time, in_flight.number);
+        let may_fill_gap = result.is_ok() && self.is_shared && state.is_single_record;
+        let answer = match result {
             Ok(()) => {
                 if !self.is_shared {
-                    state.is_made_up |= state.position.has_passed(record);
-                    state.position.note(record);
+                    state.has_filled_gap |= state.position.has_skipped(record);
+                    state.position.mark_handled(record);
                 }
-                state.through = at_hand.number;
+                state.through = in_flight.number;
                 // Report the progress of a slow actor early. The rest of the batch stays queued,
                 // and the journal sends those records again.
-                let is_slow =
-                    state.asker.as_ref().is_some_and(|(_, since)| now() >= *since + TELL_AFTER);
+                let is_slow = state
+                    .reply_to
+                    .as_ref()
+                    .is_some_and(|(_, since)| now() >= *since + PROGRESS_REPORT_DELAY);
                 if is_slow && self.is_shared {
                     // The journal reassigns the remaining records to any idle member.
-                    state.queue = Waiting::default();
+                    state.queue = QueuedRecords::default();
                 }
-                is_slow.then(|| state.answer(None)).flatten()
+                is_slow.then(|| state.take_answer(None)).flatten()
             }
-            Err(Unhandled { reason, why }) => {
-                state.queue = Waiting::default();
-                state.answer(Some(Trouble { reason, why }))
+            Err(Unhandled { reason, detail }) => {
+                state.queue = QueuedRecords::default();
+                state.take_answer(Some(Failure { reason, why: detail }))
             }
         };
         drop(state);
-        if may_make_up {
-            followed.make_up(self, record);
+        if may_fill_gap {
+            receiver.fill_gap(self, record);
         }
-        send(answer);
-        if let Some(core) = followed.core.upgrade() {
-            self.go_on(&core);
+        send_answer(answer);
+        if let Some(core) = receiver.core.upgrade() {
+            self.deliver_next(&core);
         }
     }
 
     /// Persists the actor's position periodically. Occasional writes suffice, because the journal
     /// also stores the offset.
     fn save(&self) {
-        let Some(followed) = self.followed.upgrade().filter(|it| it.store.get().is_some()) else {
+        let Some(receiver) =
+            self.receiver.upgrade().filter(|receiver| receiver.store.get().is_some())
+        else {
             return;
         };
         let mut state = self.state.lock();
         // Skip a position that a transaction has written. Otherwise, this write could restore the
         // position after a failover has undone the transaction.
-        let is_noted = state.is_undone || state.position.last.1 == state.committed;
-        let is_due = state.is_made_up || state.saved_at.is_none_or(|at| now() >= at + SAVE_EVERY);
+        let skip_write = state.has_lost_commits || state.position.last.1 == state.last_committed;
+        let is_due =
+            state.has_filled_gap || state.saved_at.is_none_or(|at| now() >= at + SAVE_INTERVAL);
         if !self.is_shared
-            && !is_noted
+            && !skip_write
             && is_due
-            && followed.save(&self.key, state.position.clone())
+            && receiver.save(&self.key, state.position.clone())
         {
-            state.is_made_up = false;
+            state.has_filled_gap = false;
             if state.saved_at.replace(now()).is_none() {
                 drop(state);
-                followed.count_position();
+                receiver.count_position();
             }
         }
     }
@@ -366,8 +393,8 @@ impl State {
     ///
     /// An answer can only confirm a prefix of the batch, so the journal sends the later records
     /// again.
-    fn leave_unhandled(&self, records: &mut VecDeque<Record>) -> u64 {
-        let is_handled = |record: &Record| self.position.has(record.at());
+    fn retain_unhandled(&self, records: &mut VecDeque<Record>) -> u64 {
+        let is_handled = |record: &Record| self.position.contains(record.time_and_number());
         let handled = records.iter().take_while(|record| is_handled(record)).count();
         let through = records.drain(..handled).next_back().map_or(0, |record| record.number);
         records.truncate(records.iter().position(is_handled).unwrap_or(records.len()));
@@ -379,28 +406,28 @@ impl State {
     ///
     /// The batch may be left over from a stopped follower, and accepting it would mark all earlier
     /// records as handled. Only a running follower sends the batch again.
-    fn doubts(&mut self, first: &Record) -> bool {
-        let is_new = self.position.last == (0, 0) && self.at_hand.is_none() && first.number > 1;
-        is_new && !std::mem::replace(&mut self.has_doubted, true)
+    fn needs_start_confirmation(&mut self, first: &Record) -> bool {
+        let is_new = self.position.last == (0, 0) && self.in_flight.is_none() && first.number > 1;
+        is_new && !std::mem::replace(&mut self.has_requested_confirmation, true)
     }
 
     /// Takes the reply handle of the batch, and returns it together with the answer to send.
-    fn answer(&mut self, trouble: Option<Trouble>) -> Option<(ReplyTo, Handled)> {
-        let (asker, since) = self.asker.take()?;
-        let took = now().saturating_duration_since(since).as_millis();
-        let took = u32::try_from(took).unwrap_or(u32::MAX);
-        Some((asker, Handled { through: self.through, trouble, took }))
+    fn take_answer(&mut self, failure: Option<Failure>) -> Option<(ReplyTo, BatchResult)> {
+        let (reply_to, since) = self.reply_to.take()?;
+        let elapsed_ms = now().saturating_duration_since(since).as_millis();
+        let elapsed_ms = u32::try_from(elapsed_ms).unwrap_or(u32::MAX);
+        Some((reply_to, BatchResult { through: self.through, trouble: failure, took: elapsed_ms }))
     }
 
     /// Releases the state that is needed only during a batch, so that an unused peer can be
     /// evicted.
-    fn rest(&mut self) {
-        self.queue = Waiting::default();
-        (self.formats, self.way, self.peer) = (Vec::new(), None, None);
+    fn release(&mut self) {
+        self.queue = QueuedRecords::default();
+        (self.formats, self.cached_route, self.peer) = (Vec::new(), None, None);
     }
 }
 
-impl Way {
+impl CachedRoute {
     fn find(
         core: &Core,
         follower: &str,
@@ -409,19 +436,19 @@ impl Way {
     ) -> Result<Self, DeliverError> {
         // Read the generation first, so that any later membership change is detected at the next
         // record.
-        let members = core.gossip.generation();
+        let generation = core.gossip.generation();
         let grant = core.route(follower, codec, peer)?;
-        Ok(Self { format, grant, members })
+        Ok(Self { format, grant, generation })
     }
 
     /// Returns whether the route is still valid. A route that is restricted to certain peers
     /// expires when the membership changes.
-    fn is_open(&self, core: &Core) -> bool {
-        !self.grant.is_limited || core.is_present(self.members)
+    fn is_valid(&self, core: &Core) -> bool {
+        !self.grant.is_restricted || core.is_current_generation(self.generation)
     }
 }
 
 /// The time after which the progress of an unfinished batch is reported to the journal.
-const TELL_AFTER: Duration = Duration::from_millis(500);
+const PROGRESS_REPORT_DELAY: Duration = Duration::from_millis(500);
 /// The minimum interval between two writes of an actor's position.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);

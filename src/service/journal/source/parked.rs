@@ -10,22 +10,22 @@ use crate::event::DeadLetter;
 use crate::format;
 use crate::node::clock::now;
 use crate::path::ActorPath;
-use crate::service::journal::follow::LONGEST_PAUSE;
-use crate::service::journal::pdu::{Handled, Trouble};
-use crate::service::journal::status::Passing;
-use crate::store::{Outcome, Record, Step, StoreError};
+use crate::service::journal::follow::MAX_BACKOFF;
+use crate::service::journal::pdu::{BatchResult, Failure};
+use crate::service::journal::status::DeliveryMode;
+use crate::store::{Outcome, Record, StoreError, WriteOp};
 
 /// The state of the retries of parked records.
 #[derive(Default)]
-pub(in crate::service::journal) struct Again {
+pub(in crate::service::journal) struct ParkedRetries {
     /// The value of the store's retry request counter when a search last found no record to retry.
-    looked: Option<u64>,
+    exhausted_at_request: Option<u64>,
     /// The value of the same counter when the scheduled records were last counted.
-    counted: Option<u64>,
+    counted_at_request: Option<u64>,
     /// The numbers of the records that are being retried.
-    pub(super) numbers: Vec<u64>,
+    pub(super) in_flight: Vec<u64>,
     /// The end of the backoff after a retry could not be delivered or the store failed.
-    pub(in crate::service::journal) rests: Option<Instant>,
+    pub(in crate::service::journal) backoff_until: Option<Instant>,
 }
 
 impl Source {
@@ -34,70 +34,72 @@ impl Source {
     /// # Errors
     ///
     /// Returns `StoreError` if the parked record cannot be written.
-    pub(in crate::service::journal) async fn set_aside(
+    pub(in crate::service::journal) async fn park(
         &mut self,
         actor: &ActorPath,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Failure,
     ) -> Result<(), StoreError> {
-        let (number, tries) = (record.number, self.retry.max_attempts);
-        self.keep_aside(record.clone(), trouble).await?;
+        let (number, attempts) = (record.number, self.retry.max_attempts);
+        self.write_parked(record.clone(), failure).await?;
         let manifest = self.formats.name(&self.store, record.format).ok();
-        self.core.observers.dead_letter(trouble.reason, 1, || {
-            let mut letter = DeadLetter::new(trouble.reason);
+        self.core.observers.dead_letter(failure.reason, 1, || {
+            let mut letter = DeadLetter::new(failure.reason);
             letter.target = Some(actor.clone());
             letter.manifest = manifest.map(|name| format::wire_name(&name).to_owned());
             letter.peer = actor.address().cloned();
             letter.detail =
-                Some(format!("record {number} was set aside after {tries} tries: {trouble}"));
+                Some(format!("record {number} was set aside after {attempts} tries: {failure}"));
             letter
         });
         Ok(())
     }
 
-    async fn keep_aside(&self, record: Record, trouble: &Trouble) -> Result<Outcome, StoreError> {
+    async fn write_parked(&self, record: Record, failure: &Failure) -> Result<Outcome, StoreError> {
         let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let (confirmed, why) = (self.confirmed(), trouble.to_string());
+        let (confirmed, reason) = (self.confirmed(), failure.to_string());
         // Only a single follower's next record extends its skipped range. A retried record is
         // before the offset, and the members of a group have no common position.
-        let is_next = self.outflow.by == Passing::Follow && record.number > confirmed;
+        let is_next = self.status.mode == DeliveryMode::Follow && record.number > confirmed;
         let after = is_next.then_some(confirmed);
-        let step = Step::SetAside { journal, follower, record, why, after };
-        self.store.write(vec![step]).await
+        let op = WriteOp::Park { journal, follower, record, reason, after };
+        self.store.write(vec![op]).await
     }
 
     /// Returns the next parked record that is scheduled for a retry. The record is not returned
-    /// again until it has been [retried](Self::tried_again) or [put back](Self::put_back).
-    pub(in crate::service::journal) async fn asked(&mut self) -> Option<Record> {
-        if self.again.rests.is_some_and(|until| until > now()) {
+    /// again until it has been [retried](Self::finish_retry) or [put back](Self::put_back).
+    pub(in crate::service::journal) async fn next_retry(&mut self) -> Option<Record> {
+        if self.parked_retries.backoff_until.is_some_and(|until| until > now()) {
             return None;
         }
-        self.again.rests = None;
-        let times = self.store.tables().asked_times();
-        if self.again.looked == Some(times) {
+        self.parked_retries.backoff_until = None;
+        let requests = self.store.backend().retry_generation();
+        if self.parked_retries.exhausted_at_request == Some(requests) {
             return None;
         }
-        let but = self.again.numbers.clone();
-        let is_counted = self.again.counted == Some(times);
+        let excluded = self.parked_retries.in_flight.clone();
+        let is_counted = self.parked_retries.counted_at_request == Some(requests);
         let read = self.query(move |tables, journal, follower| -> Result<_, StoreError> {
-            let next = tables.asked(journal, follower, &but)?;
+            let next = tables.next_retry(journal, follower, &excluded)?;
             let count = match next {
                 Some(_) if is_counted => None,
-                Some(_) => Some(tables.count_asked(journal, follower)?),
-                None => Some(but.len() as u64),
+                Some(_) => Some(tables.count_retries(journal, follower)?),
+                None => Some(excluded.len() as u64),
             };
             Ok((next, count))
         });
         let Some(Ok((next, count))) = read.await else {
-            self.rest_asked();
+            self.back_off_retries();
             return None;
         };
-        self.again.counted = Some(times);
-        count.into_iter().for_each(|count| self.outflow.asked.store(count, Ordering::Relaxed));
+        self.parked_retries.counted_at_request = Some(requests);
+        count
+            .into_iter()
+            .for_each(|count| self.status.pending_retries.store(count, Ordering::Relaxed));
         match &next {
-            Some(record) => self.again.numbers.push(record.number),
+            Some(record) => self.parked_retries.in_flight.push(record.number),
             None => {
-                self.again.looked = Some(times);
+                self.parked_retries.exhausted_at_request = Some(requests);
                 // The parked record that caused a stall may have been discarded.
                 self.clear_up_to(self.confirmed());
             }
@@ -107,46 +109,54 @@ impl Source {
 
     /// Processes the result of retrying a parked record. A handled record is discarded, and a
     /// failed record is parked again. A record that did not reach an actor stays scheduled.
-    pub(in crate::service::journal) async fn tried_again(
+    pub(in crate::service::journal) async fn finish_retry(
         &mut self,
         record: Option<Record>,
-        handled: Handled,
+        result: BatchResult,
     ) {
         let Some(record) = record else { return };
-        let (number, Handled { through, trouble, .. }) = (record.number, handled);
+        let (number, BatchResult { through, trouble: failure, .. }) = (record.number, result);
         self.put_back(number);
         // A lost link counts as a failed attempt. Otherwise, a record that crashes every process
         // would be retried forever.
-        let trouble = trouble.map(|it| if it.is_link_lost() { Trouble::fatal() } else { it });
-        let written = match trouble {
+        let failure =
+            failure.map(
+                |failure| if failure.is_link_lost() { Failure::suspected_crash() } else { failure },
+            );
+        let written = match failure {
             None if through == number => {
                 let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
                 let numbers = number..=number;
-                self.store.write(vec![Step::Discard { journal, follower, numbers }]).await
+                self.store.write(vec![WriteOp::Discard { journal, follower, numbers }]).await
             }
-            Some(trouble) if trouble.is_its_fault() => self.keep_aside(record, &trouble).await,
-            trouble => {
-                trouble.into_iter().for_each(|why| self.note(number, why.to_string()));
-                return self.rest_asked();
+            Some(failure) if failure.counts_as_attempt() => {
+                self.write_parked(record, &failure).await
+            }
+            failure => {
+                failure
+                    .into_iter()
+                    .for_each(|failure| self.record_stall(number, failure.to_string()));
+                return self.back_off_retries();
             }
         };
-        self.outflow.clear(|other| other == number);
+        self.status.clear_stall(|other| other == number);
         match written {
             Ok(_) => {
-                let left = self.outflow.asked.load(Ordering::Relaxed).saturating_sub(1);
-                self.outflow.asked.store(left, Ordering::Relaxed);
+                let remaining =
+                    self.status.pending_retries.load(Ordering::Relaxed).saturating_sub(1);
+                self.status.pending_retries.store(remaining, Ordering::Relaxed);
             }
-            Err(_) => self.rest_asked(),
+            Err(_) => self.back_off_retries(),
         }
     }
 
     /// Marks a parked record as no longer in flight, so that `asked` can return the record again.
     pub(in crate::service::journal) fn put_back(&mut self, number: u64) {
-        self.again.numbers.retain(|other| *other != number);
-        self.again.looked = None;
+        self.parked_retries.in_flight.retain(|other| *other != number);
+        self.parked_retries.exhausted_at_request = None;
     }
 
-    fn rest_asked(&mut self) {
-        self.again.rests = Some(now() + LONGEST_PAUSE);
+    fn back_off_retries(&mut self) {
+        self.parked_retries.backoff_until = Some(now() + MAX_BACKOFF);
     }
 }

@@ -9,51 +9,51 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::store::{Progress, Step, Store, StoreError, begin_of, part_of};
+use crate::store::{Store, StoreError, VersionEntry, WriteOp, fork_part_id, fork_start};
 
 /// Returns the forked parts that this side can detect: the parts for which the local store has the
 /// peer's last record number, but with a different timestamp.
-pub(super) fn differing(
+pub(super) fn forked_parts(
     store: &Store,
     journal: &str,
-    here: &[Progress],
-    there: &[Progress],
+    local: &[VersionEntry],
+    remote: &[VersionEntry],
 ) -> Result<Vec<u128>, StoreError> {
-    let here: HashMap<u128, &Progress> =
-        here.iter().map(|progress| (progress.part, progress)).collect();
-    let mut differing = Vec::new();
-    for there in there {
-        if here.get(&there.part).is_some_and(|here| here.last >= there.last) {
-            let time = store.tables().time_of(journal, there.part, there.last)?;
-            if time != 0 && there.time != 0 && time != there.time {
-                differing.push(there.part);
+    let local: HashMap<u128, &VersionEntry> =
+        local.iter().map(|progress| (progress.part, progress)).collect();
+    let mut forked = Vec::new();
+    for remote in remote {
+        if local.get(&remote.part).is_some_and(|local| local.last >= remote.last) {
+            let time = store.backend().record_time(journal, remote.part, remote.last)?;
+            if time != 0 && remote.time != 0 && time != remote.time {
+                forked.push(remote.part);
             }
         }
     }
-    Ok(differing)
+    Ok(forked)
 }
 
 /// Returns the steps that repeat the peer's splits locally, so that both stores assign the same
 /// records to the same parts.
-pub(super) fn splits(
+pub(super) fn split_ops(
     store: &Store,
     journal: &Arc<str>,
-    here: &[Progress],
-    there: &[Progress],
-) -> Result<Vec<Step>, StoreError> {
-    let (tables, mut splits) = (store.tables(), Vec::new());
-    let known: HashSet<u128> = here.iter().map(|progress| progress.part).collect();
-    let last = here.iter().map(|progress| progress.last).max().unwrap_or(0);
-    for there in there.iter().filter(|there| !known.contains(&there.part)) {
-        let number = begin_of(there.part);
+    local: &[VersionEntry],
+    remote: &[VersionEntry],
+) -> Result<Vec<WriteOp>, StoreError> {
+    let (tables, mut splits) = (store.backend(), Vec::new());
+    let known: HashSet<u128> = local.iter().map(|progress| progress.part).collect();
+    let last = local.iter().map(|progress| progress.last).max().unwrap_or(0);
+    for remote in remote.iter().filter(|remote| !known.contains(&remote.part)) {
+        let number = fork_start(remote.part);
         if number == 0 || number > last {
             continue;
         }
-        for Progress { part, .. } in here.iter().filter(|here| number <= here.last) {
-            let time = tables.time_of(journal, *part, number)?;
-            if time != 0 && part_of(number, time) == there.part {
-                let (journal, new) = (Arc::clone(journal), there.part);
-                splits.push(Step::Split { journal, part: *part, after: number - 1, new });
+        for VersionEntry { part, .. } in local.iter().filter(|local| number <= local.last) {
+            let time = tables.record_time(journal, *part, number)?;
+            if time != 0 && fork_part_id(number, time) == remote.part {
+                let (journal, new) = (Arc::clone(journal), remote.part);
+                splits.push(WriteOp::Split { journal, part: *part, after: number - 1, new });
                 break;
             }
         }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::pdu::{SyncAnswer, SyncPdu};
-use self::server::Opened;
+use self::server::SyncServer;
 use self::session::Session;
 use super::Journal;
 use super::versions::v1_entry;
@@ -119,8 +119,8 @@ impl<M: RemoteMessage> Journal<M> {
     /// Allows `peers` to sync with this journal for as long as this node runs. By default, no peer
     /// may sync.
     pub fn open_to(&self, peers: Peers) {
-        if let Some(opened) = self.core.slots.get::<Opened>() {
-            opened.open(&self.open, &self.store, peers, CodecEntry::decodes::<M>);
+        if let Some(server) = self.core.slots.get::<SyncServer>() {
+            server.open(&self.open, &self.store, peers, CodecEntry::decodes::<M>);
         }
     }
 
@@ -156,7 +156,7 @@ impl Syncing {
     /// If the limit ends the sync, [`Synced::is_exhausted`] is `true`, and the next sync resumes
     /// from there.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
-        self.session.max = Some(bytes);
+        self.session.max_bytes = Some(bytes);
         self
     }
 }
@@ -171,12 +171,12 @@ impl IntoFuture for Syncing {
     }
 }
 
-debug_by!(Syncing, |it| with: it.session.peer);
+debug_by!(Syncing, |syncing| with: syncing.session.peer);
 
 /// The service definition. Any peer may send requests, because each journal checks to which peers
 /// it is [open](Journal::open_to).
 pub(crate) const SERVICE: ServicePlan =
-    ServicePlan { path: None, codecs: CODECS, from: Peers::Any, start: server::start };
+    ServicePlan { path: None, codecs: CODECS, allowed_senders: Peers::Any, start: server::start };
 
 static CODECS: &[CodecEntry] = &[
     CodecEntry::new::<SyncPdu>(Origin::new(file!(), line!(), module_path!())),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::versions::{V1, Versioned};
-use crate::store::Progress;
+use crate::store::VersionEntry;
 
 /// A request from the caller to the serving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,10 +18,10 @@ pub(super) struct SyncPdu {
 pub(super) enum Request {
     /// Sends the caller's version vector. The answer contains the serving node's version vector and
     /// the forked parts, in at most `room` bytes.
-    Greet { have: Vec<Progress>, room: u64 },
+    Greet { have: Vec<VersionEntry>, room: u64 },
     /// Sends records to the serving node. The answer contains at most `room` bytes of the records
     /// that the caller lacks.
-    Exchange { encoded: EncodedDelta, lacks: Vec<Lack>, room: u64, unpacks: bool },
+    Exchange { encoded: EncodedDelta, lacks: Vec<MissingRange>, room: u64, unpacks: bool },
     /// Queries the timestamp of a record in a part. The answer is 0 if the record was deleted.
     TimeOf { part: u128, number: u64 },
     /// Moves the records of `part` that follow the record `after` into a new part. `time` is the
@@ -32,7 +32,7 @@ pub(super) enum Request {
 /// A range of records that the caller lacks in a part. The range starts after `after` and ends at
 /// `until`, the part's last record at the time of the greeting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Lack {
+pub(super) struct MissingRange {
     pub(super) part: u128,
     pub(super) after: u64,
     pub(super) until: u64,
@@ -41,7 +41,7 @@ pub(super) struct Lack {
 /// The serving node's answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SyncAnswer {
-    Greeted { have: Vec<Progress>, differing: Vec<u128> },
+    Greeted { have: Vec<VersionEntry>, differing: Vec<u128> },
     Exchanged { encoded: EncodedDelta, next: u64, differs: bool },
     Time(u64),
     Split,
@@ -72,18 +72,20 @@ impl Request {
     pub(super) fn size(&self) -> usize {
         let (encoded, parts) = match self {
             Self::Greet { have, .. } => (0, have.len()),
-            Self::Exchange { encoded, lacks, .. } => (encoded.bytes.0.len(), lacks.len()),
+            Self::Exchange { encoded, lacks: missing, .. } => {
+                (encoded.bytes.0.len(), missing.len())
+            }
             Self::TimeOf { .. } | Self::Split { .. } => (0, 0),
         };
-        TASK + encoded + parts * size_of::<Progress>()
+        REQUEST_OVERHEAD_BYTES + encoded + parts * size_of::<VersionEntry>()
     }
 
     /// Returns the maximum size of the answer in bytes.
-    pub(super) fn largest_answer(&self) -> u64 {
+    pub(super) fn max_answer_bytes(&self) -> u64 {
         match self {
-            Self::Greet { room, .. } => *room,
+            Self::Greet { room: budget, .. } => *budget,
             // Apart from the records, the answer contains only numbers of up to 4 GiB.
-            Self::Exchange { room, .. } => room.saturating_add(17),
+            Self::Exchange { room: budget, .. } => budget.saturating_add(17),
             Self::TimeOf { .. } => 10,
             Self::Split { .. } => 1,
         }
@@ -138,4 +140,4 @@ impl Versioned for SyncAnswer {
 }
 
 /// The approximate memory overhead of a waiting request in bytes.
-const TASK: usize = 1_024;
+const REQUEST_OVERHEAD_BYTES: usize = 1_024;

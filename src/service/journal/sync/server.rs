@@ -8,9 +8,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::delta::{Delta, Packed, is_foreign, pack};
-use super::forks::{differing, splits};
-use super::pdu::{Lack, Refusal, Request, SyncAnswer, SyncPdu};
+use super::delta::{Delta, PackedDelta, is_foreign_format, pack};
+use super::forks::{forked_parts, split_ops};
+use super::pdu::{MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::tracker::warn_of_missed;
 use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
@@ -20,101 +20,101 @@ use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Peers, ReplyTo};
-use crate::service::journal::MAX_NAME;
-use crate::store::{OpenJournal, Outcome, Progress, Step, Store, StoreError, part_of};
+use crate::service::journal::MAX_NAME_BYTES;
+use crate::store::{OpenJournal, Outcome, Store, StoreError, VersionEntry, WriteOp, fork_part_id};
 
 /// The journals of a node that are open to syncs.
-pub(super) struct Opened {
+pub(super) struct SyncServer {
     core: Weak<Core>,
-    by_name: Mutex<HashMap<Arc<str>, Journal>>,
+    by_name: Mutex<HashMap<Arc<str>, ServedJournal>>,
     /// Limits the number of concurrent requests. Waiting requests are served in FIFO order.
-    turns: Semaphore,
+    permits: Semaphore,
     /// The size in bytes of the requests that are waiting for a permit.
-    waiting: AtomicUsize,
+    queued_bytes: AtomicUsize,
 }
 
 #[derive(Clone)]
-struct Journal {
+struct ServedJournal {
     name: Arc<str>,
     _open: Arc<OpenJournal>,
     store: Store,
     peers: Peers,
-    is_of_type: fn(&CodecEntry) -> bool,
+    matches_type: fn(&CodecEntry) -> bool,
 }
 
 /// Starts the service when the node starts.
 pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
-    let opened = Arc::new(Opened {
+    let server = Arc::new(SyncServer {
         core: Arc::downgrade(core),
         by_name: Mutex::default(),
-        turns: Semaphore::new(AT_A_TIME),
-        waiting: AtomicUsize::new(0),
+        permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),
+        queued_bytes: AtomicUsize::new(0),
     });
-    core.slots.put(Arc::clone(&opened));
-    hooks::takes(&opened, |opened, pdu, from, asker| {
-        if let Some((node, asker)) = from.address().zip(asker) {
-            opened.take(pdu, node, asker);
+    core.slots.insert(Arc::clone(&server));
+    hooks::service_acceptor(&server, |server, pdu, from, reply_to| {
+        if let Some((node, reply_to)) = from.address().zip(reply_to) {
+            server.handle_request(pdu, node, reply_to);
         }
     })
 }
 
-impl Opened {
+impl SyncServer {
     pub(super) fn open(
         &self,
         open: &Arc<OpenJournal>,
         store: &Store,
         peers: Peers,
-        is_of_type: fn(&CodecEntry) -> bool,
+        matches_type: fn(&CodecEntry) -> bool,
     ) {
         let name = &open.name;
-        let journal = Journal {
+        let journal = ServedJournal {
             name: Arc::clone(name),
             _open: Arc::clone(open),
             store: store.clone(),
             peers,
-            is_of_type,
+            matches_type,
         };
         let mut by_name = self.by_name.lock();
         by_name.insert(Arc::clone(name), journal);
     }
 
-    fn take(self: &Arc<Self>, pdu: SyncPdu, from: &Address, asker: ReplyTo) {
+    fn handle_request(self: &Arc<Self>, pdu: SyncPdu, from: &Address, reply_to: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         let journal = self.by_name.lock().get(&*pdu.journal).cloned();
         let exists = journal.is_some();
         let Some(journal) = journal.filter(|journal| core.is_among(&journal.peers, from)) else {
             // A peer can make up any number of names, so all unknown names share one throttle key.
-            let (key, why) = if exists { (&*pdu.journal, NOT_OPEN) } else { ("", NONE_OPEN) };
-            log_refusal(&core, key, &pdu.journal, &asker, (REFUSED, why));
-            return reply(asker, SyncAnswer::Refused(Refusal::Closed));
+            let (key, reason) = if exists { (&*pdu.journal, NOT_OPEN) } else { ("", NONE_OPEN) };
+            log_refusal(&core, key, &pdu.journal, &reply_to, (REFUSED, reason));
+            return reply(reply_to, SyncAnswer::Refused(Refusal::Closed));
         };
         let size = pdu.request.size();
-        if self.waiting.fetch_add(size, Ordering::Relaxed) >= MOST_WAITING {
-            self.waiting.fetch_sub(size, Ordering::Relaxed);
-            return asker.fail(Reason::OutboxFull);
+        if self.queued_bytes.fetch_add(size, Ordering::Relaxed) >= MAX_QUEUED_BYTES {
+            self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
+            return reply_to.fail(Reason::OutboxFull);
         }
-        let (opened, at, from) = (Arc::clone(self), Arc::clone(&core), from.clone());
+        let (server, task_core, from) = (Arc::clone(self), Arc::clone(&core), from.clone());
         core.tasks.spawn(async move {
-            let turn = opened.turns.acquire().await;
-            opened.waiting.fetch_sub(size, Ordering::Relaxed);
-            let answer = journal.answer(&at, &from, pdu.request).await;
-            if let Some(words) = answer.as_ref().err().and_then(words) {
-                log_refusal(&at, &journal.name, &journal.name, &asker, words);
+            let permit = server.permits.acquire().await;
+            server.queued_bytes.fetch_sub(size, Ordering::Relaxed);
+            let answer = journal.answer(&task_core, &from, pdu.request).await;
+            if let Some(description) = answer.as_ref().err().and_then(describe_refusal) {
+                log_refusal(&task_core, &journal.name, &journal.name, &reply_to, description);
             }
-            drop(turn);
-            reply(asker, answer.unwrap_or_else(SyncAnswer::Refused));
+            drop(permit);
+            reply(reply_to, answer.unwrap_or_else(SyncAnswer::Refused));
         });
     }
 }
 
 /// Returns the log message and the reason for a refusal, or `None` if the refusal is not logged.
-fn words(refusal: &Refusal) -> Option<(&str, &str)> {
+fn describe_refusal(refusal: &Refusal) -> Option<(&str, &str)> {
     match refusal {
         Refusal::Closed => Some((REFUSED, NOT_OPEN)),
         Refusal::OtherType(_) => {
             Some((REFUSED, "the two journals have messages of different types"))
         }
-        Refusal::Failed(why) => Some(("a sync has failed here", why)),
+        Refusal::Failed(reason) => Some(("a sync has failed here", reason)),
         // The caller chose the limit, and can retry with a higher limit.
         Refusal::Room(_) => None,
     }
@@ -122,19 +122,26 @@ fn words(refusal: &Refusal) -> Option<(&str, &str)> {
 
 /// Logs a refused sync, which may be an attempt at unauthorized access. The log is throttled by
 /// `key`, the caller and the reason.
-fn log_refusal(core: &Core, key: &str, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
-    let (journal, by) = (String::from_iter(journal.chars().take(MAX_NAME)), asker.who());
-    if let Some(held_back) = core.log.admit_once(format!("sync {key} {by} {why}")) {
-        tracing::warn!(journal, by, why, held_back, "{what}");
+fn log_refusal(
+    core: &Core,
+    key: &str,
+    journal: &str,
+    reply_to: &ReplyTo,
+    (event, reason): (&str, &str),
+) {
+    let (journal, peer) =
+        (String::from_iter(journal.chars().take(MAX_NAME_BYTES)), reply_to.describe_caller());
+    if let Some(held_back) = core.log.admit_once(format!("sync {key} {peer} {reason}")) {
+        tracing::warn!(journal, peer, reason, held_back, "{event}");
     }
 }
 
-fn reply(asker: ReplyTo, answer: SyncAnswer) {
+fn reply(reply_to: ReplyTo, answer: SyncAnswer) {
     // If the answer is lost, the caller's next sync repeats the request.
-    asker.answer(&answer);
+    reply_to.reply_from_service(&answer);
 }
 
-impl Journal {
+impl ServedJournal {
     async fn answer(
         &self,
         core: &Core,
@@ -142,26 +149,38 @@ impl Journal {
         request: Request,
     ) -> Result<SyncAnswer, Refusal> {
         match request {
-            Request::Greet { have, room } => self.greet(core, have, room).await,
-            Request::Exchange { encoded, lacks, room, unpacks } => {
-                let delta = encoded.open().map_err(|fault| Refusal::Failed(fault.to_string()))?;
+            Request::Greet { have, room: budget } => self.greet(core, have, budget).await,
+            Request::Exchange {
+                encoded,
+                lacks: missing,
+                room: budget,
+                unpacks: accepts_compression,
+            } => {
+                let delta = encoded.decode().map_err(|fault| Refusal::Failed(fault.to_string()))?;
                 let missed = delta.missed();
-                let differs = self.merge(core, delta).await?;
-                let packs = unpacks && cfg!(feature = "lz4");
-                let packed = self.read(core, move |it| it.pack(&lacks, room, packs)).await?;
+                let has_diverged = self.merge(core, delta).await?;
+                let use_compression = accepts_compression && cfg!(feature = "lz4");
+                let packed = self
+                    .read(core, move |journal| journal.pack(&missing, budget, use_compression))
+                    .await?;
                 // If the parts have diverged, the rejected records are sent again and counted then.
-                let missed = (packed.missed, if differs { 0 } else { missed });
+                let missed = (packed.missed, if has_diverged { 0 } else { missed });
                 warn_of_missed(core, &self.name, from, missed);
-                Ok(SyncAnswer::Exchanged { encoded: packed.encoded, next: packed.next, differs })
+                Ok(SyncAnswer::Exchanged {
+                    encoded: packed.encoded,
+                    next: packed.next_size,
+                    differs: has_diverged,
+                })
             }
             Request::TimeOf { part, number } => {
-                let time =
-                    move |it: &Self| Ok(it.store.tables().time_of(&it.name, part, number)?);
+                let time = move |journal: &Self| {
+                    Ok(journal.store.backend().record_time(&journal.name, part, number)?)
+                };
                 self.read(core, time).await.map(SyncAnswer::Time)
             }
             Request::Split { part, after, time } => {
-                let new = part_of(after.saturating_add(1), time);
-                let split = Step::Split { journal: Arc::clone(&self.name), part, after, new };
+                let new = fork_part_id(after.saturating_add(1), time);
+                let split = WriteOp::Split { journal: Arc::clone(&self.name), part, after, new };
                 self.store.write(vec![split]).await?;
                 Ok(SyncAnswer::Split)
             }
@@ -172,34 +191,41 @@ impl Journal {
     async fn greet(
         &self,
         core: &Core,
-        theirs: Vec<Progress>,
-        room: u64,
+        remote_progress: Vec<VersionEntry>,
+        budget: u64,
     ) -> Result<SyncAnswer, Refusal> {
         // With a shared store, the message type may not have been checked yet.
-        let first = self.read(core, |it| Ok(it.store.first_format(&it.name)?)).await?;
-        if let Some(format) = first.filter(|it| is_foreign(&core.registry, self.is_of_type, it)) {
+        let first =
+            self.read(core, |journal| Ok(journal.store.first_format(&journal.name)?)).await?;
+        if let Some(format) =
+            first.filter(|format| is_foreign_format(&core.registry, self.matches_type, format))
+        {
             return Err(Refusal::OtherType(format.to_string()));
         }
-        let there = theirs.clone();
-        let splits = move |it: &Self| {
-            let here = it.store.tables().progress(&it.name)?;
-            Ok(splits(&it.store, &it.name, &here, &there)?)
+        let remote = remote_progress.clone();
+        let splits = move |journal: &Self| {
+            let local = journal.store.backend().version_vector(&journal.name)?;
+            Ok(split_ops(&journal.store, &journal.name, &local, &remote)?)
         };
         let splits = self.read(core, splits).await?;
         if !splits.is_empty() {
             self.store.write(splits).await?;
         }
-        self.read(core, move |it| it.compare(&theirs, room)).await
+        self.read(core, move |journal| journal.compare(&remote_progress, budget)).await
     }
 
-    fn compare(&self, theirs: &[Progress], room: u64) -> Result<SyncAnswer, Refusal> {
-        let have = self.store.tables().progress(&self.name)?;
-        let differing = differing(&self.store, &self.name, &have, theirs)?;
-        let answer = SyncAnswer::Greeted { have, differing };
+    fn compare(
+        &self,
+        remote_progress: &[VersionEntry],
+        budget: u64,
+    ) -> Result<SyncAnswer, Refusal> {
+        let have = self.store.backend().version_vector(&self.name)?;
+        let forked = forked_parts(&self.store, &self.name, &have, remote_progress)?;
+        let answer = SyncAnswer::Greeted { have, differing: forked };
         let mut bytes = Vec::new();
         encode(&answer, &mut bytes).map_err(|error| Refusal::Failed(error.to_string()))?;
         match bytes.len() as u64 {
-            needed if needed > room => Err(Refusal::Room(needed)),
+            needed if needed > budget => Err(Refusal::Room(needed)),
             _ => Ok(answer),
         }
     }
@@ -207,27 +233,34 @@ impl Journal {
     /// Appends the records sent by the caller. Returns whether any of them do not continue the
     /// local records of their part.
     async fn merge(&self, core: &Core, delta: Delta) -> Result<bool, Refusal> {
-        if let Some(message) = delta.foreign(&core.registry, self.is_of_type) {
-            return Err(Refusal::OtherType(message.to_owned()));
+        if let Some(format) = delta.find_foreign_format(&core.registry, self.matches_type) {
+            return Err(Refusal::OtherType(format.to_owned()));
         }
-        let writers = self.read(core, |it| Ok(it.store.tables().writers(&it.name)?)).await?;
-        if !delta.passed.is_empty() && writers > MOST_WRITERS {
+        let writers = self
+            .read(core, |journal| Ok(journal.store.backend().writer_count(&journal.name)?))
+            .await?;
+        if !delta.passed.is_empty() && writers > MAX_WRITERS {
             return Err(Refusal::Failed("the journal has too many writers".to_owned()));
         }
         match merge(&self.store, &self.name, delta).await? {
-            Outcome::Merged { differs, .. } => Ok(differs),
+            Outcome::Merged { has_conflict, .. } => Ok(has_conflict),
             Outcome::Written(_)
-            | Outcome::WasHandled
+            | Outcome::AlreadyHandled
             | Outcome::Refused { .. }
             | Outcome::Stale => Ok(false),
         }
     }
 
     /// Reads and encodes the records that the caller lacks.
-    fn pack(&self, lacks: &[Lack], room: u64, packs: bool) -> Result<Packed, Refusal> {
-        let after = lacks.iter().map(|it| (it.part, it.after)).collect();
-        let until = lacks.iter().map(|it| (it.part, it.until)).collect();
-        Ok(pack((&self.store, &self.name), (&after, &until), room, packs)?)
+    fn pack(
+        &self,
+        missing: &[MissingRange],
+        budget: u64,
+        use_compression: bool,
+    ) -> Result<PackedDelta, Refusal> {
+        let after = missing.iter().map(|range| (range.part, range.after)).collect();
+        let until = missing.iter().map(|range| (range.part, range.until)).collect();
+        Ok(pack((&self.store, &self.name), (&after, &until), budget, use_compression)?)
     }
 
     /// Runs `read` on a blocking thread.
@@ -237,7 +270,7 @@ impl Journal {
         read: impl FnOnce(&Self) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
         let journal = self.clone();
-        let read = self.store.block(core, move || read(&journal)).await;
+        let read = self.store.run_blocking(core, move || read(&journal)).await;
         read.unwrap_or_else(|| Err(Refusal::Failed("it stops".to_owned())))
     }
 }
@@ -249,10 +282,10 @@ pub(super) async fn merge(
     delta: Delta,
 ) -> Result<Outcome, StoreError> {
     if delta.passed.is_empty() {
-        return Ok(Outcome::Merged { new: 0, differs: false });
+        return Ok(Outcome::Merged { new: 0, has_conflict: false });
     }
-    let (journal, Delta { formats, passed }) = (Arc::clone(journal), delta);
-    store.write(vec![Step::Merge { journal, formats, passed }]).await
+    let (journal, Delta { formats, passed: deltas }) = (Arc::clone(journal), delta);
+    store.write(vec![WriteOp::Merge { journal, formats, deltas }]).await
 }
 
 impl From<StoreError> for Refusal {
@@ -265,9 +298,9 @@ const REFUSED: &str = "a sync was refused";
 const NONE_OPEN: &str = "no journal of that name is open to any node (`open_to`)";
 const NOT_OPEN: &str = "no journal of that name is open to that node (`open_to`)";
 /// The maximum number of requests that are served concurrently.
-const AT_A_TIME: usize = 16;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// The size in bytes of waiting requests at which further requests are refused.
-const MOST_WAITING: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The maximum number of parts in a journal. The limit is checked before a merge, so a single delta
 /// may exceed it.
-const MOST_WRITERS: usize = 65_536;
+const MAX_WRITERS: usize = 65_536;

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::delta::{Delta, MOST, Packed, between, is_foreign, pack};
-use super::forks::{differing, splits};
-use super::pdu::{EncodedDelta, Lack, Refusal, Request, SyncAnswer, SyncPdu};
+use super::delta::{Delta, MAX_DELTA_BYTES, PackedDelta, count_between, is_foreign_format, pack};
+use super::forks::{forked_parts, split_ops};
+use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::server::merge;
-use super::tracker::{Noted, warn_of_missed};
+use super::tracker::{SyncTracker, warn_of_missed};
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
-use crate::service::journal::follow::{SERVICE_PATH, why_unanswered};
-use crate::service::journal::status::Outflows;
-use crate::store::{Outcome, Progress, Step, Store, StoreError, part_of};
+use crate::service::journal::follow::{SERVICE_PATH, missing_service_reason};
+use crate::service::journal::status::DeliveryRegistry;
+use crate::store::{Outcome, Store, StoreError, VersionEntry, WriteOp, fork_part_id};
 
 /// The caller's state of a sync.
 pub(super) struct Session {
@@ -28,35 +28,35 @@ pub(super) struct Session {
     store: Store,
     journal: Arc<str>,
     pub(super) peer: Address,
-    pub(super) max: Option<u64>,
-    is_of_type: fn(&CodecEntry) -> bool,
-    done: Synced,
+    pub(super) max_bytes: Option<u64>,
+    matches_type: fn(&CodecEntry) -> bool,
+    stats: Synced,
     /// The current size limit of an exchange, in bytes per direction.
-    pace: u64,
+    exchange_bytes: u64,
 }
 
 /// A version vector: the number of the last record that a store has of each part.
-type Reached = HashMap<u128, u64>;
+type VersionVector = HashMap<u128, u64>;
 
 /// The progress of the transfer in one direction.
 struct Direction {
     /// The receiver's current version vector.
-    reached: Reached,
+    current: VersionVector,
     /// The sender's version vector at the time of the greeting.
-    goal: Reached,
+    target: VersionVector,
     /// The size in bytes of the next record if that record did not fit, and 0 otherwise.
-    next: u64,
+    next_size: u64,
     /// The number of records at the ends of their parts that were deleted before they could be
     /// transferred.
-    gone: u64,
+    deleted: u64,
 }
 
 /// The result of a round of exchanges.
-enum End {
-    Whole,
+enum RoundResult {
+    Complete,
     Exhausted,
     /// A part was changed concurrently, so the round must be repeated.
-    Differs,
+    Diverged,
 }
 
 impl Session {
@@ -64,90 +64,91 @@ impl Session {
         core: Arc<Core>,
         (store, journal): (Store, Arc<str>),
         peer: Address,
-        is_of_type: fn(&CodecEntry) -> bool,
+        matches_type: fn(&CodecEntry) -> bool,
     ) -> Self {
-        let (done, pace) = (Synced::default(), LEAST);
-        Self { core, store, journal, peer, max: None, is_of_type, done, pace }
+        let (stats, exchange_bytes) = (Synced::default(), MIN_EXCHANGE_BYTES);
+        Self { core, store, journal, peer, max_bytes: None, matches_type, stats, exchange_bytes }
     }
 
     /// Runs the sync, and reports its result to the node's delivery status.
     pub(super) async fn run(self) -> Result<Synced, SyncError> {
-        let noted = Noted::begin(&self.core, (&self.store, &self.journal), &self.peer).await;
-        let ended = self.exchange_all().await;
-        noted.end(&ended);
-        ended
+        let tracker =
+            SyncTracker::start(&self.core, (&self.store, &self.journal), &self.peer).await;
+        let result = self.exchange_all().await;
+        tracker.finish(&result);
+        result
     }
 
     async fn exchange_all(mut self) -> Result<Synced, SyncError> {
-        let began = Instant::now();
+        let started = Instant::now();
         // With a shared store, the message type may not have been checked yet.
         let first = self.read(|store, journal| store.first_format(journal)).await?;
         if let Some(format) =
-            first.filter(|it| is_foreign(&self.core.registry, self.is_of_type, it))
+            first.filter(|format| is_foreign_format(&self.core.registry, self.matches_type, format))
         {
-            return Err(self.other_type(&format));
+            return Err(self.type_mismatch(&format));
         }
-        for _ in 0..MOST_ROUNDS {
-            let end = match self.round().await {
-                Err(SyncError::Budget { .. }) if self.done.sent + self.done.received > 0 => {
-                    End::Exhausted
+        for _ in 0..MAX_ROUNDS {
+            let result = match self.round().await {
+                Err(SyncError::Budget { .. }) if self.stats.sent + self.stats.received > 0 => {
+                    RoundResult::Exhausted
                 }
-                end => end?,
+                result => result?,
             };
-            if !matches!(end, End::Differs) {
-                self.done.is_exhausted = matches!(end, End::Exhausted);
-                self.done.took = began.elapsed();
-                return Ok(self.done);
+            if !matches!(result, RoundResult::Diverged) {
+                self.stats.is_exhausted = matches!(result, RoundResult::Exhausted);
+                self.stats.took = started.elapsed();
+                return Ok(self.stats);
             }
         }
-        Err(self.failed("others go on changing the same records"))
+        Err(self.error("others go on changing the same records"))
     }
 
-    async fn round(&mut self) -> Result<End, SyncError> {
-        let (there, here) = self.greet().await?;
-        self.exchange(there, here).await
+    async fn round(&mut self) -> Result<RoundResult, SyncError> {
+        let (outgoing, incoming) = self.greet().await?;
+        self.exchange(outgoing, incoming).await
     }
 
     /// Exchanges version vectors and resolves any forks. Returns the outgoing and the incoming
     /// direction.
     async fn greet(&mut self) -> Result<(Direction, Direction), SyncError> {
-        for _ in 0..MOST_FORKS {
-            let mine = self.read(|store, journal| store.tables().progress(journal)).await?;
-            let (theirs, differing) = self.ask_progress(&mine).await?;
-            let (splits, mut forked) = self.compare(&mine, &theirs).await?;
+        for _ in 0..MAX_FORKS {
+            let local = self.read(|store, journal| store.backend().version_vector(journal)).await?;
+            let (remote, forked_at_peer) = self.ask_progress(&local).await?;
+            let (splits, mut forked) = self.compare(&local, &remote).await?;
             if !splits.is_empty() {
                 self.store.write(splits).await?;
                 continue;
             }
-            forked.extend(differing);
+            forked.extend(forked_at_peer);
             // Both sides detect a fork if their parts have the same length.
             forked.sort_unstable();
             forked.dedup();
-            let (mine, theirs) = (reached(&mine), reached(&theirs));
+            let (local, remote) = (version_vector(&local), version_vector(&remote));
             if forked.is_empty() {
-                let there = Direction::new(theirs.clone(), mine.clone());
-                return Ok((there, Direction::new(mine, theirs)));
+                let outgoing = Direction::new(remote.clone(), local.clone());
+                return Ok((outgoing, Direction::new(local, remote)));
             }
             for part in forked {
-                let last = |all: &Reached| all.get(&part).copied().unwrap_or(0);
-                self.split(part, last(&mine).min(last(&theirs))).await?;
+                let last = |vector: &VersionVector| vector.get(&part).copied().unwrap_or(0);
+                self.split(part, last(&local).min(last(&remote))).await?;
             }
         }
-        Err(self.failed("the copies of the journal differ too often"))
+        Err(self.error("the copies of the journal differ too often"))
     }
 
     /// Sends the local version vector. Returns the peer's version vector, and the forked parts that
     /// the peer has detected.
     async fn ask_progress(
         &mut self,
-        mine: &[Progress],
-    ) -> Result<(Vec<Progress>, Vec<u128>), SyncError> {
-        let greet = |room| Request::Greet { have: mine.to_vec(), room };
-        let needed = self.done.bytes() + self.size_of(greet(u64::MAX)) + FRAME;
-        let room = self.left(needed)?;
-        match self.ask(greet(room)).await? {
-            SyncAnswer::Greeted { have, differing } => Ok((have, differing)),
-            _ => Err(self.failed(UNEXPECTED)),
+        local: &[VersionEntry],
+    ) -> Result<(Vec<VersionEntry>, Vec<u128>), SyncError> {
+        let greet = |budget| Request::Greet { have: local.to_vec(), room: budget };
+        let needed = self.stats.bytes() + self.request_size(greet(u64::MAX)) + FRAME_BYTES;
+        let budget = self.budget_after(needed)?;
+        match self.ask(greet(budget)).await? {
+            SyncAnswer::Greeted { have, differing: forked_at_peer } => Ok((have, forked_at_peer)),
+            _ => Err(self.error(UNEXPECTED_ANSWER)),
         }
     }
 
@@ -155,97 +156,112 @@ impl Session {
     /// detects.
     async fn compare(
         &self,
-        mine: &[Progress],
-        theirs: &[Progress],
-    ) -> Result<(Vec<Step>, Vec<u128>), SyncError> {
-        let (mine, theirs) = (mine.to_vec(), theirs.to_vec());
+        local: &[VersionEntry],
+        remote: &[VersionEntry],
+    ) -> Result<(Vec<WriteOp>, Vec<u128>), SyncError> {
+        let (local, remote) = (local.to_vec(), remote.to_vec());
         let compare = move |store: &Store, journal: &Arc<str>| {
-            let splits = splits(store, journal, &mine, &theirs)?;
-            Ok((splits, differing(store, journal, &mine, &theirs)?))
+            let splits = split_ops(store, journal, &local, &remote)?;
+            Ok((splits, forked_parts(store, journal, &local, &remote)?))
         };
         self.read(compare).await
     }
 
     /// Resolves a fork by moving the branch that was written later into a new part.
     ///
-    /// The two stores are known to differ at the record `differs`. A binary search finds the first
+    /// The two stores are known to differ at the record `first_different`. A binary search finds the first
     /// differing record. Records that either side has deleted count as equal.
-    async fn split(&mut self, part: u128, mut differs: u64) -> Result<(), SyncError> {
+    async fn split(&mut self, part: u128, mut first_different: u64) -> Result<(), SyncError> {
         let mut last = 0;
-        while differs - last > 1 {
-            let middle = last + (differs - last) / 2;
-            let (mine, theirs) = self.times(part, middle).await?;
-            let is_same = mine == 0 || theirs == 0 || mine == theirs;
-            if is_same { last = middle } else { differs = middle }
+        while first_different - last > 1 {
+            let middle = last + (first_different - last) / 2;
+            let (local, remote) = self.timestamps(part, middle).await?;
+            let is_same = local == 0 || remote == 0 || local == remote;
+            if is_same { last = middle } else { first_different = middle }
         }
-        let (mine, theirs) = self.times(part, last + 1).await?;
-        if mine < theirs {
-            let split = Request::Split { part, after: last, time: theirs };
+        let (local, remote) = self.timestamps(part, last + 1).await?;
+        if local < remote {
+            let split = Request::Split { part, after: last, time: remote };
             return self.ask(split).await.map(drop);
         }
-        let (journal, new) = (Arc::clone(&self.journal), part_of(last + 1, mine));
-        self.store.write(vec![Step::Split { journal, part, after: last, new }]).await?;
+        let (journal, new) = (Arc::clone(&self.journal), fork_part_id(last + 1, local));
+        self.store.write(vec![WriteOp::Split { journal, part, after: last, new }]).await?;
         Ok(())
     }
 
     /// Returns the timestamps of a record in the local store and in the peer's store.
-    async fn times(&mut self, part: u128, number: u64) -> Result<(u64, u64), SyncError> {
-        let time =
-            move |store: &Store, journal: &Arc<str>| store.tables().time_of(journal, part, number);
-        let here = self.read(time).await?;
+    async fn timestamps(&mut self, part: u128, number: u64) -> Result<(u64, u64), SyncError> {
+        let time = move |store: &Store, journal: &Arc<str>| {
+            store.backend().record_time(journal, part, number)
+        };
+        let local = self.read(time).await?;
         match self.ask(Request::TimeOf { part, number }).await? {
-            SyncAnswer::Time(there) => Ok((here, there)),
-            _ => Err(self.failed(UNEXPECTED)),
+            SyncAnswer::Time(remote) => Ok((local, remote)),
+            _ => Err(self.error(UNEXPECTED_ANSWER)),
         }
     }
 
     /// Transfers the records that existed at the time of the greeting, in both directions at once.
     async fn exchange(
         &mut self,
-        mut there: Direction,
-        mut here: Direction,
-    ) -> Result<End, SyncError> {
-        let mut arrived = Delta::default();
+        mut outgoing: Direction,
+        mut incoming: Direction,
+    ) -> Result<RoundResult, SyncError> {
+        let mut received = Delta::default();
         loop {
-            let lacks = here.lacks();
-            let (frames, left) = self.room(lacks.len());
-            let packed = self.pack(&there, left, !lacks.is_empty()).await?;
-            let room = left - packed.encoded.size().min(left);
-            if packed.records == 0 && (lacks.is_empty() || here.next > room || room == 0) {
-                let end = self.take(arrived).await?;
-                let is_all = lacks.is_empty() && packed.next == 0;
-                let needed = packed.next.max(here.next).max(LITTLE).saturating_add(frames + 16);
-                if !is_all {
+            let missing = incoming.missing_ranges();
+            let (overhead, remaining) = self.remaining_budget(missing.len());
+            let packed = self.pack(&outgoing, remaining, !missing.is_empty()).await?;
+            let budget = remaining - packed.encoded.size().min(remaining);
+            if packed.records == 0
+                && (missing.is_empty() || incoming.next_size > budget || budget == 0)
+            {
+                let result = self.store_last_delta(received).await?;
+                let is_complete = missing.is_empty() && packed.next_size == 0;
+                let needed = packed
+                    .next_size
+                    .max(incoming.next_size)
+                    .max(SMALL_EXCHANGE_BYTES)
+                    .saturating_add(overhead + 16);
+                if !is_complete {
                     return self.exhausted(needed);
                 }
-                if matches!(end, End::Whole) {
-                    self.warn_of_gone((there.gone.max(there.left()), here.gone));
+                if matches!(result, RoundResult::Complete) {
+                    self.warn_of_deleted((
+                        outgoing.deleted.max(outgoing.remaining_records()),
+                        incoming.deleted,
+                    ));
                 }
-                return Ok(end);
+                return Ok(result);
             }
             // A record that exceeds the current exchange size is transferred alone.
-            let room = room.min(self.pace.max(here.next));
-            let (encoded, unpacks) = (packed.encoded, cfg!(feature = "lz4"));
-            let request = Request::Exchange { encoded, lacks, room, unpacks };
-            let (answer, differs_here) = self.ask_and_store(request, arrived).await?;
-            let SyncAnswer::Exchanged { encoded, next, differs } = answer else {
-                return Err(self.failed(UNEXPECTED));
+            let budget = budget.min(self.exchange_bytes.max(incoming.next_size));
+            let (encoded, accepts_compression) = (packed.encoded, cfg!(feature = "lz4"));
+            let request = Request::Exchange {
+                encoded,
+                lacks: missing,
+                room: budget,
+                unpacks: accepts_compression,
             };
-            self.done.sent += packed.records;
-            arrived = self.open(&encoded)?;
-            if here.next > 0 && packed.records == 0 && arrived.passed.is_empty() {
+            let (answer, diverged_locally) = self.ask_and_store(request, received).await?;
+            let SyncAnswer::Exchanged { encoded, next: next_size, differs } = answer else {
+                return Err(self.error(UNEXPECTED_ANSWER));
+            };
+            self.stats.sent += packed.records;
+            received = self.decode(&encoded)?;
+            if incoming.next_size > 0 && packed.records == 0 && received.passed.is_empty() {
                 // The peer did not send its next record, although the request allowed enough bytes.
-                return Err(self.failed(UNEXPECTED));
+                return Err(self.error(UNEXPECTED_ANSWER));
             }
-            let missed = (if differs { 0 } else { packed.missed }, arrived.missed());
+            let missed = (if differs { 0 } else { packed.missed }, received.missed());
             warn_of_missed(&self.core, &self.journal, &self.peer, missed);
-            there.note(packed.reached, packed.next);
-            here.note(arrived.reached(), next);
-            if differs || differs_here {
+            outgoing.advance(packed.last_numbers, packed.next_size);
+            incoming.advance(received.last_numbers(), next_size);
+            if differs || diverged_locally {
                 // Discard the new records if the previous delta was rejected, because they may
                 // depend on the rejected records.
-                let rest = if differs_here { Delta::default() } else { arrived };
-                return self.take(rest).await.map(|_| End::Differs);
+                let rest = if diverged_locally { Delta::default() } else { received };
+                return self.store_last_delta(rest).await.map(|_| RoundResult::Diverged);
             }
         }
     }
@@ -253,19 +269,24 @@ impl Session {
     /// Logs how many records at the ends of their parts were deleted, if the count has changed.
     /// Every sync finds the same records missing until a later record of the same writer is
     /// transferred.
-    fn warn_of_gone(&self, gone: (u64, u64)) {
-        let (at, peer) = ((&self.store, &self.journal), self.peer.to_string().into());
-        if Outflows::of(&self.core).sync(at, &peer).note_gone(gone.0.saturating_add(gone.1)) {
-            warn_of_missed(&self.core, &self.journal, &self.peer, gone);
+    fn warn_of_deleted(&self, deleted: (u64, u64)) {
+        let (source, peer) = ((&self.store, &self.journal), self.peer.to_string().into());
+        if DeliveryRegistry::of(&self.core)
+            .sync_status(source, &peer)
+            .update_deleted(deleted.0.saturating_add(deleted.1))
+        {
+            warn_of_missed(&self.core, &self.journal, &self.peer, deleted);
         }
     }
 
     /// Returns the framing overhead of an exchange, and the remaining budget for records, both in
     /// bytes.
-    fn room(&self, lacks: usize) -> (u64, u64) {
-        let frames = 2 * FRAME + FIELDS + (self.journal.len() + lacks * LACK) as u64;
-        let max = self.max.unwrap_or(u64::MAX);
-        (frames, max.saturating_sub(self.done.bytes() + frames))
+    fn remaining_budget(&self, range_count: usize) -> (u64, u64) {
+        let overhead = 2 * FRAME_BYTES
+            + EXCHANGE_FIELD_BYTES
+            + (self.journal.len() + range_count * MISSING_RANGE_BYTES) as u64;
+        let max = self.max_bytes.unwrap_or(u64::MAX);
+        (overhead, max.saturating_sub(self.stats.bytes() + overhead))
     }
 
     /// Sends a request while storing the previously received records. Returns the answer, and
@@ -273,136 +294,143 @@ impl Session {
     async fn ask_and_store(
         &mut self,
         request: Request,
-        arrived: Delta,
+        received: Delta,
     ) -> Result<(SyncAnswer, bool), SyncError> {
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let began = Instant::now();
-        let (answer, stored) = tokio::join!(self.ask(request), merge(&store, &journal, arrived));
-        self.keep_pace(began.elapsed());
-        let differs = self.stored(stored?);
+        let started = Instant::now();
+        let (answer, stored) = tokio::join!(self.ask(request), merge(&store, &journal, received));
+        self.adapt_exchange_size(started.elapsed());
+        let differs = self.count_stored(stored?);
         Ok((answer?, differs))
     }
 
     /// Decodes a received delta and checks its message type.
-    fn open(&self, encoded: &EncodedDelta) -> Result<Delta, SyncError> {
-        let delta = encoded.open().map_err(|fault| self.failed(&fault.to_string()))?;
-        let Some(message) = delta.foreign(&self.core.registry, self.is_of_type) else {
+    fn decode(&self, encoded: &EncodedDelta) -> Result<Delta, SyncError> {
+        let delta = encoded.decode().map_err(|fault| self.error(&fault.to_string()))?;
+        let Some(format) = delta.find_foreign_format(&self.core.registry, self.matches_type) else {
             return Ok(delta);
         };
-        Err(self.other_type(message))
+        Err(self.type_mismatch(format))
     }
 
-    fn other_type(&self, message: &str) -> SyncError {
+    fn type_mismatch(&self, format: &str) -> SyncError {
         let (peer, journal) = (self.peer.clone(), self.journal.to_string());
-        SyncError::OtherType { peer, journal, message: message.to_owned() }
+        SyncError::OtherType { peer, journal, message: format.to_owned() }
     }
 
     /// Reads and encodes records for the peer. If the peer has records to send too, uses only half
     /// of the remaining budget.
     async fn pack(
         &self,
-        there: &Direction,
-        left: u64,
-        has_more_there: bool,
-    ) -> Result<Packed, SyncError> {
-        if there.lacks().is_empty() {
-            return Ok(Packed::default());
+        outgoing: &Direction,
+        remaining: u64,
+        peer_has_records: bool,
+    ) -> Result<PackedDelta, SyncError> {
+        if outgoing.missing_ranges().is_empty() {
+            return Ok(PackedDelta::default());
         }
-        let share = if has_more_there { left / 2 } else { left };
+        let share = if peer_has_records { remaining / 2 } else { remaining };
         // At the start of a sync, a large record may use the whole budget.
-        let most = if self.done.sent + self.done.received > 0 { share } else { left };
-        let (reached, goal, pace) = (there.reached.clone(), there.goal.clone(), self.pace);
+        let limit = if self.stats.sent + self.stats.received > 0 { share } else { remaining };
+        let (current, target, exchange_bytes) =
+            (outgoing.current.clone(), outgoing.target.clone(), self.exchange_bytes);
         let pack = move |store: &Store, journal: &Arc<str>| {
-            let unpacks = cfg!(feature = "lz4");
-            let pack = |room| pack((store, journal), (&reached, &goal), room, unpacks);
-            let packed = pack(share.min(pace))?;
-            let is_large = packed.records == 0 && (1..=most).contains(&packed.next);
-            if is_large { pack(packed.next) } else { Ok(packed) }
+            let use_compression = cfg!(feature = "lz4");
+            let pack =
+                |budget| pack((store, journal), (&current, &target), budget, use_compression);
+            let packed = pack(share.min(exchange_bytes))?;
+            let is_large = packed.records == 0 && (1..=limit).contains(&packed.next_size);
+            if is_large { pack(packed.next_size) } else { Ok(packed) }
         };
         self.read(pack).await
     }
 
     /// Adapts the exchange size to the duration of the last exchange, so that slow networks get
     /// small exchanges.
-    fn keep_pace(&mut self, took: Duration) {
-        if took < PACE.start {
-            self.pace = (2 * self.pace).min(MOST as u64);
-        } else if took > PACE.end {
-            self.pace = (self.pace / 2).max(LEAST);
+    fn adapt_exchange_size(&mut self, elapsed: Duration) {
+        if elapsed < TARGET_EXCHANGE_DURATION.start {
+            self.exchange_bytes = (2 * self.exchange_bytes).min(MAX_DELTA_BYTES as u64);
+        } else if elapsed > TARGET_EXCHANGE_DURATION.end {
+            self.exchange_bytes = (self.exchange_bytes / 2).max(MIN_EXCHANGE_BYTES);
         }
     }
 
     /// Stores the last received delta of a round.
-    async fn take(&mut self, arrived: Delta) -> Result<End, SyncError> {
-        let stored = merge(&self.store, &self.journal, arrived).await?;
-        Ok(if self.stored(stored) { End::Differs } else { End::Whole })
+    async fn store_last_delta(&mut self, received: Delta) -> Result<RoundResult, SyncError> {
+        let stored = merge(&self.store, &self.journal, received).await?;
+        Ok(if self.count_stored(stored) { RoundResult::Diverged } else { RoundResult::Complete })
     }
 
     /// Counts the newly stored records. Returns whether any received records do not continue the
     /// local records of their part.
-    fn stored(&mut self, stored: Outcome) -> bool {
-        let Outcome::Merged { new, differs } = stored else { return false };
-        self.done.received += new;
-        differs
+    fn count_stored(&mut self, outcome: Outcome) -> bool {
+        let Outcome::Merged { new, has_conflict } = outcome else { return false };
+        self.stats.received += new;
+        has_conflict
     }
 
     /// Ends the session at the byte limit. Fails with `SyncError::Budget` if no record was
     /// transferred, because later syncs would make no progress either.
-    fn exhausted(&self, needed: u64) -> Result<End, SyncError> {
-        match self.max {
-            Some(max) if self.done.sent + self.done.received == 0 => {
-                Err(SyncError::Budget { max, needed: needed.saturating_add(self.done.bytes()) })
+    fn exhausted(&self, needed: u64) -> Result<RoundResult, SyncError> {
+        match self.max_bytes {
+            Some(max) if self.stats.sent + self.stats.received == 0 => {
+                Err(SyncError::Budget { max, needed: needed.saturating_add(self.stats.bytes()) })
             }
-            _ => Ok(End::Exhausted),
+            _ => Ok(RoundResult::Exhausted),
         }
     }
 
     /// Returns the budget that remains after a total of `needed` bytes, or fails if `needed`
     /// exceeds the limit.
-    fn left(&self, needed: u64) -> Result<u64, SyncError> {
-        let Some(max) = self.max else { return Ok(u64::MAX) };
-        max.checked_sub(needed).ok_or(SyncError::Budget { max, needed: needed + LITTLE })
+    fn budget_after(&self, needed: u64) -> Result<u64, SyncError> {
+        let Some(max) = self.max_bytes else { return Ok(u64::MAX) };
+        max.checked_sub(needed)
+            .ok_or(SyncError::Budget { max, needed: needed + SMALL_EXCHANGE_BYTES })
     }
 
     async fn ask(&mut self, request: Request) -> Result<SyncAnswer, SyncError> {
         let pdu = SyncPdu { journal: self.journal.to_string(), request };
         let Some(service) = RemoteRef::to_service(&self.core, SERVICE_PATH, &self.peer) else {
-            let why = self.core.peer(&self.peer).err().map(|error| error.to_string());
-            return Err(self.failed(&why.unwrap_or_default()));
+            let reason = self.core.peer(&self.peer).err().map(|error| error.to_string());
+            return Err(self.error(&reason.unwrap_or_default()));
         };
         // The budget must cover the largest possible answer too.
-        let needed = self.done.bytes() + size(&pdu) + FRAME;
-        self.left(needed.saturating_add(pdu.request.largest_answer()))?;
-        self.done.bytes_sent += size(&pdu);
-        let answer = service.ask_if_up::<_, SyncAnswer>(&pdu, PATIENCE).await;
-        let answer = answer.map_err(|error| match (why_unanswered(&error), error) {
-            (Some(why), _) => self.failed(why),
+        let needed = self.stats.bytes() + encoded_size(&pdu) + FRAME_BYTES;
+        self.budget_after(needed.saturating_add(pdu.request.max_answer_bytes()))?;
+        self.stats.bytes_sent += encoded_size(&pdu);
+        let answer = service.ask_if_up::<_, SyncAnswer>(&pdu, REQUEST_TIMEOUT).await;
+        let answer = answer.map_err(|error| match (missing_service_reason(&error), error) {
+            (Some(reason), _) => self.error(reason),
             (None, AskError::Failed(reason)) => {
-                let last = self.core.peers.view(&self.peer, |peer| peer.view().last_message());
-                let last = last.flatten().map_or_else(String::new, |why| format!(", {why}"));
-                self.failed(&format!("{reason}{last}"))
+                let last =
+                    self.core.peers.view(&self.peer, |peer| peer.view().last_error_message());
+                let last =
+                    last.flatten().map_or_else(String::new, |message| format!(", {message}"));
+                self.error(&format!("{reason}{last}"))
             }
-            (None, error) => self.failed(&error.to_string()),
+            (None, error) => self.error(&error.to_string()),
         })?;
-        self.done.bytes_received += size(&answer);
+        self.stats.bytes_received += encoded_size(&answer);
         let (peer, journal) = (self.peer.clone(), self.journal.to_string());
         match answer {
             SyncAnswer::Refused(Refusal::Closed) => Err(SyncError::Closed { peer, journal }),
             SyncAnswer::Refused(Refusal::OtherType(message)) => {
                 Err(SyncError::OtherType { peer, journal, message })
             }
-            SyncAnswer::Refused(Refusal::Failed(why)) => Err(SyncError::Failed { peer, why }),
+            SyncAnswer::Refused(Refusal::Failed(reason)) => {
+                Err(SyncError::Failed { peer, why: reason })
+            }
             SyncAnswer::Refused(Refusal::Room(bytes)) => {
-                let max = self.max.unwrap_or(u64::MAX);
-                let needed = bytes.saturating_add(self.done.bytes() + LITTLE);
+                let max = self.max_bytes.unwrap_or(u64::MAX);
+                let needed = bytes.saturating_add(self.stats.bytes() + SMALL_EXCHANGE_BYTES);
                 Err(SyncError::Budget { max, needed })
             }
             answer => Ok(answer),
         }
     }
 
-    fn size_of(&self, request: Request) -> u64 {
-        size(&SyncPdu { journal: self.journal.to_string(), request })
+    fn request_size(&self, request: Request) -> u64 {
+        encoded_size(&SyncPdu { journal: self.journal.to_string(), request })
     }
 
     /// Runs `read` on a blocking thread.
@@ -411,12 +439,12 @@ impl Session {
         read: impl FnOnce(&Store, &Arc<str>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, SyncError> {
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let read = self.store.block(&self.core, move || read(&store, &journal)).await;
-        Ok(read.ok_or_else(|| self.failed("this node has stopped"))??)
+        let read = self.store.run_blocking(&self.core, move || read(&store, &journal)).await;
+        Ok(read.ok_or_else(|| self.error("this node has stopped"))??)
     }
 
-    fn failed(&self, why: &str) -> SyncError {
-        SyncError::Failed { peer: self.peer.clone(), why: why.to_owned() }
+    fn error(&self, reason: &str) -> SyncError {
+        SyncError::Failed { peer: self.peer.clone(), why: reason.to_owned() }
     }
 }
 
@@ -427,71 +455,72 @@ impl Synced {
 }
 
 impl Direction {
-    fn new(reached: Reached, goal: Reached) -> Self {
-        Self { reached, goal, next: 0, gone: 0 }
+    fn new(current: VersionVector, target: VersionVector) -> Self {
+        Self { current, target, next_size: 0, deleted: 0 }
     }
 
     /// Returns the range of records that remains to be transferred for each incomplete part.
-    fn lacks(&self) -> Vec<Lack> {
-        let lack = |(part, until): (&u128, &u64)| {
-            let after = self.reached.get(part).copied().unwrap_or(0);
-            (after < *until).then_some(Lack { part: *part, after, until: *until })
+    fn missing_ranges(&self) -> Vec<MissingRange> {
+        let missing_range = |(part, until): (&u128, &u64)| {
+            let after = self.current.get(part).copied().unwrap_or(0);
+            (after < *until).then_some(MissingRange { part: *part, after, until: *until })
         };
-        self.goal.iter().filter_map(lack).collect()
+        self.target.iter().filter_map(missing_range).collect()
     }
 
     /// Counts the records that remain to be transferred.
-    fn left(&self) -> u64 {
-        let left = |lack: &Lack| between(lack.part, lack.after, lack.until);
-        self.lacks().iter().map(left).fold(0, u64::saturating_add)
+    fn remaining_records(&self) -> u64 {
+        let count = |range: &MissingRange| count_between(range.part, range.after, range.until);
+        self.missing_ranges().iter().map(count).fold(0, u64::saturating_add)
     }
 
-    /// Advances the receiver's version vector. `next` is the size in bytes of the next record if
+    /// Advances the receiver's version vector. `next_size` is the size in bytes of the next record if
     /// that record did not fit.
-    fn note(&mut self, passed: Reached, next: u64) {
-        if passed.is_empty() && next == 0 {
+    fn advance(&mut self, transferred: VersionVector, next_size: u64) {
+        if transferred.is_empty() && next_size == 0 {
             // The sender has deleted the remaining records.
-            self.gone = self.gone.max(self.left());
-            self.goal.clear();
+            self.deleted = self.deleted.max(self.remaining_records());
+            self.target.clear();
         }
-        self.reached.extend(passed);
-        self.next = next;
+        self.current.extend(transferred);
+        self.next_size = next_size;
     }
 }
 
-fn reached(progress: &[Progress]) -> Reached {
-    progress.iter().map(|it| (it.part, it.last)).collect()
+fn version_vector(progress: &[VersionEntry]) -> VersionVector {
+    progress.iter().map(|entry| (entry.part, entry.last)).collect()
 }
 
 /// Returns the encoded size of a message in bytes, including framing.
-fn size<M: RemoteMessage>(message: &M) -> u64 {
+fn encoded_size<M: RemoteMessage>(message: &M) -> u64 {
     let mut bytes = Vec::new();
     // The error can be ignored, because a message that cannot be encoded is never sent.
     drop(encode(message, &mut bytes));
-    bytes.len() as u64 + FRAME
+    bytes.len() as u64 + FRAME_BYTES
 }
 
 /// The timeout for each request.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The target duration of an exchange. The exchange size doubles after a faster exchange, and
 /// halves after a slower exchange.
-const PACE: Range<Duration> = Duration::from_millis(250)..Duration::from_secs(2);
+const TARGET_EXCHANGE_DURATION: Range<Duration> =
+    Duration::from_millis(250)..Duration::from_secs(2);
 /// The initial and minimum exchange size in bytes.
-const LEAST: u64 = 64 << 10;
+const MIN_EXCHANGE_BYTES: u64 = 64 << 10;
 /// The maximum number of rounds. A new round starts when a part was changed concurrently.
-const MOST_ROUNDS: u32 = 8;
+const MAX_ROUNDS: u32 = 8;
 /// The maximum number of greetings per round. Each diverged copy of a store file can require
 /// another greeting.
-const MOST_FORKS: u32 = 64;
+const MAX_FORKS: u32 = 64;
 /// The maximum framing overhead of a message in bytes: paths, names, numbers and the
 /// acknowledgement.
-const FRAME: u64 = 160;
+const FRAME_BYTES: u64 = 160;
 /// The estimated size in bytes of an exchange with a small record, used while the size of the next
 /// record is unknown.
-const LITTLE: u64 = 1_024;
+const SMALL_EXCHANGE_BYTES: u64 = 1_024;
 /// The maximum size in bytes of the fields of an exchange request and its answer, excluding
-/// records, names and `Lack` entries.
-const FIELDS: u64 = 48;
-/// The maximum encoded size of a `Lack` in bytes.
-const LACK: usize = 37;
-const UNEXPECTED: &str = "it gives an answer to another question";
+/// records, names and `MissingRange` entries.
+const EXCHANGE_FIELD_BYTES: u64 = 48;
+/// The maximum encoded size of a `MissingRange` in bytes.
+const MISSING_RANGE_BYTES: usize = 37;
+const UNEXPECTED_ANSWER: &str = "it gives an answer to another question";

@@ -6,19 +6,21 @@ use std::time::Duration;
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::node::core::Core;
-use crate::service::journal::status::{LASTING, ObstacleKind, Outflow, Outflows};
-use crate::store::{Step, Store};
+use crate::service::journal::status::{
+    DeliveryRegistry, DeliveryStatus, MIN_STALL_DURATION, StallKind,
+};
+use crate::store::{Store, WriteOp};
 
 /// Logs how many records were deleted before a sync could transfer them. `missed` contains the
 /// count for the peer, followed by the count for this node.
 pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed: (u64, u64)) {
     if let Some(held_back) = (missed != (0, 0)).then(|| core.log.admit()).flatten() {
-        let (missed_there, missed_here) = missed;
+        let (missed_by_peer, missed_locally) = missed;
         tracing::warn!(
             journal,
             %peer,
-            missed_there,
-            missed_here,
+            missed_by_peer,
+            missed_locally,
             held_back,
             "records were removed before a sync had passed them on"
         );
@@ -26,57 +28,75 @@ pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed:
 }
 
 /// Tracks a running sync, in order to report its result.
-pub(super) struct Noted {
+pub(super) struct SyncTracker {
     core: Arc<Core>,
     store: Store,
     journal: Arc<str>,
     /// The name under which the store keeps the number of records that the peer has.
     receiver: Arc<str>,
-    outflow: Arc<Outflow>,
+    status: Arc<DeliveryStatus>,
     /// The number of the journal's last record when the sync started.
     last: u64,
 }
 
-impl Noted {
-    pub(super) async fn begin(core: &Arc<Core>, at: (&Store, &Arc<str>), peer: &Address) -> Self {
-        let outflow = Outflows::of(core).sync(at, &peer.to_string().into());
-        let (store, journal) = (at.0.clone(), Arc::clone(at.1));
+impl SyncTracker {
+    pub(super) async fn start(
+        core: &Arc<Core>,
+        source: (&Store, &Arc<str>),
+        peer: &Address,
+    ) -> Self {
+        let status = DeliveryRegistry::of(core).sync_status(source, &peer.to_string().into());
+        let (store, journal) = (source.0.clone(), Arc::clone(source.1));
         let receiver = Arc::from(format!("sync {peer}"));
-        let (of, name) = (store.clone(), Arc::clone(&journal));
-        let last = store.block(core, move || of.newest(&name)).await;
+        let (task_store, name) = (store.clone(), Arc::clone(&journal));
+        let last = store.run_blocking(core, move || task_store.read_last(&name)).await;
         // If the store fails, the sync itself reports the error.
         let last = last.and_then(Result::ok).unwrap_or(0);
-        let noted = Self { core: Arc::clone(core), store, journal, receiver, outflow, last };
-        if noted.outflow.passed() == 0 && last > 0 {
-            let (store, journal) = (noted.store.clone(), Arc::clone(&noted.journal));
-            let receiver = Arc::clone(&noted.receiver);
-            let before =
-                noted.store.block(core, move || store.tables().done(&journal, &receiver)).await;
-            noted.outflow.pass(before.and_then(Result::ok).unwrap_or_default().0);
+        let tracker = Self { core: Arc::clone(core), store, journal, receiver, status, last };
+        if tracker.status.delivered() == 0 && last > 0 {
+            let (store, journal) = (tracker.store.clone(), Arc::clone(&tracker.journal));
+            let receiver = Arc::clone(&tracker.receiver);
+            let stored = tracker
+                .store
+                .run_blocking(core, move || store.backend().receiver_progress(&journal, &receiver))
+                .await;
+            tracker.status.set_delivered(stored.and_then(Result::ok).unwrap_or_default().0);
         }
-        noted
+        tracker
     }
 
-    pub(super) fn end(self, ended: &Result<Synced, SyncError>) {
-        let outflow = &self.outflow;
-        match ended {
-            Ok(done) => {
+    pub(super) fn finish(self, result: &Result<Synced, SyncError>) {
+        let status = &self.status;
+        match result {
+            Ok(stats) => {
                 // Both sides have the received records. The byte limit may have left some older
                 // local records unsent.
-                let had = if done.is_exhausted { outflow.passed() + done.sent } else { self.last };
-                outflow.pass(had.min(self.last) + done.received);
-                outflow.clear(|_| true);
+                let delivered =
+                    if stats.is_exhausted { status.delivered() + stats.sent } else { self.last };
+                status.set_delivered(delivered.min(self.last) + stats.received);
+                status.clear_stall(|_| true);
                 let (journal, receiver) = (self.journal, self.receiver);
-                let done = Some((outflow.passed(), Vec::new()));
+                let progress = Some((status.delivered(), Vec::new()));
                 // If this write is dropped, the only effect is an overstated lag after a restart.
-                self.store.write_later(Step::Done { journal, receiver, done, time: 0 });
+                self.store.try_write(WriteOp::SaveProgress {
+                    journal,
+                    receiver,
+                    progress,
+                    time: 0,
+                });
             }
             Err(error) => {
                 // Do not log a transient error immediately, because the next attempt may succeed.
-                let is_passing =
+                let is_transient =
                     matches!(error, SyncError::Failed { .. } | SyncError::Budget { .. });
-                let lasting = if is_passing { LASTING } else { Duration::ZERO };
-                outflow.note(&self.core, 0, ObstacleKind::Other, &error.to_string(), lasting);
+                let min_duration = if is_transient { MIN_STALL_DURATION } else { Duration::ZERO };
+                status.record_stall(
+                    &self.core,
+                    0,
+                    StallKind::Other,
+                    &error.to_string(),
+                    min_duration,
+                );
             }
         }
     }

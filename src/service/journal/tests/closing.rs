@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{start, until};
+use super::{start, wait_until};
 use crate::node::Context;
 use crate::service::journal::{JournalError, Keep};
 
@@ -42,7 +42,7 @@ async fn follower_keeps_its_journal_open_until_it_stops() {
     assert_eq!(store.journals().opened(), [Arc::from("numbers")]);
     follower.stop();
     assert!(!follower.when_confirmed(2).await);
-    timeout(TIMEOUT / 10, until(|| store.journals().opened().is_empty())).await.unwrap();
+    timeout(TIMEOUT / 10, wait_until(|| store.journals().opened().is_empty())).await.unwrap();
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn closed_journal_leaves_no_entry_in_memory() {
     numbers.keep(Keep::All).await.unwrap();
     drop(numbers.fold(0_u64, |_, _| {}).named("total"));
     drop(numbers);
-    timeout(TIMEOUT / 10, until(|| name.strong_count() == 0)).await.unwrap();
+    timeout(TIMEOUT / 10, wait_until(|| name.strong_count() == 0)).await.unwrap();
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn retention_outlives_the_handle_that_set_it() {
     drop(numbers);
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&[0; 2_000]).await.unwrap();
-    timeout(TIMEOUT, until(|| store.tables().first("numbers") == Ok(2_000))).await.unwrap();
+    timeout(TIMEOUT, wait_until(|| store.backend().first("numbers") == Ok(2_000))).await.unwrap();
 }
 
 #[cfg(all(feature = "postgres", feature = "testkit", unix))]
@@ -85,9 +85,9 @@ mod postgres {
             appends.spawn(async move { journal.append(&1).await.unwrap() });
         }
         appends.join_all().await;
-        let is_cached = |key: &u64| store.tables().last(&format!("order-{key}")) > 0;
+        let is_cached = |key: &u64| store.backend().last(&format!("order-{key}")) > 0;
         let is_bounded = || (0..1_100).filter(is_cached).count() <= 1_024;
-        timeout(TIMEOUT / 2, until(is_bounded)).await.unwrap();
+        timeout(TIMEOUT / 2, wait_until(is_bounded)).await.unwrap();
         assert_eq!(open.last(), Ok(1));
     }
 
@@ -97,12 +97,14 @@ mod postgres {
         let url = server.database().unwrap();
         let (store, other) = tokio::try_join!(Store::connect(&url), Store::connect(&url)).unwrap();
         let (node, ..) = start().await;
-        let keep = Keep::For(Duration::ZERO);
-        node.journal::<u64>("numbers", &store).unwrap().keep(keep).await.unwrap();
+        let retention = Keep::For(Duration::ZERO);
+        node.journal::<u64>("numbers", &store).unwrap().keep(retention).await.unwrap();
         let numbers = node.journal::<u64>("numbers", &other).unwrap();
         for _ in 0..3 {
             let last = numbers.append_all(&[1, 2, 3]).await.unwrap();
-            timeout(TIMEOUT, until(|| other.tables().first("numbers") == Ok(last))).await.unwrap();
+            timeout(TIMEOUT, wait_until(|| other.backend().first("numbers") == Ok(last)))
+                .await
+                .unwrap();
         }
     }
 }

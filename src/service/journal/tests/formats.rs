@@ -7,11 +7,12 @@ use std::{env, fs};
 
 use super::schemas::entities::{deposit, host};
 use super::schemas::{
-    RIGHT, TIMEOUT, WRONG, append_from_each_build, assert_each_build_reads_its_own, start, total,
+    RIGHT, TIMEOUT, WRONG, append_from_each_build, assert_each_build_reads_own_records, start,
+    total,
 };
 use crate::format;
 use crate::service::journal::Store;
-use crate::store::{Step, Version};
+use crate::store::{Version, WriteOp};
 
 const STATE_FORMAT: &str = "bincode:bank.v1.Account 0000000000002222";
 
@@ -23,14 +24,14 @@ async fn fill(store: &Store) {
     // Write the state without a host, so that no epoch derived from this machine's clock is stored.
     let state = Some((STATE_FORMAT.to_owned(), vec![12]));
     store
-        .keep_entity(&"account".into(), (0, 0), &"ada".into(), Version::NONE, state)
+        .write_entity(&"account".into(), (0, 0), &"ada".into(), Version::NONE, state)
         .await
         .unwrap();
 }
 
 async fn check(store: &Store) {
-    assert_each_build_reads_its_own(store).await;
-    let snapshot = store.tables().snapshot("numbers", "bincode:bank.v1.Account").unwrap().unwrap();
+    assert_each_build_reads_own_records(store).await;
+    let snapshot = store.backend().snapshot("numbers", "bincode:bank.v1.Account").unwrap().unwrap();
     assert_eq!(snapshot.format, format!("{STATE_FORMAT} bincode:tellwire.v1.u64"));
     let node = host::<RIGHT>(store).await;
     assert!(deposit(&node, "ada", 0).await.is_err());
@@ -70,7 +71,7 @@ async fn compaction_carries_the_schema_hashes() {
     let path = folder.path().join("store");
     let store = Store::open(&path).unwrap();
     fill(&store).await;
-    let bulk = || Step::Append {
+    let bulk = || WriteOp::Append {
         journal: "bulk".into(),
         format: ("raw", "bulk"),
         message: vec![7; 2_000],
@@ -78,9 +79,9 @@ async fn compaction_carries_the_schema_hashes() {
     store.write((0..20_000).map(|_| bulk()).collect()).await.unwrap();
     let size = || fs::metadata(&path).unwrap().len();
     let full = size();
-    let keep = crate::service::journal::Keep::Bytes(1);
-    store.write(vec![Step::Keep { journal: "bulk".into(), keep }]).await.unwrap();
-    tokio::time::timeout(TIMEOUT, super::until(|| size() < full / 2)).await.unwrap();
+    let retention = crate::service::journal::Keep::Bytes(1);
+    store.write(vec![WriteOp::SetRetention { journal: "bulk".into(), retention }]).await.unwrap();
+    tokio::time::timeout(TIMEOUT, super::wait_until(|| size() < full / 2)).await.unwrap();
     drop(store);
     check(&Store::open(&path).unwrap()).await;
 }
@@ -124,8 +125,8 @@ async fn lowest_format_number_of_a_wire_name_has_no_hash() {
     let store = Store::in_memory();
     super::schemas::open::<WRONG>(&store).await.append(&super::schemas::Account(1)).await.unwrap();
     // A released node appends with the lowest format number for the wire name.
-    assert_eq!(&*store.tables().format(0).unwrap(), format::wire_name(STATE_FORMAT));
-    assert_eq!(&*store.tables().format(1).unwrap(), STATE_FORMAT);
+    assert_eq!(&*store.backend().format(0).unwrap(), format::wire_name(STATE_FORMAT));
+    assert_eq!(&*store.backend().format(1).unwrap(), STATE_FORMAT);
 }
 
 #[cfg(all(feature = "postgres", feature = "testkit", unix))]

@@ -39,19 +39,19 @@ pub(super) async fn start<const HASH: u64>() -> Node {
 }
 
 /// A storage location from which each simulated process opens its own `Store`.
-pub(super) enum Place {
+pub(super) enum StoreLocation {
     File(tempfile::TempDir),
     #[cfg(all(feature = "postgres", feature = "testkit", unix))]
     Database(String),
 }
 
-impl Place {
+impl StoreLocation {
     pub(super) fn all() -> Vec<Self> {
-        let places = [Self::File(tempfile::tempdir().unwrap())].into_iter();
+        let locations = [Self::File(tempfile::tempdir().unwrap())].into_iter();
         #[cfg(all(feature = "postgres", feature = "testkit", unix))]
-        let places =
-            places.chain(super::server().map(|server| Self::Database(server.database().unwrap())));
-        places.collect()
+        let locations = locations
+            .chain(super::server().map(|server| Self::Database(server.database().unwrap())));
+        locations.collect()
     }
 
     pub(super) async fn open(&self) -> Store {
@@ -95,7 +95,7 @@ pub(super) async fn append_from_each_build(store: &Store) {
     open::<RIGHT>(store).await.append(&Account(3)).await.unwrap();
 }
 
-pub(super) async fn assert_each_build_reads_its_own(store: &Store) {
+pub(super) async fn assert_each_build_reads_own_records(store: &Store) {
     assert_eq!(balances::<RIGHT>(store).await, [Some(1), None, Some(3)]);
     assert_eq!(balances::<WRONG>(store).await, [Some(1), Some(2), None]);
     assert_eq!(balances::<UNHASHED>(store).await, [Some(1), Some(2), Some(3)]);
@@ -103,10 +103,10 @@ pub(super) async fn assert_each_build_reads_its_own(store: &Store) {
 
 #[tokio::test]
 async fn record_with_another_schema_is_refused() {
-    for place in Place::all() {
-        append_from_each_build(&place.open().await).await;
-        let store = place.open().await;
-        assert_each_build_reads_its_own(&store).await;
+    for location in StoreLocation::all() {
+        append_from_each_build(&location.open().await).await;
+        let store = location.open().await;
+        assert_each_build_reads_own_records(&store).await;
         let error = open::<RIGHT>(&store).await.records(2).next().await.unwrap_err().to_string();
         for part in ["bank.v1.Account", "0000000000001111", "0000000000002222", "new version"] {
             assert!(error.contains(part), "{error}");
@@ -120,8 +120,8 @@ async fn composite_record_is_refused_if_a_part_has_another_schema() {
     async fn open<M: RemoteMessage>(store: &Store) -> Journal<M> {
         start::<UNHASHED>().await.journal("lists", store).unwrap()
     }
-    for place in Place::all() {
-        let store = place.open().await;
+    for location in StoreLocation::all() {
+        let store = location.open().await;
         let list = Err(vec![Account(1)]);
         open::<Composite<RIGHT>>(&store).await.append(&list).await.unwrap();
         assert_eq!(read(&open::<Composite<WRONG>>(&store).await).await, [None]);
@@ -131,15 +131,15 @@ async fn composite_record_is_refused_if_a_part_has_another_schema() {
 
 #[tokio::test]
 async fn follower_parks_a_record_with_another_schema() {
-    for place in Place::all() {
-        let store = place.open().await;
+    for location in StoreLocation::all() {
+        let store = location.open().await;
         append_from_each_build(&store).await;
         let receiver = start::<RIGHT>().await;
         let (sender, mut received) = mpsc::unbounded_channel();
-        let pass_on = async |sender: &mut mpsc::UnboundedSender<u64>,
+        let forward = async |sender: &mut mpsc::UnboundedSender<u64>,
                              account: Account<RIGHT>,
                              _: &mut Context| sender.send(account.0).unwrap();
-        receiver.spawn_with("/user/audit", sender, pass_on).unwrap();
+        receiver.spawn_with("/user/audit", sender, forward).unwrap();
         let source = start::<RIGHT>().await;
         let accounts = source.journal::<Account<RIGHT>>("accounts", &store).unwrap();
         let audit = source.resolve(format!("{}/user/audit", receiver.address())).unwrap();
@@ -153,8 +153,8 @@ async fn follower_parks_a_record_with_another_schema() {
 
 #[tokio::test]
 async fn sync_carries_the_schema_in_both_directions() {
-    for place in Place::all() {
-        let (origin, middle, end) = (Store::in_memory(), place.open().await, Store::in_memory());
+    for location in StoreLocation::all() {
+        let (origin, middle, end) = (Store::in_memory(), location.open().await, Store::in_memory());
         append_from_each_build(&origin).await;
         let hub = start::<UNHASHED>().await;
         hub.journal::<Account<UNHASHED>>("accounts", &middle).unwrap().open_to(Peers::Any);
@@ -163,7 +163,7 @@ async fn sync_carries_the_schema_in_both_directions() {
             |store| site.journal::<Account<RIGHT>>("accounts", store).unwrap().sync(&hub.address());
         assert_eq!(sync(&origin).await.unwrap().sent, 3);
         assert_eq!(sync(&end).await.unwrap().received, 3);
-        assert_each_build_reads_its_own(&end).await;
+        assert_each_build_reads_own_records(&end).await;
     }
 }
 
@@ -176,15 +176,15 @@ pub(super) async fn total<const HASH: u64>(store: &Store) -> Result<u64, Journal
 
 #[tokio::test]
 async fn snapshot_with_another_schema_is_neither_read_nor_overwritten() {
-    for place in Place::all() {
-        let store = place.open().await;
+    for location in StoreLocation::all() {
+        let store = location.open().await;
         let numbers = start::<RIGHT>().await.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2]).await.unwrap();
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 3));
         numbers.append(&3).await.unwrap();
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));
         numbers.keep(Keep::Bytes(1)).await.unwrap();
-        super::until(|| store.tables().first("numbers") == Ok(3)).await;
+        super::wait_until(|| store.backend().first("numbers") == Ok(3)).await;
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 6));
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));
         let refused = total::<0x3333>(&store).await;
@@ -204,8 +204,8 @@ async fn snapshot_of_a_build_that_could_not_read_the_records_is_not_used() {
             }
         }
     }
-    for place in Place::all() {
-        let store = place.open().await;
+    for location in StoreLocation::all() {
+        let store = location.open().await;
         append_from_each_build(&store).await;
         assert_eq!(sum::<WRONG>(&store).await, 1 + 2);
         assert_eq!(sum::<RIGHT>(&store).await, 1 + 3);
@@ -274,8 +274,8 @@ pub(super) mod entities {
 
     #[tokio::test]
     async fn state_with_another_schema_is_refused_and_survives_for_the_rollback() {
-        for place in Place::all() {
-            let store = place.open().await;
+        for location in StoreLocation::all() {
+            let store = location.open().await;
             let node = host::<UNHASHED>(&store).await;
             assert_eq!(deposit(&node, "unhashed", 5).await, Ok(5));
             node.shutdown(TIMEOUT).await;
@@ -301,8 +301,8 @@ pub(super) mod entities {
 
     #[tokio::test]
     async fn operator_replaces_and_deletes_states_beside_a_running_node() {
-        for place in Place::all() {
-            let store = place.open().await;
+        for location in StoreLocation::all() {
+            let store = location.open().await;
             let stored =
                 async |key: &str| store.entity_state("account", key).await.unwrap().unwrap();
             let node = host::<WRONG>(&store).await;

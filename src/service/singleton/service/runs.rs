@@ -6,42 +6,44 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{NOTICE, Plan, STOOD_STILL, TICK_INTERVAL, Task};
+use super::{LEAVE_NOTICE_TIMEOUT, PROCESS_PAUSED, SingletonConfig, TICK_INTERVAL, Task};
 use crate::backoff::Backoff;
 use crate::diagnostic::Code;
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
-use crate::service::group::service::OF_SERVICES;
+use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::pause::PauseDetector;
 use crate::service::singleton::Run;
-use crate::service::singleton::election::OUT;
-use crate::service::singleton::lease::Right;
+use crate::service::singleton::election::MEMBERSHIP_LOST;
+use crate::service::singleton::lease::SingletonLease;
 use crate::service::state::Members;
-use crate::service::watch::Rest;
+use crate::service::watch::FlushBarrier;
 
 impl Task {
     /// Starts a run of the singleton. `number` is the run number agreed among the members.
     ///
-    /// `shown` is the number passed to the factory. It equals `number`, unless the singleton has a
+    /// `reported_number` is the number passed to the factory. It equals `number`, unless the singleton has a
     /// lease, which supplies its own number.
-    pub(super) fn start_run(&mut self, number: u64, shown: u64) {
+    pub(super) fn start_run(&mut self, number: u64, reported_number: u64) {
         // Take the token first, so that a concurrent leave of this node also waits for this run.
         let run = self.singletons.runs.token();
-        let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
-        (self.begun, self.run) = (now(), Some(run));
-        let begun = self.begin(&node, shown);
+        let Some(node) = self.config.node.upgrade().filter(|_| !self.is_node_stopping()) else {
+            return;
+        };
+        (self.started_at, self.run) = (now(), Some(run));
+        let result = self.call_factory(&node, reported_number);
         // The time spent in the factory is not a process pause.
         self.pauses = PauseDetector::start();
-        match begun {
+        match result {
             Ok(actor) => {
-                self.note_number(number);
-                self.starting = actor.starting().map(|started| (shown, started));
+                self.record_run_number(number);
+                self.starting = actor.starting().map(|started| (reported_number, started));
                 self.actor = Some(actor);
                 if self.starting.is_none() {
-                    self.started(shown);
+                    self.started(reported_number);
                 }
             }
-            Err(error) => self.give_up_start(error),
+            Err(error) => self.abort_start(error),
         }
     }
 
@@ -53,16 +55,16 @@ impl Task {
         // Keep the path open, because the messages that peers have queued for this actor are not
         // rerouted.
         self.core.directory.keep_open(actor.path().local());
-        if let Err(error) = self.groups.seat(&self.plan.name, actor.path().clone()) {
-            return self.give_up_start(error.to_string());
+        if let Err(error) = self.groups.join_unchecked(&self.config.name, actor.path().clone()) {
+            return self.abort_start(error.to_string());
         }
-        tracing::info!(singleton = self.plan.name, number, "it runs here");
-        self.plan.runs.send_replace(Some(number));
+        tracing::info!(singleton = self.config.name, number, "it runs here");
+        self.config.current_run.send_replace(Some(number));
         self.failure = None;
     }
 
-    fn give_up_start(&mut self, error: String) {
-        self.note_failure(self.singletons.take_failure(&self.plan.name).unwrap_or(error));
+    fn abort_start(&mut self, error: String) {
+        self.record_failure(self.singletons.take_failure(&self.config.name).unwrap_or(error));
         match &self.actor {
             Some(actor) => actor.stop(),
             None => self.stopped(),
@@ -70,8 +72,8 @@ impl Task {
     }
 
     /// Logs a start failure and records the failure as the singleton's diagnostic.
-    fn note_failure(&mut self, error: String) {
-        let singleton = &self.plan.name;
+    fn record_failure(&mut self, error: String) {
+        let singleton = &self.config.name;
         let code = Code::SingletonStartFailed;
         if let Some(held_back) = self.core.log.admit_once((code, singleton, &error)) {
             tracing::warn!(%code, singleton, error, held_back, "{}; retrying", code.title());
@@ -80,76 +82,78 @@ impl Task {
     }
 
     /// Calls the factory to start the actor. A panic in the factory is returned as an error.
-    fn begin(&mut self, node: &Node, number: u64) -> Result<LocalActor, String> {
-        let Plan { path, from, start, .. } = &mut self.plan;
+    fn call_factory(&mut self, node: &Node, number: u64) -> Result<LocalActor, String> {
+        let SingletonConfig { path, from, start, .. } = &mut self.config;
         let run = Run { number, path: path.clone() };
         let start = AssertUnwindSafe(|| start(node, run));
         let directory = &self.core.directory;
-        let begun = directory.guarded(path.local(), from.as_ref(), || catch_unwind(start));
-        let begun = begun.map_err(|_| "its factory panicked".to_owned())?;
-        begun.map_err(|error| error.to_string())
+        let result =
+            directory.with_default_rule(path.local(), from.as_ref(), || catch_unwind(start));
+        let result = result.map_err(|_| "its factory panicked".to_owned())?;
+        result.map_err(|error| error.to_string())
     }
 
     /// Stops the local run and waits for the actor to terminate.
     ///
-    /// The actor first processes its pending messages, unless `at_once` is set or `lack_of_time`
+    /// The actor first processes its pending messages, unless `immediately` is set or `forced_stop_reason`
     /// cuts the drain short.
-    pub(super) async fn stop_run(&mut self, at_once: bool, why: &str) {
+    pub(super) async fn stop_run(&mut self, immediately: bool, reason: &str) {
         let Some(actor) = self.actor.take() else { return };
         self.starting = None;
-        self.plan.runs.send_replace(None);
+        self.config.current_run.send_replace(None);
         // The singleton of a service receives no tells that would have to wait for a handoff.
-        if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
-            self.groups.begin_hand_over(&self.core, &self.plan.name);
-            self.publish(Some(self.finishes_on(self.core.address())));
+        if !immediately && !self.config.name.starts_with(INTERNAL_SINGLETON_PREFIX) {
+            self.groups.begin_handover(&self.core, &self.config.name);
+            self.publish(Some(self.handoff_diagnostic(self.core.address())));
         }
-        let left = self.groups.leave(&self.plan.name, actor.path());
-        let mut cut_short = at_once.then_some(why);
-        if !at_once {
+        let removal = self.groups.leave(&self.config.name, actor.path());
+        let mut interrupt_reason = immediately.then_some(reason);
+        if !immediately {
             // Members stop sending to the actor once they learn that the actor has left its group.
-            if let Some(left) = left {
-                drop(left.reached(Members::All, NOTICE).await);
+            if let Some(removal) = removal {
+                drop(removal.reached(Members::All, LEAVE_NOTICE_TIMEOUT).await);
             }
-            cut_short = self.finish(&actor).await;
+            interrupt_reason = self.drain(&actor).await;
         }
-        if cut_short.is_some() {
+        if interrupt_reason.is_some() {
             actor.interrupt();
         }
         self.core.unregister(actor.path().local());
-        let why = self.when_stopped(&actor, cut_short).await.unwrap_or(why);
-        self.groups.end_hand_over(&self.core, &self.plan.name);
-        tracing::info!(singleton = self.plan.name, why, "it has stopped here");
+        let reason = self.wait_for_stop(&actor, interrupt_reason).await.unwrap_or(reason);
+        self.groups.end_handover(&self.core, &self.config.name);
+        tracing::info!(singleton = self.config.name, reason, "it has stopped here");
     }
 
-    /// Waits for an unregistered actor to terminate, and interrupts the actor if `lack_of_time`
+    /// Waits for an unregistered actor to terminate, and interrupts the actor if `forced_stop_reason`
     /// requires an immediate stop.
     ///
     /// Returns the reason for the interruption, whether the interruption happened before or during
     /// this call.
-    async fn when_stopped<'a>(
+    async fn wait_for_stop<'a>(
         &mut self,
         actor: &LocalActor,
-        mut cut_short: Option<&'a str>,
+        mut interrupt_reason: Option<&'a str>,
     ) -> Option<&'a str> {
-        let begun = now();
+        let start = now();
         let mut warnings = Backoff::new(WARN_AFTER, Duration::MAX);
         let mut warn_after = warnings.next_delay();
         loop {
-            if cut_short.is_none() {
-                cut_short = self.lack_of_time(TICK_INTERVAL).inspect(|_| actor.interrupt());
+            if interrupt_reason.is_none() {
+                interrupt_reason =
+                    self.forced_stop_reason(TICK_INTERVAL).inspect(|_| actor.interrupt());
             }
             if timeout(TICK_INTERVAL, actor.stopped()).await.is_ok() {
-                return cut_short;
+                return interrupt_reason;
             }
-            let waited = now().saturating_duration_since(begun);
+            let waited = now().saturating_duration_since(start);
             if waited > warn_after {
                 warn_after = warnings.next_delay();
-                let others =
-                    if self.takes_part() { "starts nowhere else" } else { "may run twice" };
+                let consequence =
+                    if self.may_run() { "starts nowhere else" } else { "may run twice" };
                 tracing::warn!(
-                    singleton = self.plan.name,
+                    singleton = self.config.name,
                     ?waited,
-                    "it does not stop, and {others}"
+                    "it does not stop, and {consequence}"
                 );
             }
         }
@@ -159,16 +163,16 @@ impl Task {
     /// may already be running the singleton, or the deadline for leaving has passed.
     ///
     /// `wait` is the longest time that the task may have waited since the previous check.
-    fn lack_of_time(&mut self, wait: Duration) -> Option<&'static str> {
-        if !self.takes_part() {
-            return Some(OUT);
+    fn forced_stop_reason(&mut self, wait: Duration) -> Option<&'static str> {
+        if !self.may_run() {
+            return Some(MEMBERSHIP_LOST);
         }
-        if self.has_stood_still(wait) {
-            return Some(STOOD_STILL);
+        if self.was_paused(wait) {
+            return Some(PROCESS_PAUSED);
         }
-        self.singletons.leaves_by.get().filter(|by| now() >= **by)?;
-        tracing::warn!(singleton = self.plan.name, "{TOO_SLOW}");
-        Some(TOO_SLOW)
+        self.singletons.drain_deadline.get().filter(|deadline| now() >= **deadline)?;
+        tracing::warn!(singleton = self.config.name, "{LEAVE_DEADLINE_PASSED}");
+        Some(LEAVE_DEADLINE_PASSED)
     }
 
     /// Drains the actor: waits until the actor has handled all messages sent so far.
@@ -179,77 +183,79 @@ impl Task {
     /// period allows for those.
     ///
     /// Returns the reason if the drain had to be cut short.
-    async fn finish(&mut self, actor: &LocalActor) -> Option<&'static str> {
+    async fn drain(&mut self, actor: &LocalActor) -> Option<&'static str> {
         let path = actor.path().local();
         let mut senders = self.core.peers.remote();
-        senders.push(Arc::clone(self.core.peers.own()));
-        let mut rest = Rest::of(&self.core, senders, path);
-        let quiet = QUIET + 4 * rest.round_trip().min(LONGEST_ROUND_TRIP);
-        let (mut last, mut since) = (None, now());
-        let mut lack = self.lack_of_time(NOTICE);
-        while lack.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err() {
-            let has_come = rest.has_come();
-            let turns = self.core.directory.turns_if_idle(path);
-            if !has_come || turns.is_none() || turns != last {
-                (last, since) = (turns, now());
+        senders.push(Arc::clone(self.core.peers.local()));
+        let mut barrier = FlushBarrier::start(&self.core, senders, path);
+        let quiet_period = QUIET_PERIOD + 4 * barrier.round_trip().min(MAX_ROUND_TRIP);
+        let (mut last_turns, mut idle_since) = (None, now());
+        let mut stop_reason = self.forced_stop_reason(LEAVE_NOTICE_TIMEOUT);
+        while stop_reason.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err()
+        {
+            let is_flushed = barrier.is_complete();
+            let turns = self.core.directory.fetch_count_if_idle(path);
+            if !is_flushed || turns.is_none() || turns != last_turns {
+                (last_turns, idle_since) = (turns, now());
             }
-            if now().saturating_duration_since(since) >= quiet {
+            if now().saturating_duration_since(idle_since) >= quiet_period {
                 break;
             }
-            lack = self.lack_of_time(DRAIN_POLL_INTERVAL);
+            stop_reason = self.forced_stop_reason(DRAIN_POLL_INTERVAL);
         }
-        lack
+        stop_reason
     }
 
     /// Returns whether this node may run the singleton: the node is an active cluster member and
     /// has not lost the lease.
-    pub(super) fn takes_part(&self) -> bool {
-        let has_lost = self.right.as_ref().is_some_and(Right::is_lost);
-        self.singletons.cluster.view().borrow().takes_part() && !has_lost
+    pub(super) fn may_run(&self) -> bool {
+        let is_lease_lost = self.lease.as_ref().is_some_and(SingletonLease::is_lost);
+        self.singletons.cluster.view().borrow().may_run_exclusive_work() && !is_lease_lost
     }
 
     /// Records that the local run has ended, and allows other members to start the singleton.
     pub(super) fn stopped(&mut self) {
         let was_starting = self.starting.take().is_some();
         if self.actor.take().is_some() {
-            tracing::info!(singleton = self.plan.name, "it has ended by itself");
-            let is_news = self.failure.is_none() && !self.core.directory.is_closing();
-            let is_early = is_news && (was_starting || now() < self.begun + AT_ITS_START);
-            if let Some(why) = self.singletons.take_failure(&self.plan.name) {
-                self.note_failure(why);
+            tracing::info!(singleton = self.config.name, "it has ended by itself");
+            let is_unexpected = self.failure.is_none() && !self.core.directory.is_closing();
+            let is_early =
+                is_unexpected && (was_starting || now() < self.started_at + MIN_RUN_DURATION);
+            if let Some(error) = self.singletons.take_failure(&self.config.name) {
+                self.record_failure(error);
             } else if is_early {
                 let code = Code::SingletonStoppedEarly;
-                tracing::warn!(%code, singleton = self.plan.name, "{ENDS_EARLY}; tried again in a second");
-                self.failure = Some(self.problem(code, ENDS_EARLY));
+                tracing::warn!(%code, singleton = self.config.name, "{STOPPED_EARLY}; tried again in a second");
+                self.failure = Some(self.problem(code, STOPPED_EARLY));
             }
         }
-        self.plan.runs.send_replace(None);
-        (self.begins, self.run) = (None, None);
-        self.right.iter_mut().for_each(Right::end_run);
-        let answer = self.candidate.stopped(now());
-        self.askers.drain().for_each(|(_, asker)| asker.answer(&answer));
+        self.config.current_run.send_replace(None);
+        (self.pending_run, self.run) = (None, None);
+        self.lease.iter_mut().for_each(SingletonLease::end_run);
+        let answer = self.candidate.on_stopped(now());
+        self.waiting_claimants.drain().for_each(|(_, asker)| asker.reply_from_service(&answer));
     }
 }
 
 /// The quiet period that ends a drain, to which the time for two exchanges with the senders is
 /// added. The period allows for senders that were waiting for capacity when the actor left its
 /// group.
-const QUIET: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// How often a stopping singleton is checked for remaining work. Mailboxes do not signal that they
 /// are idle.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A run that ends by itself within this time counts as a failed start, because not all actor
 /// frameworks report start failures.
-const AT_ITS_START: Duration = Duration::from_secs(1);
-/// The message for a run shorter than `AT_ITS_START`. The message names two possible causes,
+const MIN_RUN_DURATION: Duration = Duration::from_secs(1);
+/// The message for a run shorter than `MIN_RUN_DURATION`. The message names two possible causes,
 /// because not all actor frameworks distinguish them.
-const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
+const STOPPED_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
                           first messages has ended it";
 /// The reason reported when a run is interrupted at the deadline for leaving the cluster.
-const TOO_SLOW: &str = "it has not finished in the time that leaving may take";
+const LEAVE_DEADLINE_PASSED: &str = "it has not finished in the time that leaving may take";
 /// The delay before the first warning about a run that does not stop. Later warnings use
 /// exponential backoff.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// The upper bound on the round-trip time used for the quiet period. A longer measurement spans an
 /// outage and does not predict the next round trip.
-const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(750);
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(750);

@@ -19,7 +19,7 @@ use super::super::link::{Failure, Link};
 use super::server::Server;
 use super::tls::{Mode, TlsFiles};
 use super::{Target, passfile};
-use crate::files::shown;
+use crate::files::display_path;
 use crate::transport::lookup::lookup_host;
 
 /// One address of a server.
@@ -32,7 +32,7 @@ pub(super) enum Address {
 
 /// The server and address of the last successful connection.
 #[derive(Clone, Copy)]
-pub(super) struct Reached {
+pub(super) struct LastConnected {
     server: usize,
     address: Address,
 }
@@ -65,7 +65,7 @@ impl Target {
     /// The last working server is tried first, because waiting for a dead server takes longer than
     /// a lease can wait.
     pub(in super::super) async fn connect(&self) -> Result<Link, Failure> {
-        let last = *self.settings.reached.lock();
+        let last = *self.settings.last_connected.lock();
         let mut servers: Vec<_> = self.settings.servers.iter().enumerate().collect();
         self.order(&mut servers, |(index, _)| last.is_some_and(|last| last.server == *index));
         let mut failures = Vec::new();
@@ -87,14 +87,15 @@ impl Target {
         server: &Server,
         mut addresses: Vec<Address>,
     ) -> Result<Link, Failure> {
-        let last = *self.settings.reached.lock();
+        let last = *self.settings.last_connected.lock();
         self.order(&mut addresses, |address| last.is_some_and(|last| last.address == *address));
-        let credentials = self.in_time(self.read_credentials(server)).await?;
+        let credentials = self.with_timeout(self.read_credentials(server)).await?;
         let mut failures = Vec::new();
         for address in addresses {
-            match self.in_time(self.negotiate(server, address, &credentials)).await {
+            match self.with_timeout(self.negotiate(server, address, &credentials)).await {
                 Ok(link) => {
-                    *self.settings.reached.lock() = Some(Reached { server: index, address });
+                    *self.settings.last_connected.lock() =
+                        Some(LastConnected { server: index, address });
                     return Ok(link);
                 }
                 Err(failure) => failures.push((address.to_string(), failure)),
@@ -111,13 +112,13 @@ impl Target {
         items.rotate_left(first);
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         step: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let Some(limit) = self.settings.connect_timeout else { return step.await };
         let expired =
-            |_| Failure::Lost(format!("no connection within {limit:?} (`connect_timeout`)"));
+            |_| Failure::Transient(format!("no connection within {limit:?} (`connect_timeout`)"));
         timeout(limit, step).await.map_err(expired)?
     }
 
@@ -128,8 +129,8 @@ impl Target {
         if let Some(address) = server.hostaddr {
             return Ok(vec![Address::Tcp(SocketAddr::new(address, server.port))]);
         }
-        let lookup = async { lookup_host(&server.host, server.port).await.map_err(lost) };
-        let mut addresses = self.in_time(lookup).await?;
+        let lookup = async { lookup_host(&server.host, server.port).await.map_err(transient) };
+        let mut addresses = self.with_timeout(lookup).await?;
         addresses.dedup();
         Ok(addresses.into_iter().map(Address::Tcp).collect())
     }
@@ -148,12 +149,12 @@ impl Target {
             let wanted = [server.passfile_host(), &server.port.to_string(), database, user];
             let password = settings.passfile.as_ref().map_or(Ok(None), |file| {
                 let unusable =
-                    |error| format!("the password file {} is ignored: {error}", shown(file));
+                    |error| format!("the password file {} is ignored: {error}", display_path(file));
                 passfile::find(file, wanted).map_err(|error| io::Error::other(unusable(error)))
             });
             Credentials { tls: settings.tls_files.lock().clone(), password }
         };
-        spawn_blocking(read).await.map_err(lost)
+        spawn_blocking(read).await.map_err(transient)
     }
 
     /// Connects to one address, with or without TLS according to `sslmode`.
@@ -164,7 +165,8 @@ impl Target {
         credentials: &Credentials,
     ) -> Result<Link, Failure> {
         let mode = if address == Address::Socket { Mode::Disable } else { self.settings.tls.mode };
-        let tls = self.settings.tls.client_config(&credentials.tls, &server.host).map_err(lost)?;
+        let tls =
+            self.settings.tls.client_config(&credentials.tls, &server.host).map_err(transient)?;
         let tls = Connector { inner: MakeRustlsConnect::new(tls), is_started: Arc::default() };
         let mut config = self.config_for(server, address, credentials);
         config.ssl_mode(match mode {
@@ -173,7 +175,7 @@ impl Target {
             Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         });
         let error = match Link::open(&config, tls.clone()).await {
-            Ok(link) => return link.if_writable(self).await,
+            Ok(link) => return link.require_writable(self).await,
             Err(error) => error,
         };
         let is_started = tls.is_started.load(Ordering::Relaxed);
@@ -184,14 +186,18 @@ impl Target {
             _ => return Err(first),
         };
         let second = match Link::open(&config, tls.clone()).await {
-            Ok(link) => return link.if_writable(self).await,
+            Ok(link) => return link.require_writable(self).await,
             Err(error) => {
                 let is_started = mode == Mode::Allow && tls.is_started.load(Ordering::Relaxed);
                 self.describe(&error, &config, is_started, credentials)
             }
         };
-        let (with, without) = if mode == Mode::Allow { (second, first) } else { (first, second) };
-        Err(combine(vec![("with TLS".to_owned(), with), ("without TLS".to_owned(), without)]))
+        let (with_tls, without_tls) =
+            if mode == Mode::Allow { (second, first) } else { (first, second) };
+        Err(combine(vec![
+            ("with TLS".to_owned(), with_tls),
+            ("without TLS".to_owned(), without_tls),
+        ]))
     }
 
     fn config_for(&self, server: &Server, address: Address, credentials: &Credentials) -> Config {
@@ -223,18 +229,20 @@ impl Target {
         let io = error.source().and_then(|source| source.downcast_ref::<io::Error>());
         match io.and_then(|io| io.get_ref()?.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidCertificate(CertificateError::Other(reason))) => {
-                return lost(reason);
+                return transient(reason);
             }
-            Some(error) => return lost(format!("the TLS handshake failed: {error}")),
+            Some(error) => return transient(format!("the TLS handshake failed: {error}")),
             None => {}
         }
         let is_required = config.get_ssl_mode() == SslMode::Require;
         if is_required && !is_tls_started && io.is_none() {
-            return lost("the server does not support TLS; `sslmode=disable` connects without it");
+            return transient(
+                "the server does not support TLS; `sslmode=disable` connects without it",
+            );
         }
         match (self.login_failure(error), &credentials.password) {
-            (Failure::Lost(reason), Err(ignored)) if io.is_none() => {
-                lost(format!("{reason}; {ignored}"))
+            (Failure::Transient(reason), Err(ignored)) if io.is_none() => {
+                transient(format!("{reason}; {ignored}"))
             }
             (failure, _) => failure,
         }
@@ -244,23 +252,23 @@ impl Target {
 /// Merges the failures of several attempts. The result is transient if any failure is transient.
 fn combine(mut failures: Vec<(String, Failure)>) -> Failure {
     match failures.as_slice() {
-        [] => return lost("the host has no address"),
+        [] => return transient("the host has no address"),
         [(_, only)] => return only.clone(),
         _ => {}
     }
     // A stable order prevents a repeated failure from being logged as a new failure.
     failures.sort_by(|one, other| one.0.cmp(&other.0));
-    let reasons = failures.iter().map(|(label, failure)| format!("{label}: {}", failure.why()));
+    let reasons = failures.iter().map(|(label, failure)| format!("{label}: {}", failure.reason()));
     let reason = reasons.collect::<Vec<_>>().join("; ");
     if failures.iter().any(|(_, failure)| failure.is_transient()) {
-        return Failure::Lost(reason);
+        return Failure::Transient(reason);
     }
     let is_denied = failures.iter().any(|(_, failure)| matches!(failure, Failure::Denied(_)));
     if is_denied { Failure::Denied(reason) } else { Failure::Refused(reason) }
 }
 
-fn lost(reason: impl fmt::Display) -> Failure {
-    Failure::Lost(reason.to_string())
+fn transient(reason: impl fmt::Display) -> Failure {
+    Failure::Transient(reason.to_string())
 }
 
 impl fmt::Display for Address {

@@ -6,7 +6,7 @@ pub(super) struct Keyword {
     /// The environment variable that supplies the default.
     pub(super) variable: Option<&'static str>,
     /// The values that the store supports, or `None` if all values are supported.
-    pub(super) only: Option<&'static [&'static str]>,
+    pub(super) supported: Option<&'static [&'static str]>,
 }
 
 impl Keyword {
@@ -15,7 +15,7 @@ impl Keyword {
     }
 
     const fn new(name: &'static str) -> Self {
-        Self { name, variable: None, only: None }
+        Self { name, variable: None, supported: None }
     }
 
     const fn env(self, variable: &'static str) -> Self {
@@ -23,7 +23,7 @@ impl Keyword {
     }
 
     const fn only(self, values: &'static [&'static str]) -> Self {
-        Self { only: Some(values), ..self }
+        Self { supported: Some(values), ..self }
     }
 
     const fn unsupported(self) -> Self {

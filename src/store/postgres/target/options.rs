@@ -33,7 +33,8 @@ impl Options {
         let mut options = Self { values: BTreeMap::new(), home };
         options.add_defaults(syntax::parse(string)?)?;
         let is_empty = options.values.is_empty();
-        let variable = || environment("PGSERVICE")?.into_string().ok().filter(|it| !it.is_empty());
+        let variable =
+            || environment("PGSERVICE")?.into_string().ok().filter(|service| !service.is_empty());
         if let Some(service) = options.text("service").map(str::to_owned).or_else(variable) {
             check_value("service", service.as_bytes())?;
             options.add_defaults(options.read_service(&service, environment)?)?;
@@ -139,14 +140,17 @@ impl Options {
     /// Returns the options of a service, from the user's service file or else from the system's
     /// service file.
     fn read_service(&self, name: &str, environment: Environment<'_>) -> Result<Vec<Pair>, String> {
-        let own = environment("PGSERVICEFILE").map(PathBuf::from);
-        let own = own.or_else(|| self.user_file(UserFile::Services));
+        let user_file = environment("PGSERVICEFILE").map(PathBuf::from);
+        let user_file = user_file.or_else(|| self.user_file(UserFile::Services));
         let directories = match environment("PGSYSCONFDIR") {
             Some(directory) => vec![PathBuf::from(directory)],
             None => SYSTEM_DIRECTORIES.iter().map(PathBuf::from).collect(),
         };
-        let shared = directories.iter().map(|directory| directory.join("pg_service.conf"));
-        let mut files = own.into_iter().chain(shared).filter_map(|it| fs::read_to_string(it).ok());
+        let system_files = directories.iter().map(|directory| directory.join("pg_service.conf"));
+        let mut files = user_file
+            .into_iter()
+            .chain(system_files)
+            .filter_map(|file| fs::read_to_string(file).ok());
         let section = files.find_map(|contents| section(&contents, name));
         section.ok_or_else(|| format!("no service file defines the `service` `{name}`"))?
     }
@@ -155,7 +159,7 @@ impl Options {
         for keyword in KEYWORDS {
             let Some(value) = self.bytes(keyword.name) else { continue };
             check_value(keyword.name, value)?;
-            let Some(supported) = keyword.only else { continue };
+            let Some(supported) = keyword.supported else { continue };
             let label = self.label(keyword.name);
             if supported.is_empty() {
                 return Err(format!("{label} is not supported"));

@@ -69,17 +69,18 @@ fn parse_url(url: &str) -> Result<Vec<Pair>, &'static str> {
 /// Unlike libpq, this accepts an unescaped `@` or `/` in the password, so the separator is the last
 /// `@` before the options. The options start at the first `?` that is followed by a known keyword.
 fn split_credentials(url: &str) -> Result<(&str, &str), &'static str> {
-    let certain = url.split('/').next().and_then(|start| start.find('@')).unwrap_or(0);
+    let first_at = url.split('/').next().and_then(|start| start.find('@')).unwrap_or(0);
     let starts_options = |index: &usize| {
         let key = url[index + 1..].split_once('=').map(|(key, _)| key);
-        *index >= certain && key.is_some_and(|key| key == "ssl" || Keyword::find(key).is_some())
+        *index >= first_at && key.is_some_and(|key| key == "ssl" || Keyword::find(key).is_some())
     };
     let end = url.match_indices('?').map(|(index, _)| index).find(starts_options);
     let Some(at) = url[..end.unwrap_or(url.len())].rfind('@') else { return Ok(("", url)) };
     let credentials = &url[..at];
     // In these cases, the end of a password could be mistaken for the host and appear in errors.
     let is_in_option = credentials.to_ascii_lowercase().replace('?', "&").contains("&password=");
-    let is_ambiguous = credentials.split_once('@').is_some_and(|(_, it)| it.contains(['/', '?']));
+    let is_ambiguous =
+        credentials.split_once('@').is_some_and(|(_, rest)| rest.contains(['/', '?']));
     if is_in_option || is_ambiguous {
         return Err("write every `@` except the one before the host as `%40`");
     }

@@ -1,8 +1,8 @@
 use super::tls::Mode;
 use super::*;
 
-fn read(string: &str) -> Result<Target, StoreError> {
-    Target::read_in(string, &|_| None)
+fn parse(string: &str) -> Result<Target, StoreError> {
+    Target::parse_with_env(string, &|_| None)
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn remote_servers_require_tls_by_default() {
         #[cfg(unix)]
         ("postgres://shop:secret@%2Frun%2Fpostgresql/shop?sslmode=require", Mode::Disable),
     ] {
-        let target = read(string).unwrap();
+        let target = parse(string).unwrap();
         assert_eq!(target.settings.tls.mode, mode, "{string}");
         assert!(!target.name.contains("secret"), "{}", target.name);
     }
@@ -38,7 +38,7 @@ fn spellings_beyond_libpq_are_accepted() {
         ("host=db-1 host=db-2 port=1 user=shop password=a://b", "db-1:1,db-2:1", b"a://b"),
         ("postgres://shop:a@db/shop?target_session_attrs=read-only", "db", b"a"),
     ] {
-        let target = read(string).unwrap();
+        let target = parse(string).unwrap();
         assert_eq!(target.name, format!("postgres://shop@{servers}/shop"));
         assert_eq!(target.settings.config.get_password(), Some(password), "{string}");
     }
@@ -47,10 +47,10 @@ fn spellings_beyond_libpq_are_accepted() {
 #[test]
 fn timeouts_have_the_units_of_libpq() {
     let timeouts = |options: &str| {
-        let settings = read(&format!("host=db user=shop {options}")).unwrap().settings;
+        let settings = parse(&format!("host=db user=shop {options}")).unwrap().settings;
         (settings.connect_timeout, settings.config.get_tcp_user_timeout().copied())
     };
-    assert_eq!(timeouts(""), (Some(CONNECT_TIMEOUT), Some(TO_ANSWER)));
+    assert_eq!(timeouts(""), (Some(CONNECT_TIMEOUT), Some(QUERY_TIMEOUT)));
     assert_eq!(timeouts("connect_timeout=0 tcp_user_timeout=0"), (None, None));
     let expected = (Some(Duration::from_secs(30)), Some(Duration::from_millis(700)));
     assert_eq!(timeouts("connect_timeout=30 tcp_user_timeout=700"), expected);
@@ -91,7 +91,7 @@ fn errors_name_the_option_and_never_the_password() {
         ("shop:secret@db/shop?sslmode=require", "postgres://"),
         ("", "empty"),
     ] {
-        let error = read(string).err().unwrap().to_string().replace("oauth_client_secret", "");
+        let error = parse(string).err().unwrap().to_string().replace("oauth_client_secret", "");
         assert!(error.contains(expected) && !error.contains("secret"), "{string}: {error}");
     }
 }
@@ -109,7 +109,7 @@ async fn next_address_is_tried_after_a_timeout_and_then_tried_first() {
     // The kernel accepts connections to this listener, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [silent.local_addr().unwrap(), working].map(Address::Tcp);
-    let target = read("host=localhost user=postgres connect_timeout=3").unwrap();
+    let target = parse("host=localhost user=postgres connect_timeout=3").unwrap();
     for _ in 0..2 {
         let server = &target.settings.servers[0];
         target.connect_to(0, server, addresses.to_vec()).await.unwrap();

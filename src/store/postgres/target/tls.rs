@@ -20,7 +20,7 @@ use x509_cert::der::{Decode, Encode};
 use super::options::{Options, UserFile};
 use super::server::Server;
 use super::verifier::{Trust, Verifier};
-use crate::files::shown;
+use crate::files::display_path;
 
 /// The values of `sslmode`, from the weakest to the strictest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,7 +170,10 @@ impl TlsOptions {
         let certified = chain.first().and_then(|der| {
             Certificate::from_der(der).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()
         });
-        if certified.zip(key.public_key()).is_some_and(|(certified, own)| certified != *own) {
+        if certified
+            .zip(key.public_key())
+            .is_some_and(|(certified, public_key)| certified != *public_key)
+        {
             return Err(file_error("sslkey", file, "the key does not belong to `sslcert`"));
         }
         Ok(Some(Arc::new(CertifiedKey::new(chain, key))))
@@ -216,7 +219,10 @@ fn versions(options: &Options) -> Result<Vec<&'static SupportedProtocolVersion>,
         return Err(options.invalid("ssl_max_protocol_version", expected));
     }
     let supported = [(3, &TLS13), (2, &TLS12)].into_iter();
-    Ok(supported.filter(|(minor, _)| (min..=max).contains(minor)).map(|(_, it)| it).collect())
+    Ok(supported
+        .filter(|(minor, _)| (min..=max).contains(minor))
+        .map(|(_, version)| version)
+        .collect())
 }
 
 /// Reads all blocks of one type from the file that an option names.
@@ -232,7 +238,7 @@ fn read_pem<T: PemObject>(option: &str, file: &Path) -> Result<Vec<T>, String> {
 }
 
 fn file_error(option: &str, file: &Path, reason: impl Display) -> String {
-    format!("cannot use `{option}` ({}): {reason}", shown(file))
+    format!("cannot use `{option}` ({}): {reason}", display_path(file))
 }
 
 const UNUSABLE_KEY: &str = "expected an unencrypted RSA (2048 bits or more), ECDSA or Ed25519 key; \

@@ -75,7 +75,7 @@ struct Rewritten<'a> {
 
 /// An algorithm that checks the signature of a rewritten certificate on its original bytes.
 #[derive(Debug)]
-struct OnOriginal<'a> {
+struct OriginalBodyAlgorithm<'a> {
     algorithm: &'a dyn SignatureVerificationAlgorithm,
     body: &'a [u8],
     original_body: &'a [u8],
@@ -96,10 +96,8 @@ impl Verifier {
             return Ok(());
         }
         let Rewritten { der, body, original_body } = Rewritten::new(leaf, host)?;
-        let wrap = |algorithm: &&'static dyn SignatureVerificationAlgorithm| OnOriginal {
-            algorithm: *algorithm,
-            body: &body,
-            original_body,
+        let wrap = |algorithm: &&'static dyn SignatureVerificationAlgorithm| {
+            OriginalBodyAlgorithm { algorithm: *algorithm, body: &body, original_body }
         };
         let wrapped: Vec<_> = self.algorithms.all.iter().map(wrap).collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
@@ -127,7 +125,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, &key_holder(leaf)?, signature, &self.algorithms)
+        verify_tls12_signature(message, &parsable_certificate(leaf)?, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -136,7 +134,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, &key_holder(leaf)?, signature, &self.algorithms)
+        verify_tls13_signature(message, &parsable_certificate(leaf)?, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -195,7 +193,7 @@ impl<'a> Rewritten<'a> {
     }
 }
 
-impl SignatureVerificationAlgorithm for OnOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalBodyAlgorithm<'_> {
     fn verify_signature(
         &self,
         public_key: &[u8],
@@ -235,7 +233,7 @@ impl From<Rejection> for rustls::Error {
 }
 
 /// Returns a certificate with the public key of `leaf` that webpki can parse.
-fn key_holder<'a>(leaf: &'a CertificateDer<'_>) -> Result<CertificateDer<'a>, Rejection> {
+fn parsable_certificate<'a>(leaf: &'a CertificateDer<'_>) -> Result<CertificateDer<'a>, Rejection> {
     if EndEntityCert::try_from(leaf).is_ok() {
         return Ok(CertificateDer::from(leaf.as_ref()));
     }

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::super::Shared;
-use super::super::target::{TO_ANSWER, Target};
+use super::super::PostgresBackend;
+use super::super::target::{QUERY_TIMEOUT, Target};
 use super::append;
 use crate::lease::Lease;
 use crate::store::{Outcome, Store};
@@ -15,14 +15,14 @@ use crate::testkit::Postgres;
 async fn read_is_retried_until_its_deadline_however_many_wait() {
     let folder = tempfile::tempdir().unwrap();
     let host = folder.path().to_str().unwrap().replace('/', "%2F");
-    let target = Target::read(&format!("postgres://postgres@{host}/absent")).unwrap();
-    let shared = std::sync::Arc::new(Shared::new(target, 0));
+    let target = Target::parse(&format!("postgres://postgres@{host}/absent")).unwrap();
+    let backend = std::sync::Arc::new(PostgresBackend::new(target, 0));
     let deadline = Instant::now() + Duration::from_secs(1);
     let mut reads = JoinSet::new();
     for _ in 0..20 {
-        let shared = std::sync::Arc::clone(&shared);
+        let backend = std::sync::Arc::clone(&backend);
         reads.spawn(async move {
-            shared.rows_until(deadline, TO_ANSWER, "SELECT 1", &[]).await.unwrap_err();
+            backend.rows_until(deadline, QUERY_TIMEOUT, "SELECT 1", &[]).await.unwrap_err();
             Instant::now()
         });
     }
@@ -38,7 +38,7 @@ async fn store_works_on_a_single_connection() {
     let leases = store.leases();
     for number in 1..=3 {
         // After the first round, a reader gets the connection before the writer does.
-        let read = store.tables().shared().unwrap().entity("carts".into(), "ada".into());
+        let read = store.backend().shared().unwrap().entity("carts".into(), "ada".into());
         assert_eq!(read.await, Ok(None));
         assert_eq!(store.write(vec![append("numbers")]).await, Ok(Outcome::Written(number)));
         leases.take("leader", "ada", Duration::from_secs(1)).await.unwrap();

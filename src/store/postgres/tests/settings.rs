@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::append;
 use crate::lease::Lease;
-use crate::store::{Outcome, Step, Store, StoreError, Version};
+use crate::store::{Outcome, Store, StoreError, Version, WriteOp};
 use crate::testkit::Postgres;
 
 /// Restores a database dump written by an older release, as the role `user`.
@@ -20,7 +20,9 @@ fn restore_released(server: &Postgres, user: &str, database: &str) {
 
 async fn follow(store: &Store, journal: &'static str) -> Result<u64, StoreError> {
     let store = store.clone();
-    spawn_blocking(move || store.tables().shared().unwrap().begin(journal, "ada")).await.unwrap()
+    spawn_blocking(move || store.backend().shared().unwrap().register_follower(journal, "ada"))
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -48,12 +50,19 @@ async fn writes_use_indexes_although_the_tables_were_small_at_the_last_vacuum() 
     let write_to_all_tables = async |round: u16| {
         let name = format!("name {round}");
         let (kind, key) = ("carts".into(), name.as_str().into());
-        store.begin_stay(&kind, (round, 1)).await.unwrap();
+        store.begin_epoch(&kind, (round, 1)).await.unwrap();
         let state = Some((String::new(), vec![1]));
-        store.keep_entity(&kind, (round, 1), &key, Version::NONE, state).await.unwrap();
+        store.write_entity(&kind, (round, 1), &key, Version::NONE, state).await.unwrap();
         let gaps = Vec::new();
-        let handled = Step::Handled { key, time: 1, number: 1, gaps, is_first: true, behind: 0 };
-        store.write(vec![append(&name), handled]).await.unwrap();
+        let position = WriteOp::SetPosition {
+            key,
+            time: 1,
+            number: 1,
+            gaps,
+            is_first: true,
+            previous_committed: 0,
+        };
+        store.write(vec![append(&name), position]).await.unwrap();
         store.leases().take(&name, "ada", Duration::from_secs(1)).await.unwrap();
     };
     write_to_all_tables(0).await;
@@ -120,7 +129,7 @@ async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
     );
     assert_eq!(server.run(&app, &claim).unwrap(), "{0}");
     assert_eq!(
-        store.begin_stay(&"carts".into(), (3, 4)).await,
+        store.begin_epoch(&"carts".into(), (3, 4)).await,
         Err(StoreError::Refused { highest: 5 })
     );
 }
@@ -176,15 +185,15 @@ async fn new_store_needs_an_encoding_for_every_key_and_an_existing_one_stays_usa
     }
     let store = Store::connect(&create("bytes", "SQL_ASCII")).await.unwrap();
     let (kind, key) = ("carts".into(), "Łukasz".into());
-    store.keep_entity(&kind, (0, 0), &key, Version::NONE, Some(Default::default())).await.unwrap();
-    let keys = store.tables().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
+    store.write_entity(&kind, (0, 0), &key, Version::NONE, Some(Default::default())).await.unwrap();
+    let keys = store.backend().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
     assert_eq!(keys, Ok(vec![key]));
 
     let latin = server.url("postgres", "latin");
     let released = [include_str!("../tables.sql"), include_str!("../functions.sql")].concat();
     server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
     let store = Store::connect(&latin).await.unwrap();
-    let read = |key: &str| store.tables().shared().unwrap().entity("carts".into(), key.into());
+    let read = |key: &str| store.backend().shared().unwrap().entity("carts".into(), key.into());
     // The key that cannot be represented does not fail the reads that share its query.
     let (before, bad, after) = tokio::join!(read("ada"), read("Łukasz"), read("René"));
     assert_eq!((before, bad.is_err(), after), (Ok(None), true, Ok(None)));

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{append, merge};
 use crate::lease::Lease;
-use crate::store::{Outcome, Step, Store, Version, part_of};
+use crate::store::{Outcome, Store, Version, WriteOp, fork_part_id};
 use crate::testkit::Postgres;
 
 /// A primary and its synchronous standby.
@@ -48,21 +48,21 @@ impl Pair {
 
     /// Runs `call` while the standby is down, and interrupts the wait of its commit with the SQL
     /// function `interrupt`. The call must not finish before the standby is back.
-    async fn interrupted<T>(
+    async fn run_interrupted<T>(
         &self,
         name: &str,
         interrupt: &str,
         call: impl Future<Output = T>,
     ) -> T {
         let standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
-        self.until(standbys, |count| count == "1").await;
+        self.poll_until(standbys, |count| count == "1").await;
         self.standby.crash().unwrap();
-        self.until(standbys, |count| count == "0").await;
+        self.poll_until(standbys, |count| count == "0").await;
         let retry_waits = async {
             let waiting = "SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-            let first = self.until(waiting, |xid| !xid.is_empty()).await;
+            let first = self.poll_until(waiting, |xid| !xid.is_empty()).await;
             sql(&self.primary, &waiting.replace("backend_xid", &format!("{interrupt}(pid)")));
-            self.until(waiting, |xid| !xid.is_empty() && xid != first).await;
+            self.poll_until(waiting, |xid| !xid.is_empty() && xid != first).await;
         };
         let mut call = pin!(call);
         tokio::select! {
@@ -73,7 +73,7 @@ impl Pair {
         call.await
     }
 
-    async fn until(&self, query: &str, is_done: impl Fn(&str) -> bool) -> String {
+    async fn poll_until(&self, query: &str, is_done: impl Fn(&str) -> bool) -> String {
         let poll = async {
             loop {
                 sleep(Duration::from_millis(20)).await;
@@ -106,43 +106,44 @@ fn sql(server: &Postgres, sql: &str) -> String {
     server.run(&url(server), sql).unwrap()
 }
 
-async fn every_call_waits_for_the_standby_after(interrupt: &str) {
+async fn assert_calls_wait_for_standby(interrupt: &str) {
     let Some(pair) = Pair::start() else { return };
     // Without the store's override, no commit would wait at all.
     sql(&pair.primary, "ALTER ROLE postgres SET synchronous_commit = local");
     let store = Store::connect(&url(&pair.primary)).await.unwrap();
     store.write(vec![append("numbers")]).await.unwrap();
 
-    let appended = pair.interrupted("append", interrupt, store.write(vec![append("numbers")]));
+    let appended = pair.run_interrupted("append", interrupt, store.write(vec![append("numbers")]));
     assert_eq!(appended.await, Ok(Outcome::Written(2)));
 
     let (kind, key) = ("carts".into(), "ada".into());
-    pair.interrupted("claim", interrupt, store.begin_stay(&kind, (3, 7))).await.unwrap();
+    pair.run_interrupted("claim", interrupt, store.begin_epoch(&kind, (3, 7))).await.unwrap();
     let state = Some(("bincode:cart".to_owned(), vec![9]));
-    let write = store.keep_entity(&kind, (3, 7), &key, Version::NONE, state);
+    let write = store.write_entity(&kind, (3, 7), &key, Version::NONE, state);
     let version = Version::of("bincode:cart", &[9]);
-    assert_eq!(pair.interrupted("state", interrupt, write).await, Ok(Some(version)));
+    assert_eq!(pair.run_interrupted("state", interrupt, write).await, Ok(Some(version)));
 
     let part = 7 << 100;
     let merged =
-        pair.interrupted("merge", interrupt, merge(&store, part, &[(0, 0), (1, 10), (2, 20)]));
-    assert_eq!(merged.await, Outcome::Merged { new: 2, differs: false });
-    let split = Step::Split { journal: "numbers".into(), part, after: 1, new: part_of(2, 20) };
-    pair.interrupted("split", interrupt, store.write(vec![split])).await.unwrap();
+        pair.run_interrupted("merge", interrupt, merge(&store, part, &[(0, 0), (1, 10), (2, 20)]));
+    assert_eq!(merged.await, Outcome::Merged { new: 2, has_conflict: false });
+    let split =
+        WriteOp::Split { journal: "numbers".into(), part, after: 1, new: fork_part_id(2, 20) };
+    pair.run_interrupted("split", interrupt, store.write(vec![split])).await.unwrap();
 
     let clone = store.clone();
-    let follow = move || clone.tables().shared().unwrap().begin("numbers", "ada");
+    let follow = move || clone.backend().shared().unwrap().register_follower("numbers", "ada");
     let follow = async { spawn_blocking(follow).await.unwrap() };
-    assert_eq!(pair.interrupted("follow", interrupt, follow).await, Ok(0));
+    assert_eq!(pair.run_interrupted("follow", interrupt, follow).await, Ok(0));
 
     // Lease operations are retried by their callers, not by the store.
     let leases = store.leases();
     let hour = Duration::from_secs(3_600);
     leases.take("released", "ada", hour).await.unwrap();
     let take = async { while leases.take("held", "ada", hour).await.is_err() {} };
-    pair.interrupted("take", interrupt, take).await;
+    pair.run_interrupted("take", interrupt, take).await;
     let release = async { while leases.give_back("released", "ada").await.is_err() {} };
-    pair.interrupted("release", interrupt, release).await;
+    pair.run_interrupted("release", interrupt, release).await;
 
     let promoted = pair.promote(
         "SELECT (SELECT count(*) FROM tellwire.records), (SELECT number FROM tellwire.shards), \
@@ -155,10 +156,10 @@ async fn every_call_waits_for_the_standby_after(interrupt: &str) {
 
 #[tokio::test]
 async fn retry_of_a_terminated_commit_waits_for_the_standby() {
-    every_call_waits_for_the_standby_after("pg_terminate_backend").await;
+    assert_calls_wait_for_standby("pg_terminate_backend").await;
 }
 
 #[tokio::test]
 async fn commit_whose_wait_was_cancelled_is_retried_until_the_standby_has_it() {
-    every_call_waits_for_the_standby_after("pg_cancel_backend").await;
+    assert_calls_wait_for_standby("pg_cancel_backend").await;
 }

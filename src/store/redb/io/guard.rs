@@ -12,21 +12,24 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, RwLock};
 use redb::{DatabaseError, StorageBackend};
 
-use super::disk::{Disk, TRIED, copy, cut_off, is_full, is_same, length, read};
+use super::disk::{
+    Disk, FIRST_WRITE_MARKER, checked_length, copy_file, is_disk_full, is_same_file,
+    read_with_retry, truncated,
+};
 use super::mount::Mount;
-use super::verified::Verified;
+use super::verified::VerifiedFile;
 
 /// An open database file, usable until the first I/O failure.
 #[derive(Debug)]
 pub(crate) struct Guard {
     file: Box<dyn StorageBackend>,
     /// The identity of the file, or `None` if the file cannot be moved or deleted.
-    place: Option<Metadata>,
+    identity: Option<Metadata>,
     /// The expected length of the file, as last set.
     length: AtomicU64,
     /// Changes buffered in memory until the file has proved to be intact.
-    draft: RwLock<Option<Draft>>,
-    spare: Mutex<Spare>,
+    buffer: RwLock<Option<WriteBuffer>>,
+    reserve: Mutex<SpaceReserve>,
     failure: OnceLock<io::Error>,
     /// The file system mount through which the file was opened.
     mount: Mount,
@@ -37,14 +40,14 @@ pub(crate) struct Guard {
 
 /// The storage backend passed to redb.
 #[derive(Debug)]
-pub(crate) struct Guarded(pub(crate) Arc<Guard>);
+pub(crate) struct GuardedFile(pub(crate) Arc<Guard>);
 
-/// A guard that keeps the `TRIED` marker in the file during the first write.
-pub(crate) struct Trial<'a>(&'a Guard);
+/// A guard that keeps the `FIRST_WRITE_MARKER` marker in the file during the first write.
+pub(crate) struct FirstWriteGuard<'a>(&'a Guard);
 
 /// Buffered changes to a file, in order.
 #[derive(Debug)]
-struct Draft {
+struct WriteBuffer {
     changes: Vec<Change<'static>>,
     /// The length of the file with the changes applied.
     length: u64,
@@ -59,12 +62,12 @@ enum Change<'a> {
 
 /// Reserved disk space, held in an anonymous file so that other programs cannot use the space.
 #[derive(Debug)]
-struct Spare {
+struct SpaceReserve {
     /// `None` if anonymous files are unavailable.
     file: Option<Box<dyn StorageBackend>>,
     length: u64,
     /// The number of bytes that must not be released yet.
-    kept: u64,
+    min_bytes: u64,
 }
 
 impl Guard {
@@ -73,26 +76,27 @@ impl Guard {
         // Read the mount first, so that the file can belong to a later mount but never to an
         // earlier mount.
         let mount = disk.mount();
-        let (place, file) = (disk.place()?, Box::new(Verified::new(disk.open()?)));
+        let (identity, file) = (disk.identity()?, Box::new(VerifiedFile::new(disk.open()?)));
         // The fsync also reports earlier background writeback errors.
-        let has_lost = file.sync_data(false).is_err();
-        let noted = Mount::unsynced(&*file)?;
+        let sync_failed = file.sync_data(false).is_err();
+        let marked = Mount::read_unsynced(&*file)?;
         // Earlier releases do not record the mount, so assume the current mount.
-        if has_lost || noted.is_some_and(|since| !since.is_known()) {
-            note_unsynced(&*file, mount);
+        if sync_failed || marked.is_some_and(|mount| !mount.is_known()) {
+            write_unsynced_marker(&*file, mount);
         }
-        let unsynced = Mutex::new(if has_lost { Some(mount) } else { noted });
-        let draft = RwLock::new(Some(Draft::of(&*file)?));
-        let spare = Mutex::new(Spare { file: disk.nameless().ok(), length: 0, kept: 0 });
+        let unsynced = Mutex::new(if sync_failed { Some(mount) } else { marked });
+        let buffer = RwLock::new(Some(WriteBuffer::new(&*file)?));
+        let reserve =
+            Mutex::new(SpaceReserve { file: disk.anonymous_file().ok(), length: 0, min_bytes: 0 });
         let (length, failure) = (file.len()?.into(), OnceLock::new());
-        Ok(Self { file, place, length, draft, spare, failure, mount, unsynced })
+        Ok(Self { file, identity, length, buffer, reserve, failure, mount, unsynced })
     }
 
-    /// Copies the whole file of `from` into this empty file, and adds the required disk space to
-    /// `bytes`.
-    pub(crate) fn copy(&mut self, from: &Self, bytes: &mut u64) -> io::Result<()> {
-        copy(&*from.file, &*self.file, bytes)?;
-        *self.draft.get_mut() = Some(Draft::of(&*self.file)?);
+    /// Copies the whole file of `source` into this empty file, and adds the required disk space to
+    /// `required_bytes`.
+    pub(crate) fn copy_from(&mut self, source: &Self, required_bytes: &mut u64) -> io::Result<()> {
+        copy_file(&*source.file, &*self.file, required_bytes)?;
+        *self.buffer.get_mut() = Some(WriteBuffer::new(&*self.file)?);
         *self.length.get_mut() = self.file.len()?;
         Ok(())
     }
@@ -101,46 +105,46 @@ impl Guard {
     pub(crate) fn replace(&self, disk: &dyn Disk) -> io::Result<()> {
         self.file.sync_data(false)?;
         // Until the rename is durable, the new file must not be trusted either.
-        self.mount.note(&*self.file)?;
+        self.mount.mark_unsynced(&*self.file)?;
         disk.replace()?;
-        Mount::clear_note(&*self.file)
+        Mount::clear_unsynced(&*self.file)
     }
 
     /// Clears the unsynced marker, after a check has shown that the disk has the whole file.
-    pub(crate) fn prove(&self) -> io::Result<()> {
-        Mount::clear_note(&*self.file)?;
+    pub(crate) fn clear_unsynced(&self) -> io::Result<()> {
+        Mount::clear_unsynced(&*self.file)?;
         *self.unsynced.lock() = None;
         Ok(())
     }
 
     /// Flushes the buffered changes, and writes all further changes directly.
-    pub(crate) fn settle(&self) -> io::Result<()> {
-        if !self.is_draft() {
+    pub(crate) fn flush(&self) -> io::Result<()> {
+        if !self.is_buffering() {
             return Ok(());
         }
-        let mut draft = self.draft.write();
-        for change in draft.iter().flat_map(|draft| &draft.changes) {
+        let mut buffer = self.buffer.write();
+        for change in buffer.iter().flat_map(|buffer| &buffer.changes) {
             self.apply(change)?;
         }
-        *draft = None;
+        *buffer = None;
         Ok(())
     }
 
-    /// Marks the file until the returned `Trial` is dropped, because corruption can abort the
+    /// Marks the file until the returned `FirstWriteGuard` is dropped, because corruption can abort the
     /// process during the first write.
-    pub(crate) fn begin_trial(&self) -> Trial<'_> {
+    pub(crate) fn begin_first_write(&self) -> FirstWriteGuard<'_> {
         // If the marker cannot be written, the next process discovers any corruption independently.
-        drop(TRIED.put_on(&*self.file));
-        Trial(self)
+        drop(FIRST_WRITE_MARKER.set(&*self.file));
+        FirstWriteGuard(self)
     }
 
     /// Returns whether an earlier process died during its first write.
-    pub(crate) fn was_tried(&self) -> io::Result<bool> {
-        TRIED.is_on(&*self.file)
+    pub(crate) fn first_write_crashed(&self) -> io::Result<bool> {
+        FIRST_WRITE_MARKER.is_set(&*self.file)
     }
 
     /// Rejects all further I/O because the file is corrupt.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn poison(&self) {
         drop(self.failure.set(ErrorKind::InvalidData.into()));
     }
 
@@ -152,13 +156,13 @@ impl Guard {
 
     /// Fails if the path now refers to a different file or to no file, because writes to an
     /// unlinked file are lost.
-    pub(crate) fn check_place(&self, disk: &dyn Disk) -> io::Result<()> {
-        let Some(file) = &self.place else { return Ok(()) };
-        self.noted(match disk.place() {
-            Ok(Some(there)) if !is_same(file, &there) => {
+    pub(crate) fn check_identity(&self, disk: &dyn Disk) -> io::Result<()> {
+        let Some(file) = &self.identity else { return Ok(()) };
+        self.record_failure(match disk.identity() {
+            Ok(Some(current)) if !is_same_file(file, &current) => {
                 Err(io::Error::new(ErrorKind::NotFound, "another file lies in its place"))
             }
-            Err(error) if is_nowhere(&error) => Err(error),
+            Err(error) if is_not_found(&error) => Err(error),
             // Ignore other errors: the program may have dropped the permission to access the path.
             _ => Ok(()),
         })
@@ -167,16 +171,20 @@ impl Guard {
     /// Fails if another program has truncated the file. The next write would otherwise extend the
     /// file again and fill the gap with zeros.
     pub(crate) fn check_length(&self) -> io::Result<()> {
-        if self.place.is_none() {
+        if self.identity.is_none() {
             return Ok(());
         }
-        let (there, said) = (self.file.len()?, self.length.load(Ordering::Acquire));
-        self.noted(if there < said { Err(cut_off(there, said)) } else { Ok(()) })
+        let (actual, expected) = (self.file.len()?, self.length.load(Ordering::Acquire));
+        self.record_failure(if actual < expected {
+            Err(truncated(actual, expected))
+        } else {
+            Ok(())
+        })
     }
 
     /// Returns whether changes are still being buffered instead of written.
-    pub(crate) fn is_draft(&self) -> bool {
-        self.draft.read().is_some()
+    pub(crate) fn is_buffering(&self) -> bool {
+        self.buffer.read().is_some()
     }
 
     /// Returns the file system mount through which the file was opened.
@@ -190,9 +198,9 @@ impl Guard {
     }
 
     /// Returns an error stating the actual and expected length, if the file is truncated.
-    pub(crate) fn cut_off(&self) -> Option<io::Error> {
-        let (there, said) = (self.file.len().ok()?, length(&*self.file).ok()?);
-        (said > there).then(|| cut_off(there, said))
+    pub(crate) fn truncation_error(&self) -> Option<io::Error> {
+        let (actual, expected) = (self.file.len().ok()?, checked_length(&*self.file).ok()?);
+        (expected > actual).then(|| truncated(actual, expected))
     }
 
     pub(crate) fn failure(&self) -> Option<&io::Error> {
@@ -200,63 +208,63 @@ impl Guard {
     }
 
     /// Grows the disk space reserve to `bytes`, or as far as possible, and returns the size of the
-    /// reserve. Subsequent writes may use all but `kept` bytes of the reserve.
-    pub(crate) fn set_aside(&self, bytes: u64, kept: u64) -> u64 {
-        let mut spare = self.spare.lock();
-        spare.kept = kept;
-        spare.grow(bytes)
+    /// reserve. Subsequent writes may use all but `min_bytes` bytes of the reserve.
+    pub(crate) fn reserve_space(&self, bytes: u64, min_bytes: u64) -> u64 {
+        let mut reserve = self.reserve.lock();
+        reserve.min_bytes = min_bytes;
+        reserve.grow(bytes)
     }
 
     /// Releases the whole disk space reserve.
-    pub(crate) fn release(&self) {
-        let mut spare = self.spare.lock();
-        spare.kept = 0;
-        while spare.give() {}
+    pub(crate) fn release_reserve(&self) {
+        let mut reserve = self.reserve.lock();
+        reserve.min_bytes = 0;
+        while reserve.shrink() {}
     }
 
-    fn change(&self, change: Change<'_>) -> io::Result<()> {
-        self.check()?;
-        if let Some(draft) = &mut *self.draft.write() {
-            draft.add(change);
+    fn submit(&self, submit: Change<'_>) -> io::Result<()> {
+        self.check_usable()?;
+        if let Some(buffer) = &mut *self.buffer.write() {
+            buffer.push(submit);
             return Ok(());
         }
-        self.apply(&change)
+        self.apply(&submit)
     }
 
     fn apply(&self, change: &Change<'_>) -> io::Result<()> {
-        self.noted(match change {
-            Change::Write(at, bytes) => self.fit(|| self.file.write(*at, bytes)),
+        self.record_failure(match change {
+            Change::Write(offset, bytes) => self.with_reserve(|| self.file.write(*offset, bytes)),
             Change::Length(length) => {
                 // Lower the expected length first, so that a concurrent check does not report a
                 // truncation.
                 self.length.fetch_min(*length, Ordering::AcqRel);
-                self.fit(|| self.file.set_len(*length))
+                self.with_reserve(|| self.file.set_len(*length))
                     .inspect(|()| self.length.store(*length, Ordering::Release))
             }
             Change::Sync => self.file.sync_data(false).inspect_err(|_| {
                 *self.unsynced.lock() = Some(self.mount);
-                note_unsynced(&*self.file, self.mount);
+                write_unsynced_marker(&*self.file, self.mount);
             }),
         })
     }
 
     /// Runs an operation that needs disk space, releasing reserved space and retrying while the
     /// disk is full.
-    fn fit(&self, act: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn with_reserve(&self, operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
         loop {
-            match act() {
-                Err(error) if is_full(&error) && self.spare.lock().give() => {}
-                done => return done,
+            match operation() {
+                Err(error) if is_disk_full(&error) && self.reserve.lock().shrink() => {}
+                result => return result,
             }
         }
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_usable(&self) -> io::Result<()> {
         self.failure().map_or(Ok(()), |failure| Err(failure.kind().into()))
     }
 
-    fn noted<T>(&self, outcome: io::Result<T>) -> io::Result<T> {
-        outcome.map_err(|error| {
+    fn record_failure<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|error| {
             let kind = error.kind();
             // Keep only the first failure, which is the cause of any later failures.
             drop(self.failure.set(error));
@@ -265,55 +273,55 @@ impl Guard {
     }
 }
 
-impl Drop for Trial<'_> {
+impl Drop for FirstWriteGuard<'_> {
     fn drop(&mut self) {
         // A leftover marker only costs an extra integrity check.
-        drop(TRIED.take_off(&*self.0.file));
+        drop(FIRST_WRITE_MARKER.clear(&*self.0.file));
     }
 }
 
-impl StorageBackend for Guarded {
+impl StorageBackend for GuardedFile {
     fn len(&self) -> io::Result<u64> {
         let Self(guard) = self;
-        guard.check()?;
-        if let Some(draft) = &*guard.draft.read() {
-            return Ok(draft.length);
+        guard.check_usable()?;
+        if let Some(buffer) = &*guard.buffer.read() {
+            return Ok(buffer.length);
         }
-        guard.noted(guard.file.len())
+        guard.record_failure(guard.file.len())
     }
 
-    fn read(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let Self(guard) = self;
-        guard.check()?;
-        if let Some(draft) = &*guard.draft.read() {
-            return guard.noted(draft.read(&*guard.file, at, length));
+        guard.check_usable()?;
+        if let Some(buffer) = &*guard.buffer.read() {
+            return guard.record_failure(buffer.read(&*guard.file, offset, length));
         }
-        guard.noted(read(&*guard.file, at, length))
+        guard.record_failure(read_with_retry(&*guard.file, offset, length))
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.0.change(Change::Length(length))
+        self.0.submit(Change::Length(length))
     }
 
     fn sync_data(&self, _: bool) -> io::Result<()> {
-        self.0.change(Change::Sync)
+        self.0.submit(Change::Sync)
     }
 
-    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.change(Change::Write(at, bytes.into()))
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.submit(Change::Write(offset, bytes.into()))
     }
 }
 
-impl Draft {
-    fn of(file: &dyn StorageBackend) -> io::Result<Self> {
-        let length = length(file)?;
+impl WriteBuffer {
+    fn new(file: &dyn StorageBackend) -> io::Result<Self> {
+        let length = checked_length(file)?;
         let grown = (length > file.len()?).then_some(Change::Length(length));
         Ok(Self { changes: grown.into_iter().collect(), length })
     }
 
-    fn add(&mut self, change: Change<'_>) {
+    fn push(&mut self, change: Change<'_>) {
         self.changes.push(match change {
-            Change::Write(at, bytes) => Change::Write(at, bytes.into_owned().into()),
+            Change::Write(offset, bytes) => Change::Write(offset, bytes.into_owned().into()),
             Change::Length(length) => {
                 self.length = length;
                 Change::Length(length)
@@ -323,19 +331,22 @@ impl Draft {
     }
 
     /// Reads from the file as if the buffered changes had been applied.
-    fn read(&self, file: &dyn StorageBackend, at: u64, length: usize) -> io::Result<Vec<u8>> {
-        if at + length as u64 > self.length {
+    fn read(&self, file: &dyn StorageBackend, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if offset + length as u64 > self.length {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        let there = to_usize(file.len()?.saturating_sub(at)).min(length);
-        let mut bytes = if there > 0 { read(file, at, there)? } else { Vec::new() };
+        let available = to_usize(file.len()?.saturating_sub(offset)).min(length);
+        let mut bytes =
+            if available > 0 { read_with_retry(file, offset, available)? } else { Vec::new() };
         bytes.resize(length, 0);
         for change in &self.changes {
             match change {
-                Change::Write(to, changed) => lay_over(&mut bytes, at, changed, *to),
+                Change::Write(write_offset, changed) => {
+                    overlay(&mut bytes, offset, changed, *write_offset)
+                }
                 Change::Length(end) => {
-                    let kept = to_usize(end.saturating_sub(at)).min(length);
-                    bytes[kept..].fill(0);
+                    let retained = to_usize(end.saturating_sub(offset)).min(length);
+                    bytes[retained..].fill(0);
                 }
                 Change::Sync => {}
             }
@@ -344,48 +355,51 @@ impl Draft {
     }
 }
 
-impl Spare {
+impl SpaceReserve {
     fn grow(&mut self, length: u64) -> u64 {
         let Some(file) = &self.file else { return u64::MAX };
         while self.length < length {
-            if file.write(self.length, &[0; STEP]).is_err() {
+            if file.write(self.length, &[0; RESERVE_STEP_BYTES]).is_err() {
                 // Undo a partial write.
                 drop(file.set_len(self.length));
                 break;
             }
-            self.length += STEP as u64;
+            self.length += RESERVE_STEP_BYTES as u64;
         }
         self.length
     }
 
-    /// Releases `STEP` bytes if the reserve is larger than `kept`. Returns whether space was
+    /// Releases `RESERVE_STEP_BYTES` bytes if the reserve is larger than `min_bytes`. Returns whether space was
     /// released.
-    fn give(&mut self) -> bool {
-        let length = self.length.saturating_sub(STEP as u64);
-        let is_given =
-            self.length > self.kept && self.file.iter().all(|file| file.set_len(length).is_ok());
+    fn shrink(&mut self) -> bool {
+        let length = self.length.saturating_sub(RESERVE_STEP_BYTES as u64);
+        let is_released = self.length > self.min_bytes
+            && self.file.iter().all(|file| file.set_len(length).is_ok());
         self.length = length;
-        is_given
+        is_released
     }
 }
 
-/// Copies the overlapping range of `over` into `bytes`. `bytes` starts at the file offset `at`, and
-/// `over` at the file offset `from`.
-pub(crate) fn lay_over(bytes: &mut [u8], at: u64, over: &[u8], from: u64) {
-    let (start, skipped) = (to_usize(from.saturating_sub(at)), to_usize(at.saturating_sub(from)));
-    if let (Some(bytes), Some(over)) = (bytes.get_mut(start..), over.get(skipped..)) {
-        let length = bytes.len().min(over.len());
-        bytes[..length].copy_from_slice(&over[..length]);
+/// Copies the overlapping range of `patch` into `bytes`. `bytes` starts at the file offset `offset`, and
+/// `patch` at the file offset `patch_offset`.
+pub(crate) fn overlay(bytes: &mut [u8], offset: u64, patch: &[u8], patch_offset: u64) {
+    let (start, skipped) = (
+        to_usize(patch_offset.saturating_sub(offset)),
+        to_usize(offset.saturating_sub(patch_offset)),
+    );
+    if let (Some(bytes), Some(patch)) = (bytes.get_mut(start..), patch.get(skipped..)) {
+        let length = bytes.len().min(patch.len());
+        bytes[..length].copy_from_slice(&patch[..length]);
     }
 }
 
 /// Writes the unsynced marker, which tells later processes that the disk may lack part of the file.
-fn note_unsynced(file: &dyn StorageBackend, since: Mount) {
+fn write_unsynced_marker(file: &dyn StorageBackend, mount: Mount) {
     // If the marker cannot be written, at least this process remembers the failure.
-    drop(since.note(file));
+    drop(mount.mark_unsynced(file));
 }
 
-fn is_nowhere(error: &io::Error) -> bool {
+fn is_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
@@ -394,4 +408,4 @@ fn to_usize(length: u64) -> usize {
 }
 
 /// The granularity in bytes for reserving and releasing disk space.
-const STEP: usize = 64 << 10;
+const RESERVE_STEP_BYTES: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! Page checksums for detecting corruption while a file is open: [`Verified`].
+//! Page checksums for detecting corruption while a file is open: [`VerifiedFile`].
 //!
 //! redb verifies no checksums on reads, and computes a new checksum for each page that it rewrites.
 //! Corruption that occurs while the file is open would therefore be delivered as records, or made
@@ -14,48 +14,48 @@ use std::io::{self, ErrorKind};
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
-use super::disk::PAGE;
-use crate::store::redb::integrity::ALTERED;
+use super::disk::PAGE_SIZE;
+use crate::store::redb::integrity::CHECKSUM_MISMATCH;
 
 /// A file whose reads are verified against in-memory page checksums.
 #[derive(Debug)]
-pub(crate) struct Verified {
+pub(crate) struct VerifiedFile {
     file: Box<dyn StorageBackend>,
     /// The checksums, indexed by page number. Locked during writes, so that the checksums and the
     /// file stay consistent.
-    sums: Mutex<Vec<u32>>,
+    checksums: Mutex<Vec<u32>>,
 }
 
-impl Verified {
+impl VerifiedFile {
     pub(crate) fn new(file: Box<dyn StorageBackend>) -> Self {
-        Self { file, sums: Mutex::default() }
+        Self { file, checksums: Mutex::default() }
     }
 }
 
-impl StorageBackend for Verified {
+impl StorageBackend for VerifiedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
 
-    fn read(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
-        let bytes = self.file.read(at, length)?;
-        let found = sums_of(at, &bytes);
-        let mut sums = self.sums.lock();
-        if agree(&mut sums, &found) {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let bytes = self.file.read(offset, length)?;
+        let found = page_checksums(offset, &bytes);
+        let mut checksums = self.checksums.lock();
+        if verify_or_record(&mut checksums, &found) {
             return Ok(bytes);
         }
         // A concurrent write may have changed the page, so read again under the lock.
-        let bytes = self.file.read(at, length)?;
-        match agree(&mut sums, &sums_of(at, &bytes)) {
+        let bytes = self.file.read(offset, length)?;
+        match verify_or_record(&mut checksums, &page_checksums(offset, &bytes)) {
             true => Ok(bytes),
-            false => Err(io::Error::new(ErrorKind::InvalidData, ALTERED)),
+            false => Err(io::Error::new(ErrorKind::InvalidData, CHECKSUM_MISMATCH)),
         }
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut sums = self.sums.lock();
+        let mut checksums = self.checksums.lock();
         self.file.set_len(length)?;
-        sums.iter_mut().skip(page_of(length)).for_each(|sum| *sum = NONE);
+        checksums.iter_mut().skip(page_of(length)).for_each(|checksum| *checksum = NO_CHECKSUM);
         Ok(())
     }
 
@@ -63,53 +63,54 @@ impl StorageBackend for Verified {
         self.file.sync_data(eventual)
     }
 
-    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        let new = sums_of(at, bytes);
-        let mut sums = self.sums.lock();
-        let written = self.file.write(at, bytes);
-        for (page, sum) in new {
-            *entry(&mut sums, page) = if written.is_ok() { sum } else { NONE };
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let new = page_checksums(offset, bytes);
+        let mut checksums = self.checksums.lock();
+        let written = self.file.write(offset, bytes);
+        for (page, checksum) in new {
+            *entry(&mut checksums, page) = if written.is_ok() { checksum } else { NO_CHECKSUM };
         }
         written
     }
 }
 
 /// Returns the number and checksum of each page that overlaps `bytes`, which start at the offset
-/// `at`. A partially covered page has the checksum `NONE`.
-fn sums_of(at: u64, bytes: &[u8]) -> Vec<(usize, u32)> {
-    let rest_of_page = PAGE - usize::try_from(at % PAGE as u64).unwrap_or(0);
+/// `offset`. A partially covered page has the checksum `NO_CHECKSUM`.
+fn page_checksums(offset: u64, bytes: &[u8]) -> Vec<(usize, u32)> {
+    let rest_of_page = PAGE_SIZE - usize::try_from(offset % PAGE_SIZE as u64).unwrap_or(0);
     let (first, others) = bytes.split_at(rest_of_page.min(bytes.len()));
-    let parts = Some(first).filter(|it| !it.is_empty()).into_iter().chain(others.chunks(PAGE));
-    let sum = |part: &[u8]| match part.len() {
-        PAGE => crc32fast::hash(part).max(NONE + 1),
-        _ => NONE,
+    let chunks =
+        Some(first).filter(|chunk| !chunk.is_empty()).into_iter().chain(others.chunks(PAGE_SIZE));
+    let checksum = |chunk: &[u8]| match chunk.len() {
+        PAGE_SIZE => crc32fast::hash(chunk).max(NO_CHECKSUM + 1),
+        _ => NO_CHECKSUM,
     };
-    (page_of(at)..).zip(parts.map(sum)).collect()
+    (page_of(offset)..).zip(chunks.map(checksum)).collect()
 }
 
 /// Returns whether the checksums in `found` match the known checksums, and stores the checksums of
 /// pages read for the first time.
-fn agree(sums: &mut Vec<u32>, found: &[(usize, u32)]) -> bool {
-    found.iter().filter(|(_, sum)| *sum != NONE).all(|(page, sum)| {
-        let known = entry(sums, *page);
+fn verify_or_record(checksums: &mut Vec<u32>, found: &[(usize, u32)]) -> bool {
+    found.iter().filter(|(_, checksum)| *checksum != NO_CHECKSUM).all(|(page, checksum)| {
+        let known = entry(checksums, *page);
         if *known == UNREAD {
-            *known = *sum;
+            *known = *checksum;
         }
-        [NONE, *sum].contains(known)
+        [NO_CHECKSUM, *checksum].contains(known)
     })
 }
 
-fn entry(sums: &mut Vec<u32>, page: usize) -> &mut u32 {
-    sums.resize(sums.len().max(page + 1), UNREAD);
-    &mut sums[page]
+fn entry(checksums: &mut Vec<u32>, page: usize) -> &mut u32 {
+    checksums.resize(checksums.len().max(page + 1), UNREAD);
+    &mut checksums[page]
 }
 
-fn page_of(at: u64) -> usize {
-    usize::try_from(at / PAGE as u64).unwrap_or(usize::MAX)
+fn page_of(offset: u64) -> usize {
+    usize::try_from(offset / PAGE_SIZE as u64).unwrap_or(usize::MAX)
 }
 
 /// The placeholder for a page that has been neither read nor written.
 const UNREAD: u32 = 0;
 /// The placeholder for a partially changed page, which has no checksum until the whole page is
 /// written.
-const NONE: u32 = 1;
+const NO_CHECKSUM: u32 = 1;

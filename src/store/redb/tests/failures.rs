@@ -4,26 +4,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{mem, panic, thread};
 
-use super::sim_disk::{Double, PAGE};
-use super::{Desk, open};
+use super::sim_disk::{PAGE_SIZE, SimDisk};
+use super::{Fixture, open};
 use crate::node::{Context, Node, Peers};
-use crate::store::{Keep, Outcome, Step, Store, StoreError};
+use crate::store::{Keep, Outcome, Store, StoreError, WriteOp};
 
 #[test]
 fn nothing_builds_on_what_a_failed_sync_has_left_out() {
     for (seed, is_killed) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut desk = Desk::new(seed);
-        desk.append_each(50, 300);
-        desk.disk.world().syncs = Some(0);
-        let refused = desk.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
-        assert!(matches!(refused, StoreError::File { .. }), "{refused}");
+        let mut fixture = Fixture::new(seed);
+        fixture.append_many(50, 300);
+        fixture.disk.state().fail_sync_after = Some(0);
+        let error = fixture.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
+        assert!(matches!(error, StoreError::File { .. }), "{error}");
         if is_killed {
-            desk.open_again();
+            fixture.restart();
         }
-        let last = (0..50).fold(0, |_, _| desk.append_at_last());
-        desk.disk.world().cut_power();
-        desk.open_again();
-        assert_eq!(desk.numbers(), (1, last), "seed {seed}, {is_killed}");
+        let last = (0..50).fold(0, |_, _| fixture.append_with_retry());
+        fixture.disk.state().cut_power();
+        fixture.restart();
+        assert_eq!(fixture.first_and_last(), (1, last), "seed {seed}, {is_killed}");
     }
 }
 
@@ -33,21 +33,21 @@ fn nothing_builds_on_what_a_failed_sync_has_left_out() {
 fn a_store_that_is_killed_while_it_moves_is_whole() {
     let mut moves = 0;
     for calls in (0..400).step_by(7) {
-        let mut desk = Desk::new(calls.into());
-        desk.append_each(20, 300);
-        desk.disk.world().syncs = Some(0);
-        desk.append_all(&vec![vec![7; 300]; 100]).unwrap_err();
-        desk.disk.world().calls = Some(calls);
-        let appended = (0..5).filter(|_| desk.append(300).is_ok()).count();
+        let mut fixture = Fixture::new(calls.into());
+        fixture.append_many(20, 300);
+        fixture.disk.state().fail_sync_after = Some(0);
+        fixture.append_all(&vec![vec![7; 300]; 100]).unwrap_err();
+        fixture.disk.state().kill_after = Some(calls);
+        let appended = (0..5).filter(|_| fixture.append(300).is_ok()).count();
         moves += u32::from(appended == 0);
-        for is_cut in [calls % 2 == 0, true] {
-            if is_cut {
-                desk.disk.world().cut_power();
+        for is_power_cut in [calls % 2 == 0, true] {
+            if is_power_cut {
+                fixture.disk.state().cut_power();
             }
-            desk.open_again();
-            let (first, last) = desk.numbers();
+            fixture.restart();
+            let (first, last) = fixture.first_and_last();
             assert!(first == 1 && last >= 20 + appended as u64, "{calls} calls: {last}");
-            desk.append_at_last();
+            fixture.append_with_retry();
         }
     }
     assert!(moves > 5, "{moves}");
@@ -56,170 +56,173 @@ fn a_store_that_is_killed_while_it_moves_is_whole() {
 #[test]
 fn a_power_cut_while_the_file_grows_costs_nothing() {
     for calls in (0..2_000).step_by(17) {
-        let mut desk = Desk::new(calls.into());
-        desk.append_each(10, 300);
-        desk.disk.world().calls = Some(calls);
-        let appended = desk.append_all(&vec![vec![7; 20_000]; 200]);
-        desk.disk.world().cut_power();
-        desk.open_again();
-        let (first, last) = desk.numbers();
+        let mut fixture = Fixture::new(calls.into());
+        fixture.append_many(10, 300);
+        fixture.disk.state().kill_after = Some(calls);
+        let appended = fixture.append_all(&vec![vec![7; 20_000]; 200]);
+        fixture.disk.state().cut_power();
+        fixture.restart();
+        let (first, last) = fixture.first_and_last();
         assert!(first == 1 && (last == 210 || last == 10 && appended.is_err()), "{calls}: {last}");
     }
 }
 
 #[test]
 fn a_store_that_cannot_move_for_want_of_room_says_what_that_takes() {
-    let desk = Desk::new(0);
-    desk.append_each(50, 20_000);
-    desk.disk.world().syncs = Some(0);
-    desk.append(300).unwrap_err();
-    desk.disk.world().size = 300;
-    let refused = desk.append(300).unwrap_err().to_string();
-    let (_, bytes) = refused.split_once("into a new file: ").expect(&refused);
-    let (bytes, otherwise) = bytes.split_once(" bytes must be free").unwrap();
+    let fixture = Fixture::new(0);
+    fixture.append_many(50, 20_000);
+    fixture.disk.state().fail_sync_after = Some(0);
+    fixture.append(300).unwrap_err();
+    fixture.disk.state().capacity_pages = 300;
+    let error = fixture.append(300).unwrap_err().to_string();
+    let (_, bytes) = error.split_once("into a new file: ").expect(&error);
+    let (bytes, alternative) = bytes.split_once(" bytes must be free").unwrap();
     let bytes: usize = bytes.parse().unwrap();
-    assert!(otherwise.contains("mount the disk anew"), "{refused}");
-    assert!(desk.records().is_err(), "nobody may build on what may not stay");
-    let mut world = desk.disk.world();
-    assert!((50 * 20_000..world.bytes().len() + (2 << 20)).contains(&bytes), "{refused}");
-    world.size = usize::MAX;
-    world.others = world.room() - bytes.div_ceil(PAGE);
-    drop(world);
-    assert!(desk.append_at_last() > 50);
+    assert!(alternative.contains("mount the disk anew"), "{error}");
+    assert!(fixture.records().is_err(), "nobody may build on what may not stay");
+    let mut state = fixture.disk.state();
+    assert!((50 * 20_000..state.bytes().len() + (2 << 20)).contains(&bytes), "{error}");
+    state.capacity_pages = usize::MAX;
+    state.other_pages = state.free_pages() - bytes.div_ceil(PAGE_SIZE);
+    drop(state);
+    assert!(fixture.append_with_retry() > 50);
 }
 
 /// After a remount, the page cache matches the disk, and the whole file is verified in place.
 #[test]
 fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
-    for (seed, is_cut) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut desk = Desk::new(seed);
-        desk.append_each(50, 20_000);
-        desk.disk.world().syncs = Some(0);
-        desk.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
-        desk.disk.world().kill();
-        let mut world = desk.disk.world();
-        world.others = world.room() - 100;
-        drop(world);
-        let refused = open(&desk.disk).unwrap_err().to_string();
-        assert!(refused.contains("bytes must be free"), "{refused}");
+    for (seed, is_power_cut) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut fixture = Fixture::new(seed);
+        fixture.append_many(50, 20_000);
+        fixture.disk.state().fail_sync_after = Some(0);
+        fixture.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
+        fixture.disk.state().kill();
+        let mut state = fixture.disk.state();
+        state.other_pages = state.free_pages() - 100;
+        drop(state);
+        let error = open(&fixture.disk).unwrap_err().to_string();
+        assert!(error.contains("bytes must be free"), "{error}");
 
-        match is_cut {
-            true => desk.disk.world().cut_power(),
-            false => desk.disk.world().mount_again(),
+        match is_power_cut {
+            true => fixture.disk.state().cut_power(),
+            false => fixture.disk.state().remount(),
         }
-        let file = desk.disk.world().named;
-        desk.open_again();
-        let last = desk.numbers().1;
-        assert!(last == 50 || last == 350, "seed {seed}, {is_cut}: {last}");
-        let last = (0..20).fold(0, |_, _| desk.append_at_last());
-        assert_eq!(desk.disk.world().named, file, "it has moved");
-        desk.disk.world().cut_power();
-        desk.open_again();
-        assert_eq!(desk.numbers(), (1, last), "seed {seed}, {is_cut}");
+        let file = fixture.disk.state().store_file;
+        fixture.restart();
+        let last = fixture.first_and_last().1;
+        assert!(last == 50 || last == 350, "seed {seed}, {is_power_cut}: {last}");
+        let last = (0..20).fold(0, |_, _| fixture.append_with_retry());
+        assert_eq!(fixture.disk.state().store_file, file, "it has moved");
+        fixture.disk.state().cut_power();
+        fixture.restart();
+        assert_eq!(fixture.first_and_last(), (1, last), "seed {seed}, {is_power_cut}");
     }
 }
 
 /// All writes reached the disk except for a single page.
 #[test]
 fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
-    let desk = Desk::new(0);
-    desk.disk.world().small = 0;
-    desk.append_all(&vec![vec![7; 300]; 50]).unwrap();
-    let Desk { disk, store, .. } = desk;
+    let fixture = Fixture::new(0);
+    fixture.disk.state().small_file_bytes = 0;
+    fixture.append_all(&vec![vec![7; 300]; 50]).unwrap();
+    let Fixture { disk, store, .. } = fixture;
     drop(store);
-    let mut bytes = disk.world().bytes().clone();
-    let text = bytes.windows(100).position(|bytes| bytes == [7; 100]).unwrap();
-    bytes[text] ^= 1;
-    bytes[PAGE - 40..PAGE - 16].fill(9);
-    bytes[PAGE - 8..PAGE].copy_from_slice(b"unsynced");
-    disk.world().put(bytes);
-    let refused = open(&disk).unwrap_err();
-    assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
+    let mut bytes = disk.state().bytes().clone();
+    let payload_offset = bytes.windows(100).position(|bytes| bytes == [7; 100]).unwrap();
+    bytes[payload_offset] ^= 1;
+    bytes[PAGE_SIZE - 40..PAGE_SIZE - 16].fill(9);
+    bytes[PAGE_SIZE - 8..PAGE_SIZE].copy_from_slice(b"unsynced");
+    disk.state().replace_file(bytes);
+    let error = open(&disk).unwrap_err();
+    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
 }
 
 /// The fsync fails, and so does the following write of the unsynced marker.
 #[test]
 fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
     for writes in 0..60 {
-        let mut desk = Desk::new(writes.into());
-        desk.append_each(50, 300);
-        let mut world = desk.disk.world();
-        (world.syncs, world.writes) = (Some(0), Some(writes));
-        drop(world);
-        desk.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
-        desk.disk.world().mend();
-        let last = desk.append_at_last();
-        desk.disk.world().cut_power();
-        desk.open_again();
-        assert_eq!(desk.numbers(), (1, last), "{writes} writes");
+        let mut fixture = Fixture::new(writes.into());
+        fixture.append_many(50, 300);
+        let mut state = fixture.disk.state();
+        (state.fail_sync_after, state.fail_write_after) = (Some(0), Some(writes));
+        drop(state);
+        fixture.append_all(&vec![vec![7; 300]; 300]).unwrap_err();
+        fixture.disk.state().clear_faults();
+        let last = fixture.append_with_retry();
+        fixture.disk.state().cut_power();
+        fixture.restart();
+        assert_eq!(fixture.first_and_last(), (1, last), "{writes} writes");
     }
 }
 
 /// A journal restored from a backup reuses the number of a lost record.
 #[test]
 fn a_transaction_counts_as_done_for_its_very_record() {
-    let desk = Desk::new(0);
+    let fixture = Fixture::new(0);
     let handle = |time, number| {
-        desk.write(vec![Step::Handled {
+        fixture.write(vec![WriteOp::SetPosition {
             gaps: Vec::new(),
             key: "key".into(),
             time,
             number,
             is_first: true,
-            behind: 0,
+            previous_committed: 0,
         }])
     };
     for (time, number) in [(900, 2), (20, 2), (30, 3)] {
         assert_eq!(handle(time, number), Ok(Outcome::Written(0)));
-        assert_eq!(handle(time, number), Ok(Outcome::WasHandled));
+        assert_eq!(handle(time, number), Ok(Outcome::AlreadyHandled));
     }
 }
 
 /// The previous process died during its first write to the file.
 #[test]
 fn a_file_that_somebody_has_died_of_is_checked() {
-    let mut desk = Desk::new(0);
-    desk.disk.world().small = 0;
-    desk.append_all(&vec![vec![7; 300]; 50]).unwrap();
-    desk.store = Store::in_memory();
-    let whole = desk.disk.world().bytes().clone();
-    let text = whole.windows(100).position(|bytes| bytes == [7; 100]).unwrap();
-    for (is_damaged, was_tried) in [(false, true), (true, false), (true, true)] {
-        let mut bytes = whole.clone();
-        bytes[text] ^= u8::from(is_damaged);
-        if was_tried {
-            bytes[PAGE - 16..PAGE - 8].copy_from_slice(b"is tried");
+    let mut fixture = Fixture::new(0);
+    fixture.disk.state().small_file_bytes = 0;
+    fixture.append_all(&vec![vec![7; 300]; 50]).unwrap();
+    fixture.store = Store::in_memory();
+    let original = fixture.disk.state().bytes().clone();
+    let payload_offset = original.windows(100).position(|bytes| bytes == [7; 100]).unwrap();
+    for (is_damaged, has_marker) in [(false, true), (true, false), (true, true)] {
+        let mut bytes = original.clone();
+        bytes[payload_offset] ^= u8::from(is_damaged);
+        if has_marker {
+            bytes[PAGE_SIZE - 16..PAGE_SIZE - 8].copy_from_slice(b"is tried");
         }
-        desk.disk.world().put(bytes);
-        assert_eq!(open(&desk.disk).is_err(), is_damaged);
+        fixture.disk.state().replace_file(bytes);
+        assert_eq!(open(&fixture.disk).is_err(), is_damaged);
     }
 }
 
 #[test]
 fn what_nobody_waits_for_is_written_as_soon_as_it_can_be() {
-    let desk = Desk::new(0);
-    let number = desk.append_at_last();
-    desk.disk.world().is_there = false;
-    let (journal, follower) = (Arc::clone(&desk.journal), "follower".into());
-    assert!(desk.store.write_later(Step::Confirm { journal, follower, number, time: 0 }));
+    let fixture = Fixture::new(0);
+    let number = fixture.append_with_retry();
+    fixture.disk.state().is_attached = false;
+    let (journal, follower) = (Arc::clone(&fixture.journal), "follower".into());
+    assert!(fixture.store.try_write(WriteOp::Confirm { journal, follower, number, time: 0 }));
     for _ in 0..3 {
-        desk.append(300).unwrap_err();
+        fixture.append(300).unwrap_err();
     }
-    desk.disk.world().is_there = true;
-    desk.append_at_last();
-    assert_eq!(desk.store.tables().confirmed(&desk.journal, "follower"), Some(number));
+    fixture.disk.state().is_attached = true;
+    fixture.append_with_retry();
+    assert_eq!(fixture.store.backend().confirmed(&fixture.journal, "follower"), Some(number));
 }
 
 #[tokio::test]
 async fn records_are_kept_for_a_follower_that_starts_while_the_disk_is_gone() {
     for stops in [false, true] {
-        let Desk { disk, store, .. } = Desk::new(0);
+        let Fixture { disk, store, .. } = Fixture::new(0);
         let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2, 3]).await.unwrap();
         let (journal, follower) = ("numbers".into(), "old".into());
-        store.write(vec![Step::Confirm { journal, follower, number: 3, time: 0 }]).await.unwrap();
-        disk.world().is_there = false;
+        store
+            .write(vec![WriteOp::Confirm { journal, follower, number: 3, time: 0 }])
+            .await
+            .unwrap();
+        disk.state().is_attached = false;
         let new = numbers.share(&node.group("new")).start().unwrap();
         numbers.keep(Keep::UntilConfirmed).await.unwrap();
         if stops {
@@ -227,154 +230,157 @@ async fn records_are_kept_for_a_follower_that_starts_while_the_disk_is_gone() {
             assert!(!new.when_confirmed(1).await);
             numbers.append(&4).await.unwrap_err();
         }
-        disk.world().is_there = true;
+        disk.state().is_attached = true;
         while numbers.append(&4).await.is_err() {}
         numbers.keep(Keep::UntilConfirmed).await.unwrap();
-        assert_eq!(*store.tables().there("numbers").start(), 1, "{stops}");
+        assert_eq!(*store.backend().retained("numbers").start(), 1, "{stops}");
     }
 }
 
 #[test]
 fn a_disk_that_is_gone_gets_no_records_until_it_is_back() {
-    let (desk, other) = (Desk::new(0), Desk::new(1));
-    let last = desk.append_at_last();
-    other.append_at_last();
-    let theirs = other.disk.world().bytes().clone();
+    let (fixture, other) = (Fixture::new(0), Fixture::new(1));
+    let last = fixture.append_with_retry();
+    other.append_with_retry();
+    let theirs = other.disk.state().bytes().clone();
     // An empty file or another store's file at the path must be left unchanged.
     for bytes in [Vec::new(), theirs] {
-        desk.disk.world().is_there = false;
-        assert!(desk.append(300).is_err());
-        let ours = mem::take(desk.disk.world().bytes());
-        desk.disk.world().put(bytes.clone());
-        desk.disk.world().is_there = true;
+        fixture.disk.state().is_attached = false;
+        assert!(fixture.append(300).is_err());
+        let ours = mem::take(fixture.disk.state().bytes());
+        fixture.disk.state().replace_file(bytes.clone());
+        fixture.disk.state().is_attached = true;
         for _ in 0..3 {
-            let refused = desk.append(300).unwrap_err();
-            assert!(matches!(refused, StoreError::File { .. }), "{refused}");
+            let error = fixture.append(300).unwrap_err();
+            assert!(matches!(error, StoreError::File { .. }), "{error}");
         }
-        assert!(*desk.disk.world().bytes() == bytes);
-        desk.disk.world().put(ours);
+        assert!(*fixture.disk.state().bytes() == bytes);
+        fixture.disk.state().replace_file(ours);
     }
-    assert!(desk.append_at_last() > last);
-    assert_eq!(desk.numbers().0, 1);
+    assert!(fixture.append_with_retry() > last);
+    assert_eq!(fixture.first_and_last().0, 1);
 }
 
 #[test]
 fn a_failed_read_is_no_damage_and_needs_no_write_to_be_over() {
-    let mut desk = Desk::new(0);
-    desk.append_each(50, 300);
+    let mut fixture = Fixture::new(0);
+    fixture.append_many(50, 300);
     for reads in 0..100 {
-        desk.disk.world().kill();
-        desk.disk.world().reads = Some(reads);
-        desk.store = open(&desk.disk).unwrap();
-        assert_eq!(desk.numbers(), (1, 50));
+        fixture.disk.state().kill();
+        fixture.disk.state().fail_read_after = Some(reads);
+        fixture.store = open(&fixture.disk).unwrap();
+        assert_eq!(fixture.first_and_last(), (1, 50));
     }
     // The immediate retry fails too, but the next read succeeds.
-    desk.open_again();
-    desk.disk.world().bad_reads = 2;
-    assert_eq!(desk.numbers(), (1, 50));
-    desk.open_again();
-    desk.disk.world().is_there = false;
+    fixture.restart();
+    fixture.disk.state().failing_reads = 2;
+    assert_eq!(fixture.first_and_last(), (1, 50));
+    fixture.restart();
+    fixture.disk.state().is_attached = false;
     for _ in 0..3 {
-        let refused = desk.records().unwrap_err();
-        assert!(matches!(refused, StoreError::File { .. }), "{refused}");
+        let error = fixture.records().unwrap_err();
+        assert!(matches!(error, StoreError::File { .. }), "{error}");
     }
-    desk.disk.world().is_there = true;
-    assert!((0..10_000).any(|_| desk.records().is_ok()));
+    fixture.disk.state().is_attached = true;
+    assert!((0..10_000).any(|_| fixture.records().is_ok()));
 }
 
 /// No kind of corruption may cause a panic.
 #[test]
 fn a_damaged_file_is_refused_and_left_as_it_is() {
-    let mut desk = Desk::new(0);
+    let mut fixture = Fixture::new(0);
     for size in [300, 5_000] {
-        desk.append_all(&vec![vec![7; size]; 20]).unwrap();
-        desk.confirm(5).unwrap();
+        fixture.append_all(&vec![vec![7; size]; 20]).unwrap();
+        fixture.confirm(5).unwrap();
     }
-    desk.store = Store::in_memory();
-    let whole = desk.disk.world().bytes().clone();
-    let pages = (0..whole.len()).step_by(PAGE).filter(|at| whole[*at..at + PAGE] != [0; PAGE]);
-    let mut refused = 0;
-    for at in pages.step_by(3) {
-        let (mut zeros, mut noise, mut flipped) = (whole.clone(), whole.clone(), whole.clone());
-        zeros[at..at + PAGE].fill(0);
-        fastrand::Rng::with_seed(at as u64).fill(&mut noise[at..at + PAGE]);
-        flipped[at + at / PAGE % 64] ^= 1;
-        for bytes in [zeros, noise, flipped, whole[..at].to_vec()] {
-            refused += u32::from(is_refused(bytes));
+    fixture.store = Store::in_memory();
+    let original = fixture.disk.state().bytes().clone();
+    let pages = (0..original.len())
+        .step_by(PAGE_SIZE)
+        .filter(|offset| original[*offset..offset + PAGE_SIZE] != [0; PAGE_SIZE]);
+    let mut detected = 0;
+    for offset in pages.step_by(3) {
+        let (mut zeros, mut noise, mut flipped) =
+            (original.clone(), original.clone(), original.clone());
+        zeros[offset..offset + PAGE_SIZE].fill(0);
+        fastrand::Rng::with_seed(offset as u64).fill(&mut noise[offset..offset + PAGE_SIZE]);
+        flipped[offset + offset / PAGE_SIZE % 64] ^= 1;
+        for bytes in [zeros, noise, flipped, original[..offset].to_vec()] {
+            detected += u32::from(is_refused(bytes));
         }
     }
-    assert!(refused > 20, "{refused}");
+    assert!(detected > 20, "{detected}");
 }
 
 /// redb verifies no checksums on reads, and computes a new checksum for each page that it rewrites.
 #[test]
 fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
-    let read: fn(&Desk) -> Result<(), StoreError> = |desk| desk.records().map(drop);
-    for touch in [read, |desk| desk.keep(Keep::Bytes(30_000)).map(drop)] {
-        let mut desk = Desk::new(0);
-        desk.append_all(&vec![vec![7; 300]; 200]).unwrap();
-        desk.store = Store::in_memory();
+    let read: fn(&Fixture) -> Result<(), StoreError> = |fixture| fixture.records().map(drop);
+    for access in [read, |fixture| fixture.set_retention(Keep::Bytes(30_000)).map(drop)] {
+        let mut fixture = Fixture::new(0);
+        fixture.append_all(&vec![vec![7; 300]; 200]).unwrap();
+        fixture.store = Store::in_memory();
         // Treat the file as large, so that opening the file caches few pages.
-        desk.disk.world().small = 0;
-        desk.store = open(&desk.disk).unwrap();
-        for page in desk.disk.world().bytes().chunks_mut(PAGE) {
-            if let Some(at) = page.windows(300).position(|it| it == [7; 300]) {
-                page[at + 100] = 8;
+        fixture.disk.state().small_file_bytes = 0;
+        fixture.store = open(&fixture.disk).unwrap();
+        for page in fixture.disk.state().bytes().chunks_mut(PAGE_SIZE) {
+            if let Some(offset) = page.windows(300).position(|window| window == [7; 300]) {
+                page[offset + 100] = 8;
             }
         }
-        let found = touch(&desk).and_then(|()| desk.append(300));
-        assert!(matches!(found, Err(StoreError::Damaged { .. })), "{found:?}");
-        desk.store = Store::in_memory();
-        assert!(matches!(open(&desk.disk), Err(StoreError::Damaged { .. })));
+        let result = access(&fixture).and_then(|()| fixture.append(300));
+        assert!(matches!(result, Err(StoreError::Damaged { .. })), "{result:?}");
+        fixture.store = Store::in_memory();
+        assert!(matches!(open(&fixture.disk), Err(StoreError::Damaged { .. })));
     }
 }
 
 /// Opens and uses a store with the given contents, and returns whether corruption was detected.
 fn is_refused(bytes: Vec<u8>) -> bool {
-    let disk = Double::new(0);
-    disk.world().put(bytes.clone());
+    let disk = SimDisk::new(0);
+    disk.state().replace_file(bytes.clone());
     let store = match open(&disk) {
         Ok(store) => store,
         Err(error) => {
             assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
-            assert!(*disk.world().bytes() == bytes, "{error}");
+            assert!(*disk.state().bytes() == bytes, "{error}");
             return true;
         }
     };
-    let desk = Desk { disk, store, journal: "journal".into() };
-    let used = desk.records().map(drop).and_then(|()| desk.append(300).map(drop));
-    let Err(error) = used else { return false };
+    let fixture = Fixture { disk, store, journal: "journal".into() };
+    let result = fixture.records().map(drop).and_then(|()| fixture.append(300).map(drop));
+    let Err(error) = result else { return false };
     assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
-    assert!(desk.append(300).is_err());
-    assert!(*desk.disk.world().bytes() == bytes, "{error}");
+    assert!(fixture.append(300).is_err());
+    assert!(*fixture.disk.state().bytes() == bytes, "{error}");
     true
 }
 
 /// Simulates an interrupted `cp` of a closed store and of an open store.
 #[test]
 fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
-    let panics = panics_of_this_thread();
+    let panics = count_thread_panics();
     for (is_closed, size) in [(true, 500), (false, 500), (true, 20_000), (false, 20_000)] {
-        let mut desk = Desk::new(0);
-        desk.append_each(200, size);
+        let mut fixture = Fixture::new(0);
+        fixture.append_many(200, size);
         if is_closed {
-            desk.store = Store::in_memory();
+            fixture.store = Store::in_memory();
         }
-        let whole = desk.disk.world().bytes().clone();
-        let odd = [1, 8, 9, 64, 319, 320, 4_095, 4_096, 4_097, whole.len() - 1];
-        for length in odd.into_iter().chain((61_000..whole.len()).step_by(61_000)) {
-            desk.disk = Double::new(0);
-            desk.disk.world().put(whole[..length].to_vec());
-            match open(&desk.disk) {
-                Err(StoreError::Damaged { why, .. }) => {
-                    assert!(why.starts_with("it ends too early: "), "{length}: {why}");
+        let original = fixture.disk.state().bytes().clone();
+        let edge_cases = [1, 8, 9, 64, 319, 320, 4_095, 4_096, 4_097, original.len() - 1];
+        for length in edge_cases.into_iter().chain((61_000..original.len()).step_by(61_000)) {
+            fixture.disk = SimDisk::new(0);
+            fixture.disk.state().replace_file(original[..length].to_vec());
+            match open(&fixture.disk) {
+                Err(StoreError::Damaged { why: reason, .. }) => {
+                    assert!(reason.starts_with("it ends too early: "), "{length}: {reason}");
                 }
                 // The missing end was unused, or held at most the last record.
                 Ok(store) if !is_closed => {
-                    desk.store = store;
-                    assert!(desk.numbers().1 >= 199, "{length} of {}", whole.len());
+                    fixture.store = store;
+                    assert!(fixture.first_and_last().1 >= 199, "{length} of {}", original.len());
                 }
-                other => panic!("{length} of {}: {other:?}", whole.len()),
+                other => panic!("{length} of {}: {other:?}", original.len()),
             }
         }
     }
@@ -382,20 +388,21 @@ fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
 }
 
 /// Counts the panics on this thread, including caught panics, which still appear in the log.
-fn panics_of_this_thread() -> Arc<AtomicUsize> {
+fn count_thread_panics() -> Arc<AtomicUsize> {
     let panics = Arc::new(AtomicUsize::new(0));
-    let (counted, thread, show) = (Arc::clone(&panics), thread::current().id(), panic::take_hook());
+    let (counter, thread, previous_hook) =
+        (Arc::clone(&panics), thread::current().id(), panic::take_hook());
     panic::set_hook(Box::new(move |panic| {
-        counted.fetch_add(usize::from(thread::current().id() == thread), Ordering::Relaxed);
-        show(panic);
+        counter.fetch_add(usize::from(thread::current().id() == thread), Ordering::Relaxed);
+        previous_hook(panic);
     }));
     panics
 }
 
 #[tokio::test]
 async fn no_thread_of_the_runtime_waits_for_the_disk() {
-    let Desk { disk, store, .. } = Desk::new(0);
-    disk.world().hurried = Some(thread::current().id());
+    let Fixture { disk, store, .. } = Fixture::new(0);
+    disk.state().nonblocking_thread = Some(thread::current().id());
     let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").positions(&store);
     let node = node.start().await.unwrap();
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -417,10 +424,10 @@ async fn no_thread_of_the_runtime_waits_for_the_disk() {
     // Sync in both roles: as the initiator and as the responder.
     let other = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     other.append(&4).await.unwrap();
-    for (one, with) in [(&numbers, &other), (&other, &numbers)] {
-        with.open_to(Peers::Any);
-        one.sync(&node.address()).await.unwrap();
+    for (initiator, responder) in [(&numbers, &other), (&other, &numbers)] {
+        responder.open_to(Peers::Any);
+        initiator.sync(&node.address()).await.unwrap();
     }
     assert_eq!(numbers.last(), Ok(4));
-    assert!(!disk.world().has_waited);
+    assert!(!disk.state().has_blocked);
 }

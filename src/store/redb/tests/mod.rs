@@ -12,46 +12,46 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use self::sim_disk::Double;
-use super::schema::Tables;
-use crate::store::{Keep, Outcome, Step, Store, StoreError};
+use self::sim_disk::SimDisk;
+use super::schema::RedbBackend;
+use crate::store::{Keep, Outcome, Store, StoreError, WriteOp};
 
 /// A test fixture: a store with a single journal on a simulated disk.
-struct Desk {
-    disk: Double,
+struct Fixture {
+    disk: SimDisk,
     store: Store,
     journal: Arc<str>,
 }
 
-fn open(disk: &Double) -> Result<Store, StoreError> {
-    let tables = Tables::closed(None, Box::new(disk.of_living())).begin()?;
-    Ok(Store::new(tables))
+fn open(disk: &SimDisk) -> Result<Store, StoreError> {
+    let backend = RedbBackend::unopened(None, Box::new(disk.for_current_process())).start()?;
+    Ok(Store::new(backend))
 }
 
-impl Desk {
+impl Fixture {
     fn new(seed: u64) -> Self {
-        let disk = Double::new(seed);
+        let disk = SimDisk::new(seed);
         let store = open(&disk).unwrap();
         Self { disk, store, journal: "journal".into() }
     }
 
     /// Kills the simulated process, and reopens the store in a new process.
-    fn open_again(&mut self) {
-        self.disk.world().kill();
+    fn restart(&mut self) {
+        self.disk.state().kill();
         self.store = open(&self.disk).unwrap();
     }
 
-    fn write(&self, steps: Vec<Step>) -> Result<Outcome, StoreError> {
+    fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(self.store.write(steps))
+        runtime.block_on(self.store.write(ops))
     }
 
     fn append_all(&self, messages: &[Vec<u8>]) -> Result<Outcome, StoreError> {
-        let step = |message: &Vec<u8>| {
+        let op = |message: &Vec<u8>| {
             let (journal, message) = (Arc::clone(&self.journal), message.clone());
-            Step::Append { journal, format: ("codec", "message"), message }
+            WriteOp::Append { journal, format: ("codec", "message"), message }
         };
-        self.write(messages.iter().map(step).collect())
+        self.write(messages.iter().map(op).collect())
     }
 
     /// Appends a message of `size` bytes, and returns the record number.
@@ -64,39 +64,42 @@ impl Desk {
 
     /// Retries an append until success, and returns the record number. Retries are needed because
     /// the store backs off after a failure.
-    fn append_at_last(&self) -> u64 {
+    fn append_with_retry(&self) -> u64 {
         let append = |_| self.append(300).map_err(|_| thread::sleep(Duration::from_millis(1))).ok();
         (0..10_000).find_map(append).expect("no append succeeds any more")
     }
 
-    fn append_each(&self, count: usize, size: usize) {
+    fn append_many(&self, count: usize, size: usize) {
         for _ in 0..count {
             self.append(size).unwrap();
         }
     }
 
-    fn keep(&self, keep: Keep) -> Result<Outcome, StoreError> {
-        self.write(vec![Step::Keep { journal: Arc::clone(&self.journal), keep }])
+    fn set_retention(&self, policy: Keep) -> Result<Outcome, StoreError> {
+        self.write(vec![WriteOp::SetRetention {
+            journal: Arc::clone(&self.journal),
+            retention: policy,
+        }])
     }
 
     fn confirm(&self, number: u64) -> Result<Outcome, StoreError> {
         let (journal, follower) = (Arc::clone(&self.journal), "follower".into());
-        self.write(vec![Step::Confirm { journal, follower, number, time: 0 }])
+        self.write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }])
     }
 
     /// Returns the number and message of every record.
     fn records(&self) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let (mut records, mut after) = (Vec::new(), 0);
         loop {
-            let read = self.store.tables().read(&self.journal, after, (1_024, 1 << 20))?;
+            let read = self.store.backend().read(&self.journal, after, (1_024, 1 << 20))?;
             let Some(last) = read.last() else { return Ok(records) };
             after = last.number;
-            records.extend(read.into_iter().map(|it| (it.number, it.message)));
+            records.extend(read.into_iter().map(|record| (record.number, record.message)));
         }
     }
 
     /// Returns the numbers of the first and last record.
-    fn numbers(&self) -> (u64, u64) {
+    fn first_and_last(&self) -> (u64, u64) {
         let records = self.records().unwrap();
         (records.first().unwrap().0, records.last().unwrap().0)
     }

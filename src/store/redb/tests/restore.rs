@@ -12,12 +12,12 @@ use crate::node::{Context, RemoteRef};
 use crate::store::backend::LogStorage;
 use crate::store::clock::testing::set_ahead;
 use crate::store::health::tests::Levels;
-use crate::store::redb::schema::Tables;
+use crate::store::redb::schema::RedbBackend;
 use crate::store::redb::writer::Writer;
-use crate::store::{Step, Store, StoreError, Write};
+use crate::store::{Store, StoreError, Write, WriteOp};
 
 /// Opens a file as soon as the previous run has closed the file.
-async fn when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
+async fn open_when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
     loop {
         match open() {
             Err(StoreError::InUse { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
@@ -29,38 +29,40 @@ async fn when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
 /// Appends messages as a new process whose clock is `seconds` ahead.
 async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
     set_ahead(seconds);
-    let (tables, mut writer) = (when_closed(|| Tables::open(file)).await, Writer::default());
+    let (backend, mut writer) =
+        (open_when_closed(|| RedbBackend::open(file)).await, Writer::default());
     let format = ("bincode", "tellwire.v1.u64");
-    let step = |it| Step::Append { journal: "numbers".into(), format, message: vec![it] };
-    let steps = messages.map(step).collect();
-    writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+    let op =
+        |message| WriteOp::Append { journal: "numbers".into(), format, message: vec![message] };
+    let ops = messages.map(op).collect();
+    writer.write_all(&backend, &mut vec![Write { ops, done: None }]);
 }
 
 /// Runs a follower until the record `last` is confirmed, and then closes the file.
-async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, is_forgotten: bool) {
-    let store = when_closed(|| Store::open(file)).await;
+async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, forget_first: bool) {
+    let store = open_when_closed(|| Store::open(file)).await;
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
-    if is_forgotten {
+    if forget_first {
         assert!(numbers.forget(&actor.path().to_string()).await.unwrap());
     }
     let follower = numbers.follow(actor).start().unwrap();
     assert!(follower.when_confirmed(last).await);
     assert!(store.journals().stop(&"numbers".into(), follower.name()).await);
     drop((store, numbers));
-    drop(when_closed(|| Tables::open(file)).await);
+    drop(open_when_closed(|| RedbBackend::open(file)).await);
 }
 
 #[tokio::test]
 async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what_was_lost() {
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
-        heard.send(number)
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        sender.send(number)
     };
-    node.spawn_with("/user/listener", heard, pass_on).unwrap();
+    node.spawn_with("/user/listener", sender, forward).unwrap();
     let actor = node.resolve("/user/listener").unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let (file, backup) = (folder.path().join("store"), folder.path().join("backup"));
+    let dir = tempfile::tempdir().unwrap();
+    let (file, backup) = (dir.path().join("store"), dir.path().join("backup"));
 
     append(&file, 0, 1..=3).await;
     follow(&node, &file, &actor, 3, false).await;
@@ -72,39 +74,43 @@ async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what
     follow(&node, &file, &actor, 6, false).await;
     // After `forget`, the journal redelivers all retained records.
     follow(&node, &file, &actor, 6, true).await;
-    let mut all = Vec::new();
+    let mut received = Vec::new();
     while let Ok(number) = inbox.try_recv() {
-        all.push(number);
+        received.push(number);
     }
-    let again = (1..=3).chain(21..=23);
-    assert_eq!(all, (1..=3).chain(11..=19).chain(21..=23).chain(again).collect::<Vec<_>>());
+    let redelivered = (1..=3).chain(21..=23);
+    assert_eq!(
+        received,
+        (1..=3).chain(11..=19).chain(21..=23).chain(redelivered).collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let (tables, mut writer) = (Tables::open(&folder.path().join("a")).unwrap(), Writer::default());
+    let dir = tempfile::tempdir().unwrap();
+    let (backend, mut writer) =
+        (RedbBackend::open(&dir.path().join("a")).unwrap(), Writer::default());
     let levels = Levels::default();
     let _guard =
         tracing::subscriber::set_default(tracing_subscriber::registry().with(levels.clone()));
     for ahead in [0, 3_600, 0, 0] {
         set_ahead(ahead);
         let format = ("bincode", "tellwire.v1.u64");
-        let steps = vec![Step::Append { journal: "numbers".into(), format, message: vec![1] }];
-        writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+        let ops = vec![WriteOp::Append { journal: "numbers".into(), format, message: vec![1] }];
+        writer.write_all(&backend, &mut vec![Write { ops, done: None }]);
     }
-    assert_eq!(levels.0.lock().iter().filter(|it| **it == tracing::Level::WARN).count(), 1);
+    assert_eq!(levels.0.lock().iter().filter(|level| **level == tracing::Level::WARN).count(), 1);
 }
 
 #[tokio::test]
 async fn restarts_under_a_clock_that_is_behind_do_not_drive_the_times_far_ahead() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("store");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("store");
     append(&file, 3_600, 1..=1).await;
     for message in 2..=11 {
         append(&file, 0, message..=message).await;
     }
-    let records = Tables::open(&file).unwrap().read("numbers", 0, (20, 1_000)).unwrap();
+    let records = RedbBackend::open(&file).unwrap().read("numbers", 0, (20, 1_000)).unwrap();
     let ahead = Duration::from_micros(records[10].time - records[0].time);
     assert!(ahead <= Duration::from_secs(10), "{ahead:?}");
 }

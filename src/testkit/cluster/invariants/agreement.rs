@@ -21,7 +21,7 @@ use crate::membership::member::MemberStatus;
 pub fn obstacle(cluster: &SimCluster) -> Option<String> {
     let running: BTreeSet<_> = cluster.running().filter_map(|node| cluster.own(node)).collect();
     let first = cluster.running().next()?;
-    cluster.running().find_map(|node| node_obstacle(cluster, node, first, &running))
+    cluster.running().find_map(|node| node_disagreement(cluster, node, first, &running))
 }
 
 /// Returns a single-line description of a node's view of the cluster.
@@ -43,7 +43,7 @@ pub fn describe(cluster: &SimCluster, node: u16) -> String {
     format!("node {node} {:?}: {members:?} {rows:?}", membership.phase())
 }
 
-fn node_obstacle(
+fn node_disagreement(
     cluster: &SimCluster,
     node: u16,
     first: u16,
@@ -66,8 +66,8 @@ fn node_obstacle(
     }
     // Check reachability separately, because unreachable members of another data centre do not
     // block convergence.
-    if let Some(lost) = membership.state().unreachable().first() {
-        return Some(format!("node {node} has {lost} as unreachable"));
+    if let Some(unreachable) = membership.state().unreachable().first() {
+        return Some(format!("node {node} has {unreachable} as unreachable"));
     }
     let is_converged = cluster.with_perspective(node, |view| view.is_converged());
     (is_converged != Some(true)).then(|| format!("node {node} is not converged"))

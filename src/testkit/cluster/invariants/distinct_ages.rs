@@ -22,14 +22,14 @@ impl Invariant for DistinctAges {
         "no two members of a data centre have the same place in the order of age"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let mut known: BTreeMap<_, &Member> = BTreeMap::new();
-        let is_anybody_gone = look.membership.gossip().tombstones().next().is_some();
-        for member in look.membership.gossip().members() {
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        let mut by_up_number: BTreeMap<_, &Member> = BTreeMap::new();
+        let has_removals = context.membership.gossip().tombstones().next().is_some();
+        for member in context.membership.gossip().members() {
             let Some(number) = member.up_number() else { continue };
             let centre = member.profile().data_centre();
-            let other = known.insert((centre, number), member);
-            if let Some(other) = other.filter(|_| !is_anybody_gone) {
+            let other = by_up_number.insert((centre, number), member);
+            if let Some(other) = other.filter(|_| !has_removals) {
                 let (left, right) = (other.node(), member.node());
                 return Err(format!("{left} and {right} are both number {number:?}"));
             }

@@ -37,7 +37,7 @@ use crate::membership::member::{Member, MemberStatus};
 pub struct HonestMajority {
     downed: BTreeSet<UniqueAddress>,
     /// The state of each incarnation at the previous check.
-    before: BTreeMap<UniqueAddress, Gossip>,
+    previous: BTreeMap<UniqueAddress, Gossip>,
 }
 
 impl Invariant for HonestMajority {
@@ -45,17 +45,18 @@ impl Invariant for HonestMajority {
         "no member is downed by a single observer when a majority reaches it"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let gossip = look.membership.gossip();
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        let gossip = context.membership.gossip();
         let is_new = |node: &UniqueAddress| !self.downed.contains(node);
         let down = gossip.members().filter(|member| member.status() == MemberStatus::Down);
         let down: Vec<_> = down.map(|member| member.node()).filter(|node| is_new(node)).collect();
-        let before = self.before.insert(look.own.clone(), gossip.clone());
+        let previous = self.previous.insert(context.own.clone(), gossip.clone());
         for node in down {
             self.downed.insert(node.clone());
-            let observer = before.as_ref().and_then(|before| lone_observer(look, before, node));
             let observer =
-                observer.filter(|_| !gives_up_cut_off(look, node) && !talks_to_nobody(look));
+                previous.as_ref().and_then(|previous| lone_observer(context, previous, node));
+            let observer = observer
+                .filter(|_| !is_self_downed_and_cut_off(context, node) && !is_isolated(context));
             if let Some(observer) = observer {
                 return Err(format!("{node} is downed for the word of {observer} alone"));
             }
@@ -65,43 +66,45 @@ impl Invariant for HonestMajority {
 }
 
 /// Returns whether the checked node is itself Down, and cannot send its decision to `node`.
-fn gives_up_cut_off(look: &Look<'_>, node: &UniqueAddress) -> bool {
-    let own = look.membership.gossip().member(look.own).map(Member::status);
-    let [from, to] = [look.own, node].map(|node| node.address().port());
-    own == Some(MemberStatus::Down) && !look.cluster.carries(from, to)
+fn is_self_downed_and_cut_off(context: &Look<'_>, node: &UniqueAddress) -> bool {
+    let own_status = context.membership.gossip().member(context.own).map(Member::status);
+    let [from, to] = [context.own, node].map(|node| node.address().port());
+    own_status == Some(MemberStatus::Down) && !context.cluster.carries(from, to)
 }
 
 /// Returns whether the checked node has no two-way connection to any other member, and so cannot
 /// know the views of the others.
-fn talks_to_nobody(look: &Look<'_>) -> bool {
-    let own = look.own.address().port();
+fn is_isolated(context: &Look<'_>) -> bool {
+    let own_port = context.own.address().port();
     let mut others =
-        look.membership.gossip().members().map(|member| member.node().address().port());
-    let exchanges = |port| look.cluster.carries(own, port) && look.cluster.carries(port, own);
-    !others.any(|port| port != own && exchanges(port))
+        context.membership.gossip().members().map(|member| member.node().address().port());
+    let is_connected =
+        |port| context.cluster.carries(own_port, port) && context.cluster.carries(port, own_port);
+    !others.any(|port| port != own_port && is_connected(port))
 }
 
 /// Returns the only member that reports `node` as unreachable, if a majority can reach `node`.
 fn lone_observer<'a>(
-    look: &Look<'_>,
-    before: &'a Gossip,
+    context: &Look<'_>,
+    previous: &'a Gossip,
     node: &UniqueAddress,
 ) -> Option<&'a UniqueAddress> {
-    let cluster = look.cluster;
+    let cluster = context.cluster;
     let number = node.address().port();
-    let is_well = cluster.own(number) == Some(node) && !cluster.is_paused(number);
-    if !is_well || cluster.undisturbed_for() < RECENT || cluster.was_ordered_down(node) {
+    let is_running = cluster.own(number) == Some(node) && !cluster.is_paused(number);
+    if !is_running || cluster.undisturbed_for() < DETECTION_TIME || cluster.was_ordered_down(node) {
         return None;
     }
-    let table = before.reachability();
-    let centre = before.member(node)?.profile().data_centre();
-    let counts =
-        |it: &Member| it.profile().data_centre() == centre && it.status() != MemberStatus::Down;
-    let is_living = |other: &UniqueAddress| before.member(other).is_some_and(counts);
+    let table = previous.reachability();
+    let centre = previous.member(node)?.profile().data_centre();
+    let counts = |member: &Member| {
+        member.profile().data_centre() == centre && member.status() != MemberStatus::Down
+    };
+    let is_alive = |other: &UniqueAddress| previous.member(other).is_some_and(counts);
     let observers: Vec<_> =
-        table.observers_of(node).into_iter().filter(|other| is_living(other)).collect();
+        table.observers_of(node).into_iter().filter(|other| is_alive(other)).collect();
     let &[observer] = observers.as_slice() else { return None };
-    if table.unreachable_from(node).into_iter().any(is_living) {
+    if table.unreachable_from(node).into_iter().any(is_alive) {
         return None;
     }
     let reaches = |other: &UniqueAddress| {
@@ -109,11 +112,12 @@ fn lone_observer<'a>(
         let is_open = cluster.carries(from, number) && cluster.carries(number, from);
         cluster.own(from) == Some(other) && is_open && !cluster.is_paused(from)
     };
-    let votes = |it: &&Member| counts(it) && it.status().takes_part();
-    let members: Vec<_> = before.members().filter(votes).collect();
-    let honest = members.iter().filter(|it| it.node() != observer && reaches(it.node())).count();
+    let votes = |member: &&Member| counts(member) && member.status().takes_part();
+    let members: Vec<_> = previous.members().filter(votes).collect();
+    let honest =
+        members.iter().filter(|member| member.node() != observer && reaches(member.node())).count();
     (2 * honest > members.len()).then_some(observer)
 }
 
 /// The time that all nodes need to detect a network change and to gossip the result.
-const RECENT: Duration = Duration::from_secs(12);
+const DETECTION_TIME: Duration = Duration::from_secs(12);

@@ -70,7 +70,7 @@ pub trait Invariant: fmt::Debug {
     ///
     /// # Errors
     /// Returns a description of the violation if the condition does not hold.
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String>;
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String>;
 }
 
 /// Creates an invariant from a name and a closure.
@@ -105,12 +105,12 @@ impl<F: FnMut(&Look<'_>) -> Result<(), String>> Invariant for ClosureInvariant<F
         self.name
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        (self.check)(look)
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        (self.check)(context)
     }
 }
 
-debug_by!(ClosureInvariant<F>, |it| name: it.name);
+debug_by!(ClosureInvariant<F>, |invariant| name: invariant.name);
 
 /// The context of an invariant check: the node that has taken a step, and the whole cluster.
 #[derive(Debug, Clone, Copy)]
@@ -127,7 +127,7 @@ pub struct Look<'a> {
 }
 
 impl<'a> Look<'a> {
-    pub(super) fn at(cluster: &'a SimCluster, node: u16) -> Option<Self> {
+    pub(super) fn for_node(cluster: &'a SimCluster, node: u16) -> Option<Self> {
         let (own, membership) = (cluster.own(node)?, cluster.membership(node)?);
         Some(Self { cluster, node, own, membership })
     }

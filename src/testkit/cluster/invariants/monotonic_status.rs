@@ -21,13 +21,13 @@ impl Invariant for Forward {
         "a status never goes backwards"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let seen = self.seen.entry(look.own.clone()).or_default();
-        for member in look.membership.gossip().members() {
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        let seen = self.seen.entry(context.own.clone()).or_default();
+        for member in context.membership.gossip().members() {
             let status = member.status();
-            let before = seen.insert(member.node().clone(), status).unwrap_or(status);
-            if before > status {
-                return Err(format!("{} was {before} and is {status}", member.node()));
+            let previous = seen.insert(member.node().clone(), status).unwrap_or(status);
+            if previous > status {
+                return Err(format!("{} was {previous} and is {status}", member.node()));
             }
         }
         Ok(())

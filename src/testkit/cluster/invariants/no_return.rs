@@ -25,17 +25,17 @@ impl Invariant for NoReturn {
         "nobody removed comes back under the same uid"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let gossip = look.membership.gossip();
-        let memory = self.nodes.entry(look.own.clone()).or_default();
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        let gossip = context.membership.gossip();
+        let seen = self.nodes.entry(context.own.clone()).or_default();
         let members: BTreeSet<_> = gossip.members().map(|member| member.node().clone()).collect();
-        memory.removed.extend(memory.members.difference(&members).cloned());
-        memory.removed.extend(gossip.tombstones().map(|(node, _)| node.clone()));
-        let back = members.intersection(&memory.removed).next();
-        if let Some(node) = back {
+        seen.removed.extend(seen.members.difference(&members).cloned());
+        seen.removed.extend(gossip.tombstones().map(|(node, _)| node.clone()));
+        let returned = members.intersection(&seen.removed).next();
+        if let Some(node) = returned {
             return Err(format!("{node} was removed and is a member again"));
         }
-        memory.members = members;
+        seen.members = members;
         Ok(())
     }
 }

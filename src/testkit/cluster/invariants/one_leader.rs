@@ -21,22 +21,33 @@ impl Invariant for OneLeader {
         "at most one leader per converged view"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let Some(mine) = converged_leader(look, look.node) else { return Ok(()) };
-        let gossip = look.membership.gossip();
-        let centre = look.cluster.data_centre(look.node);
-        let is_near = |other: &u16| look.cluster.data_centre(*other) == centre;
-        for other in look.cluster.running().filter(|it| *it != look.node).filter(is_near) {
-            let Some(theirs) = converged_leader(look, other).filter(|theirs| *theirs != mine)
+    fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+        let Some(own_leader) = converged_leader(context, context.node) else { return Ok(()) };
+        let gossip = context.membership.gossip();
+        let centre = context.cluster.data_centre(context.node);
+        let is_same_centre = |other: &u16| context.cluster.data_centre(*other) == centre;
+        for other in
+            context.cluster.running().filter(|node| *node != context.node).filter(is_same_centre)
+        {
+            let Some(other_leader) =
+                converged_leader(context, other).filter(|other_leader| *other_leader != own_leader)
             else {
                 continue;
             };
-            let is_same = look.cluster.gossip(other).is_some_and(|it| it.clock() == gossip.clock());
-            if is_same {
-                return Err(format!("{mine} leads here, and {theirs} the same view at {other}"));
+            let is_same_version = context
+                .cluster
+                .gossip(other)
+                .is_some_and(|other_gossip| other_gossip.clock() == gossip.clock());
+            if is_same_version {
+                return Err(format!(
+                    "{own_leader} leads here, and {other_leader} the same view at {other}"
+                ));
             }
-            if mine == *look.own && counts_for(look, other) && leads_and_counts_me(look, other) {
-                return Err(format!("{mine} and {theirs} lead each other"));
+            if own_leader == *context.own
+                && participates_in_own_view(context, other)
+                && leads_view_including_self(context, other)
+            {
+                return Err(format!("{own_leader} and {other_leader} lead each other"));
             }
         }
         Ok(())
@@ -44,23 +55,32 @@ impl Invariant for OneLeader {
 }
 
 /// Returns the leader according to a node, if the node's view is converged.
-fn converged_leader(look: &Look<'_>, node: u16) -> Option<UniqueAddress> {
-    let found = look.cluster.with_perspective(node, |view| {
+fn converged_leader(context: &Look<'_>, node: u16) -> Option<UniqueAddress> {
+    let found = context.cluster.with_perspective(node, |view| {
         let leader = if view.is_converged() { leader(view) } else { None };
         leader.cloned()
     });
     found.flatten()
 }
 
-fn counts_for(look: &Look<'_>, other: u16) -> bool {
-    let other = look.cluster.own(other);
-    takes_part(other.and_then(|other| look.membership.gossip().member(other)).map(|it| it.status()))
+fn participates_in_own_view(context: &Look<'_>, other: u16) -> bool {
+    let other = context.cluster.own(other);
+    takes_part(
+        other
+            .and_then(|other| context.membership.gossip().member(other))
+            .map(|member| member.status()),
+    )
 }
 
-fn leads_and_counts_me(look: &Look<'_>, other: u16) -> bool {
-    let leads = converged_leader(look, other).as_ref() == look.cluster.own(other);
-    let theirs = look.cluster.gossip(other);
-    leads && takes_part(theirs.and_then(|it| it.member(look.own)).map(|it| it.status()))
+fn leads_view_including_self(context: &Look<'_>, other: u16) -> bool {
+    let leads = converged_leader(context, other).as_ref() == context.cluster.own(other);
+    let other_gossip = context.cluster.gossip(other);
+    leads
+        && takes_part(
+            other_gossip
+                .and_then(|gossip| gossip.member(context.own))
+                .map(|member| member.status()),
+        )
 }
 
 fn takes_part(status: Option<MemberStatus>) -> bool {

@@ -22,23 +22,23 @@ impl Invariant for Accounted {
         "every tell ends once"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        let totals = Totals::of(look);
-        let surely_ended = totals.delivered + totals.dead;
-        if surely_ended > totals.sent {
-            Err(totals.text("more have ended than were sent"))
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
+        let totals = Totals::collect(view);
+        let confirmed = totals.delivered + totals.dead;
+        if confirmed > totals.sent {
+            Err(totals.describe("more have ended than were sent"))
         } else {
             Ok(())
         }
     }
 
-    fn check_end(&mut self, look: &Look<'_>) -> Result<(), String> {
-        self.check(look)?;
-        let totals = Totals::of(look);
-        let ended = totals.delivered + totals.dead + totals.doubtful;
+    fn check_end(&mut self, view: &Look<'_>) -> Result<(), String> {
+        self.check(view)?;
+        let totals = Totals::collect(view);
+        let ended = totals.delivered + totals.dead + totals.uncertain;
         // Tells that a crashed node had received but not yet delivered cannot be counted.
-        let is_open = ended < totals.sent && look.crashed.count == 0;
-        if is_open { Err(totals.text("some have not ended")) } else { Ok(()) }
+        let has_pending = ended < totals.sent && view.crashed.count == 0;
+        if has_pending { Err(totals.describe("some have not ended")) } else { Ok(()) }
     }
 }
 
@@ -48,37 +48,39 @@ struct Totals {
     delivered: u64,
     dead: u64,
     /// The number of dead letters whose messages may have been delivered.
-    doubtful: u64,
+    uncertain: u64,
 }
 
 impl Totals {
-    fn of(look: &Look<'_>) -> Self {
+    fn collect(view: &Look<'_>) -> Self {
         let mut totals = Self::default();
-        let has_crashed = look.crashed.count > 0;
-        for (_, node) in look.nodes() {
+        let has_crashed = view.crashed.count > 0;
+        for (_, node) in view.nodes() {
             totals.add(&node.stats(), has_crashed);
         }
-        look.crashed.stats.iter().for_each(|stats| totals.add(stats, true));
+        view.crashed.stats.iter().for_each(|stats| totals.add(stats, true));
         totals
     }
 
     fn add(&mut self, stats: &Stats, has_crashed: bool) {
-        let doubtful = |reason| if has_crashed { stats.dead_letters_for(reason) } else { 0 };
-        let doubtful = DOUBTFUL.map(doubtful).iter().sum::<u64>();
+        let uncertain = |reason| if has_crashed { stats.dead_letters_for(reason) } else { 0 };
+        let uncertain = UNCERTAIN_REASONS.map(uncertain).iter().sum::<u64>();
         self.sent += stats.tells_sent;
         self.delivered += stats.delivered;
-        self.dead += stats.dead_letters_total() - doubtful;
-        self.doubtful += doubtful;
+        self.dead += stats.dead_letters_total() - uncertain;
+        self.uncertain += uncertain;
     }
 
-    fn text(&self, what: &str) -> String {
-        let Self { sent, delivered, dead, doubtful } = self;
+    fn describe(&self, problem: &str) -> String {
+        let Self { sent, delivered, dead, uncertain } = self;
         format!(
-            "{what}: {sent} sent, {delivered} delivered, {dead} dead letters, {doubtful} doubtful"
+            "{problem}: {sent} sent, {delivered} delivered, {dead} dead letters, {uncertain} \
+             doubtful"
         )
     }
 }
 
 /// The dead letter reasons of tells that were written to a link and may have been delivered before
 /// the receiver crashed.
-const DOUBTFUL: [Reason; 3] = [Reason::LinkLost, Reason::NewIncarnation, Reason::Quarantined];
+const UNCERTAIN_REASONS: [Reason; 3] =
+    [Reason::LinkLost, Reason::NewIncarnation, Reason::Quarantined];

@@ -19,12 +19,12 @@ impl Invariant for BoundedQueues {
         "queues are bounded"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        for (number, node) in look.touched() {
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
+        for (number, node) in view.touched() {
             for peer in node.associations() {
-                let why = excess(node, &peer);
-                why.map_or(Ok(()), |why| {
-                    Err(format!("node {number}, to {}: {why}", peer.address))
+                let violation = excess(node, &peer);
+                violation.map_or(Ok(()), |reason| {
+                    Err(format!("node {number}, to {}: {reason}", peer.address))
                 })?;
             }
         }
@@ -39,8 +39,16 @@ fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
     let largest = inbound.max_message + inbound.max_message / 8;
     let overflow = peer.reply_overflow;
     let bounds = [
-        ("control bytes", control.bytes, outbox.max_control_bytes.max(outbox.max_bytes) + SMALL),
-        ("ordinary bytes", ordinary.bytes, outbox.max_bytes + SMALL + overflow.bytes),
+        (
+            "control bytes",
+            control.bytes,
+            outbox.max_control_bytes.max(outbox.max_bytes) + ORDINARY_SLACK_BYTES,
+        ),
+        (
+            "ordinary bytes",
+            ordinary.bytes,
+            outbox.max_bytes + ORDINARY_SLACK_BYTES + overflow.bytes,
+        ),
         ("bulk bytes", bulk.bytes, outbox.max_bulk_bytes + largest + overflow.bytes),
         ("reply bytes", overflow.bytes, outbox.max_reply_bytes.saturating_add(largest)),
         ("held bytes", peer.held.bytes, outbox.max_held_bytes + largest),
@@ -48,10 +56,10 @@ fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
         ("bulk frames", bulk.frames, outbox.max_frames + 1 + overflow.frames),
         ("held frames", peer.held.frames, outbox.max_held_frames + 1),
     ];
-    let over = bounds.into_iter().find(|(_, waits, bound)| waits > bound);
-    over.map(|(what, waits, bound)| format!("{waits} {what} wait, and {bound} may"))
+    let over = bounds.into_iter().find(|(_, queued, bound)| queued > bound);
+    over.map(|(queue, queued, bound)| format!("{queued} {queue} wait, and {bound} may"))
 }
 
 /// The number of bytes by which the ordinary lane may exceed the limit: a message too small for the
 /// bulk lane, plus a few quanta of messages released by new credit.
-const SMALL: usize = 384 * 1024;
+const ORDINARY_SLACK_BYTES: usize = 384 * 1024;

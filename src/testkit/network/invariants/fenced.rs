@@ -22,27 +22,27 @@ impl Invariant for Fenced {
         "nothing comes from the quarantined"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        for (number, node) in look.touched() {
-            for seen in node.associations() {
-                let Some(peer) = seen.peer else { continue };
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
+        for (number, node) in view.touched() {
+            for association in node.associations() {
+                let Some(peer) = association.peer else { continue };
                 let key = (node.unique_address(), peer.clone());
-                let is_fenced = seen.state == AssociationState::Quarantined;
+                let is_fenced = association.state == AssociationState::Quarantined;
                 let before = self.received.get(&key).copied();
                 match before {
-                    Some(_) if seen.state == AssociationState::Up => {
+                    Some(_) if association.state == AssociationState::Up => {
                         return Err(format!("node {number} talks to {peer} again"));
                     }
-                    Some(before) if seen.received > before => {
-                        let more = seen.received - before;
-                        return Err(format!("node {number} has received {more} from {peer}"));
+                    Some(before) if association.received > before => {
+                        let count = association.received - before;
+                        return Err(format!("node {number} has received {count} from {peer}"));
                     }
                     // The counter is reset shortly before the peer's next incarnation becomes
                     // visible.
-                    Some(before) if seen.received < before => {
-                        self.received.insert(key, seen.received);
+                    Some(before) if association.received < before => {
+                        self.received.insert(key, association.received);
                     }
-                    None if is_fenced => drop(self.received.insert(key, seen.received)),
+                    None if is_fenced => drop(self.received.insert(key, association.received)),
                     Some(_) | None => {}
                 }
             }

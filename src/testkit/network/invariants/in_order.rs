@@ -56,7 +56,7 @@ struct Received {
     /// The last sequence number received, keyed by actor and sender.
     last: BTreeMap<(String, String), u64>,
     /// The first violation.
-    fault: Option<String>,
+    violation: Option<String>,
 }
 
 impl InOrder {
@@ -78,15 +78,17 @@ impl InOrder {
         NumberedMailbox { order: self.clone(), actor: actor.into(), mailbox, number }
     }
 
-    fn note(&self, actor: &str, from: String, number: u64) {
-        let mut seen = self.shared.lock();
+    fn record(&self, actor: &str, from: String, number: u64) {
+        let mut received = self.shared.lock();
         let key = (actor.to_owned(), from);
-        match seen.last.get(&key).copied() {
+        match received.last.get(&key).copied() {
             Some(last) if last >= number => {
                 let (actor, from) = key;
-                seen.fault.get_or_insert(format!("{actor} got {number} of {from} after {last}"));
+                received
+                    .violation
+                    .get_or_insert(format!("{actor} got {number} of {from} after {last}"));
             }
-            Some(_) | None => drop(seen.last.insert(key, number)),
+            Some(_) | None => drop(received.last.insert(key, number)),
         }
     }
 }
@@ -96,8 +98,8 @@ impl Invariant for InOrder {
         "each sender's messages come in order, none twice"
     }
 
-    fn check(&mut self, _look: &Look<'_>) -> Result<(), String> {
-        self.shared.lock().fault.clone().map_or(Ok(()), Err)
+    fn check(&mut self, _view: &Look<'_>) -> Result<(), String> {
+        self.shared.lock().violation.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -119,7 +121,7 @@ where
         self.mailbox.try_deliver(delivery)?;
         // Record only accepted messages: a refused message is offered again or becomes a dead
         // letter.
-        self.order.note(&self.actor, from.to_string(), number);
+        self.order.record(&self.actor, from.to_string(), number);
         Ok(())
     }
 

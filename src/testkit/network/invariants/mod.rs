@@ -77,15 +77,15 @@ pub trait Invariant: Send {
     ///
     /// # Errors
     /// Returns a description of the violation if the invariant does not hold.
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String>;
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String>;
 
     /// Checks a quiescent network, in which no messages are in flight. Called by
     /// [`settle`](super::Network::settle).
     ///
     /// # Errors
     /// Returns a description of the violation if the invariant does not hold.
-    fn check_end(&mut self, look: &Look<'_>) -> Result<(), String> {
-        self.check(look)
+    fn check_end(&mut self, view: &Look<'_>) -> Result<(), String> {
+        self.check(view)
     }
 }
 
@@ -107,8 +107,8 @@ impl<F: FnMut(&Look<'_>) -> Result<(), String> + Send> Invariant for ClosureInva
         self.name
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-        (self.check)(look)
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
+        (self.check)(view)
     }
 }
 
@@ -216,7 +216,11 @@ impl fmt::Display for Broken {
         for line in &self.trace {
             writeln!(f, "{line}")?;
         }
-        let Self { seed, at, invariant, why, .. } = self;
-        write!(f, "seed {seed}, after {:.3} s: {invariant} does not hold: {why}", at.as_secs_f64())
+        let Self { seed, at, invariant, why: reason, .. } = self;
+        write!(
+            f,
+            "seed {seed}, after {:.3} s: {invariant} does not hold: {reason}",
+            at.as_secs_f64()
+        )
     }
 }

@@ -27,9 +27,9 @@ impl Invariant for OneLink {
         "one link to each peer"
     }
 
-    fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
+    fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
         let mut held = BTreeMap::new();
-        for link in look.links().iter().filter(|link| link.age > self.patience) {
+        for link in view.links().iter().filter(|link| link.age > self.patience) {
             if let Some(other) = held.insert((link.node, link.peer), link) {
                 let (node, peer) = (link.node, link.peer);
                 return Err(format!(

@@ -69,7 +69,7 @@ struct Records {
     /// For each key, the longest list that a reply has contained.
     acknowledged: [Vec<u64>; KEYS],
     /// The tells that a crashed node may have held.
-    excused: BTreeSet<u64>,
+    exempt: BTreeSet<u64>,
     dead_letters: BTreeMap<Losses, u64>,
     violations: Vec<String>,
 }
@@ -77,7 +77,7 @@ struct Records {
 struct Sent {
     key: usize,
     /// The owner of the key when the tell was sent.
-    to: Option<Address>,
+    owner: Option<Address>,
 }
 
 impl Ledger {
@@ -90,9 +90,9 @@ impl Ledger {
             let millis = [0, 20, 200, 1_500][random.usize(..4)];
             for _ in 0..random.usize(1..12) {
                 let id = self.records().next_id();
-                let to = entity.home();
+                let owner = entity.home();
                 if entity.tell(&Tell(Append { id, millis })).is_ok() {
-                    self.records().tells.insert(id, Sent { key, to });
+                    self.records().tells.insert(id, Sent { key, owner });
                 }
             }
         }
@@ -129,15 +129,16 @@ impl Ledger {
 
     /// Exempts the tells that `host` may have queued from the loss check, because the host is about
     /// to crash.
-    pub(super) fn excuse_tells_on(&self, host: &Node, sender: &Node) {
+    pub(super) fn exempt_tells_on(&self, host: &Node, sender: &Node) {
         let address = Some(host.address());
         let may_own = |key: usize| {
-            let homes = [host, sender].map(|node| node.entity(KIND, &key.to_string()).home());
-            homes.contains(&address) || homes.contains(&None)
+            let owners = [host, sender].map(|node| node.entity(KIND, &key.to_string()).home());
+            owners.contains(&address) || owners.contains(&None)
         };
         let records = &mut *self.records();
-        let held = records.tells.iter().filter(|(_, sent)| sent.to == address || may_own(sent.key));
-        records.excused.extend(held.map(|(id, _)| *id));
+        let held =
+            records.tells.iter().filter(|(_, sent)| sent.owner == address || may_own(sent.key));
+        records.exempt.extend(held.map(|(id, _)| *id));
     }
 
     /// Checks the final states. A tell may be missing only if the loss was reported at an `allowed`
@@ -203,7 +204,7 @@ impl Records {
 
     /// Describes the missing tells if they outnumber the dead letters.
     fn unreported(&self, stored: &BTreeSet<u64>, allowed: &[Losses]) -> Option<String> {
-        let is_missing = |id: &&u64| !stored.contains(id) && !self.excused.contains(id);
+        let is_missing = |id: &&u64| !stored.contains(id) && !self.exempt.contains(id);
         let missing: Vec<_> = self.tells.keys().filter(is_missing).collect();
         let reported: u64 = allowed.iter().filter_map(|place| self.dead_letters.get(place)).sum();
         (missing.len() as u64 > reported)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Member, World, index, ms, name};
+use super::{Member, Simulation, index, ms, name};
 use crate::address::UniqueAddress;
 use crate::entity::HostStep;
 use crate::entity::pdu::{EntityAnswer, Order, Shards};
@@ -33,23 +33,23 @@ pub(super) enum Message {
     Finished(Vec<u16>),
 }
 
-impl World {
+impl Simulation {
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
-        let (is_lost, is_double) = match self.is_calm {
+        let (is_lost, is_duplicated) = match self.is_fault_free {
             true => (false, false),
-            false => (self.random.u8(..10) == 0, self.random.u8(..20) == 0),
+            false => (self.rng.u8(..10) == 0, self.rng.u8(..20) == 0),
         };
         if is_lost {
             return;
         }
-        for _ in 0..=u8::from(is_double) {
-            let is_late = !self.is_calm && self.random.u8(..10) == 0;
-            let delay = self.random.u64(1..if is_late { 20_000 } else { 300 });
-            self.post(ms(delay), from, to, message.clone());
+        for _ in 0..=u8::from(is_duplicated) {
+            let is_late = !self.is_fault_free && self.rng.u8(..10) == 0;
+            let delay = self.rng.u64(1..if is_late { 20_000 } else { 300 });
+            self.schedule(ms(delay), from, to, message.clone());
         }
     }
 
-    fn post(&mut self, delay: Duration, from: usize, to: usize, message: Message) {
+    fn schedule(&mut self, delay: Duration, from: usize, to: usize, message: Message) {
         self.sent += 1;
         self.messages.insert((self.now + delay, self.sent), (from, to, message));
     }
@@ -60,14 +60,14 @@ impl World {
             return;
         }
         if let Some(until) = self.members[to].paused_until {
-            self.post(until.saturating_duration_since(now) + ms(1), from, to, message);
+            self.schedule(until.saturating_duration_since(now) + ms(1), from, to, message);
             return;
         }
         let mut steps = Vec::new();
         if let Some(reply) = self.receive((from, &sender), to, message, &mut steps) {
             self.send(to, from, reply);
         }
-        self.carry_out(to, steps);
+        self.perform_steps(to, steps);
     }
 
     /// Passes a message to a member, and returns the member's reply.
@@ -78,34 +78,36 @@ impl World {
         message: Message,
         steps: &mut Vec<HostStep>,
     ) -> Option<Message> {
-        let (now, it) = (self.now, &mut self.members[to]);
+        let (now, member) = (self.now, &mut self.members[to]);
         match message {
-            Message::Order { run, order } => return self.obey((sender, run), to, order, steps),
+            Message::Order { run, order } => {
+                return self.handle_command((sender, run), to, order, steps);
+            }
             Message::OrderAnswer { run, order, answer } => {
-                self.take_answer((from, run), to, &order, answer);
+                self.handle_answer((from, run), to, &order, answer);
             }
             Message::Cargo(shards) => {
-                let answer = it.host.receive(Some(sender), &shards, steps);
+                let answer = member.host.receive(Some(sender), &shards, steps);
                 return Some(Message::CargoAnswer { shards, answer });
             }
             Message::CargoAnswer { shards, answer } => {
-                it.host.carried(sender, &shards, &answer, steps);
+                member.host.carried(sender, &shards, &answer, steps);
             }
             Message::Hold(shards) => return Some(Message::Last(shards)),
-            Message::Last(shards) => it.host.last(now, sender, &shards, steps),
-            Message::Entry(shards) => it.host.heard_from(sender, &shards, steps),
-            Message::Paused(shards) => it.host.paused(now, &shards, steps),
+            Message::Last(shards) => member.host.last(now, sender, &shards, steps),
+            Message::Entry(shards) => member.host.heard_from(sender, &shards, steps),
+            Message::Paused(shards) => member.host.paused(now, &shards, steps),
             Message::Finished(shards) => {
-                let ended = |shard: &u16| it.finishing.remove(shard);
+                let ended = |shard: &u16| member.finishing.remove(shard);
                 let shards: Vec<_> = shards.into_iter().filter(ended).collect();
-                it.open.retain(|shard, _| !shards.contains(shard));
-                it.host.finished(now, &shards, steps);
+                member.open.retain(|shard, _| !shards.contains(shard));
+                member.host.finished(now, &shards, steps);
             }
         }
         None
     }
 
-    fn obey(
+    fn handle_command(
         &mut self,
         (sender, run): (&UniqueAddress, u64),
         to: usize,
@@ -114,40 +116,40 @@ impl World {
     ) -> Option<Message> {
         let answer = self.members[to].host.ordered(self.now, (sender, run), &order, steps);
         if !matches!(answer, Some(EntityAnswer::Refused { .. })) {
-            let obeyed = self.obeyed.insert(to, run).unwrap_or_default();
-            assert!(obeyed <= run, "{to} obeys run {run} after {obeyed}");
+            let previous = self.accepted_tokens.insert(to, run).unwrap_or_default();
+            assert!(previous <= run, "{to} obeys run {run} after {previous}");
         }
         Some(Message::OrderAnswer { run, order, answer: answer? })
     }
 
-    fn take_answer(
+    fn handle_answer(
         &mut self,
         (from, run): (usize, u64),
         to: usize,
         order: &Order,
         mut answer: EntityAnswer,
     ) {
-        if let EntityAnswer::Has(has) = &mut answer {
-            let random = &mut self.random;
-            has.active = has.shards.iter().map(|it| (it.0, random.u32(..3))).collect();
+        if let EntityAnswer::Has(report) = &mut answer {
+            let rng = &mut self.rng;
+            report.active = report.shards.iter().map(|entry| (entry.0, rng.u32(..3))).collect();
         }
         let coordinator = self.members[to].coordinator.as_mut();
-        if let Some((_, it)) = coordinator.filter(|(own, _)| *own == run) {
-            it.answered(self.now, (&name(from), order), answer);
+        if let Some((_, coordinator)) = coordinator.filter(|(token, _)| *token == run) {
+            coordinator.answered(self.now, (&name(from), order), answer);
         }
     }
 
-    pub(super) fn carry_out(&mut self, member: usize, steps: Vec<HostStep>) {
+    pub(super) fn perform_steps(&mut self, member: usize, steps: Vec<HostStep>) {
         for step in steps {
-            self.note(|| format!("{member}: {step:?}"));
+            self.record_trace(|| format!("{member}: {step:?}"));
             match step {
                 HostStep::Open(shards) => {
-                    shards.into_iter().for_each(|(shard, number)| self.open(member, shard, number));
+                    shards.into_iter().for_each(|(shard, epoch)| self.open(member, shard, epoch));
                 }
                 HostStep::End(shards) => {
-                    let it = &mut self.members[member];
-                    it.open.retain(|shard, _| !shards.contains(shard));
-                    it.finishing.retain(|shard| !shards.contains(shard));
+                    let state = &mut self.members[member];
+                    state.open.retain(|shard, _| !shards.contains(shard));
+                    state.finishing.retain(|shard| !shards.contains(shard));
                 }
                 HostStep::Finish(shards) => {
                     self.members[member].finishing.extend(&shards);
@@ -171,27 +173,29 @@ impl World {
 
     /// Delivers a message to a member once its running handlers have returned.
     fn after_handlers(&mut self, member: usize, message: Message) {
-        let is_stuck = !self.is_calm && self.random.u8(..20) == 0;
-        let time = self.random.u64(1..if is_stuck { 15_000 } else { 500 });
-        self.post(ms(time), member, member, message);
+        let is_stuck = !self.is_fault_free && self.rng.u8(..20) == 0;
+        let delay = self.rng.u64(1..if is_stuck { 15_000 } else { 500 });
+        self.schedule(ms(delay), member, member, message);
     }
 
-    fn open(&mut self, member: usize, shard: u16, number: u64) {
-        let it = &mut self.members[member];
-        it.finishing.remove(&shard);
-        it.open.insert(shard, number);
+    fn open(&mut self, member: usize, shard: u16, epoch: u64) {
+        let state = &mut self.members[member];
+        state.finishing.remove(&shard);
+        state.open.insert(shard, epoch);
         self.last_change = self.now;
         // After a process pause, a member may still act on obsolete epochs.
-        if it.is_dazed {
+        if state.is_stale {
             return;
         }
-        let last = self.numbers.insert(shard, number).unwrap_or_default();
+        let last = self.epochs.insert(shard, epoch).unwrap_or_default();
         let is_fenced = self.store.is_some();
-        let is_higher = last < number || is_fenced;
-        assert!(is_higher, "shard {shard} is open with {number} at {member} after {last}");
-        let is_sure = |it: &Member| it.is_alive && !it.is_dazed && !(is_fenced && it.was_away);
-        let has_it = |it: &&Member| is_sure(it) && it.open.contains_key(&shard);
-        let homes = self.members.iter().filter(has_it).count();
-        assert!(homes < 2, "shard {shard} is open twice");
+        let is_higher = last < epoch || is_fenced;
+        assert!(is_higher, "shard {shard} is open with {epoch} at {member} after {last}");
+        let is_current = |state: &Member| {
+            state.is_alive && !state.is_stale && !(is_fenced && state.was_unreachable)
+        };
+        let has_shard = |state: &&Member| is_current(state) && state.open.contains_key(&shard);
+        let owners = self.members.iter().filter(has_shard).count();
+        assert!(owners < 2, "shard {shard} is open twice");
     }
 }

@@ -49,20 +49,22 @@ fn view_of(sides: &str, rows: &str, leader: Option<UniqueAddress>) -> View {
     let (here, there) = sides.split_once('|').unwrap_or((sides, ""));
     let here: Vec<_> = here.split_whitespace().map(member).collect();
     let there: Vec<_> = there.split_whitespace().map(member).collect();
-    let own = here[0].address.clone();
+    let local = here[0].address.clone();
     let seen = here.iter().map(|member| member.address.clone()).collect();
     let rows: Vec<_> =
         rows.split_whitespace().map(row).chain(rows_between(&here, &there)).collect();
     let members = here.into_iter().chain(there).collect();
-    let leader = leader.or_else(|| Some(own.clone()));
-    View::new(own, leader, members, rows, seen)
+    let leader = leader.or_else(|| Some(local.clone()));
+    View::new(local, leader, members, rows, seen)
 }
 
 pub(super) fn rows_between(
     observers: &[ViewMember],
     subjects: &[ViewMember],
 ) -> Vec<Unreachability> {
-    let pairs = observers.iter().flat_map(|observer| subjects.iter().map(move |it| (observer, it)));
+    let pairs = observers
+        .iter()
+        .flat_map(|observer| subjects.iter().map(move |subject| (observer, subject)));
     let unreachability = |(observer, subject): (&ViewMember, &ViewMember)| Unreachability {
         observer: observer.address.clone(),
         subject: subject.address.clone(),
@@ -107,9 +109,9 @@ fn status_of(text: &str) -> ViewStatus {
 #[test]
 fn a_decision_to_go_downs_the_own_node_last() {
     #[derive(Debug)]
-    struct Says(Decision);
+    struct FixedDecision(Decision);
 
-    impl DowningStrategy for Says {
+    impl DowningStrategy for FixedDecision {
         fn decide(&self, _view: &View) -> Decision {
             self.0
         }
@@ -122,11 +124,11 @@ fn a_decision_to_go_downs_the_own_node_last() {
         (Decision::DownSelf, "b"),
     ];
     for (decision, nodes) in table {
-        assert_eq!(names(decision.nodes(&Says(decision), &view("b a | c d", ""))), nodes);
+        assert_eq!(names(decision.nodes(&FixedDecision(decision), &view("b a | c d", ""))), nodes);
     }
     // A strategy that returns this decision twice cannot resolve the partition, so all members are
     // downed.
-    let twice = Says(Decision::DownIndirectlyConnected);
+    let twice = FixedDecision(Decision::DownIndirectlyConnected);
     let stuck = view("b a e | c d", "a>b b>a");
     assert_eq!(names(twice.0.nodes(&twice, &stuck)), "acdeb");
 }
@@ -134,7 +136,6 @@ fn a_decision_to_go_downs_the_own_node_last() {
 #[test]
 fn what_is_removed_or_going_is_not_downed_again() {
     let view = view("a b:exiting | c:exiting d:down e", "");
-    let everybody: BTreeSet<_> =
-        Decision::DownAll.nodes(&super::DownAll, &view).into_iter().collect();
-    assert_eq!(names(everybody), "ae");
+    let downed: BTreeSet<_> = Decision::DownAll.nodes(&super::DownAll, &view).into_iter().collect();
+    assert_eq!(names(downed), "ae");
 }

@@ -72,15 +72,15 @@ fn whoever_cannot_tell_that_all_have_the_table_downs_both_ends() {
         ("b a c d", "a>b a>c a>d", DownIndirectlyConnected, "a"),
     ];
     assert_shared(&KeepMajority::new(), &table);
-    let is_missing = |marked: &str| {
+    let decide_with_marks = |marked: &str| {
         let marked = marked.split(' ').map(address).collect();
         let view = super::view("a b c d e", "b>c c>b");
         let view = view.with_marks(Marks { marked, monitored: 9 });
         let nodes = DownIndirectlyConnected.nodes(&KeepMajority::new(), &view);
         (view.awaits_marks(), names(nodes))
     };
-    assert_eq!(is_missing("a b c d"), (true, "bc".into()));
-    assert_eq!(is_missing("a b c d e"), (false, "c".into()));
+    assert_eq!(decide_with_marks("a b c d"), (true, "bc".into()));
+    assert_eq!(decide_with_marks("a b c d e"), (false, "c".into()));
 }
 
 #[test]
@@ -113,37 +113,37 @@ proptest! {
         ages in proptest::collection::vec(0..4_u64, 7),
     ) {
         let is_open = |a: usize, b: usize| a == b || links[7 * a.min(b) + a.max(b)];
-        let members: Vec<_> = (0..size).map(|it| member(it, ViewStatus::Up, ages[it])).collect();
+        let members: Vec<_> = (0..size).map(|index| member(index, ViewStatus::Up, ages[index])).collect();
         let pairs = (0..size).flat_map(|a| (0..size).map(move |b| (a, b)));
         let rows: Vec<_> = pairs.filter(|(a, b)| !is_open(*a, *b)).map(|(a, b)| {
-            let [observer, subject] = [a, b].map(|it| members[it].address.clone());
+            let [observer, subject] = [a, b].map(|index| members[index].address.clone());
             Unreachability { observer, subject }
         }).collect();
-        let all: BTreeSet<_> = members.iter().map(|it| it.address.clone()).collect();
+        let all: BTreeSet<_> = members.iter().map(|member| member.address.clone()).collect();
         prop_assume!(is_connected(size, is_open));
-        let gone = |own: &ViewMember| {
-            let view = View::new(own.address.clone(), None, members.clone(), rows.clone(), all.clone());
+        let downed_by = |local: &ViewMember| {
+            let view = View::new(local.address.clone(), None, members.clone(), rows.clone(), all.clone());
             view.with_marks(Marks { marked: all.clone(), monitored: 9 }).indirectly_connected().clone()
         };
-        let gone: BTreeSet<_> = members.iter().map(gone).collect();
-        assert_eq!(gone.len(), 1, "they do not agree");
-        let gone = gone.first().unwrap();
-        assert!(rows.iter().all(|row| gone.contains(&row.observer) || gone.contains(&row.subject)));
+        let outcomes: BTreeSet<_> = members.iter().map(downed_by).collect();
+        assert_eq!(outcomes.len(), 1, "they do not agree");
+        let downed = outcomes.first().unwrap();
+        assert!(rows.iter().all(|row| downed.contains(&row.observer) || downed.contains(&row.subject)));
         let covers = |set: &u32| {
-            let is_in = |it: usize| set >> it & 1 == 1;
+            let is_in = |index: usize| set >> index & 1 == 1;
             (0..size).all(|a| (0..size).all(|b| is_open(a, b) || is_in(a) || is_in(b)))
         };
-        let fewest = (0_u32..1 << size).filter(covers).map(u32::count_ones).min();
-        assert_eq!(Some(gone.len()), fewest.map(|it| it as usize));
+        let min_size = (0_u32..1 << size).filter(covers).map(u32::count_ones).min();
+        assert_eq!(Some(downed.len()), min_size.map(|size| size as usize));
     }
 
     /// The leader makes a change that each side may have missed, and then the network is
     /// partitioned.
     #[test]
     fn at_most_one_side_stays_whichever_change_of_the_leader_one_has_missed(
-        members in proptest::collection::vec((0..3_usize, step(), any::<bool>()), 2..9),
-        has_heard in any::<[bool; 2]>(),
-        has_heard_complaints in any::<bool>(),
+        members in proptest::collection::vec((0..3_usize, status_change(), any::<bool>()), 2..9),
+        has_seen_change in any::<[bool; 2]>(),
+        has_relayed_reports in any::<bool>(),
     ) {
         let known = |is_new: bool| -> Vec<ViewMember> {
             let statuses = members.iter().map(|(_, [old, new], moves)| {
@@ -157,30 +157,30 @@ proptest! {
         };
         let leader = known(false).iter().position(|member| member.status.is_counted());
         for strategy in strategies().into_iter().take(3) {
-            let stays = |side: usize| {
+            let survives = |side: usize| {
                 let leads = leader.is_some_and(|leader| members[leader].0 == side);
-                let members_known = known(leads || has_heard[side]);
-                let is_here = |it: &usize| members[*it].0 == side;
-                let (here, there): (Vec<_>, Vec<_>) = (0..members.len()).partition(is_here);
-                let [here, there] = [here, there].map(|places| {
-                    places.into_iter().map(|it| members_known[it].clone()).collect::<Vec<_>>()
+                let members_known = known(leads || has_seen_change[side]);
+                let is_on_side = |index: &usize| members[*index].0 == side;
+                let (here, there): (Vec<_>, Vec<_>) = (0..members.len()).partition(is_on_side);
+                let [here, there] = [here, there].map(|indices| {
+                    indices.into_iter().map(|index| members_known[index].clone()).collect::<Vec<_>>()
                 });
-                let Some(own) = here.first().map(|member| member.address.clone()) else {
+                let Some(local) = here.first().map(|member| member.address.clone()) else {
                     return false;
                 };
                 let seen: BTreeSet<_> = here.iter().map(|member| member.address.clone()).collect();
                 let marks = Marks { marked: seen.clone(), monitored: 9 };
                 let mut rows = rows_between(&here, &there);
-                if has_heard_complaints {
+                if has_relayed_reports {
                     // These reports were relayed by a member that has since failed.
                     rows.extend(rows_between(&there, &here));
                 }
-                let view = View::new(own, None, members_known, rows, seen).with_marks(marks);
+                let view = View::new(local, None, members_known, rows, seen).with_marks(marks);
                 let downed = strategy.decide(&view).nodes(&*strategy, &view);
-                let mut own_side = here.iter().filter(|it| it.status.is_downable()).peekable();
-                own_side.peek().is_some() && !own_side.any(|it| downed.contains(&it.address))
+                let mut local_side = here.iter().filter(|member| member.status.is_downable()).peekable();
+                local_side.peek().is_some() && !local_side.any(|member| downed.contains(&member.address))
             };
-            assert!(!(stays(0) && stays(1)), "both stay with {strategy:?}");
+            assert!(!(survives(0) && survives(1)), "both stay with {strategy:?}");
         }
     }
 }
@@ -198,12 +198,12 @@ fn strategies() -> Vec<Box<dyn DowningStrategy>> {
 
 fn assert_shared(strategy: &dyn DowningStrategy, table: &[DecisionCase]) {
     for (sides, rows, decision, nodes) in table {
-        let both = |row: &str| match row.split_once('-') {
+        let expand = |row: &str| match row.split_once('-') {
             Some((a, b)) => format!("{a}>{b} {b}>{a}"),
             None => row.to_owned(),
         };
-        let told: Vec<_> = rows.split_whitespace().map(both).collect();
-        let view = shared_view(sides, &told.join(" "));
+        let expanded: Vec<_> = rows.split_whitespace().map(expand).collect();
+        let view = shared_view(sides, &expanded.join(" "));
         let decided = strategy.decide(&view);
         assert_eq!(decided, *decision, "{strategy:?}: {sides} {rows}");
         assert_eq!(names(decided.nodes(strategy, &view)), *nodes, "{strategy:?}: {sides} {rows}");
@@ -211,7 +211,7 @@ fn assert_shared(strategy: &dyn DowningStrategy, table: &[DecisionCase]) {
 }
 
 /// Generates a status, and the status to which the leader may change it.
-fn step() -> impl Strategy<Value = [ViewStatus; 2]> {
+fn status_change() -> impl Strategy<Value = [ViewStatus; 2]> {
     proptest::sample::select(vec![
         [ViewStatus::Up, ViewStatus::Up],
         [ViewStatus::Joining, ViewStatus::Up],
@@ -223,7 +223,7 @@ fn step() -> impl Strategy<Value = [ViewStatus; 2]> {
 fn is_connected(size: usize, is_open: impl Fn(usize, usize) -> bool) -> bool {
     let mut reached = BTreeSet::from([0]);
     for _ in 0..size {
-        let next = (0..size).filter(|it| reached.iter().any(|from| is_open(*from, *it)));
+        let next = (0..size).filter(|index| reached.iter().any(|from| is_open(*from, *index)));
         reached = next.collect();
     }
     reached.len() == size

@@ -20,26 +20,26 @@ proptest! {
         ages in ages(),
     ) {
         prop_assume!(sides.contains(&true) && sides.contains(&false));
-        let members: Vec<_> = (0..sides.len()).map(|it| up(it, ages[it])).collect();
+        let members: Vec<_> = (0..sides.len()).map(|index| up(index, ages[index])).collect();
         let majority = NonZeroUsize::new(sides.len() / 2 + 1).unwrap();
         for strategy in [
             Box::new(KeepMajority::new()) as Box<dyn DowningStrategy>,
             Box::new(KeepOldest::new(Alone::Down)),
             Box::new(KeepOldest::new(Alone::Keep)),
         ] {
-            let decide = |side| outcome(&*strategy, &members, |it| sides[it] == side);
+            let decide = |side| outcome(&*strategy, &members, |index| sides[index] == side);
             let (here, there) = (decide(true), decide(false));
-            assert_ne!(here.stays, there.stays, "{strategy:?}");
+            assert_ne!(here.survives, there.survives, "{strategy:?}");
             // Both sides down exactly the same members: the members of the losing side.
             assert_eq!(here.downed, there.downed, "{strategy:?}");
         }
         let quorum = StaticQuorum::new(majority);
         for side in [true, false] {
-            let size = sides.iter().filter(|it| **it == side).count();
-            let outcome = outcome(&quorum, &members, |it| sides[it] == side);
-            assert_eq!(outcome.stays, size >= majority.get());
+            let size = sides.iter().filter(|other| **other == side).count();
+            let outcome = outcome(&quorum, &members, |index| sides[index] == side);
+            assert_eq!(outcome.survives, size >= majority.get());
         }
-        assert!(!outcome(&DownAll, &members, |it| sides[it]).stays);
+        assert!(!outcome(&DownAll, &members, |index| sides[index]).survives);
     }
 
     #[test]
@@ -48,33 +48,33 @@ proptest! {
         ages in ages(),
     ) {
         prop_assume!(sides.iter().any(|side| *side != sides[0]));
-        let members: Vec<_> = (0..sides.len()).map(|it| up(it, ages[it])).collect();
+        let members: Vec<_> = (0..sides.len()).map(|index| up(index, ages[index])).collect();
         let majority = NonZeroUsize::new(sides.len() / 2 + 1).unwrap();
         for strategy in [
             Box::new(KeepMajority::new()) as Box<dyn DowningStrategy>,
             Box::new(KeepOldest::new(Alone::Keep)),
             Box::new(StaticQuorum::new(majority)),
         ] {
-            let stays = |side: &u8| outcome(&*strategy, &members, |it| sides[it] == *side).stays;
+            let survives = |side: &u8| outcome(&*strategy, &members, |index| sides[index] == *side).survives;
             let present = (0..4).filter(|side| sides.contains(side));
-            assert!(present.filter(stays).count() <= 1, "{strategy:?}");
+            assert!(present.filter(survives).count() <= 1, "{strategy:?}");
         }
     }
 
     #[test]
     fn a_majority_stays_once_whichever_changes_either_side_has_missed(
-        members in proptest::collection::vec((any::<bool>(), neighbouring()), 2..12),
+        members in proptest::collection::vec((any::<bool>(), adjacent_statuses()), 2..12),
     ) {
-        assert_at_most_one_stays(&KeepMajority::new(), &[], &members);
+        assert_at_most_one_survives(&KeepMajority::new(), &[], &members);
     }
 
     #[test]
     fn the_oldest_stays_once_whichever_promotions_and_exits_either_side_has_missed(
         full in proptest::collection::vec(any::<bool>(), 1..4),
-        members in proptest::collection::vec((any::<bool>(), promoted_or_gone()), 1..10),
+        members in proptest::collection::vec((any::<bool>(), leader_change()), 1..10),
     ) {
         for alone in [Alone::Down, Alone::Keep] {
-            assert_at_most_one_stays(&KeepOldest::new(alone), &full, &members);
+            assert_at_most_one_survives(&KeepOldest::new(alone), &full, &members);
         }
     }
 
@@ -85,19 +85,19 @@ proptest! {
         crashed in proptest::collection::vec(proptest::bool::weighted(0.15), 8),
     ) {
         let link = |a: usize, b: usize| links[8 * a.min(b) + a.max(b) - 1];
-        let living: Vec<_> = (0..size).filter(|it| !crashed[*it]).collect();
-        prop_assume!(is_connected(&living, |a, b| link(a, b) == Link::Whole));
-        let is_told = |a: usize, b: usize| match link(a, b) {
-            Link::Whole => crashed[b],
+        let living: Vec<_> = (0..size).filter(|index| !crashed[*index]).collect();
+        prop_assume!(is_connected(&living, |a, b| link(a, b) == Link::Healthy));
+        let is_reported = |a: usize, b: usize| match link(a, b) {
+            Link::Healthy => crashed[b],
             Link::Broken => true,
             Link::OneWay => crashed[b] || a < b,
         };
-        let decide = |own: &usize| mesh_survivors(*own, size, &living, is_told);
+        let decide = |local: &usize| mesh_survivors(*local, size, &living, is_reported);
         let outcomes: BTreeSet<Vec<usize>> = living.iter().map(decide).collect();
         assert_eq!(outcomes.len(), 1, "they do not agree");
         let survivors = outcomes.first().unwrap();
         let is_mesh = |nodes: &[usize]| {
-            nodes.iter().all(|a| nodes.iter().all(|b| a == b || link(*a, *b) == Link::Whole))
+            nodes.iter().all(|a| nodes.iter().all(|b| a == b || link(*a, *b) == Link::Healthy))
         };
         assert!(is_mesh(survivors), "some of {survivors:?} cannot reach each other");
         if is_mesh(&living) && 2 * living.len() > size {
@@ -109,7 +109,7 @@ proptest! {
 /// The result of one side's downing decision.
 struct Outcome {
     /// Whether the side survives: the side has downable members, and downs none of them.
-    stays: bool,
+    survives: bool,
     downed: BTreeSet<UniqueAddress>,
 }
 
@@ -118,69 +118,69 @@ struct Outcome {
 fn outcome(
     strategy: &dyn DowningStrategy,
     members: &[ViewMember],
-    is_here: impl Fn(usize) -> bool,
+    is_on_side: impl Fn(usize) -> bool,
 ) -> Outcome {
     let numbered = members.iter().cloned().enumerate();
-    let (here, there): (Vec<_>, Vec<_>) = numbered.partition(|(number, _)| is_here(*number));
+    let (here, there): (Vec<_>, Vec<_>) = numbered.partition(|(number, _)| is_on_side(*number));
     let [here, there] =
-        [here, there].map(|side| side.into_iter().map(|(_, it)| it).collect::<Vec<_>>());
-    let own = here[0].address.clone();
+        [here, there].map(|side| side.into_iter().map(|(_, member)| member).collect::<Vec<_>>());
+    let local = here[0].address.clone();
     let seen = here.iter().map(|member| member.address.clone()).collect();
-    let view = View::new(own, None, members.to_vec(), rows_between(&here, &there), seen);
+    let view = View::new(local, None, members.to_vec(), rows_between(&here, &there), seen);
     let downed: BTreeSet<_> = strategy.decide(&view).nodes(strategy, &view).into_iter().collect();
-    let mut own_side = here.iter().filter(|member| member.status.is_downable()).peekable();
-    let has_somebody = own_side.peek().is_some();
-    let stays = has_somebody && !own_side.any(|member| downed.contains(&member.address));
-    Outcome { stays, downed }
+    let mut local_side = here.iter().filter(|member| member.status.is_downable()).peekable();
+    let has_downable = local_side.peek().is_some();
+    let survives = has_downable && !local_side.any(|member| downed.contains(&member.address));
+    Outcome { survives, downed }
 }
 
 /// Runs the strategy on both sides, each with its own view of the statuses. Both sides see the
 /// `full` members as `Up`, and as older than the joining members.
-fn assert_at_most_one_stays(
+fn assert_at_most_one_survives(
     strategy: &dyn DowningStrategy,
     full: &[bool],
-    members: &[(bool, Skew)],
+    members: &[(bool, StatusPair)],
 ) {
     let full = full.iter().map(|side| (*side, [ViewStatus::Up; 2]));
-    let members: Vec<(bool, Skew)> = full.chain(members.iter().copied()).collect();
+    let members: Vec<(bool, StatusPair)> = full.chain(members.iter().copied()).collect();
     let known_to = |side: usize| -> Vec<ViewMember> {
-        let known = |(number, (_, skew)): (usize, &(bool, Skew))| {
-            let is_arrival = skew.iter().any(|status| status.is_arriving());
+        let known = |(number, (_, statuses)): (usize, &(bool, StatusPair))| {
+            let is_arrival = statuses.iter().any(|status| status.is_arriving());
             let age = if is_arrival { 1_000 } else { 500 - number as u64 };
-            ViewMember { status: skew[side], ..up(number, age) }
+            ViewMember { status: statuses[side], ..up(number, age) }
         };
         members.iter().enumerate().map(known).collect()
     };
-    let stays = |side: usize| {
-        let is_here = |number: usize| members[number].0 == (side == 0);
-        let has_any = (0..members.len()).any(is_here);
-        has_any && outcome(strategy, &known_to(side), is_here).stays
+    let survives = |side: usize| {
+        let is_on_side = |number: usize| members[number].0 == (side == 0);
+        let has_any = (0..members.len()).any(is_on_side);
+        has_any && outcome(strategy, &known_to(side), is_on_side).survives
     };
-    let has_both = members.iter().any(|it| it.0) && members.iter().any(|it| !it.0);
-    assert!(!(has_both && stays(0) && stays(1)), "both stay: {members:?}");
+    let has_both = members.iter().any(|member| member.0) && members.iter().any(|member| !member.0);
+    assert!(!(has_both && survives(0) && survives(1)), "both stay: {members:?}");
 }
 
 /// A member's status as seen by each of the two sides.
-type Skew = [ViewStatus; 2];
+type StatusPair = [ViewStatus; 2];
 
 /// Generates statuses that are at most one lifecycle step apart.
-fn neighbouring() -> impl Strategy<Value = Skew> {
-    let life = [
+fn adjacent_statuses() -> impl Strategy<Value = StatusPair> {
+    let lifecycle = [
         ViewStatus::Joining,
         ViewStatus::WeaklyUp,
         ViewStatus::Up,
         ViewStatus::Leaving,
         ViewStatus::Exiting,
     ];
-    (0..5usize, 0..2usize, any::<bool>()).prop_map(move |(at, step, is_here_first)| {
-        let pair = [life[at], life[(at + step).min(4)]];
+    (0..5usize, 0..2usize, any::<bool>()).prop_map(move |(index, step, is_here_first)| {
+        let pair = [lifecycle[index], lifecycle[(index + step).min(4)]];
         if is_here_first { pair } else { [pair[1], pair[0]] }
     })
 }
 
 /// Generates a change that only a leader makes, and that both sides, one side or neither side has
 /// seen.
-fn promoted_or_gone() -> impl Strategy<Value = Skew> {
+fn leader_change() -> impl Strategy<Value = StatusPair> {
     let pair = prop_oneof![
         Just([ViewStatus::Joining, ViewStatus::Up]),
         Just([ViewStatus::WeaklyUp, ViewStatus::Up]),
@@ -190,37 +190,38 @@ fn promoted_or_gone() -> impl Strategy<Value = Skew> {
 }
 
 fn link() -> impl Strategy<Value = Link> {
-    prop_oneof![8 => Just(Link::Whole), 1 => Just(Link::Broken), 1 => Just(Link::OneWay)]
+    prop_oneof![8 => Just(Link::Healthy), 1 => Just(Link::Broken), 1 => Just(Link::OneWay)]
 }
 
 /// The state of the link between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
-    Whole,
+    Healthy,
     /// Both ends report the failure.
     Broken,
     /// Only the node with the lower number monitors the other node, and reports the failure.
     OneWay,
 }
 
-/// Returns the `living` members that survive when `own` applies `KeepMajority`. All living members
+/// Returns the `living` members that survive when `local` applies `KeepMajority`. All living members
 /// have seen the same gossip.
 fn mesh_survivors(
-    own: usize,
+    local: usize,
     size: usize,
     living: &[usize],
-    is_told: impl Fn(usize, usize) -> bool,
+    is_reported: impl Fn(usize, usize) -> bool,
 ) -> Vec<usize> {
-    let named = |number: usize| up(number, 0).address;
+    let address_of = |number: usize| up(number, 0).address;
     let pairs = living.iter().flat_map(|a| (0..size).map(move |b| (*a, b)));
-    let told = pairs.filter(|(a, b)| a != b && is_told(*a, *b));
-    let rows = told.map(|(a, b)| Unreachability { observer: named(a), subject: named(b) });
-    let members = (0..size).map(|it| up(it, it as u64)).collect();
-    let seen = living.iter().map(|it| named(*it)).collect();
-    let view = View::new(named(own), None, members, rows, seen);
+    let reported = pairs.filter(|(a, b)| a != b && is_reported(*a, *b));
+    let rows =
+        reported.map(|(a, b)| Unreachability { observer: address_of(a), subject: address_of(b) });
+    let members = (0..size).map(|index| up(index, index as u64)).collect();
+    let seen = living.iter().map(|index| address_of(*index)).collect();
+    let view = View::new(address_of(local), None, members, rows, seen);
     let strategy = KeepMajority::new();
     let downed = strategy.decide(&view).nodes(&strategy, &view);
-    living.iter().copied().filter(|it| !downed.contains(&named(*it))).collect()
+    living.iter().copied().filter(|index| !downed.contains(&address_of(*index))).collect()
 }
 
 fn is_connected(nodes: &[usize], is_linked: impl Fn(usize, usize) -> bool) -> bool {

@@ -14,56 +14,63 @@ fn the_wait_grows_with_the_cluster() {
 
 #[test]
 fn the_leader_decides_once_all_is_stable_for_long_enough() {
-    let mut scene = TimerScene::new("a b c | d");
-    assert_eq!(scene.after(0), None);
-    assert_eq!(scene.machine.poll_timeout(), Some(scene.start + WAIT));
-    assert_eq!(scene.after(19_999), None);
-    assert_eq!(scene.after(20_000), Some((Decision::DownUnreachable, Cause::Stable, "d".into())));
-    assert_eq!(scene.after(20_001), None);
+    let mut fixture = Fixture::new("a b c | d");
+    assert_eq!(fixture.poll_at(0), None);
+    assert_eq!(fixture.machine.poll_timeout(), Some(fixture.start + WAIT));
+    assert_eq!(fixture.poll_at(19_999), None);
+    assert_eq!(
+        fixture.poll_at(20_000),
+        Some((Decision::DownUnreachable, Cause::Stable, "d".into()))
+    );
+    assert_eq!(fixture.poll_at(20_001), None);
 }
 
 #[test]
 fn a_larger_side_that_goes_says_why() {
-    for (sides, is_unsure) in [("b c | a d:joining e:joining", true), ("a b | c", false)] {
-        let mut scene = TimerScene::new(sides);
-        let verdict = scene.machine.poll_decision(scene.start + WAIT).unwrap();
-        let said = scene.machine.account_for(&verdict).unwrap();
-        assert!(said.contains("2 of 3") && said.contains(UNSURE) == is_unsure, "{said}");
+    for (sides, is_unconfirmed) in [("b c | a d:joining e:joining", true), ("a b | c", false)] {
+        let mut fixture = Fixture::new(sides);
+        let verdict = fixture.machine.poll_decision(fixture.start + WAIT).unwrap();
+        let description = fixture.machine.describe_verdict(&verdict).unwrap();
+        assert!(
+            description.contains("2 of 3")
+                && description.contains(UNCONFIRMED_CAVEAT) == is_unconfirmed,
+            "{description}"
+        );
     }
 }
 
 #[test]
 fn nobody_decides_while_all_are_reachable_downed_or_going() {
-    for calm in ["a b c", "a b | c:down", "a b | c:exiting d:down"] {
-        let mut scene = TimerScene::new(calm);
-        assert_eq!(scene.machine.poll_timeout(), None, "{calm}");
-        assert_eq!(scene.after(25_000), None, "{calm}");
-        assert_eq!(scene.after(36_000), None, "{calm}");
+    for sides in ["a b c", "a b | c:down", "a b | c:exiting d:down"] {
+        let mut fixture = Fixture::new(sides);
+        assert_eq!(fixture.machine.poll_timeout(), None, "{sides}");
+        assert_eq!(fixture.poll_at(25_000), None, "{sides}");
+        assert_eq!(fixture.poll_at(36_000), None, "{sides}");
     }
 }
 
 #[test]
 fn a_node_that_does_not_lead_or_has_not_come_up_leaves_the_decision_to_others() {
     for other in ["b a c | d", "a:joining b c | d", "a:exiting b c | d"] {
-        let mut scene = TimerScene::new(other);
-        scene.led_by("a");
-        assert_eq!(scene.after(20_000), None, "{other}");
+        let mut fixture = Fixture::new(other);
+        fixture.set_leader("a");
+        assert_eq!(fixture.poll_at(20_000), None, "{other}");
     }
     for leader in ["a:weakly b c | d", "a:leaving b c e | d"] {
-        let mut scene = TimerScene::new(leader);
-        scene.led_by("a");
+        let mut fixture = Fixture::new(leader);
+        fixture.set_leader("a");
         let expected = Some((Decision::DownUnreachable, Cause::Stable, "d".into()));
-        assert_eq!(scene.after(20_000), expected, "{leader}");
+        assert_eq!(fixture.poll_at(20_000), expected, "{leader}");
     }
 }
 
 #[test]
 fn a_decision_not_followed_is_taken_again_after_the_same_wait() {
-    let mut scene = TimerScene::new("a b c | d");
-    assert!(scene.after(20_000).is_some());
-    scene.sees(20_100, "a b c | d");
-    assert_eq!(scene.after(39_999), None);
-    assert!(scene.after(40_000).is_some());
+    let mut fixture = Fixture::new("a b c | d");
+    assert!(fixture.poll_at(20_000).is_some());
+    fixture.set_view(20_100, "a b c | d");
+    assert_eq!(fixture.poll_at(39_999), None);
+    assert!(fixture.poll_at(40_000).is_some());
 }
 
 #[test]
@@ -76,25 +83,25 @@ fn changes_that_matter_begin_the_wait_anew() {
         ("a b | c d", "a b c | d"),
     ];
     for (before, after) in changes {
-        let mut scene = TimerScene::new(before);
-        scene.sees(10_000, after);
-        assert_eq!(scene.after(29_999), None, "{before} then {after}");
-        assert!(scene.after(30_000).is_some(), "{before} then {after}");
+        let mut fixture = Fixture::new(before);
+        fixture.set_view(10_000, after);
+        assert_eq!(fixture.poll_at(29_999), None, "{before} then {after}");
+        assert!(fixture.poll_at(30_000).is_some(), "{before} then {after}");
     }
 }
 
 #[test]
 fn a_side_that_goes_gives_way_one_wait_after_its_first_loss() {
-    let mut scene = TimerScene::new("a b c d e");
-    assert_eq!(scene.machine.gives_way_at(), None);
-    scene.sees(1_000, "a b | c d e");
+    let mut fixture = Fixture::new("a b c d e");
+    assert_eq!(fixture.machine.gives_way_at(), None);
+    fixture.set_view(1_000, "a b | c d e");
     // The other side has not noticed this change, and does not extend its wait.
-    scene.sees(8_000, "a | b c d e");
-    let seconds = |seconds| Some(scene.start + Duration::from_secs(seconds));
-    assert_eq!(scene.machine.poll_timeout(), seconds(28));
-    assert_eq!(scene.machine.gives_way_at(), seconds(21));
-    scene.sees(9_000, "a b c d | e");
-    assert_eq!(scene.machine.gives_way_at(), None);
+    fixture.set_view(8_000, "a | b c d e");
+    let seconds = |seconds| Some(fixture.start + Duration::from_secs(seconds));
+    assert_eq!(fixture.machine.poll_timeout(), seconds(28));
+    assert_eq!(fixture.machine.gives_way_at(), seconds(21));
+    fixture.set_view(9_000, "a b c d | e");
+    assert_eq!(fixture.machine.gives_way_at(), None);
 }
 
 #[test]
@@ -118,25 +125,25 @@ fn changes_that_do_not_matter_leave_the_wait_alone() {
         ("a b c | d", "a b c | d"),
     ];
     for (before, after) in changes {
-        let mut scene = TimerScene::new(before);
-        scene.sees(10_000, after);
-        assert!(scene.after(20_000).is_some(), "{before} then {after}");
+        let mut fixture = Fixture::new(before);
+        fixture.set_view(10_000, after);
+        assert!(fixture.poll_at(20_000).is_some(), "{before} then {after}");
     }
 }
 
 #[test]
 fn endless_changes_down_all_on_every_node() {
-    for own in ["a b c d", "b a c d"] {
-        let mut scene = TimerScene::new(own);
-        scene.led_by("a");
+    for members in ["a b c d", "b a c d"] {
+        let mut fixture = Fixture::new(members);
+        fixture.set_leader("a");
         for second in 1..=35 {
             let lost = if second % 2 == 0 { "| e" } else { "| e f" };
             let kept = if second % 2 == 0 { "f" } else { "" };
-            scene.sees(1_000 * second, &format!("{own} {kept} {lost}"));
-            assert_eq!(scene.after(1_000 * second), None, "second {second}");
+            fixture.set_view(1_000 * second, &format!("{members} {kept} {lost}"));
+            assert_eq!(fixture.poll_at(1_000 * second), None, "second {second}");
         }
-        assert_eq!(scene.after(35_999), None);
-        let verdict = scene.after(36_000).unwrap();
+        assert_eq!(fixture.poll_at(35_999), None);
+        let verdict = fixture.poll_at(36_000).unwrap();
         assert_eq!((verdict.0, verdict.1), (Decision::DownAll, Cause::Unstable));
         assert_eq!(verdict.2.len(), 6);
     }
@@ -155,60 +162,68 @@ fn endless_changes_end_those_that_they_trouble_where_the_others_are_enough() {
         ("a b c:joining d e f", Some((Decision::DownSelf, "a"))),
     ];
     for (members, expected) in table {
-        let mut scene = TimerScene::new(members);
+        let mut fixture = Fixture::new(members);
         for second in 0..=35 {
             let rows = if second % 2 == 0 { "a>e b>e a>f b>f" } else { "a>e b>e a>d b>d" };
-            let now = scene.start + Duration::from_secs(second);
-            scene.machine.handle_view(now, shared_view(members, rows));
+            let now = fixture.start + Duration::from_secs(second);
+            fixture.machine.handle_view(now, shared_view(members, rows));
             if second < 35 {
-                assert_eq!(scene.after(1_000 * second), None, "{members} at {second} s");
+                assert_eq!(fixture.poll_at(1_000 * second), None, "{members} at {second} s");
             }
         }
-        let expected = expected.map(|(it, nodes)| (it, Cause::Unstable, nodes.to_owned()));
-        let said = scene.machine.forecast().and_then(|(_, it)| scene.machine.account_for(&it));
-        let goes = matches!(expected, Some((Decision::DownSelf, ..)));
-        assert_eq!(said.is_some_and(|it| it.contains("they are too few")), goes, "{members}");
-        assert_eq!(scene.after(35_000), expected, "{members}");
+        let expected =
+            expected.map(|(decision, nodes)| (decision, Cause::Unstable, nodes.to_owned()));
+        let description = fixture
+            .machine
+            .forecast()
+            .and_then(|(_, verdict)| fixture.machine.describe_verdict(&verdict));
+        let downs_self = matches!(expected, Some((Decision::DownSelf, ..)));
+        assert_eq!(
+            description.is_some_and(|text| text.contains("they are too few")),
+            downs_self,
+            "{members}"
+        );
+        assert_eq!(fixture.poll_at(35_000), expected, "{members}");
     }
 }
 
 #[test]
 fn a_missing_mark_is_waited_for_but_not_for_ever() {
     let (members, rows) = ("a b c d e", "b>c c>b");
-    let mut scene = TimerScene::new(members);
+    let mut fixture = Fixture::new(members);
     let marked = ["a", "b", "c", "d"].map(address).into();
     let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });
-    scene.machine.handle_view(scene.start, missing.clone());
-    assert_eq!(scene.after(29_999), None);
+    fixture.machine.handle_view(fixture.start, missing.clone());
+    assert_eq!(fixture.poll_at(29_999), None);
     let both = (Decision::DownIndirectlyConnected, Cause::Stable, "bc".to_owned());
-    assert_eq!(scene.after(30_000), Some(both));
+    assert_eq!(fixture.poll_at(30_000), Some(both));
 
-    let mut scene = TimerScene::new(members);
-    scene.machine.handle_view(scene.start, missing);
-    scene.machine.handle_view(scene.start + WAIT, shared_view(members, rows));
+    let mut fixture = Fixture::new(members);
+    fixture.machine.handle_view(fixture.start, missing);
+    fixture.machine.handle_view(fixture.start + WAIT, shared_view(members, rows));
     let one = (Decision::DownIndirectlyConnected, Cause::Stable, "c".to_owned());
-    assert_eq!(scene.after(20_000), Some(one));
+    assert_eq!(fixture.poll_at(20_000), Some(one));
 }
 
 #[test]
 fn the_mark_of_an_accused_member_is_waited_for_while_others_do_not_miss_it() {
     let (members, rows) = ("a b c", "a>c");
-    let mut scene = TimerScene::new(members);
+    let mut fixture = Fixture::new(members);
     let marked = ["a", "b"].map(address).into();
     let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });
-    scene.machine.handle_view(scene.start, missing);
-    assert_eq!(scene.after(20_000), None);
-    scene.machine.handle_view(scene.start + WAIT, shared_view(members, rows));
-    let accuser = (Decision::DownIndirectlyConnected, Cause::Stable, "a".to_owned());
-    assert_eq!(scene.after(20_000), Some(accuser));
+    fixture.machine.handle_view(fixture.start, missing);
+    assert_eq!(fixture.poll_at(20_000), None);
+    fixture.machine.handle_view(fixture.start + WAIT, shared_view(members, rows));
+    let observer = (Decision::DownIndirectlyConnected, Cause::Stable, "a".to_owned());
+    assert_eq!(fixture.poll_at(20_000), Some(observer));
 }
 
 #[test]
 fn members_lost_one_after_the_other_do_not_end_the_rest() {
     for second in 0..20 {
-        let mut scene = TimerScene::new("a b c e | d");
-        scene.sees(1_000 * second, "a b c | d e");
-        let decided = (0..=60).find_map(|second| scene.after(1_000 * second));
+        let mut fixture = Fixture::new("a b c e | d");
+        fixture.set_view(1_000 * second, "a b c | d e");
+        let decided = (0..=60).find_map(|second| fixture.poll_at(1_000 * second));
         let expected = Some((Decision::DownUnreachable, Cause::Stable, "de".into()));
         assert_eq!(decided, expected, "the other one after {second} s");
     }
@@ -216,121 +231,127 @@ fn members_lost_one_after_the_other_do_not_end_the_rest() {
 
 #[test]
 fn endless_changes_are_waited_out_if_so_set() {
-    let mut scene = TimerScene::new("a b c d");
-    scene.machine.settings.unstable = Unstable::Wait;
+    let mut fixture = Fixture::new("a b c d");
+    fixture.machine.settings.unstable = Unstable::Wait;
     for second in 1..=200 {
         let lost = if second % 2 == 0 { "| e" } else { "e |" };
-        scene.sees(1_000 * second, &format!("a b c d {lost} f"));
-        assert_eq!(scene.after(1_000 * second), None);
+        fixture.set_view(1_000 * second, &format!("a b c d {lost} f"));
+        assert_eq!(fixture.poll_at(1_000 * second), None);
     }
-    assert!(scene.after(220_000).is_some());
+    assert!(fixture.poll_at(220_000).is_some());
 }
 
 #[test]
 fn instability_is_forgotten_when_all_are_back() {
-    let mut scene = TimerScene::new("a b c | d");
-    scene.sees(19_000, "a b c d");
-    scene.sees(30_000, "a b c | d");
-    assert_eq!(scene.after(40_000), None);
-    assert_eq!(scene.after(50_000), Some((Decision::DownUnreachable, Cause::Stable, "d".into())));
+    let mut fixture = Fixture::new("a b c | d");
+    fixture.set_view(19_000, "a b c d");
+    fixture.set_view(30_000, "a b c | d");
+    assert_eq!(fixture.poll_at(40_000), None);
+    assert_eq!(
+        fixture.poll_at(50_000),
+        Some((Decision::DownUnreachable, Cause::Stable, "d".into()))
+    );
 }
 
 #[test]
 fn however_much_one_complains_alone_it_goes_alone_and_after_one_wait() {
-    let mut scene = TimerScene::new("a b c d");
+    let mut fixture = Fixture::new("a b c d");
     for second in 1..=20 {
         let rows = if second % 2 == 0 { "c>a c>b" } else { "c>b c>d" };
-        let now = scene.start + Duration::from_secs(second);
-        scene.machine.handle_view(now, view("a b c d", rows));
-        assert_eq!(scene.after(1_000 * second), None, "second {second}");
+        let now = fixture.start + Duration::from_secs(second);
+        fixture.machine.handle_view(now, view("a b c d", rows));
+        assert_eq!(fixture.poll_at(1_000 * second), None, "second {second}");
     }
-    let verdict = scene.after(21_000).unwrap();
+    let verdict = fixture.poll_at(21_000).unwrap();
     assert_eq!(verdict, (Decision::DownIndirectlyConnected, Cause::Stable, "c".into()));
 }
 
 #[test]
 fn a_side_of_newcomers_goes_by_its_leader_or_else_in_the_end() {
-    let mut scene = TimerScene::new("b:joining | a c");
-    assert_eq!(scene.after(20_000), Some((Decision::DownReachable, Cause::Stable, "b".into())));
+    let mut fixture = Fixture::new("b:joining | a c");
+    assert_eq!(fixture.poll_at(20_000), Some((Decision::DownReachable, Cause::Stable, "b".into())));
 
-    let mut scene = TimerScene::new("b:joining | a c");
-    scene.led_by("a");
-    assert_eq!(scene.after(34_999), None);
-    assert_eq!(scene.machine.poll_timeout(), Some(scene.start + Duration::from_secs(35)));
-    assert_eq!(scene.after(35_000), Some((Decision::DownAll, Cause::Unstable, "acb".into())));
+    let mut fixture = Fixture::new("b:joining | a c");
+    fixture.set_leader("a");
+    assert_eq!(fixture.poll_at(34_999), None);
+    assert_eq!(fixture.machine.poll_timeout(), Some(fixture.start + Duration::from_secs(35)));
+    assert_eq!(fixture.poll_at(35_000), Some((Decision::DownAll, Cause::Unstable, "acb".into())));
 }
 
 #[test]
 fn a_decision_overdue_by_a_whole_wait_is_not_taken_on_stale_knowledge() {
-    let mut scene = TimerScene::new("a b c | d");
-    assert_eq!(scene.after(40_000), None);
-    assert_eq!(scene.after(59_999), None);
-    assert!(scene.after(60_000).is_some());
+    let mut fixture = Fixture::new("a b c | d");
+    assert_eq!(fixture.poll_at(40_000), None);
+    assert_eq!(fixture.poll_at(59_999), None);
+    assert!(fixture.poll_at(60_000).is_some());
 }
 
 #[test]
 fn a_stall_begins_the_wait_anew() {
-    let mut scene = TimerScene::new("a b c | d");
-    scene.machine.handle_stall(scene.start + Duration::from_secs(19));
-    assert_eq!(scene.after(38_999), None);
-    assert_eq!(scene.after(39_000), Some((Decision::DownUnreachable, Cause::Stable, "d".into())));
+    let mut fixture = Fixture::new("a b c | d");
+    fixture.machine.handle_stall(fixture.start + Duration::from_secs(19));
+    assert_eq!(fixture.poll_at(38_999), None);
+    assert_eq!(
+        fixture.poll_at(39_000),
+        Some((Decision::DownUnreachable, Cause::Stable, "d".into()))
+    );
 }
 
 #[test]
 fn a_node_quarantined_by_a_member_goes_at_once_whoever_leads() {
-    let mut scene = TimerScene::new("b a c");
-    scene.led_by("a");
-    scene.machine.handle_quarantined(&address("c"));
-    assert_eq!(scene.after(0), Some((Decision::DownSelf, Cause::Quarantined, "b".into())));
-    assert_eq!(scene.after(1), None);
+    let mut fixture = Fixture::new("b a c");
+    fixture.set_leader("a");
+    fixture.machine.handle_quarantined(&address("c"));
+    assert_eq!(fixture.poll_at(0), Some((Decision::DownSelf, Cause::Quarantined, "b".into())));
+    assert_eq!(fixture.poll_at(1), None);
 }
 
 #[test]
 fn a_quarantine_by_a_stranger_is_ignored() {
-    let mut scene = TimerScene::new("b a c");
-    scene.machine.handle_quarantined(&address("z"));
-    assert_eq!(scene.after(0), None);
+    let mut fixture = Fixture::new("b a c");
+    fixture.machine.handle_quarantined(&address("z"));
+    assert_eq!(fixture.poll_at(0), None);
 }
 
 const WAIT: Duration = Duration::from_secs(20);
 
 /// A test fixture for a `Downing` machine with `KeepMajority` and a wait of 20 s. Times are
 /// relative to the first view.
-struct TimerScene {
+struct Fixture {
     machine: Downing,
     start: Instant,
     leader: Option<&'static str>,
-    seen: (u64, String),
+    last_view: (u64, String),
 }
 
-impl TimerScene {
+impl Fixture {
     fn new(sides: &str) -> Self {
         let strategy: Box<dyn DowningStrategy> = Box::new(KeepMajority::new());
         let settings =
             DowningSettings { stable_after: StableAfter::Fixed(WAIT), unstable: Unstable::DownAll };
         let machine = Downing::new(strategy, settings);
-        let mut scene =
-            Self { machine, start: Instant::now(), leader: None, seen: (0, String::new()) };
-        scene.sees(0, sides);
-        scene
+        let mut fixture =
+            Self { machine, start: Instant::now(), leader: None, last_view: (0, String::new()) };
+        fixture.set_view(0, sides);
+        fixture
     }
 
-    fn sees(&mut self, millis: u64, sides: &str) {
+    fn set_view(&mut self, millis: u64, sides: &str) {
         let view = match self.leader {
             Some(leader) => view_led_by(leader, sides),
             None => view(sides, ""),
         };
-        self.seen = (millis, sides.to_owned());
+        self.last_view = (millis, sides.to_owned());
         self.machine.handle_view(self.start + Duration::from_millis(millis), view);
     }
 
-    fn led_by(&mut self, leader: &'static str) {
+    fn set_leader(&mut self, leader: &'static str) {
         self.leader = Some(leader);
-        let (millis, sides) = self.seen.clone();
-        self.sees(millis, &sides);
+        let (millis, sides) = self.last_view.clone();
+        self.set_view(millis, &sides);
     }
 
-    fn after(&mut self, millis: u64) -> Option<(Decision, Cause, String)> {
+    fn poll_at(&mut self, millis: u64) -> Option<(Decision, Cause, String)> {
         let verdict = self.machine.poll_decision(self.start + Duration::from_millis(millis))?;
         Some((verdict.decision, verdict.cause, names(&verdict.nodes)))
     }

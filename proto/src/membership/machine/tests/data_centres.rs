@@ -1,58 +1,62 @@
 //! Tests of monitoring and partitions between data centres.
 
-use super::restarting::renew;
+use super::restarting::rejoin_due_nodes;
 use super::{
-    BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, StopCause, World, address, label,
+    BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, Simulation, StopCause, address, label,
     settings, singleton_on, subject,
 };
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, group};
 use crate::link_error::{LinkError, LinkErrorKind};
 
 /// Forms a cluster with nodes in the default data centre and in the data centre `moon`.
-fn formed(here: &[u16], moon: &[u16]) -> World {
-    let mut world = World::new();
-    here.iter().for_each(|n| world.start(*n, here));
-    moon.iter().for_each(|n| start_on_moon(&mut world, *n, here));
-    world.run(40);
-    for n in here.iter().chain(moon) {
-        assert!(world.members(*n).iter().all(|(_, status)| *status == MemberStatus::Up), "{n}");
-        assert_eq!(world.members(*n).len(), here.len() + moon.len(), "{n}");
-        assert_eq!(alarms(&world, *n), [""; 0], "by {n}");
+fn formed(local: &[u16], moon: &[u16]) -> Simulation {
+    let mut sim = Simulation::new();
+    local.iter().for_each(|n| sim.start(*n, local));
+    moon.iter().for_each(|n| start_on_moon(&mut sim, *n, local));
+    sim.run(40);
+    for n in local.iter().chain(moon) {
+        assert!(sim.members(*n).iter().all(|(_, status)| *status == MemberStatus::Up), "{n}");
+        assert_eq!(sim.members(*n).len(), local.len() + moon.len(), "{n}");
+        assert_eq!(centre_events(&sim, *n), [""; 0], "by {n}");
     }
-    world
+    sim
 }
 
-fn start_on_moon(world: &mut World, n: u16, seeds: &[u16]) {
+fn start_on_moon(sim: &mut Simulation, n: u16, seeds: &[u16]) {
     let moon = Profile::default().with_data_centre(label("moon"));
-    world.start_with(n, seeds, settings(), moon);
+    sim.start_with(n, seeds, settings(), moon);
 }
 
 /// Returns the data centre reachability events that node `n` has emitted.
-fn alarms(world: &World, n: u16) -> Vec<String> {
-    let alarm = |event: &ClusterEvent| match event {
+fn centre_events(sim: &Simulation, n: u16) -> Vec<String> {
+    let describe = |event: &ClusterEvent| match event {
         ClusterEvent::DataCentreUnreachable(_) | ClusterEvent::DataCentreReachable(_) => {
             Some(event.to_string())
         }
         _ => None,
     };
-    world.events[&n].iter().filter_map(alarm).collect()
+    sim.events[&n].iter().filter_map(describe).collect()
 }
 
-const LOST: &str = "data centre moon cannot be reached";
-const FOUND: &str = "data centre moon can be reached again";
+const MOON_UNREACHABLE: &str = "data centre moon cannot be reached";
+const MOON_REACHABLE: &str = "data centre moon can be reached again";
 
 #[test]
 fn unreachable_data_centre_is_reported_and_not_downed() {
-    let mut world = formed(&[1, 2, 3], &[11, 12]);
-    world.cut_off(&[1, 2, 3], &[11, 12]);
-    world.run(8);
+    let mut sim = formed(&[1, 2, 3], &[11, 12]);
+    sim.partition(&[1, 2, 3], &[11, 12]);
+    sim.run(8);
     for n in [1, 2, 3] {
-        assert_eq!(alarms(&world, n), [LOST], "by {n}");
-        assert_eq!(world.told(n, 11).last().map(String::as_str), Some("unreachable"), "by {n}");
-        let state = world.nodes[&n].state();
+        assert_eq!(centre_events(&sim, n), [MOON_UNREACHABLE], "by {n}");
+        assert_eq!(
+            sim.events_about(n, 11).last().map(String::as_str),
+            Some("unreachable"),
+            "by {n}"
+        );
+        let state = sim.nodes[&n].state();
         assert_eq!(state.unreachable_data_centres().len(), 1, "by {n}");
     }
-    let mut explanation = world.nodes[&1].explain(world.now);
+    let mut explanation = sim.nodes[&1].explain(sim.now);
     let [lost] = &explanation.unreachable_data_centres[..] else { panic!("{explanation}") };
     assert_eq!((lost.name.as_str(), lost.members, lost.observers.len()), ("moon", 2, 3));
     assert_eq!(explanation.downing, None);
@@ -68,257 +72,269 @@ fn unreachable_data_centre_is_reported_and_not_downed() {
     for value in [address(11).as_str(), address(12).as_str(), "no route"] {
         assert!(problem.to_string().contains(value), "{problem}");
     }
-    world.run(3_600);
-    assert_eq!(world.members(1).len(), 5);
-    world.heal();
-    world.run(8);
+    sim.run(3_600);
+    assert_eq!(sim.members(1).len(), 5);
+    sim.heal();
+    sim.run(8);
     for n in [1, 2, 3] {
-        assert_eq!(alarms(&world, n), [LOST, FOUND], "by {n}");
-        assert!(world.nodes[&n].state().unreachable_data_centres().is_empty(), "by {n}");
-        assert!(world.nodes[&n].state().unreachable().is_empty(), "by {n}");
-        assert_eq!(world.members(n).len(), 5, "by {n}");
+        assert_eq!(centre_events(&sim, n), [MOON_UNREACHABLE, MOON_REACHABLE], "by {n}");
+        assert!(sim.nodes[&n].state().unreachable_data_centres().is_empty(), "by {n}");
+        assert!(sim.nodes[&n].state().unreachable().is_empty(), "by {n}");
+        assert_eq!(sim.members(n).len(), 5, "by {n}");
     }
 }
 
 #[test]
 fn one_that_answers_is_enough_for_a_data_centre_to_be_there() {
-    let mut world = formed(&[1, 2, 3], &[11, 12, 13]);
-    world.cut_off(&[1, 2, 3], &[11, 12]);
-    world.run(20);
-    assert_eq!(alarms(&world, 1), [""; 0]);
-    world.cut_off(&[1, 2, 3], &[13]);
-    world.run(8);
-    assert_eq!(alarms(&world, 1), [LOST]);
-    world.cut.retain(|(a, b)| *a.max(b) != 12);
-    world.run(2);
-    assert_eq!(alarms(&world, 1), [LOST, FOUND]);
+    let mut sim = formed(&[1, 2, 3], &[11, 12, 13]);
+    sim.partition(&[1, 2, 3], &[11, 12]);
+    sim.run(20);
+    assert_eq!(centre_events(&sim, 1), [""; 0]);
+    sim.partition(&[1, 2, 3], &[13]);
+    sim.run(8);
+    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE]);
+    sim.cut_links.retain(|(a, b)| *a.max(b) != 12);
+    sim.run(2);
+    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE, MOON_REACHABLE]);
 }
 
 #[test]
 fn a_newcomer_neither_hides_nor_repeats_an_alarm() {
-    let mut world = formed(&[1, 2, 3], &[11]);
-    world.cut_off(&[1, 2, 3, 4], &[11]);
-    world.run(8);
-    world.start(4, &[1, 2]);
-    world.run(20);
-    assert_eq!(world.status(4, 1), Some(MemberStatus::Up), "the own leader goes on");
-    assert_eq!(alarms(&world, 1), [LOST]);
-    assert_eq!(alarms(&world, 4), [LOST], "it hears of it as well");
+    let mut sim = formed(&[1, 2, 3], &[11]);
+    sim.partition(&[1, 2, 3, 4], &[11]);
+    sim.run(8);
+    sim.start(4, &[1, 2]);
+    sim.run(20);
+    assert_eq!(sim.status(4, 1), Some(MemberStatus::Up), "the own leader goes on");
+    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE]);
+    assert_eq!(centre_events(&sim, 4), [MOON_UNREACHABLE], "it hears of it as well");
 }
 
 #[test]
 fn a_data_centre_stays_lost_when_those_who_said_so_go_and_is_back_when_it_answers() {
-    for heals_at_once in [false, true] {
-        let mut world = formed(&[1, 2], &[11, 12]);
-        world.cut_off(&[1, 2, 3], &[11, 12]);
-        world.run(8);
-        world.start(3, &[1, 2]);
-        world.run(2);
+    for heals_early in [false, true] {
+        let mut sim = formed(&[1, 2], &[11, 12]);
+        sim.partition(&[1, 2, 3], &[11, 12]);
+        sim.run(8);
+        sim.start(3, &[1, 2]);
+        sim.run(2);
         for n in [1, 2] {
-            world.with(n, |node, now| node.handle_leave(now, &address(n)).unwrap());
+            sim.with(n, |node, now| node.handle_leave(now, &address(n)).unwrap());
         }
-        world.run(2);
-        assert_eq!(world.status(2, 3), Some(MemberStatus::Exiting));
-        if heals_at_once {
-            world.heal();
+        sim.run(2);
+        assert_eq!(sim.status(2, 3), Some(MemberStatus::Exiting));
+        if heals_early {
+            sim.heal();
         }
-        world.run(2);
+        sim.run(2);
         for n in [2, 3] {
-            let (alarms, missed) = (alarms(&world, n), world.nodes[&n].state().unreachable().len());
-            match heals_at_once {
-                true => assert!(alarms == [LOST, FOUND] && missed == 0, "by {n}: {alarms:?}"),
-                false => assert!(alarms == [LOST] && missed == 2, "by {n}: {alarms:?}"),
+            let (events, unreachable) =
+                (centre_events(&sim, n), sim.nodes[&n].state().unreachable().len());
+            match heals_early {
+                true => assert!(
+                    events == [MOON_UNREACHABLE, MOON_REACHABLE] && unreachable == 0,
+                    "by {n}: {events:?}"
+                ),
+                false => {
+                    assert!(events == [MOON_UNREACHABLE] && unreachable == 2, "by {n}: {events:?}")
+                }
             }
         }
-        world.heal();
-        world.run(8);
-        assert_eq!(alarms(&world, 3), [LOST, FOUND]);
+        sim.heal();
+        sim.run(8);
+        assert_eq!(centre_events(&sim, 3), [MOON_UNREACHABLE, MOON_REACHABLE]);
     }
 }
 
 #[test]
 fn a_data_centre_of_one_may_restart_leave_and_be_downed() {
-    let mut world = formed(&[1, 2, 3], &[11]);
-    world.crash(11);
-    world.run(2);
-    start_on_moon(&mut world, 11, &[1, 2]);
-    world.run(20);
-    assert_eq!(world.status(11, 1), Some(MemberStatus::Up));
-    world.with(11, |node, now| node.handle_leave(now, &address(11)).unwrap());
+    let mut sim = formed(&[1, 2, 3], &[11]);
+    sim.crash(11);
+    sim.run(2);
+    start_on_moon(&mut sim, 11, &[1, 2]);
+    sim.run(20);
+    assert_eq!(sim.status(11, 1), Some(MemberStatus::Up));
+    sim.with(11, |node, now| node.handle_leave(now, &address(11)).unwrap());
     for _ in 0..10 {
-        world.run(1);
-        world.end_duties();
+        sim.run(1);
+        sim.finish_handoffs();
     }
-    world.run(10);
-    assert_eq!(world.members(1).len(), 3);
-    assert_eq!(alarms(&world, 1), [""; 0]);
-    start_on_moon(&mut world, 12, &[1, 2]);
-    world.run(10);
-    world.crash(12);
-    world.run(8);
-    assert_eq!(alarms(&world, 1), [LOST]);
-    world.with(2, |node, now| node.handle_down(now, &address(12)).unwrap());
-    world.run(5);
-    world.assert_agreed(&[1, 2, 3]);
-    assert_eq!(alarms(&world, 1), [LOST], "it is gone, not back");
+    sim.run(10);
+    assert_eq!(sim.members(1).len(), 3);
+    assert_eq!(centre_events(&sim, 1), [""; 0]);
+    start_on_moon(&mut sim, 12, &[1, 2]);
+    sim.run(10);
+    sim.crash(12);
+    sim.run(8);
+    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE]);
+    sim.with(2, |node, now| node.handle_down(now, &address(12)).unwrap());
+    sim.run(5);
+    sim.assert_converged(&[1, 2, 3]);
+    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE], "it is gone, not back");
 }
 
 #[test]
 fn a_few_of_each_data_centre_watch_a_few_of_the_other() {
-    let here: Vec<u16> = (1..=7).collect();
+    let local: Vec<u16> = (1..=7).collect();
     let moon: Vec<u16> = (11..=17).collect();
-    let world = formed(&here, &moon);
+    let sim = formed(&local, &moon);
     let mut pairs = BTreeSet::new();
-    for (n, node) in &world.nodes {
-        let peers = node.heartbeats.suspicions(world.now).map(|(peer, _)| peer.address().port());
+    for (n, node) in &sim.nodes {
+        let peers = node.heartbeats.suspicions(sim.now).map(|(peer, _)| peer.address().port());
         pairs.extend(peers.filter(|peer| (*n < 10) != (*peer < 10)).map(|peer| (*n, peer)));
     }
-    let watchers: BTreeSet<_> = pairs.iter().map(|(from, _)| *from).collect();
-    assert_eq!((watchers.len(), pairs.len()), (10, 50), "{pairs:?}");
+    let monitors: BTreeSet<_> = pairs.iter().map(|(from, _)| *from).collect();
+    assert_eq!((monitors.len(), pairs.len()), (10, 50), "{pairs:?}");
 }
 
 #[test]
 fn a_member_that_comes_back_to_a_data_centre_of_the_dead_stays_as_a_guest() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    world.crash(11);
-    world.run(30);
-    assert_eq!(world.nodes[&12].phase(), Phase::Stopped(StopCause::Downed), "by the tie");
-    world.crash(12);
-    start_on_moon(&mut world, 12, &[1, 2]);
-    world.run(20);
-    let guest = world.nodes[&12].own().clone();
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    sim.crash(11);
+    sim.run(30);
+    assert_eq!(sim.nodes[&12].phase(), Phase::Stopped(StopCause::Downed), "by the tie");
+    sim.crash(12);
+    start_on_moon(&mut sim, 12, &[1, 2]);
+    sim.run(20);
+    let newcomer = sim.nodes[&12].own().clone();
     for _ in 0..300 {
-        world.run(1);
-        assert_eq!(world.status(12, 1), Some(MemberStatus::WeaklyUp));
-        assert_eq!(*world.nodes[&12].own(), guest);
+        sim.run(1);
+        assert_eq!(sim.status(12, 1), Some(MemberStatus::WeaklyUp));
+        assert_eq!(*sim.nodes[&12].own(), newcomer);
     }
-    let explanation = world.nodes[&12].explain(world.now);
+    let explanation = sim.nodes[&12].explain(sim.now);
     assert_eq!(explanation.downing, None, "{explanation}");
-    world.with(1, |node, now| node.handle_down(now, &address(11)).unwrap());
-    world.run(10);
-    assert_eq!(world.status(12, 1), Some(MemberStatus::Up));
-    assert_eq!(world.members(12).len(), 3);
+    sim.with(1, |node, now| node.handle_down(now, &address(11)).unwrap());
+    sim.run(10);
+    assert_eq!(sim.status(12, 1), Some(MemberStatus::Up));
+    assert_eq!(sim.members(12).len(), 3);
 }
 
 #[test]
 fn a_cluster_that_has_lost_a_data_centre_takes_an_island_in() {
-    let mut world = formed(&[1, 2, 3], &[11, 12]);
-    world.cut_off(&[1, 2, 3, 4], &[11, 12]);
-    world.run(20);
-    world.start(4, &[4]);
-    world.run(5);
-    assert_eq!(world.members(4).len(), 1);
-    world.with(4, |node, now| {
+    let mut sim = formed(&[1, 2, 3], &[11, 12]);
+    sim.partition(&[1, 2, 3, 4], &[11, 12]);
+    sim.run(20);
+    sim.start(4, &[4]);
+    sim.run(5);
+    assert_eq!(sim.members(4).len(), 1);
+    sim.with(4, |node, now| {
         node.handle_join_as_member(now, vec![address(4), address(1)]).unwrap();
     });
-    world.run(10);
-    assert!(matches!(world.nodes[&4].phase(), Phase::Stopped(StopCause::Merged)));
+    sim.run(10);
+    assert!(matches!(sim.nodes[&4].phase(), Phase::Stopped(StopCause::Merged)));
 }
 
 #[test]
 fn a_guest_that_was_sent_away_forms_no_cluster_alone() {
-    let mut world = formed(&[1, 2], &[11]);
-    world.crash(2);
-    world.run(6);
-    world.start(3, &[1, 2]);
-    world.run(1);
-    assert_eq!(world.status(3, 3), Some(MemberStatus::Joining));
-    world.with(1, |node, now| node.handle_down(now, &address(3)).unwrap());
-    world.run(5);
-    assert!(matches!(world.nodes[&3].phase(), Phase::Stopped(_)));
-    world.cut_off(&[3], &[1, 2, 11]);
-    let again = crate::address::UniqueAddress::new(address(3), crate::address::Uid::new(77));
-    world.with(3, |node, now| node.handle_renewal(now, again));
-    world.run(60);
-    assert_eq!(world.nodes[&3].phase(), Phase::Joining);
+    let mut sim = formed(&[1, 2], &[11]);
+    sim.crash(2);
+    sim.run(6);
+    sim.start(3, &[1, 2]);
+    sim.run(1);
+    assert_eq!(sim.status(3, 3), Some(MemberStatus::Joining));
+    sim.with(1, |node, now| node.handle_down(now, &address(3)).unwrap());
+    sim.run(5);
+    assert!(matches!(sim.nodes[&3].phase(), Phase::Stopped(_)));
+    sim.partition(&[3], &[1, 2, 11]);
+    let rejoined = crate::address::UniqueAddress::new(address(3), crate::address::Uid::new(77));
+    sim.with(3, |node, now| node.handle_renewal(now, rejoined));
+    sim.run(60);
+    assert_eq!(sim.nodes[&3].phase(), Phase::Joining);
 }
 
 #[test]
 fn a_node_that_another_data_centre_has_removed_goes() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    world.cut_off(&[1, 2], &[11, 12]);
-    world.run(10);
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    sim.partition(&[1, 2], &[11, 12]);
+    sim.run(10);
     for n in [11, 12] {
-        world.with(1, |node, now| node.handle_down(now, &address(n)).unwrap());
+        sim.with(1, |node, now| node.handle_down(now, &address(n)).unwrap());
     }
-    world.run(10);
-    assert_eq!(world.members(1).len(), 2);
-    world.heal();
+    sim.run(10);
+    assert_eq!(sim.members(1).len(), 2);
+    sim.heal();
     // Links to removed members are refused, so the quarantine is their only sign of the removal.
-    let by = world.nodes[&1].own().clone();
-    world.with(11, |node, now| node.handle_quarantined_by(now, &by));
-    assert!(matches!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Downed)));
+    let by = sim.nodes[&1].own().clone();
+    sim.with(11, |node, now| node.handle_quarantined_by(now, &by));
+    assert!(matches!(sim.nodes[&11].phase(), Phase::Stopped(StopCause::Downed)));
 }
 
 #[test]
 fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
-    let mut world = formed(&[1, 2], &[3]);
-    world.cut_off(&[1, 2], &[3]);
-    let said = world.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
-    let said = said.unwrap().join("\n");
-    assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
+    let mut sim = formed(&[1, 2], &[3]);
+    sim.partition(&[1, 2], &[3]);
+    let warnings = sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
+    let warnings = warnings.unwrap().join("\n");
+    assert!(
+        warnings.contains("until the two meet") && !warnings.contains("gives up"),
+        "{warnings}"
+    );
 }
 
 #[test]
 fn downed_member_is_not_listed_with_its_unreachable_data_centre() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    world.cut_off(&[1, 2], &[11, 12]);
-    world.run(10);
-    world.with(1, |node, now| node.handle_down(now, &address(12)).unwrap());
-    let text = world.only_problem(1, Code::DataCentreUnreachable).to_string();
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    sim.partition(&[1, 2], &[11, 12]);
+    sim.run(10);
+    sim.with(1, |node, now| node.handle_down(now, &address(12)).unwrap());
+    let text = sim.only_problem(1, Code::DataCentreUnreachable).to_string();
     assert!(text.contains(address(11).as_str()) && !text.contains(address(12).as_str()), "{text}");
 }
 
 #[test]
 fn a_newcomer_whose_own_centre_is_cut_off_hears_that_it_never_gives_up() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    world.cut_off(&[1, 2, 13], &[11, 12]);
-    world.run(10);
-    start_on_moon(&mut world, 13, &[1, 2]);
-    world.run(20);
-    let said = world.with(13, |node, now| node.handle_down_with_warnings(now, &address(11)));
-    let said = said.unwrap().join("\n");
-    assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    sim.partition(&[1, 2, 13], &[11, 12]);
+    sim.run(10);
+    start_on_moon(&mut sim, 13, &[1, 2]);
+    sim.run(20);
+    let warnings = sim.with(13, |node, now| node.handle_down_with_warnings(now, &address(11)));
+    let warnings = warnings.unwrap().join("\n");
+    assert!(
+        warnings.contains("until the two meet") && !warnings.contains("gives up"),
+        "{warnings}"
+    );
 }
 
 /// Advances time while stopped nodes rejoin, and returns the resulting number of members.
-fn members_after(world: &mut World, seconds: u32) -> usize {
+fn members_after(sim: &mut Simulation, seconds: u32) -> usize {
     for _ in 0..seconds {
-        world.run(1);
-        renew(world, 0);
+        sim.run(1);
+        rejoin_due_nodes(sim, 0);
     }
-    world.nodes.values().filter(|node| node.phase() == Phase::Member).count()
+    sim.nodes.values().filter(|node| node.phase() == Phase::Member).count()
 }
 
 #[test]
 fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
-    let mut world = formed(&[1, 2, 3], &[11, 12]);
-    world.cut_off(&[1, 2, 3], &[11, 12]);
-    world.crash(11);
-    members_after(&mut world, 30);
-    start_on_moon(&mut world, 11, &[1, 2]);
-    assert_eq!(members_after(&mut world, 60), 3);
-    let said = world.only_problem(12, Code::NodeNotJoined).message;
-    assert!(said.contains("enough of each data centre"), "{said}");
+    let mut sim = formed(&[1, 2, 3], &[11, 12]);
+    sim.partition(&[1, 2, 3], &[11, 12]);
+    sim.crash(11);
+    members_after(&mut sim, 30);
+    start_on_moon(&mut sim, 11, &[1, 2]);
+    assert_eq!(members_after(&mut sim, 60), 3);
+    let message = sim.only_problem(12, Code::NodeNotJoined).message;
+    assert!(message.contains("enough of each data centre"), "{message}");
 
     // The other data centre ends as well, but enough nodes of each data centre remain.
-    world.crash(2);
-    world.crash(3);
-    members_after(&mut world, 30);
-    world.start(2, &[1, 2]);
-    assert_eq!(members_after(&mut world, 60), 0);
-    world.heal();
-    assert_eq!(members_after(&mut world, 60), 4);
-    assert_eq!(world.members(12).len(), 4);
+    sim.crash(2);
+    sim.crash(3);
+    members_after(&mut sim, 30);
+    sim.start(2, &[1, 2]);
+    assert_eq!(members_after(&mut sim, 60), 0);
+    sim.heal();
+    assert_eq!(members_after(&mut sim, 60), 4);
+    assert_eq!(sim.members(12).len(), 4);
 }
 
 #[test]
 fn cut_between_members_of_two_data_centres_is_reported_alike_by_all() {
-    let mut world = formed(&[1, 2, 3], &[11, 12]);
-    world.cut_off(&[2], &[12]);
-    world.run(30);
-    let report = |n: &u16| world.only_problem(*n, Code::MemberRemoteUnreachable).to_string();
-    let lines: BTreeSet<_> = world.nodes.keys().map(report).collect();
+    let mut sim = formed(&[1, 2, 3], &[11, 12]);
+    sim.partition(&[2], &[12]);
+    sim.run(30);
+    let report = |n: &u16| sim.only_problem(*n, Code::MemberRemoteUnreachable).to_string();
+    let lines: BTreeSet<_> = sim.nodes.keys().map(report).collect();
     let [line] = &Vec::from_iter(&lines)[..] else { panic!("{lines:#?}") };
     assert!([2, 12].iter().all(|n| line.contains(address(*n).as_str())), "{line}");
     assert!(line.contains("nor does it reach"), "{line}");
@@ -326,12 +342,12 @@ fn cut_between_members_of_two_data_centres_is_reported_alike_by_all() {
 
 #[test]
 fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
-    let mut world = formed(&[1, 2], &[11, 12, 13]);
-    [11, 12, 13].into_iter().for_each(|n| world.crash(n));
-    [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
-    world.run(60);
+    let mut sim = formed(&[1, 2], &[11, 12, 13]);
+    [11, 12, 13].into_iter().for_each(|n| sim.crash(n));
+    [11, 12].into_iter().for_each(|n| start_on_moon(&mut sim, n, &[1, 2]));
+    sim.run(60);
     for n in [1, 11] {
-        let problem = world.only_problem(n, Code::MemberRemoteUnreachable);
+        let problem = sim.only_problem(n, Code::MemberRemoteUnreachable);
         assert_eq!(problem.subject, subject(13), "on node {n}");
         assert!(problem.message.contains("by hand"), "on node {n}: {problem}");
     }
@@ -339,76 +355,76 @@ fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
 
 #[test]
 fn the_fewest_go_where_only_another_data_centre_reaches_both_sides() {
-    for (goes, from) in [(3, &[1, 2][..]), (1, &[2, 3]), (12, &[11]), (1, &[2, 3, 11])] {
-        let mut world = formed(&[1, 2, 3], &[11, 12]);
-        let others = |world: &World| {
-            let others = world.nodes.iter().filter(|(n, _)| **n != goes);
+    for (isolated, from) in [(3, &[1, 2][..]), (1, &[2, 3]), (12, &[11]), (1, &[2, 3, 11])] {
+        let mut sim = formed(&[1, 2, 3], &[11, 12]);
+        let others = |sim: &Simulation| {
+            let others = sim.nodes.iter().filter(|(n, _)| **n != isolated);
             Vec::from_iter(others.map(|(_, node)| (node.own().clone(), node.phase())))
         };
-        let before = others(&world);
-        world.cut_off(&[goes], from);
-        assert_eq!(members_after(&mut world, 120), 4, "{goes}");
-        assert_eq!(others(&world), before, "{goes}");
+        let before = others(&sim);
+        sim.partition(&[isolated], from);
+        assert_eq!(members_after(&mut sim, 120), 4, "{isolated}");
+        assert_eq!(others(&sim), before, "{isolated}");
     }
 }
 
 #[test]
 fn a_guest_that_is_told_to_leave_is_not_declared_dead() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    [11, 12].into_iter().for_each(|n| world.crash(n));
-    start_on_moon(&mut world, 11, &[1, 2]);
-    world.run(40);
-    world.with(11, |node, now| node.handle_leave(now, &address(11))).unwrap();
-    world.run(30);
-    assert_eq!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Left));
-    assert_eq!(world.members(1).len(), 3);
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    [11, 12].into_iter().for_each(|n| sim.crash(n));
+    start_on_moon(&mut sim, 11, &[1, 2]);
+    sim.run(40);
+    sim.with(11, |node, now| node.handle_leave(now, &address(11))).unwrap();
+    sim.run(30);
+    assert_eq!(sim.nodes[&11].phase(), Phase::Stopped(StopCause::Left));
+    assert_eq!(sim.members(1).len(), 3);
 }
 
 #[test]
 fn an_order_spares_no_wait_because_another_data_centre_has_missed_the_member_before() {
     for by in [2, 11] {
-        let mut world = formed(&[1, 2, 3], &[11, 12]);
-        world.cut_off(&[1], &[11, 12]);
-        world.run(10);
-        world.cut_off(&[1], &[2, 3]);
-        world.with(by, |node, now| node.handle_down(now, &address(1))).unwrap();
-        let node = &world.nodes[&by];
+        let mut sim = formed(&[1, 2, 3], &[11, 12]);
+        sim.partition(&[1], &[11, 12]);
+        sim.run(10);
+        sim.partition(&[1], &[2, 3]);
+        sim.with(by, |node, now| node.handle_down(now, &address(1))).unwrap();
+        let node = &sim.nodes[&by];
         let until = node.unwarned_until().unwrap() + node.detection_time();
-        world.run_for(until - world.now);
-        assert_eq!(world.nodes[&1].phase(), Phase::Stopped(StopCause::Downed), "{by}");
+        sim.run_for(until - sim.now);
+        assert_eq!(sim.nodes[&1].phase(), Phase::Stopped(StopCause::Downed), "{by}");
     }
 }
 
 #[test]
 fn singletons_wait_for_the_successor_of_a_member_only_if_its_data_centre_was_lost() {
     for (cut, waits) in [(&[11][..], false), (&[11, 12, 13], true)] {
-        let mut world = formed(&[1, 2], &[11, 12, 13]);
-        world.cut_off(&[1, 2], cut);
-        world.run(10);
-        let former = world.nodes[&11].own().clone();
-        world.with(1, |node, now| node.handle_replaced(now, &former));
-        assert_eq!(world.nodes[&1].unwarned_until().is_some(), waits);
+        let mut sim = formed(&[1, 2], &[11, 12, 13]);
+        sim.partition(&[1, 2], cut);
+        sim.run(10);
+        let former = sim.nodes[&11].own().clone();
+        sim.with(1, |node, now| node.handle_replaced(now, &former));
+        assert_eq!(sim.nodes[&1].unwarned_until().is_some(), waits);
     }
 }
 
 #[test]
 fn a_cut_between_two_data_centres_is_said_by_these_alone() {
-    let mut world = formed(&[1, 2], &[11]);
-    world.start_with(21, &[1], settings(), Profile::default().with_data_centre(label("mars")));
-    world.run(30);
-    world.cut_off(&[1, 2], &[11]);
-    world.run(30);
-    let lines = [1, 11, 21].map(|n| world.nodes[&n].explain(world.now).problems().len());
+    let mut sim = formed(&[1, 2], &[11]);
+    sim.start_with(21, &[1], settings(), Profile::default().with_data_centre(label("mars")));
+    sim.run(30);
+    sim.partition(&[1, 2], &[11]);
+    sim.run(30);
+    let lines = [1, 11, 21].map(|n| sim.nodes[&n].explain(sim.now).problems().len());
     assert_eq!(lines, [1, 1, 0]);
 }
 
 #[test]
 fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
-    let mut world = formed(&[1, 2], &[11, 12]);
-    [11, 12].into_iter().for_each(|n| world.crash(n));
-    start_on_moon(&mut world, 11, &[1, 2]);
-    world.run(60);
-    let mut explanation = world.nodes[&1].explain(world.now);
+    let mut sim = formed(&[1, 2], &[11, 12]);
+    [11, 12].into_iter().for_each(|n| sim.crash(n));
+    start_on_moon(&mut sim, 11, &[1, 2]);
+    sim.run(60);
+    let mut explanation = sim.nodes[&1].explain(sim.now);
     assert!(!explanation.to_string().contains("blocks nothing"), "{explanation}");
     explanation.report(singleton_on(12));
     assert!(explanation.diagnostics().contains(&singleton_on(12)), "{explanation}");
@@ -416,34 +432,34 @@ fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
 
 #[test]
 fn cut_between_two_newcomers_is_one_diagnostic() {
-    let mut world = formed(&[1, 2], &[11, 12, 13]);
-    [11, 12, 13].into_iter().for_each(|n| world.crash(n));
-    [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
-    world.run(60);
-    world.cut_off(&[11], &[12]);
-    world.run(30);
+    let mut sim = formed(&[1, 2], &[11, 12, 13]);
+    [11, 12, 13].into_iter().for_each(|n| sim.crash(n));
+    [11, 12].into_iter().for_each(|n| start_on_moon(&mut sim, n, &[1, 2]));
+    sim.run(60);
+    sim.partition(&[11], &[12]);
+    sim.run(30);
     // Expect a diagnostic for the partition and another for the crashed member.
-    assert_eq!(world.problems(1), [11, 13].map(|n| (Code::MemberRemoteUnreachable, subject(n))));
+    assert_eq!(sim.problems(1), [11, 13].map(|n| (Code::MemberRemoteUnreachable, subject(n))));
 }
 
 #[test]
 fn nobody_is_said_to_be_back_because_who_missed_it_was_declared_dead_as_well() {
-    let mut world = formed(&[1, 2, 3], &[11, 12]);
-    world.cut_off(&[2], &[3]);
-    world.run(8);
+    let mut sim = formed(&[1, 2, 3], &[11, 12]);
+    sim.partition(&[2], &[3]);
+    sim.run(8);
     for n in [2, 3] {
-        world.with(1, |node, now| node.handle_down_with_warnings(now, &address(n))).unwrap();
+        sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(n))).unwrap();
     }
-    world.run(1);
-    let said = world.events[&1].iter().map(ToString::to_string);
-    let back = format!("{} can be reached again", world.nodes[&2].own());
-    assert!(!Vec::from_iter(said).contains(&back));
+    sim.run(1);
+    let events = sim.events[&1].iter().map(ToString::to_string);
+    let reachable_event = format!("{} can be reached again", sim.nodes[&2].own());
+    assert!(!Vec::from_iter(events).contains(&reachable_event));
 }
 
 #[test]
 fn explanation_counts_the_lines_that_it_omits() {
-    let world = formed(&[1], &[11]);
-    let mut explanation = world.nodes[&1].explain(world.now);
+    let sim = formed(&[1], &[11]);
+    let mut explanation = sim.nodes[&1].explain(sim.now);
     for n in 0..300 {
         let name = n.to_string();
         explanation.report(Diagnostic::new(Code::SingletonWaiting, Subject::singleton(&name), n));

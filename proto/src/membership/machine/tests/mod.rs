@@ -49,8 +49,8 @@ fn singleton_on(host: u16) -> Diagnostic {
         .on_node(&address(host))
 }
 
-fn seeds(of: &[u16]) -> Vec<Address> {
-    of.iter().map(|n| address(*n)).collect()
+fn seeds(ports: &[u16]) -> Vec<Address> {
+    ports.iter().map(|n| address(*n)).collect()
 }
 
 fn settings() -> ClusterSettings {
@@ -58,25 +58,25 @@ fn settings() -> ClusterSettings {
 }
 
 /// A simulated network: the machines by port, their emitted events, and the injected faults.
-struct World {
+struct Simulation {
     now: Instant,
     start: Instant,
     nodes: BTreeMap<u16, Membership>,
     events: BTreeMap<u16, Vec<ClusterEvent>>,
     /// The directed links, as (sender, receiver), that drop all PDUs.
-    cut: BTreeSet<(u16, u16)>,
+    cut_links: BTreeSet<(u16, u16)>,
     /// The machines that are paused and receive no input.
     paused: BTreeSet<u16>,
     /// The PDUs queued for paused machines.
-    waiting: Vec<(u16, UniqueAddress, MembershipPdu)>,
+    queued: Vec<(u16, UniqueAddress, MembershipPdu)>,
     incarnations: u64,
     /// A predicate that selects the next PDU to drop.
     drop_next: Option<fn(&MembershipPdu) -> bool>,
     /// A pair of nodes between which gossip is dropped, while all other PDUs arrive.
-    gossipless: Option<[u16; 2]>,
+    gossip_blocked: Option<[u16; 2]>,
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         let now = Instant::now();
         Self {
@@ -84,31 +84,37 @@ impl World {
             start: now,
             nodes: BTreeMap::new(),
             events: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             paused: BTreeSet::new(),
-            waiting: Vec::new(),
+            queued: Vec::new(),
             incarnations: 0,
             drop_next: None,
-            gossipless: None,
+            gossip_blocked: None,
         }
     }
 
     /// Starts nodes with the same seeds, and waits until all are `Up`.
     fn formed(nodes: &[u16]) -> Self {
-        let mut world = Self::new();
-        nodes.iter().for_each(|n| world.start(*n, &nodes[..nodes.len().min(2)]));
-        world.run(20);
-        world.assert_agreed(nodes);
-        world
+        let mut sim = Self::new();
+        nodes.iter().for_each(|n| sim.start(*n, &nodes[..nodes.len().min(2)]));
+        sim.run(20);
+        sim.assert_converged(nodes);
+        sim
     }
 
-    fn start(&mut self, n: u16, seed: &[u16]) {
-        self.start_with(n, seed, settings(), Profile::default());
+    fn start(&mut self, n: u16, seed_ports: &[u16]) {
+        self.start_with(n, seed_ports, settings(), Profile::default());
     }
 
-    fn start_with(&mut self, n: u16, seed: &[u16], settings: ClusterSettings, profile: Profile) {
+    fn start_with(
+        &mut self,
+        n: u16,
+        seed_ports: &[u16],
+        settings: ClusterSettings,
+        profile: Profile,
+    ) {
         self.launch(n, settings, profile, Box::new(KeepMajority::default()));
-        self.join(n, seed).unwrap();
+        self.join(n, seed_ports).unwrap();
     }
 
     fn launch(
@@ -127,10 +133,10 @@ impl World {
         self.events.insert(n, Vec::new());
     }
 
-    fn join(&mut self, n: u16, seed: &[u16]) -> Result<(), JoinError> {
+    fn join(&mut self, n: u16, seed_ports: &[u16]) -> Result<(), JoinError> {
         let now = self.now;
-        let joined = self.node(n).handle_join(now, seeds(seed));
-        self.pump();
+        let joined = self.node(n).handle_join(now, seeds(seed_ports));
+        self.deliver_all();
         joined
     }
 
@@ -138,11 +144,11 @@ impl World {
         self.nodes.get_mut(&n).unwrap()
     }
 
-    /// Calls `act` on node `n`, and then delivers all resulting PDUs.
-    fn with<T>(&mut self, n: u16, act: impl FnOnce(&mut Membership, Instant) -> T) -> T {
+    /// Calls `action` on node `n`, and then delivers all resulting PDUs.
+    fn with<T>(&mut self, n: u16, action: impl FnOnce(&mut Membership, Instant) -> T) -> T {
         let now = self.now;
-        let result = act(self.node(n), now);
-        self.pump();
+        let result = action(self.node(n), now);
+        self.deliver_all();
         result
     }
 
@@ -150,14 +156,14 @@ impl World {
         self.nodes.remove(&n).unwrap();
     }
 
-    fn cut_off(&mut self, left: &[u16], right: &[u16]) {
+    fn partition(&mut self, left: &[u16], right: &[u16]) {
         for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b))) {
-            self.cut.extend([(a, b), (b, a)]);
+            self.cut_links.extend([(a, b), (b, a)]);
         }
     }
 
     fn heal(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
     }
 
     fn run(&mut self, seconds: u64) {
@@ -186,7 +192,7 @@ impl World {
                 node.handle_timeout(now);
             }
         }
-        self.pump();
+        self.deliver_all();
     }
 
     /// Resumes a paused machine, delivering its queued PDUs before running its timers.
@@ -195,25 +201,25 @@ impl World {
         if let Some(node) = self.nodes.get_mut(&n) {
             node.handle_wake(self.now);
         }
-        for (to, from, pdu) in std::mem::take(&mut self.waiting) {
+        for (to, from, pdu) in std::mem::take(&mut self.queued) {
             self.deliver(to, &from, pdu);
         }
         let now = self.now;
         if let Some(node) = self.nodes.get_mut(&n) {
             node.handle_timeout(now);
         }
-        self.pump();
+        self.deliver_all();
     }
 
     /// Completes the handoff of all `Exiting` nodes.
-    fn end_duties(&mut self) {
+    fn finish_handoffs(&mut self) {
         let now = self.now;
         self.nodes.values_mut().for_each(|node| node.handle_exit_done(now));
-        self.pump();
+        self.deliver_all();
     }
 
     /// Delivers PDUs until no machine has any left to send.
-    fn pump(&mut self) {
+    fn deliver_all(&mut self) {
         loop {
             let mut sent = Vec::new();
             for (n, node) in &mut self.nodes {
@@ -224,13 +230,13 @@ impl World {
                     sent.push((*n, node.own().clone(), transmit));
                 }
             }
-            for (from, unique, transmit) in sent.iter() {
+            for (from, sender, transmit) in sent.iter() {
                 let to = transmit.to.port();
-                if !self.cut.contains(&(*from, to)) {
-                    self.deliver(to, unique, transmit.pdu.clone());
+                if !self.cut_links.contains(&(*from, to)) {
+                    self.deliver(to, sender, transmit.pdu.clone());
                 }
             }
-            self.collect();
+            self.collect_events();
             if sent.is_empty() {
                 return;
             }
@@ -238,7 +244,7 @@ impl World {
     }
 
     /// Simulates non-membership traffic from one node to another.
-    fn chatter(&mut self, from: u16, to: u16) {
+    fn send_other_traffic(&mut self, from: u16, to: u16) {
         let from = self.nodes[&from].own().clone();
         self.with(to, |node, now| node.handle_traffic(now, &from));
     }
@@ -249,12 +255,14 @@ impl World {
             return;
         }
         let is_gossip = matches!(pdu, MembershipPdu::Status(_) | MembershipPdu::Gossip(_));
-        let ends = [to, from.address().port()];
-        if is_gossip && self.gossipless.is_some_and(|pair| ends.iter().all(|n| pair.contains(n))) {
+        let endpoints = [to, from.address().port()];
+        if is_gossip
+            && self.gossip_blocked.is_some_and(|pair| endpoints.iter().all(|n| pair.contains(n)))
+        {
             return;
         }
         if self.paused.contains(&to) {
-            self.waiting.push((to, from.clone(), pdu));
+            self.queued.push((to, from.clone(), pdu));
         } else if let Some(node) = self.nodes.get_mut(&to) {
             let mut bytes = Vec::new();
             encode(&pdu, &mut bytes).unwrap();
@@ -265,31 +273,31 @@ impl World {
 
     /// Delivers a PDU to a node, answers any membership challenge on the sender's behalf, and
     /// returns the other PDUs that the node sends.
-    fn say(&mut self, to: u16, pdu: &MembershipPdu) -> Vec<MembershipPdu> {
+    fn inject(&mut self, to: u16, pdu: &MembershipPdu) -> Vec<MembershipPdu> {
         let (now, from) = (self.now, pdu.sender().clone());
         let node = self.node(to);
         node.handle_pdu(now, &from, pdu.clone());
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         while let Some(transmit) = node.poll_transmit() {
             match transmit.pdu {
                 MembershipPdu::Heartbeat(beat) if beat.is_proof() => {
                     let beat = Beat { from: from.clone(), ..beat };
                     node.handle_pdu(now, &from, MembershipPdu::HeartbeatReply(beat));
                 }
-                answer => answers.push(answer),
+                reply => replies.push(reply),
             }
         }
-        answers
+        replies
     }
 
-    fn collect(&mut self) {
+    fn collect_events(&mut self) {
         for (n, node) in &mut self.nodes {
             if self.paused.contains(n) {
                 continue;
             }
-            let told = self.events.entry(*n).or_default();
+            let events = self.events.entry(*n).or_default();
             while let Some(event) = node.poll_event() {
-                told.push(event);
+                events.push(event);
             }
         }
     }
@@ -301,15 +309,19 @@ impl World {
     /// Returns the port and status of each member, in order, as seen by node `n`.
     fn members(&self, n: u16) -> Vec<(u16, MemberStatus)> {
         let state = self.nodes[&n].state();
-        state.members().iter().map(|m| (m.node().address().port(), m.status())).collect()
+        state
+            .members()
+            .iter()
+            .map(|member| (member.node().address().port(), member.status()))
+            .collect()
     }
 
-    fn status(&self, of: u16, at: u16) -> Option<MemberStatus> {
-        self.members(at).into_iter().find(|(n, _)| *n == of).map(|(_, status)| status)
+    fn status(&self, subject: u16, observer: u16) -> Option<MemberStatus> {
+        self.members(observer).into_iter().find(|(n, _)| *n == subject).map(|(_, status)| status)
     }
 
     /// Asserts that exactly these nodes form a converged cluster of `Up` members.
-    fn assert_agreed(&self, nodes: &[u16]) {
+    fn assert_converged(&self, nodes: &[u16]) {
         let first = self.nodes[&nodes[0]].state();
         for n in nodes {
             assert_eq!(self.phase(*n), Phase::Member, "node {n}");
@@ -326,20 +338,20 @@ impl World {
     }
 
     /// Returns the names of the events that node `n` emitted about the node at port `about`.
-    fn told(&self, n: u16, about: u16) -> Vec<String> {
-        let words = self.events[&n].iter().filter_map(|event| {
-            let (word, member) = match event {
-                ClusterEvent::Joined(m) => ("joined".into(), m),
-                ClusterEvent::WeaklyUp(m) => ("weakly up".into(), m),
-                ClusterEvent::Up(m) => ("up".into(), m),
-                ClusterEvent::Leaving(m) => ("leaving".into(), m),
-                ClusterEvent::Exited(m) => ("exited".into(), m),
-                ClusterEvent::Downed(m) => ("downed".into(), m),
+    fn events_about(&self, n: u16, about: u16) -> Vec<String> {
+        let names = self.events[&n].iter().filter_map(|event| {
+            let (name, member) = match event {
+                ClusterEvent::Joined(member) => ("joined".into(), member),
+                ClusterEvent::WeaklyUp(member) => ("weakly up".into(), member),
+                ClusterEvent::Up(member) => ("up".into(), member),
+                ClusterEvent::Leaving(member) => ("leaving".into(), member),
+                ClusterEvent::Exited(member) => ("exited".into(), member),
+                ClusterEvent::Downed(member) => ("downed".into(), member),
                 ClusterEvent::Removed { member, previous } => {
                     (format!("removed from {previous}"), member)
                 }
-                ClusterEvent::Unreachable(m) => ("unreachable".into(), m),
-                ClusterEvent::Reachable(m) => ("reachable".into(), m),
+                ClusterEvent::Unreachable(member) => ("unreachable".into(), member),
+                ClusterEvent::Reachable(member) => ("reachable".into(), member),
                 ClusterEvent::DataCentreUnreachable(_)
                 | ClusterEvent::DataCentreReachable(_)
                 | ClusterEvent::LeaderChanged(_)
@@ -349,15 +361,16 @@ impl World {
                 | ClusterEvent::Stopped(_)
                 | ClusterEvent::Renewed { .. } => return None,
             };
-            (member.node().address().port() == about).then_some(word)
+            (member.node().address().port() == about).then_some(name)
         });
-        words.collect()
+        names.collect()
     }
 
     /// Returns the port and up number of each member, as seen by node `n`.
-    fn ages(&self, n: u16) -> Vec<(u16, u32)> {
+    fn up_numbers(&self, n: u16) -> Vec<(u16, u32)> {
         let members = self.nodes[&n].gossip().members();
-        let age = |m: &Member| Some((m.node().address().port(), m.up_number()?.get()));
+        let age =
+            |member: &Member| Some((member.node().address().port(), member.up_number()?.get()));
         members.filter_map(age).collect()
     }
 
@@ -378,7 +391,7 @@ impl World {
         all.remove(0)
     }
 
-    fn islands(&self, n: u16) -> usize {
+    fn island_events(&self, n: u16) -> usize {
         let is_island = |event: &&ClusterEvent| matches!(event, ClusterEvent::Island { .. });
         self.events[&n].iter().filter(is_island).count()
     }
