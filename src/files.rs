@@ -125,7 +125,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_file_that_takes_the_place_of_another_is_open_to_the_same_users() {
+    fn replacement_file_gets_acl_of_original() {
         use rustix::fs::{XattrFlags, getxattr, setxattr};
 
         // The owner and user 1000 may read and write, and the owning group has the permissions
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_in_place_of_a_path_is_not_shown_and_a_missing_file_is() {
+    fn secret_given_as_path_is_redacted_but_missing_file_is_not() {
         for secret in [
             "6f1ed002ab5595859014ebf0951522d9",
             "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg/k3+yRZzQv1c0bX8m2Jt5w==",

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_is_lost_ten_seconds_after_its_last_renewal_or_when_another_one_has_it() {
+    async fn lease_is_lost_ten_seconds_after_last_renewal_or_to_other_holder() {
         let yours = || Ok(Taken::Yours { number: 7 });
         let others = || Ok(Taken::Others { holder: "other".to_owned() });
         let error = || Err(LeaseError::new("away"));

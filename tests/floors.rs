@@ -117,7 +117,7 @@ const FORBIDDEN_IN_MESSAGES: &[&str] =
     &["Hello", "Welcome", "Activate", "Refuse", "PDU", "PDUs", "incarnation", "tombstone", "card"];
 
 #[test]
-fn modules_import_only_from_lower_floors() {
+fn modules_import_only_from_lower_layers() {
     let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
     let mut violations = Vec::new();
     for (module, file, code) in library() {
@@ -138,7 +138,7 @@ fn modules_import_only_from_lower_floors() {
 }
 
 #[test]
-fn rooms_import_only_from_lower_rooms() {
+fn submodules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
     for (parent, submodules) in [("node", NODE_LAYERS), ("service", SERVICE_LAYERS)] {
         let layers: BTreeMap<&str, u8> = submodules.iter().copied().collect();
@@ -161,7 +161,7 @@ fn rooms_import_only_from_lower_rooms() {
 }
 
 #[test]
-fn the_protocol_has_no_clock_and_no_randomness() {
+fn protocol_crate_uses_no_clock_or_randomness() {
     let mut violations = Vec::new();
     for (_, file, code) in files_in("proto/src") {
         for forbidden in FORBIDDEN_IN_PROTO.iter().filter(|forbidden| code.contains(**forbidden)) {
@@ -172,7 +172,7 @@ fn the_protocol_has_no_clock_and_no_randomness() {
 }
 
 #[test]
-fn the_time_of_day_comes_from_the_clock_of_a_node() {
+fn wall_clock_is_read_only_in_designated_files() {
     let mut violations = Vec::new();
     for (_, file, code) in library() {
         let name = file.to_string_lossy().replace('\\', "/");
@@ -187,7 +187,7 @@ fn the_time_of_day_comes_from_the_clock_of_a_node() {
 }
 
 #[test]
-fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
+fn tasks_are_spawned_only_by_node_and_testkit() {
     let mut violations = Vec::new();
     for (module, file, code) in library() {
         // All QUIC links share a UDP socket, which needs a task to drive it.
@@ -225,7 +225,7 @@ fn comments_are_no_wider_than_code() {
 }
 
 #[test]
-fn texts_are_in_words_of_the_user() {
+fn messages_contain_no_protocol_internal_terms() {
     let mut violations = Vec::new();
     for (_, file, code) in library().into_iter().filter(|(module, ..)| module != "testkit") {
         for text in code.lines().flat_map(|line| line.split('"').skip(1).step_by(2)) {

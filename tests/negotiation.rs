@@ -188,7 +188,7 @@ async fn difference(events: &mut EventStream) -> RegistryDifference {
 }
 
 #[tokio::test]
-async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
+async fn forwarded_ask_is_answered_in_format_of_original_asker() {
     use bincode_and_json::Item;
     on_each_transport(async |net| {
         let (ada, bob) =
@@ -215,7 +215,7 @@ async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
 }
 
 #[tokio::test]
-async fn a_peer_that_has_only_json_tells_and_is_told_in_json() {
+async fn json_only_peer_sends_and_receives_json() {
     on_each_transport(async |net| {
         let ada = node(&net, bincode_and_json::SHOP).await;
         let bob = node(&net, json_only::SHOP).await;
@@ -243,7 +243,7 @@ async fn a_peer_that_has_only_json_tells_and_is_told_in_json() {
 }
 
 #[tokio::test]
-async fn the_first_messages_to_a_peer_arrive_in_a_format_that_it_takes() {
+async fn first_messages_to_peer_use_format_that_peer_accepts() {
     on_each_transport(async |net| {
         let bob = node(&net, bincode_only::SHOP).await;
         let (mailbox, mut received) = collector::<bincode_only::Picture>();
@@ -274,7 +274,7 @@ async fn the_first_messages_to_a_peer_arrive_in_a_format_that_it_takes() {
 
 #[cfg(feature = "entities")]
 #[tokio::test]
-async fn states_of_entities_reach_each_build_as_the_type_that_it_has() {
+async fn entity_state_is_converted_to_each_builds_version() {
     let (ada, bob) = (node(&Net::Tcp, old::SHOP).await, node(&Net::Tcp, new::SHOP).await);
     for node in [&ada, &bob] {
         node.cluster().join([ada.address()]).await.unwrap();
@@ -311,7 +311,7 @@ async fn states_of_entities_reach_each_build_as_the_type_that_it_has() {
 type PictureSink = Arc<dyn Fn(bincode_only::Picture) + Send + Sync>;
 
 #[tokio::test]
-async fn what_waits_for_a_peer_arrives_although_another_build_takes_its_place() {
+async fn queued_messages_arrive_after_peer_restarts_with_other_build() {
     on_each_transport(async |net| {
         let ada = node(&net, json_preferred::SHOP).await;
         let (mailbox, mut received) = collector::<json_preferred::Picture>();
@@ -344,7 +344,7 @@ async fn what_waits_for_a_peer_arrives_although_another_build_takes_its_place() 
 }
 
 #[tokio::test]
-async fn replies_are_sent_in_the_askers_format() {
+async fn replies_are_sent_in_askers_format() {
     on_each_transport(async |net| {
         let ada = node(&net, bincode_and_json::SHOP).await;
         let bob = node(&net, json_only::SHOP).await;
@@ -358,7 +358,7 @@ async fn replies_are_sent_in_the_askers_format() {
 }
 
 #[tokio::test]
-async fn a_type_that_the_peer_does_not_know_is_refused_where_it_is_told() {
+async fn type_unknown_to_peer_is_refused_at_sender() {
     on_each_transport(async |net| {
         let ada = node(&net, bincode_and_json::SHOP).await;
         let bob = node(&net, json_only::SHOP).await;
@@ -414,7 +414,7 @@ async fn node_diagnostics(node: &Node) -> Vec<Diagnostic> {
 }
 
 #[tokio::test]
-async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
+async fn schema_mismatch_is_refused_by_both_sides_and_reported_once() {
     on_each_transport(async |net| {
         let ada = node(&net, old::SHOP).await;
         let bob = node(&net, changed_schema::SHOP).await;
@@ -456,7 +456,7 @@ async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
 }
 
 #[tokio::test]
-async fn an_actor_takes_old_versions_as_the_newest() {
+async fn actor_receives_old_versions_converted_to_newest() {
     on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
         let (mailbox, mut received) = collector::<new::Item>();
@@ -473,7 +473,7 @@ async fn an_actor_takes_old_versions_as_the_newest() {
 }
 
 #[tokio::test]
-async fn a_reply_made_of_messages_has_them_in_the_versions_that_the_asker_takes() {
+async fn composite_reply_uses_versions_that_asker_accepts() {
     on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
         let (sent, expected) = (new_item, old_item);
@@ -510,7 +510,7 @@ async fn a_reply_made_of_messages_has_them_in_the_versions_that_the_asker_takes(
 
 #[cfg(feature = "entities")]
 #[tokio::test]
-async fn entities_move_between_builds_that_know_their_state_in_different_versions() {
+async fn entities_move_between_builds_with_different_state_versions() {
     const KEYS: u32 = 50;
     let net = Net::Mem(tellwire::transport::InProcessNetwork::new());
     let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
@@ -555,7 +555,7 @@ where
 }
 
 #[tokio::test]
-async fn an_actor_takes_messages_made_of_others_in_all_of_their_versions() {
+async fn actor_accepts_composite_messages_in_all_versions() {
     on_each_transport(async |net| {
         let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
         let (mailbox, mut ada_received) = collector::<Option<new::Item>>();
@@ -575,7 +575,7 @@ async fn an_actor_takes_messages_made_of_others_in_all_of_their_versions() {
 }
 
 #[tokio::test]
-async fn a_conversion_that_panics_at_the_sender_costs_the_one_tell() {
+async fn conversion_panic_at_sender_fails_only_that_tell() {
     let net = Net::Tcp;
     let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
     let (mailbox, mut received) = collector::<old::Item>();
@@ -594,7 +594,7 @@ async fn a_conversion_that_panics_at_the_sender_costs_the_one_tell() {
 /// The messages in each direction are numbered consecutively across upgrades. Each number must
 /// arrive exactly once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_upgrade_loses_nothing_and_switches_to_the_new_version_by_itself() {
+async fn rolling_upgrade_loses_nothing_and_switches_to_new_version() {
     on_each_transport(async |net| {
         let (ada_received, bob_received) = (Recorder::default(), Recorder::default());
         let ada = ada_received.start_node(&net.builder_for(old::SHOP), old_seq).await;

@@ -29,7 +29,7 @@ async fn in_process_conforms() {
 }
 
 #[tokio::test]
-async fn in_process_networks_side_by_side_do_not_see_each_other() {
+async fn separate_in_process_networks_are_isolated() {
     let (one, other) = (InProcessNetwork::new(), InProcessNetwork::new());
     let listen_endpoint = endpoint("mem://node:7");
     let _listener = one.listen(&listen_endpoint).await.unwrap();
@@ -41,7 +41,7 @@ async fn in_process_networks_side_by_side_do_not_see_each_other() {
 }
 
 #[tokio::test]
-async fn in_process_refuses_what_its_accept_queue_cannot_hold() {
+async fn in_process_refuses_dials_when_accept_queue_is_full() {
     let mut settings = InProcessSettings::default();
     settings.accept_backlog = 2.try_into().unwrap();
     let network = InProcessNetwork::with_settings(settings);
@@ -59,7 +59,7 @@ async fn in_process_refuses_what_its_accept_queue_cannot_hold() {
 }
 
 #[tokio::test]
-async fn in_process_links_never_accepted_end_with_their_listener() {
+async fn in_process_unaccepted_links_close_with_their_listener() {
     let network = InProcessNetwork::new();
     let listener = network.listen(&endpoint("mem://node:7")).await.unwrap();
     let link = network.dial(&address("mem://Test@node:7")).await.unwrap();
@@ -126,7 +126,7 @@ mod tcp {
     }
 
     #[tokio::test]
-    async fn tcp_names_the_host_that_it_cannot_resolve() {
+    async fn tcp_error_names_unresolvable_host() {
         let transport = TcpTransport::new();
         let to = address("tcp://Test@no-such-host.invalid:7");
         let dialled = within("dial", transport.dial(&to)).await.map(drop);
@@ -152,7 +152,7 @@ mod tcp {
     }
 
     #[test]
-    fn tcp_says_that_it_is_plaintext() {
+    fn tcp_reports_plaintext_privacy() {
         assert_eq!(TcpTransport::new().privacy(), Privacy::Plaintext);
     }
 
@@ -227,7 +227,7 @@ mod unix {
     }
 
     #[tokio::test]
-    async fn the_file_of_a_killed_node_is_replaced_and_that_of_a_living_one_is_not() {
+    async fn stale_socket_file_is_replaced_but_live_one_is_not() {
         let folder = tempfile::tempdir().unwrap();
         let (sockets, listen_endpoint) =
             (UnixSockets::new(folder.path()), endpoint("unix://node:7"));
@@ -248,7 +248,7 @@ mod unix {
     }
 
     #[tokio::test]
-    async fn a_socket_that_another_user_has_made_in_a_folder_for_all_hears_nothing() {
+    async fn socket_of_another_user_in_shared_directory_receives_nothing() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(&folder, Permissions::from_mode(0o1777)).unwrap();
         // Copy the test binary to a directory that the other user can access.

@@ -23,12 +23,12 @@ static SHOP: &[CodecEntry] =
     &[CodecEntry::new::<Order>(Origin::new("tests/shop/src/lib.rs", 15, "tellwire_shop"))];
 
 #[test]
-fn it_registers_nothing() {
+fn unreferenced_crate_registers_no_messages() {
     assert!(CodecRegistry::linked().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_node_that_requires_it_does_not_start_and_says_what_to_write() {
+async fn node_that_requires_unreferenced_crate_fails_with_remedy() {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").require(SHOP);
     let text = builder.start().await.unwrap_err().to_string();
     for part in ["`bincode:shop.v1.Order`", "tests/shop/src/lib.rs:15", "`use tellwire_shop as _;`"]

@@ -269,14 +269,14 @@ mod tests {
     const THREE_TELLS: &str = "born 7, told 1 1, told 1 2, told 1 3";
 
     #[test]
-    fn what_came_in_order_is_fine() {
+    fn in_order_delivery_passes() {
         let received = ["got 0 7 1, got 0 7 2, got 0 7 3, closed 0 0"];
         assert_eq!(violations(&format!("{THREE_TELLS}, {CLOSED}"), &received), [""; 0]);
         assert_eq!(violations(THREE_TELLS, &["got 0 7 2"]), [""; 0]);
     }
 
     #[test]
-    fn disorder_and_duplicates_are_found_in_killed_processes_too() {
+    fn reordering_and_duplicates_are_detected_in_killed_processes() {
         for received in [
             &["got 0 7 2, got 0 7 1"][..],
             &["got 0 7 2, got 0 7 2"],
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_needs_a_dead_letter_unless_a_killed_receiver_may_have_had_it() {
+    fn missing_tell_requires_dead_letter_unless_receiver_was_killed() {
         let sender = format!("{THREE_TELLS}, {CLOSED}");
         for received in ["got 0 7 1, got 0 7 3, closed 0 0", "got 0 7 1, got 0 7 2, closed 0 0"] {
             assert_eq!(violations(&sender, &[received]).len(), 1, "{received}");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tell_that_was_said_not_to_be_sent_does_not_arrive() {
+    fn arrival_of_tell_reported_as_unsent_is_violation() {
         let received = ["got 0 7 1, got 0 7 2, got 0 7 3, closed 0 0"];
         for (reason, expected) in [("Unreachable", 1), ("LinkLost", 0)] {
             let sender = format!("{THREE_TELLS}, letter 1 Out Tell {reason} 1, {CLOSED}");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_tell_gives_its_number_back() {
+    fn refused_tell_releases_its_sequence_number() {
         let sender = "born 7, told 1 1, refused 1 1 Full, told 1 1, closed 0 0";
         assert_eq!(violations(sender, &["got 0 7 1, closed 0 0"]), [""; 0]);
         assert_eq!(
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn every_ask_ends_and_says_truly_whether_it_came() {
+    fn ask_must_complete_with_outcome_matching_its_arrival() {
         let count_violations = |outcome: &str, receiver_log: &str| {
             let sender = format!("born 7, asked 1 5, ended 5 {outcome}, {CLOSED}");
             violations(&sender, &[&format!("{receiver_log}, {CLOSED}")]).len()
@@ -369,18 +369,18 @@ mod tests {
     }
 
     #[test]
-    fn the_stream_of_dead_letters_and_their_count_are_compared() {
+    fn dead_letter_count_must_match_stream() {
         assert_eq!(violations("born 7, closed 3 4", &[CLOSED]).len(), 1);
     }
 
     #[test]
-    fn a_full_mailbox_holds_back_and_refuses_nothing() {
+    fn mailbox_full_dead_letter_is_violation() {
         let receiver = format!("got 0 7 1, got 0 7 3, letter 0 In Tell MailboxFull 1, {CLOSED}");
         assert_eq!(violations(&format!("{THREE_TELLS}, {CLOSED}"), &[&receiver]).len(), 1);
     }
 
     #[test]
-    fn at_last_everything_gets_through() {
+    fn final_tell_and_ask_must_succeed() {
         let count_violations = |last: &str| {
             violations(&format!("born 7, asked 1 5, {last}, {CLOSED}"), &[CLOSED]).len()
         };

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leak_is_told_from_a_peak() {
+    fn steady_growth_is_leak_but_peaks_are_not() {
         assert_eq!(monitor(|_| 10_000, |_| 20).check().1, [""; 0]);
         let peak = |number| if number % 7 == 0 { 90_000 } else { 10_000 };
         assert_eq!(monitor(peak, |_| 20).check().1, [""; 0]);

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_from_before_a_run_does_not_count() {
+    fn stopwatch_excludes_earlier_cpu_time() {
         while cpu_time().is_zero() {}
         let (_, spent) = stopwatch()();
         assert!(spent < cpu_time());

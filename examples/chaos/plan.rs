@@ -251,13 +251,13 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_schedule_again_and_another_seed_another_one() {
+    fn seed_determines_schedule() {
         assert_eq!(schedule(7), schedule(7));
         assert_ne!(schedule(7), schedule(8));
     }
 
     #[test]
-    fn faults_are_of_every_kind_and_strike_nodes_that_there_are() {
+    fn faults_cover_all_kinds_and_target_existing_nodes() {
         let mut plan = Plan::new(1, Some(5));
         let faults: Vec<Fault> = (0..200).flat_map(|_| plan.next_episode().faults).collect();
         let kinds: BTreeSet<&str> = faults.iter().map(|fault| fault.kind.name()).collect();

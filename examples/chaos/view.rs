@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cluster_is_one_only_if_all_see_it_alike() {
+    fn single_cluster_requires_identical_views() {
         let uids = [Some(7), Some(8)];
         let ada = "7 member c 0:7:Up 1:8:Up";
         assert!(is_one_cluster(&views(&[ada, "8 member c 1:8:Up 0:7:Up"]), &uids));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_survives_when_it_counts_on_the_other_no_more() {
+    fn side_survives_once_it_has_downed_other_side() {
         let group = BTreeSet::from([0]);
         let undecided = views(&["7 member c 0:7:Up 1:8:Up?", "8 member c 0:7:Up? 1:8:Up"]);
         assert_eq!(surviving_sides(&undecided, &group), [false, false]);

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
 
 #[test]
-fn hello_prints_its_greeting() {
+fn hello_prints_greeting() {
     let output = Example::start("hello", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     assert_eq!(output.stdout.last().map(String::as_str), Some("hello Bob"));
@@ -30,7 +30,7 @@ fn hello_prints_its_greeting() {
 
 #[cfg(all(feature = "actix", feature = "kameo", feature = "ractor"))]
 #[test]
-fn a_till_of_each_framework_answers_in_the_same_way() {
+fn shop_examples_print_same_replies_for_all_frameworks() {
     for example in ["shop_actix", "shop_kameo", "shop_ractor"] {
         let output = Example::start(example, &[]).finish();
         assert_eq!(output.code, Some(0), "{output:?}");
@@ -42,7 +42,7 @@ fn a_till_of_each_framework_answers_in_the_same_way() {
 
 #[cfg(feature = "tls")]
 #[test]
-fn tls_lets_in_who_has_a_certificate_and_says_why_the_stranger_stays_out() {
+fn tls_accepts_trusted_peers_and_explains_rejection() {
     let output = Example::start("tls", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     let starts_with = |start: &str| output.stdout.iter().find(|line| line.starts_with(start));
@@ -67,7 +67,7 @@ fn wordcount_counts_small_files_exactly() {
 }
 
 #[test]
-fn wordcount_joins_no_words_across_files_and_cuts_none_in_long_lines() {
+fn wordcount_neither_joins_nor_splits_words_at_boundaries() {
     let one = write_input("border-one.txt", b"over");
     let two = write_input("border-two.txt", "lap ".repeat(100_000).as_bytes());
     let output = Example::start("wordcount", &[&one, &two]).finish();
@@ -77,7 +77,7 @@ fn wordcount_joins_no_words_across_files_and_cuts_none_in_long_lines() {
 }
 
 #[test]
-fn wordcount_takes_empty_input() {
+fn wordcount_accepts_empty_input() {
     let empty = write_input("empty.txt", b"");
     for arguments in [vec![empty.as_str()], vec!["--kill-one", empty.as_str()]] {
         let output = Example::start("wordcount", &arguments).finish();
@@ -87,7 +87,7 @@ fn wordcount_takes_empty_input() {
 }
 
 #[test]
-fn wordcount_counts_exactly_although_a_worker_is_killed() {
+fn wordcount_is_exact_when_worker_is_killed() {
     let (text, expected) = generate_input();
     let file = write_input("generated.txt", text.as_bytes());
     let output = Example::start("wordcount", &["--kill-one", &file]).finish();
@@ -99,7 +99,7 @@ fn wordcount_counts_exactly_although_a_worker_is_killed() {
 }
 
 #[test]
-fn wordcount_refuses_what_it_cannot_read_in_one_line() {
+fn wordcount_reports_invalid_input_in_one_line() {
     let directory = env!("CARGO_TARGET_TMPDIR");
     let missing = format!("{directory}/no-such-file.txt");
     for arguments in [&[missing.as_str()][..], &[directory], &["--zip"], &["--kill-one", &missing]]
@@ -128,7 +128,7 @@ fn wordcount_fails_when_every_worker_is_killed() {
 
 #[cfg(unix)]
 #[test]
-fn workers_end_when_their_coordinator_is_killed() {
+fn workers_exit_when_coordinator_is_killed() {
     let file = write_input("orphans.txt", generate_input().0.repeat(4).as_bytes());
     let mut wordcount = Example::start("wordcount", &[&file]);
     for number in 1..=3 {
@@ -141,7 +141,7 @@ fn workers_end_when_their_coordinator_is_killed() {
 }
 
 #[test]
-fn schema_prints_the_table_that_is_committed() {
+fn schema_prints_committed_table() {
     let output = Example::start("schema", &["print"]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     let committed = std::fs::read_to_string("schema.txt").unwrap();
@@ -182,7 +182,7 @@ fn schema_passes_additions_and_fails_for_each_incompatible_change() {
 }
 
 #[test]
-fn schema_refuses_what_it_cannot_read_in_one_line() {
+fn schema_reports_invalid_input_in_one_line() {
     let broken = write_input("broken.txt", b"shop.v1.AddItem\n");
     for arguments in [&["check", broken.as_str()][..], &["check", "no-such-file"], &["check"], &[]]
     {
@@ -192,7 +192,7 @@ fn schema_refuses_what_it_cannot_read_in_one_line() {
 }
 
 #[test]
-fn chat_carries_lines_both_ways_and_announces_who_comes_and_goes() {
+fn chat_delivers_lines_and_announces_joins_and_leaves() {
     let (mut ada, seed) = open_room();
     let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
@@ -215,7 +215,7 @@ fn chat_carries_lines_both_ways_and_announces_who_comes_and_goes() {
 }
 
 #[test]
-fn chat_goes_on_without_who_opened_it_and_loses_no_last_words() {
+fn chat_survives_founder_leaving_and_delivers_final_lines() {
     let (mut ada, seed) = open_room();
     let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
@@ -230,7 +230,7 @@ fn chat_goes_on_without_who_opened_it_and_loses_no_last_words() {
 }
 
 #[test]
-fn chat_loses_no_line_of_a_long_paste() {
+fn chat_delivers_every_line_of_long_paste() {
     let (mut ada, seed) = open_room();
     let mut bob = join_room(&seed, "bob", &["ada"]);
     ada.stdout.expect("* bob is here");
@@ -244,7 +244,7 @@ fn chat_loses_no_line_of_a_long_paste() {
 }
 
 #[test]
-fn chat_says_in_one_line_what_is_wrong() {
+fn chat_reports_errors_in_one_line() {
     let (_ada, taken) = open_room();
     let (_socket, closed) = closed_endpoint();
     let cases: [(&[&str], i32, &str); 6] = [
@@ -265,7 +265,7 @@ fn chat_says_in_one_line_what_is_wrong() {
 
 #[cfg(feature = "store")]
 #[test]
-fn clinics_end_with_the_same_records_although_one_is_killed() {
+fn clinics_converge_when_one_is_killed() {
     let output = Example::start("clinics", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     assert!(output.stdout[1].starts_with("the hub has 8000 visits"), "{output:?}");
@@ -273,7 +273,7 @@ fn clinics_end_with_the_same_records_although_one_is_killed() {
 
 #[cfg(feature = "entities")]
 #[test]
-fn heroes_have_all_that_they_have_found_although_processes_come_and_go() {
+fn entities_example_loses_no_gold_across_crash_and_restart() {
     let output = Example::start("entities", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     let [.., state_losses, sums] = &output.stdout[..] else { panic!("{output:?}") };
@@ -284,7 +284,7 @@ fn heroes_have_all_that_they_have_found_although_processes_come_and_go() {
 }
 
 #[test]
-fn farm_has_every_job_done_although_a_worker_is_killed() {
+fn farm_completes_all_jobs_when_worker_is_killed() {
     let output = Example::start("farm", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     let last = output.stdout.last().map(String::as_str).unwrap_or_default();
@@ -294,7 +294,7 @@ fn farm_has_every_job_done_although_a_worker_is_killed() {
 }
 
 #[test]
-fn cluster_takes_its_expected_course() {
+fn cluster_prints_expected_membership_changes() {
     let output = Example::start("cluster", &[]).finish();
     assert_eq!(output.code, Some(0), "{output:?}");
     let has_line = |expected: &str| output.stdout.iter().any(|line| line.ends_with(expected));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 #[test]
-fn one_text_counts_alike_however_it_is_saved() {
+fn counts_are_independent_of_encoding_and_normalization() {
     let text = "Café, naïve café\r\n";
     let decomposed = "Cafe\u{301}, nai\u{308}ve cafe\u{301}\r\n";
     let utf16 = |to_bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
@@ -31,7 +31,7 @@ fn one_text_counts_alike_however_it_is_saved() {
 }
 
 #[test]
-fn files_in_unknown_encodings_are_refused_by_name() {
+fn unsupported_encoding_is_rejected_with_file_name() {
     for (name, bytes) in [
         ("windows-1252.txt", &b"caf\xe9"[..]),
         ("utf16-no-mark.txt", b"c\0a\0f\0e\0"),

@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_gives_back_its_parts() {
+    fn address_exposes_its_parts() {
         let address = address("tcp://Chat@10.0.0.1:2551");
         assert_eq!(address.scheme(), "tcp");
         assert_eq!(address.system(), "Chat");
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_host_loses_its_brackets_and_long_form() {
+    fn ipv6_host_is_canonical_and_unbracketed() {
         let long = address("tcp://Chat@[2001:DB8:0:0:0:0:0:1]:2551");
         assert_eq!(long.host(), "2001:db8::1");
         assert_eq!(long.as_str(), "tcp://Chat@[2001:db8::1]:2551");
@@ -491,13 +491,13 @@ mod tests {
     }
 
     #[test]
-    fn a_host_name_is_lowered_and_a_system_is_not() {
+    fn host_name_is_lowercased_but_system_is_not() {
         assert_eq!(address("tls://Chat@Node-1.LAN:1").as_str(), "tls://Chat@node-1.lan:1");
         assert_ne!(address("tls://chat@node-1.lan:1"), address("tls://Chat@node-1.lan:1"));
     }
 
     #[test]
-    fn port_zero_stays_in_endpoints() {
+    fn port_zero_is_valid_only_in_endpoints() {
         let wanted: Endpoint = "tcp://[::]:0".parse().unwrap();
         assert!(matches!(wanted.with_system("Chat"), Err(AddressError::PortZero(_))));
         assert!(matches!("tcp://Chat@[::]:0".parse::<Address>(), Err(AddressError::PortZero(_))));
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_is_that_of_the_parts() {
+    fn ordering_matches_comparison_of_parts() {
         let hosts = [
             "a",
             "a.b",
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unique_address_prints_sixteen_hex_digits() {
+    fn unique_address_prints_sixteen_hex_digits() {
         let unique = UniqueAddress::new(address("tcp://Chat@10.0.0.1:2551"), Uid::new(0xdead_beef));
         assert_eq!(unique.to_string(), "tcp://Chat@10.0.0.1:2551#00000000deadbeef");
         assert_eq!(unique.to_string().parse(), Ok(unique));
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn an_excerpt_is_short_escaped_and_whole_characters_only() {
+    fn excerpt_is_escaped_and_truncated_at_char_boundary() {
         assert_eq!(Excerpt::of("a\n\u{202e}b").to_string(), r#""a\n\u{202e}b""#);
         let truncated = Excerpt::of(&"\u{20ac}".repeat(100));
         assert_eq!(truncated.as_str(), "\u{20ac}".repeat(13));

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_up_to_the_longest_within_their_jitter() {
+    fn jittered_delays_double_up_to_maximum() {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         for base_ms in [100, 200, 400, 800, 1000, 1000] {

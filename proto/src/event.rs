@@ -442,7 +442,7 @@ mod tests {
     use super::{NodeEvent, RegistryDifference, SchemaMismatch};
 
     #[test]
-    fn an_event_is_shown_in_words() {
+    fn registry_difference_event_lists_all_differences() {
         let peer = "mem://A@h.test:10#0000000000000007".parse().unwrap();
         let difference = RegistryDifference {
             unknown_here: vec!["json:a.v1.A".to_owned(), "json:a.v1.B".to_owned()],

@@ -353,14 +353,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_survives_the_header() {
+    fn deadline_extension_round_trips() {
         let record = deadline_record(Duration::from_millis(1500));
         let extensions = Extensions::parse(&record).unwrap();
         assert_eq!(deadline(extensions), Some(Duration::from_millis(1500)));
     }
 
     #[test]
-    fn a_key_comes_beside_other_extensions() {
+    fn key_extension_coexists_with_other_extensions() {
         let mut records = deadline_record(Duration::from_millis(1500)).to_vec();
         append_key("ada", &mut records).unwrap();
         assert_eq!(records, b"\x01\x00\x04\x00\x00\x05\xdc\x04\x00\x03ada");
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_and_control_share_the_stream() {
+    fn gossip_and_control_frames_share_stream() {
         let mut out = Vec::new();
         encode_gossip(b"rumour", &mut out).unwrap();
         encode_control(&ControlPdu::Goodbye, &mut out).unwrap();

@@ -385,7 +385,7 @@ mod tests {
     use crate::settings::{Preset, PushTo, Settings, WhenDowned};
 
     #[test]
-    fn settings_are_the_same_after_they_were_written_and_read() {
+    fn settings_round_trip_through_json() {
         for preset in [Preset::Local, Preset::Lan, Preset::Wan] {
             let (mut settings, mut cluster) =
                 (Settings::from(preset), ClusterSettings::from(preset));
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_says_what_differs_from_the_defaults_in_the_words_of_people() {
+    fn partial_human_readable_input_overrides_defaults() {
         let text = json!({
             "association": { "ping-interval": "1m 30s", "give_up_after": "forever", "max_link_age": "1d" },
             "outbox": { "max_bytes": "2 MB", "max_bulk_bytes": 65536 },
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_cure() {
+    fn errors_name_invalid_input_and_remedy() {
         let parse_error = |text| serde_json::from_value::<Settings>(text).unwrap_err().to_string();
         for (text, expected) in [
             (json!({ "outbox": { "max_byte": 1 } }), "`max_byte`: `max_bytes` may be meant"),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_that_have_changed_places_are_one_mistake() {
+    fn transposition_counts_as_one_edit() {
         for (left, right, edits) in [
             ("secret", "secret", 0),
             ("secrte", "secret", 1),
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_times_are_read_as_people_write_them() {
+    fn sizes_and_durations_parse_with_common_units() {
         for (text, expected) in [
             ("0", Some(0)),
             ("65536", Some(65_536)),

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_is_unpacked() {
+    fn frames_survive_round_trip() {
         assert!(round_trip(&frame(&[7; 1000]).repeat(3000)) < 100_000);
         assert!(
             round_trip(&frame(&[7; MAX_UNCOMPRESSED_BYTES + 1])) > MAX_UNCOMPRESSED_BYTES,
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pack_that_lies_is_refused_before_it_takes_memory() {
+    fn oversized_or_malformed_pack_is_rejected() {
         let too_large = unpack(&[0xff, 0xff, 0xff, 0xff, 0x1f, 7]);
         assert!(matches!(too_large, Err(FrameError::TooLarge { .. })));
         for body in [&[][..], &[0, 0, 0], &[0, 0, 0, 9, 0x1f, 7], &[0, 0, 0, 1, 0x20, 7, 7]] {

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_gives_back_its_parts() {
+    fn accessors_return_path_components() {
         let echo = path("tcp://Chat@10.0.0.1:2551/user/echo");
         assert_eq!(echo.address(), Some(&node()));
         assert_eq!(echo.local(), "/user/echo");
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn moving_between_nodes_keeps_the_local_part() {
+    fn changing_address_keeps_local_part() {
         let echo = path("/user/echo");
         assert!(echo.is_local());
         let remote = echo.at(&node()).unwrap();
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_has_its_maker_as_parent_and_the_top_has_none() {
+    fn parent_reverses_child_and_is_none_at_top_level() {
         let user = path("/user").at(&node()).unwrap();
         let echo = user.child("echo").unwrap();
         assert_eq!(echo.parent(), Some(user.clone()));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_must_be_one_segment() {
+    fn child_name_must_be_single_segment() {
         let user = path("/user");
         assert!(matches!(user.child("a/b"), Err(PathError::SegmentCharacter { found: '/', .. })));
         assert!(matches!(user.child(""), Err(PathError::SegmentEmpty(_))));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn growing_a_path_cannot_pass_its_limits() {
+    fn extending_path_enforces_limits() {
         let deep = path(&"/a".repeat(32));
         assert_eq!(deep.child("b"), Err(PathError::TooManySegments { count: 33 }));
         let full = path(&format!("/{}", vec!["a".repeat(127); 4].join("/")));
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn growing_a_path_with_an_address_counts_the_address() {
+    fn length_limit_includes_address() {
         let remaining = 512 - node().as_str().len() - 3 * 129;
         let wide = path(&format!("/{}", vec!["a".repeat(128); 3].join("/")));
         let wide = wide.at(&node()).unwrap();
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_argument_becomes_the_same_path() {
+    fn all_conversions_yield_same_path() {
         let echo = path("/user/echo");
         assert_eq!("/user/echo".into_actor_path(), Ok(echo.clone()));
         assert_eq!(String::from("/user/echo").into_actor_path(), Ok(echo.clone()));

@@ -691,14 +691,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn presets_are_within_their_ranges() {
+    fn presets_are_valid() {
         for settings in [Settings::local(), Settings::lan(), Settings::wan(), Settings::default()] {
             assert_eq!(settings.check(), Ok(()));
         }
     }
 
     #[test]
-    fn a_knob_out_of_range_is_named() {
+    fn check_names_out_of_range_setting() {
         let mut settings = Settings::default();
         settings.association.liveness_timeout = settings.association.ping_interval;
         let error = settings.check().unwrap_err();

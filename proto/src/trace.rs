@@ -197,7 +197,7 @@ mod parent {
         use super::*;
 
         #[test]
-        fn a_long_state_loses_its_last_entries_and_none_is_cut_in_half() {
+        fn long_tracestate_is_truncated_at_entry_boundary() {
             let entry = format!("a={}", "x".repeat(198));
             let long = [&*entry; 3].join(",");
             assert_eq!(TraceState::new(&long).text(), [&*entry; 2].join(","));

@@ -126,7 +126,7 @@ mod tests {
     const ALL: Cursor = Cursor { after: None, wait_ms: 0 };
 
     #[tokio::test]
-    async fn answers_have_a_bound_and_leave_nothing_out() {
+    async fn responses_are_bounded_and_omit_no_entries() {
         let buffer = EntryBuffer::new(100);
         (0..5).for_each(|_| buffer.add(MAX_RESPONSE_BYTES / 2, |number| number));
         let (mut seen, mut next) = (Vec::new(), ALL);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_forgotten_is_counted() {
+    async fn evicted_entries_are_counted_as_missed() {
         let buffer = EntryBuffer::new(3);
         (0..5).for_each(|_| buffer.add(0, |number| number));
         let batch = buffer.after(Cursor { after: Some(1), ..ALL }).await;

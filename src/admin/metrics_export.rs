@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_round_trip_is_recorded_once_by_its_own_bound() {
+    fn each_round_trip_is_recorded_once_in_its_bucket() {
         let ms = Duration::from_millis;
         let round_trips = |one, two, count| RoundTrips {
             within: vec![(ms(1), one), (ms(10), two)],

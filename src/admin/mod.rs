@@ -233,7 +233,7 @@ mod tests {
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
-    async fn the_questions_of_one_who_is_gone_wait_no_longer() {
+    async fn long_poll_ends_when_caller_disconnects() {
         let network = InProcessNetwork::new();
         let builder = || Node::builder("Shop").transport(network.clone());
         let node = builder().listen("mem://shop:1").admin(Peers::Trusted).start().await.unwrap();

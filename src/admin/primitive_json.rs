@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_and_plain_values_are_shown() {
+    fn json_and_primitive_replies_convert_to_json() {
         let reply = |wire_name: &str, payload: &[u8]| {
             Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() }.to_json()
         };

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_asker_leaves_turns_to_others_and_gives_his_back() {
+    fn caller_leaves_permits_for_others_and_releases_on_drop() {
         let quota = RequestQuota::new(16);
         let acquire_all =
             |caller: &str| Vec::from_iter(std::iter::from_fn(|| quota.try_acquire(caller, 1)));

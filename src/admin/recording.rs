@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_comes_back_as_it_was() {
+    fn payload_survives_json_round_trip() {
         let json = &b"{\"sku\":\"t\xc3\xa9\"}\n"[..];
         for (format, payload) in
             [("json", json), ("json", b"\xff"), ("json", b"\0"), ("cbor", b""), ("cbor", b"\0a")]

@@ -327,14 +327,14 @@ mod tests {
     use crate::event::Reason;
 
     #[test]
-    fn labels_are_the_names_of_variants() {
+    fn labels_are_snake_case_variant_names() {
         assert_eq!(label(&format!("{:?}", Reason::UnknownPath)), "unknown_path");
         assert_eq!(label("HandshakeRefused { peer: None }"), "handshake_refused");
         assert_eq!(label("Up(Member)"), "up");
     }
 
     #[test]
-    fn a_report_of_another_version_is_read() {
+    fn report_with_unknown_and_missing_fields_is_parsed() {
         let report: NodeReport =
             serde_json::from_str(r#"{"node":"tcp://A@a:1","weather":"fine"}"#).unwrap();
         assert_eq!((report.node.as_str(), report.members.len()), ("tcp://A@a:1", 0));

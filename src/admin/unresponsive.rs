@@ -142,7 +142,7 @@ mod tests {
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
-    async fn an_actor_that_goes_on_with_one_message_while_asks_wait_is_named() {
+    async fn actor_stalled_on_message_with_pending_asks_is_reported() {
         static GATE: Notify = Notify::const_new();
         let builder = Node::builder("Shop").transport(InProcessNetwork::new());
         let node = builder.listen("mem://shop:1").start().await.unwrap();

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_cause_has_a_line_a_minute_and_takes_no_room_from_others() {
+    async fn repeated_key_logs_once_per_minute_without_using_shared_limit() {
         let throttle = Throttle::new(2);
         let lines = ["a", "a", "a", "b", "c"].map(|cause| throttle.admit_once(cause));
         assert_eq!(lines, [Some(None), None, None, Some(None), None]);
@@ -150,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn ever_more_causes_take_no_more_memory() {
+    fn tracked_keys_are_bounded() {
         let throttle = Throttle::new(u32::MAX);
         assert!((0..1000).all(|cause| throttle.admit_once(cause.to_string()).is_some()));
         assert_eq!(throttle.state.lock().keys.len(), MAX_KEYS);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn log_lines_are_limited_and_the_rest_is_counted() {
+    async fn lines_over_limit_are_suppressed_and_counted() {
         let throttle = Throttle::new(2);
         assert_eq!(
             [throttle.admit(), throttle.admit(), throttle.admit()],
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_goes_on_is_a_line_a_minute_with_its_count() {
+    async fn each_minute_admits_one_line_with_suppressed_count() {
         let (throttle, disabled) = (Throttle::each_minute(10), Throttle::each_minute(0));
         let mut lines = Vec::new();
         for _ in 0..121 {

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_silent_one_gives_way_and_a_busy_one_never_does() {
+    fn oldest_silent_connection_is_evicted_but_never_busy_connection() {
         let slots = ConnectionSlots::new("a test", 3, "a test", 0);
         let acquire = || slots.acquire("host");
         let [first, second, third] = [(); 3].map(|()| acquire().unwrap());
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_has_most_seats_gives_way_before_others_however_old() {
+    fn majority_host_is_evicted_before_older_connections() {
         let slots = ConnectionSlots::new("a test", 7, "a test", 0);
         let slow = ["ada", "bob"].map(|host| slots.acquire(host).unwrap());
         let crowd: Vec<_> = (0..100).map(|_| slots.acquire("scanner").unwrap()).collect();
@@ -238,7 +238,7 @@ mod tests {
 
     #[cfg(feature = "page")]
     #[test]
-    fn who_falls_silent_again_is_the_last_to_give_way() {
+    fn newly_silent_connection_is_evicted_last() {
         let slots = ConnectionSlots::new("a test", 2, "a test", 0);
         let [first, second] = [(); 2].map(|()| slots.acquire("host").unwrap());
         first.mark_busy();
@@ -249,7 +249,7 @@ mod tests {
 
     #[cfg(feature = "page")]
     #[test]
-    fn who_gives_way_in_one_place_does_so_in_both() {
+    fn eviction_from_one_pool_cancels_linked_slot() {
         let [slots, others] =
             [2, 1].map(|capacity| ConnectionSlots::new("a test", capacity, "a test", 0));
         let [first, second] = [(); 2].map(|()| slots.acquire("host").unwrap());

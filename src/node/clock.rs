@@ -232,7 +232,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_does_not_follow_a_clock_that_is_wrong_for_a_moment() {
+    async fn wall_clock_adopts_large_step_only_after_one_minute() {
         let test = TestClock::new(SystemTime::UNIX_EPOCH + 1_000_000 * SECOND);
         let clock = WallClock::from(&test);
         let seconds = async |after: Duration| {
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_of_a_test_is_set_stepped_and_drifts() {
+    async fn test_clock_can_be_set_stepped_and_made_to_drift() {
         let clock = TestClock::new(SystemTime::UNIX_EPOCH + 100 * SECOND);
         let seconds = || clock.since_1970().as_secs();
         tokio::time::sleep(5 * SECOND).await;

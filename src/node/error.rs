@@ -226,14 +226,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_that_has_no_room_for_its_cause_says_where_that_is() {
+    fn reason_without_details_refers_to_log() {
         for reason in [Reason::HandshakeRefused, Reason::Unreachable] {
             assert!(AskError::Failed(reason).to_string().contains("the log says why"), "{reason}");
         }
     }
 
     #[test]
-    fn an_ask_that_surely_did_not_run_is_told_from_one_that_may_have() {
+    fn may_have_run_distinguishes_uncertain_from_unprocessed_asks() {
         let unreached = AskError::Unreached { why: "Connection refused".to_owned() };
         for error in [
             AskError::Timeout(Duration::from_secs(1)),

@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_returns_the_report_says_by_its_exit_code_whether_all_was_done() {
+    fn exit_code_reflects_whether_shutdown_was_clean() {
         let code = |report: ShutdownReport| format!("{:?}", report.report());
         let clean = ShutdownReport { in_time: true, has_left: true, ..ShutdownReport::default() };
         assert_eq!(code(clean.clone()), format!("{:?}", ExitCode::SUCCESS));

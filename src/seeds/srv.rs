@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn server_failure_is_not_hidden_by_a_later_search_domain() {
+    async fn server_failure_is_not_hidden_by_later_search_domain() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let srv = Srv::new("shop").at(socket.local_addr().unwrap());
         tokio::spawn(async move {

@@ -66,7 +66,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn log_has_a_line_for_each_cause_and_one_for_the_end() {
+    async fn logs_each_new_error_and_recovery_once() {
         let (health, levels) = (Health::default(), Levels::default());
         let subscriber = tracing_subscriber::registry().with(levels.clone());
         let _guard = tracing::subscriber::set_default(subscriber);

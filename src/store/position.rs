@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_handled_if_one_of_two_has_noted_it_in_whatever_order() {
+    fn merged_position_contains_records_of_both_in_any_order() {
         let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..1_000 {
             let mut random_numbers =
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn gaps_go_with_records_whose_numbers_others_take() {
+    fn reusing_record_number_drops_later_gaps() {
         let mut position = position_with(&[1, 3, 6, 9]);
         position.mark_handled((1_000, 5));
         assert_eq!(position, Position { last: (1_000, 5), gaps: vec![(2, 2), (4, 4)] });
     }
 
     #[test]
-    fn only_the_last_gaps_are_remembered() {
+    fn oldest_gaps_are_dropped_beyond_limit() {
         let numbers: Vec<_> = (1..=MAX_GAPS as u64 + 1).map(|half| 2 * half).collect();
         let position = position_with(&numbers);
         assert!(position.contains((10, 1)) && position.has_skipped((30, 3)));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_leave_one_after_the_other_and_never_overtake() {
+    async fn bytes_are_sent_sequentially_and_never_reordered() {
         let (mut pacer, now, ms) = (Pacer::new(), Instant::now(), Duration::from_millis);
         let rate = NonZeroU64::new(1_000);
         assert_eq!(pacer.due(100, ms(50), rate), now + ms(150));

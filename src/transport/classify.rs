@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_of_a_link_error_overrides_its_wording() {
+    fn link_error_kind_overrides_wording() {
         let typed =
             || io::Error::from(LinkError::new(LinkErrorKind::Timeout, "no certificate yet"));
         assert_eq!(classify(&typed()).kind(), LinkErrorKind::Timeout);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn unclassified_error_is_judged_by_whole_words() {
+    fn untyped_error_is_classified_by_whole_words() {
         let kind = |message| dial_kind(io::Error::other(message));
         assert_eq!(kind("bad certificate, closing"), LinkErrorKind::Authentication);
         assert_eq!(kind("there is no /run/secrets/certificate-1.sock"), LinkErrorKind::Connect);

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_an_older_generation_leaves_the_newer_registration() {
+    fn removing_old_generation_keeps_new_registration() {
         let mut listeners = Listeners::default();
         let (_, old) = listeners.register(&endpoint(), mpsc::channel(1).0).unwrap();
         listeners.remove(&endpoint(), old);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn free_ports_are_dealt_round_and_run_out() {
+    fn free_port_search_wraps_around_until_exhausted() {
         assert_eq!(free_port_after(0, |_| false), Some(FIRST_PORT));
         assert_eq!(free_port_after(FIRST_PORT, |_| false), Some(FIRST_PORT + 1));
         assert_eq!(free_port_after(u16::MAX, |_| false), Some(FIRST_PORT));

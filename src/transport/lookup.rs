@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtime_ends_while_a_name_server_does_not_answer() {
+    fn pending_lookup_does_not_block_runtime_shutdown() {
         let (started_tx, started_rx) = mpsc::channel();
         let (response_tx, response_rx) = mpsc::channel::<()>();
         let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_and_numbers_have_addresses() {
+    async fn resolves_host_names_and_ip_literals() {
         let addresses = lookup_host("localhost", 7).await.unwrap();
         assert!(
             addresses.iter().all(|address| address.ip().is_loopback() && address.port() == 7)

@@ -431,14 +431,14 @@ mod tests {
     use super::{Link, TransportError};
 
     #[test]
-    fn an_error_keeps_its_cause_as_source() {
+    fn error_exposes_cause_as_source() {
         let error = TransportError::Accept { source: std::io::Error::other("descriptors") };
         assert_eq!(error.to_string(), "cannot accept a link");
         assert_eq!(error.source().unwrap().to_string(), "descriptors");
     }
 
     #[test]
-    fn a_scheme_error_names_both_schemes() {
+    fn scheme_error_names_both_schemes() {
         assert!(TransportError::check_scheme("tcp", "tcp").is_ok());
         let error = TransportError::check_scheme("tcp", "mem").unwrap_err();
         assert_eq!(error.to_string(), "scheme `mem` is not served by the `tcp` transport");
@@ -446,7 +446,7 @@ mod tests {
 
     #[cfg(feature = "tcp")]
     #[test]
-    fn a_link_between_an_address_and_itself_is_one_within_the_machine() {
+    fn link_with_equal_local_and_remote_ip_is_local() {
         let is_local = |local: Option<&str>, remote: &str| {
             let link = Link::new(tokio::io::empty(), tokio::io::sink(), remote);
             link.with_ips(local.map(|local| local.parse().unwrap()), remote.parse().unwrap())
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_shows_its_remote_and_not_its_bytes() {
+    fn link_debug_output_shows_only_remote() {
         let link = Link::new(tokio::io::empty(), tokio::io::sink(), "10.0.0.1:7");
         assert_eq!(link.remote(), "10.0.0.1:7");
         assert_eq!(format!("{link:?}"), r#"Link { remote: "10.0.0.1:7", .. }"#);

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_may_be_whom_its_certificate_names() {
+    fn peer_may_claim_only_addresses_in_its_certificate() {
         for (name, address, expected) in [
             ("web-1.shop", "tls://Shop@web-1.shop:1", true),
             ("WEB-1.Shop", "tls://Shop@web-1.shop:1", true),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_covered_before_it_is_proved_and_the_first_proof_counts() {
+    fn no_address_is_covered_before_proof_and_first_proof_wins() {
         let (peer, address) = (PeerNames::default(), "tls://Shop@web:1".parse().unwrap());
         assert!(!peer.cover(&address));
         peer.clone().prove(vec!["db".to_owned()], MayBe::Anybody);
@@ -199,7 +199,7 @@ mod tests {
 
     #[cfg(feature = "admin")]
     #[test]
-    fn who_has_no_name_is_shown_by_the_subject_of_the_certificate() {
+    fn peer_without_names_is_described_by_subject() {
         for (names, owner) in [
             (vec![], "the certificate of CN=alice, without an alternative name that counts"),
             (vec!["alice.shop".to_owned()], "alice.shop"),

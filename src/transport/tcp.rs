@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_sides_get_their_socket_options() {
+    async fn socket_options_are_set_on_both_sides() {
         let settings = TcpSettings {
             keepalive: Some(Duration::ZERO),
             user_timeout: Some(Duration::from_secs(20)),
@@ -463,7 +463,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn times_beyond_what_the_system_takes_are_cut_and_leave_the_other_options_set() {
+    async fn excessive_durations_are_clamped_and_other_options_still_set() {
         let settings = TcpSettings {
             keepalive: Some(Duration::MAX),
             user_timeout: Some(Duration::MAX),
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_address_does_not_hide_the_next_one() {
+    async fn dial_falls_back_to_next_address() {
         let transport = TcpTransport::new();
         let (_held, dead) = reserve_port();
         let (_acceptor, live) = acceptor(&transport);
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_dial_says_for_each_address_of_a_name_what_the_system_says() {
+    async fn dial_error_lists_os_error_for_each_address() {
         let transport = with_hosts(&[[127, 0, 0, 1], [127, 0, 0, 2]], Duration::ZERO);
         let (_held, dead) = reserve_port();
         let to = format!("tcp://Shop@web:{}", dead.port()).parse().unwrap();
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn localhost_never_leads_to_another_machine() {
+    async fn localhost_resolves_only_to_loopback() {
         let to: crate::Address = "tcp://Shop@localhost:2551".parse().unwrap();
         let spoofed = with_hosts(&[[203, 0, 113, 1]], Duration::ZERO);
         // Every dial starts with this lookup.
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_local_address_keeps_its_zone() {
+    async fn link_local_address_keeps_zone() {
         let zoned = SocketAddr::V6(SocketAddrV6::new("fe80::1".parse().unwrap(), 0, 0, 7));
         let resolver =
             Resolver::new(MockLookup { addresses: vec![zoned], ..MockLookup::default() });
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_address_of_a_name_gets_its_turn_and_a_redial_begins_with_another() {
+    async fn dial_tries_all_addresses_and_redial_tries_failed_one_last() {
         let transport = with_hosts(&[[127, 0, 0, 2], [127, 0, 0, 1]], Duration::ZERO);
         let (_acceptor, live) = acceptor(&transport);
         let to = format!("tcp://Shop@web:{}", live.port()).parse().unwrap();
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_name_server_costs_the_first_dial_and_not_the_next() {
+    async fn slow_dns_delays_only_first_dial() {
         let delay = Duration::from_secs(15);
         let transport = with_hosts(&[[127, 0, 0, 1]], delay);
         let (_acceptor, live) = acceptor(&transport);
@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_taken_address_is_not_evaded_through_the_next_one() {
+    async fn bind_does_not_fall_back_when_address_is_in_use() {
         let transport = TcpTransport::new();
         let (_acceptor, taken) = acceptor(&transport);
         let error = transport.bind_first(&[taken, LOOPBACK]).unwrap_err();
@@ -576,14 +576,14 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn a_socket_connected_to_itself_is_recognised() {
+    async fn self_connected_socket_is_detected() {
         let (socket, address) = reserve_port();
         let stream = socket.connect(address).await.unwrap();
         assert!(is_self_connected(&stream).unwrap());
     }
 
     #[tokio::test]
-    async fn who_calls_over_ipv4_has_such_an_address_whatever_the_node_listens_on() {
+    async fn dual_stack_listener_reports_ipv4_peer_as_ipv4() {
         let dual_stack = TcpTransport::default().listen(&"tcp://[::]:0".parse().unwrap()).await;
         // Some machines do not support IPv6.
         let Ok(mut listener) = dual_stack else { return };

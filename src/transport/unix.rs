@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_that_can_be_dialled_is_named_if_it_is_of_another_user() {
+    async fn live_socket_is_reported_only_if_owned_by_another_user() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
@@ -321,7 +321,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn nobody_else_can_dial_a_socket_in_its_first_moment() {
+    async fn socket_is_created_with_restricted_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_in_the_way_of_a_socket_is_named_unless_somebody_listens() {
+    async fn occupied_socket_path_is_described_unless_in_use() {
         let directory = tempfile::tempdir().unwrap();
         let sockets = UnixSockets::new(directory.path());
         let bind = |port| sockets.bind(&format!("unix://web:{port}").parse().unwrap());
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn where_everybody_may_make_files_only_own_nodes_are_dialled() {
+    fn world_writable_directory_allows_only_trusted_listeners() {
         let world_writable = tempfile::tempdir().unwrap();
         fs::set_permissions(&world_writable, Permissions::from_mode(0o1777)).unwrap();
         let nested = world_writable.path().join("shop");

@@ -86,7 +86,7 @@ async fn spawn() -> (Addr<ActixTill>, mpsc::UnboundedReceiver<Terminated>) {
 }
 
 #[tokio::test]
-async fn an_actix_actor_is_an_actor_of_its_node() {
+async fn registered_actix_actor_handles_remote_messages() {
     let (ada, (till, _terminations)) = (start().await, spawn().await);
     let till = adapter::actix(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
@@ -94,7 +94,7 @@ async fn an_actix_actor_is_an_actor_of_its_node() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_watched_actor_elsewhere_is_a_message() {
+async fn watching_remote_actor_delivers_terminated_message() {
     let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
     let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
@@ -105,7 +105,7 @@ async fn the_end_of_a_watched_actor_elsewhere_is_a_message() {
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_waits_for_its_actix_actors() {
+async fn shutdown_waits_for_actix_actors() {
     let (ada, till, (sender, _terminations)) =
         (start().await, Till::default(), mpsc::unbounded_channel());
     let sleeps = Arc::clone(&till.sleeps);
@@ -115,14 +115,14 @@ async fn a_node_that_shuts_down_waits_for_its_actix_actors() {
 }
 
 #[tokio::test]
-async fn what_an_actix_actor_leaves_undone_is_counted() {
+async fn shutdown_counts_unhandled_actix_messages() {
     let (ada, (till, _terminations)) = (start().await, spawn().await);
     let path = adapter::actix(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
     check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
-async fn an_actix_actor_that_is_restarted_keeps_its_path() {
+async fn restarted_actix_actor_keeps_its_path() {
     let (ada, bob, (sender, _terminations)) =
         (start().await, start().await, mpsc::unbounded_channel());
     let till = run_in_system(|| Supervisor::start(|_| ActixTill(Till::default(), sender))).await;
@@ -163,7 +163,7 @@ impl Handler<Count> for Slow {
 }
 
 #[tokio::test]
-async fn asks_wait_in_front_of_an_actix_actor_that_does_not_answer() {
+async fn concurrent_asks_to_actix_actor_are_limited() {
     let (ada, bob) = (start().await, start().await);
     let (started, reply_permits) = (Arc::new(AtomicU32::new(0)), Arc::new(Semaphore::new(0)));
     let slow = Slow { started: Arc::clone(&started), reply_permits: Arc::clone(&reply_permits) };

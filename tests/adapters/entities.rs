@@ -77,7 +77,7 @@ async fn exercise_entities(
 }
 
 #[tokio::test]
-async fn kameo_actors_are_entities() {
+async fn kameo_actors_work_as_entities() {
     let counters = Counters::default();
     let builder = |node: &Node| {
         let counters = counters.clone();
@@ -115,7 +115,7 @@ async fn remembered_entity_restarts_when_its_idle_actor_dies() {
 }
 
 #[tokio::test]
-async fn ractor_actors_are_entities() {
+async fn ractor_actors_work_as_entities() {
     let counters = Counters::default();
     let builder = |node: &Node| {
         let counters = counters.clone();
@@ -131,7 +131,7 @@ async fn ractor_actors_are_entities() {
 }
 
 #[tokio::test]
-async fn actix_actors_are_entities() {
+async fn actix_actors_work_as_entities() {
     let (counters, arbiter) = (Counters::default(), run_in_system(Arbiter::current).await);
     let builder = |node: &Node| {
         let (counters, arbiter) = (counters.clone(), arbiter.clone());

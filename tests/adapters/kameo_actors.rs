@@ -95,7 +95,7 @@ fn spawn() -> (ActorRef<KameoTill>, mpsc::UnboundedReceiver<(ActorId, bool)>) {
 }
 
 #[tokio::test]
-async fn a_kameo_actor_is_an_actor_of_its_node() {
+async fn registered_kameo_actor_handles_remote_messages() {
     let (ada, (till, _died)) = (start().await, spawn());
     let till = adapter::kameo(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
@@ -103,7 +103,7 @@ async fn a_kameo_actor_is_an_actor_of_its_node() {
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_waits_for_its_kameo_actors() {
+async fn shutdown_waits_for_kameo_actors() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
         let (ada, till, (links, _died)) =
             (start().await, Till::default(), mpsc::unbounded_channel());
@@ -135,7 +135,7 @@ impl Message<Add> for ShutdownActor {
 }
 
 #[tokio::test]
-async fn a_kameo_actor_that_shuts_its_node_down_is_not_waited_for() {
+async fn shutdown_does_not_wait_for_kameo_actor_that_called_it() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
         let (ada, bob, (report, mut reports)) =
             (start().await, start().await, mpsc::unbounded_channel());
@@ -149,7 +149,7 @@ async fn a_kameo_actor_that_shuts_its_node_down_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn what_a_kameo_actor_leaves_undone_is_counted() {
+async fn shutdown_counts_unhandled_kameo_messages() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
         let (ada, till, (links, _died)) =
             (start().await, Till::default(), mpsc::unbounded_channel());
@@ -160,7 +160,7 @@ async fn what_a_kameo_actor_leaves_undone_is_counted() {
 }
 
 #[tokio::test]
-async fn what_it_has_done_is_not_counted_with_that_though_its_mailbox_has_no_bound() {
+async fn unhandled_count_excludes_handled_messages_with_unbounded_mailbox() {
     let (ada, till, (links, _died)) = (start().await, Till::default(), mpsc::unbounded_channel());
     let sleeps = Arc::clone(&till.sleeps);
     let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox::unbounded());
@@ -174,7 +174,7 @@ async fn what_it_has_done_is_not_counted_with_that_though_its_mailbox_has_no_bou
 }
 
 #[tokio::test]
-async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
+async fn restarted_kameo_actor_keeps_its_path() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
     let factory = move || KameoTill { till: Till::default(), links: links.clone() };
@@ -193,7 +193,7 @@ async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
 
 /// kameo restarts such an actor, but no longer delivers messages to it.
 #[tokio::test]
-async fn a_supervised_kameo_actor_that_was_stopped_gracefully_leaves_its_group() {
+async fn gracefully_stopped_supervised_actor_leaves_its_group() {
     let (ada, (supervisor, _died), till) = (start().await, spawn(), Till::default());
     let ((links, _died), sleeps) = (mpsc::unbounded_channel(), Arc::clone(&till.sleeps));
     let factory = move || KameoTill {
@@ -211,7 +211,7 @@ async fn a_supervised_kameo_actor_that_was_stopped_gracefully_leaves_its_group()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_long_ago() {
+async fn stop_with_supervisor_does_not_report_earlier_panic() {
     let builder = Node::builder("Tills").transport(InProcessNetwork::new());
     let (ada, (supervisor, _died)) =
         (builder.listen("mem://ada:1").start().await.unwrap(), spawn());
@@ -229,7 +229,7 @@ async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_
 
 /// The cause must be correct even if the last run handled only a single message.
 #[tokio::test]
-async fn who_watches_a_kameo_actor_hears_how_its_last_run_has_ended() {
+async fn watcher_receives_stop_cause_of_last_run() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
     for panics in [[true, false], [false, true]] {
@@ -252,7 +252,7 @@ async fn who_watches_a_kameo_actor_hears_how_its_last_run_has_ended() {
 }
 
 #[tokio::test]
-async fn a_record_that_makes_a_kameo_actor_panic_is_set_aside_with_these_words() {
+async fn record_that_panics_kameo_actor_is_parked_with_reason() {
     let (ada, (supervisor, _died)) = (start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();
     let factory = move || KameoTill { till: Till::default(), links: links.clone() };
@@ -266,7 +266,7 @@ async fn a_record_that_makes_a_kameo_actor_panic_is_set_aside_with_these_words()
 }
 
 #[tokio::test]
-async fn a_kameo_handler_that_panics_answers_at_once() {
+async fn kameo_handler_panic_fails_ask_immediately() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
     let remote = bob.resolve(path).unwrap();
@@ -275,7 +275,7 @@ async fn a_kameo_handler_that_panics_answers_at_once() {
 }
 
 #[tokio::test]
-async fn an_error_for_nobody_does_not_stop_a_kameo_actor() {
+async fn handler_error_on_tell_does_not_stop_kameo_actor() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
     let actor = adapter::kameo(&till).accept::<Add>().accept::<Count>();
     let remote = bob.resolve(actor.register(&ada, "/user/till").unwrap()).unwrap();
@@ -335,7 +335,7 @@ impl Message<Pin> for KameoTill {
 }
 
 #[tokio::test]
-async fn the_log_has_the_words_of_an_error_and_never_its_content() {
+async fn log_shows_error_message_but_never_error_payload() {
     let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
     let actor = adapter::kameo(&till).accept::<Withdraw>().accept::<Pin>();
     let remote = bob.resolve(actor.register(&ada, "/user/purse").unwrap()).unwrap();
@@ -348,7 +348,7 @@ async fn the_log_has_the_words_of_an_error_and_never_its_content() {
 }
 
 #[tokio::test]
-async fn a_kameo_actor_killed_at_work_fails_every_ask_and_frees_its_path() {
+async fn killing_busy_kameo_actor_fails_all_asks_and_frees_path() {
     let (ada, bob) = (start().await, start().await);
     for _ in 0..20 {
         let (till, _died) = spawn();
@@ -373,7 +373,7 @@ async fn a_kameo_actor_killed_at_work_fails_every_ask_and_frees_its_path() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_linked_actor_elsewhere_is_a_dead_link() {
+async fn termination_of_linked_remote_actor_calls_on_link_died() {
     let (ada, bob) = (start().await, start().await);
     let (till, mut died) = spawn();
     for (scenario, is_normal) in [("stop", true), ("panic", false), ("loss", false)] {
@@ -394,7 +394,7 @@ async fn the_end_of_a_linked_actor_elsewhere_is_a_dead_link() {
 }
 
 #[tokio::test]
-async fn the_end_of_its_own_node_kills_no_link() {
+async fn local_node_shutdown_does_not_call_on_link_died() {
     let (ada, bob) = (start().await, start().await);
     let (till, mut died) = spawn();
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();

@@ -74,7 +74,7 @@ async fn spawn() -> (ActorRef<TillMsg>, mpsc::UnboundedReceiver<String>) {
 }
 
 #[tokio::test]
-async fn a_ractor_actor_is_an_actor_of_its_node() {
+async fn registered_ractor_actor_handles_remote_messages() {
     let (ada, (till, _terminations)) = (start().await, spawn().await);
     let till = adapter::ractor(&till).accept(TillMsg::Add).answer(TillMsg::Count).capacity(10);
     let path = till.answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
@@ -82,7 +82,7 @@ async fn a_ractor_actor_is_an_actor_of_its_node() {
 }
 
 #[tokio::test]
-async fn a_ractor_handler_that_panics_answers_at_once() {
+async fn ractor_handler_panic_fails_ask_immediately() {
     let (ada, bob, (till, _terminations)) = (start().await, start().await, spawn().await);
     let path = adapter::ractor(&till).answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
     let remote = bob.resolve(path).unwrap();
@@ -91,7 +91,7 @@ async fn a_ractor_handler_that_panics_answers_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_waits_for_its_ractor_actors() {
+async fn shutdown_waits_for_ractor_actors() {
     let (ada, till, (sender, _terminations)) =
         (start().await, Till::default(), mpsc::unbounded_channel());
     let sleeps = Arc::clone(&till.sleeps);
@@ -101,14 +101,14 @@ async fn a_node_that_shuts_down_waits_for_its_ractor_actors() {
 }
 
 #[tokio::test]
-async fn what_a_ractor_actor_leaves_undone_is_counted() {
+async fn shutdown_counts_unhandled_ractor_messages() {
     let (ada, (till, _terminations)) = (start().await, spawn().await);
     let path = adapter::ractor(&till).accept(TillMsg::Sleep).register(&ada, "/user/till").unwrap();
     check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
-async fn an_actor_that_could_be_told_nothing_is_not_registered() {
+async fn registration_rejects_missing_or_duplicate_message_types() {
     let (ada, (till, _terminations)) = (start().await, spawn().await);
     let nothing = adapter::ractor(&till).register(&ada, "/user/till");
     assert!(matches!(nothing, Err(RegisterError::AcceptsNothing)), "{nothing:?}");
@@ -119,7 +119,7 @@ async fn an_actor_that_could_be_told_nothing_is_not_registered() {
 }
 
 #[tokio::test]
-async fn a_flood_waits_in_front_of_a_ractor_actor_that_does_nothing() {
+async fn capacity_limits_messages_outstanding_at_ractor_actor() {
     let (ada, bob) = (start().await, start().await);
     let (sender, mut held) = mpsc::unbounded_channel();
     struct HoldingActor(mpsc::UnboundedSender<Received<Add>>);
@@ -157,7 +157,7 @@ async fn a_flood_waits_in_front_of_a_ractor_actor_that_does_nothing() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_supervised_actor_elsewhere_is_an_event() {
+async fn termination_of_supervised_remote_actor_emits_event() {
     let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
     let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
@@ -169,7 +169,7 @@ async fn the_end_of_a_supervised_actor_elsewhere_is_an_event() {
 }
 
 #[tokio::test]
-async fn the_end_of_its_own_node_is_no_end_of_a_supervised_actor() {
+async fn local_node_shutdown_emits_no_supervision_event() {
     let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();
     let remote = bob.resolve(ada.path("/user/one")).unwrap();

@@ -173,7 +173,7 @@ impl tellwire::node::Actor<NativeMessage> for Native {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn actors_of_all_kinds_pass_a_token_round_and_learn_who_has_gone() {
+async fn mixed_framework_ring_passes_token_and_detects_terminations() {
     let (events, mut log) = mpsc::unbounded_channel();
     let nodes = [start().await, start().await, start().await, start().await];
     let member = |index: usize, name| {

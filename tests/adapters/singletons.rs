@@ -147,7 +147,7 @@ async fn check_leave_and_down(
 }
 
 #[tokio::test]
-async fn a_kameo_actor_runs_once_in_the_cluster() {
+async fn kameo_actor_works_as_singleton() {
     let counters = Counters::default();
     let start_singleton = |node: &Node| {
         let counters = counters.clone();
@@ -166,7 +166,7 @@ async fn a_kameo_actor_runs_once_in_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_ractor_actor_runs_once_in_the_cluster() {
+async fn ractor_actor_works_as_singleton() {
     let counters = Counters::default();
     let start_singleton = |node: &Node| {
         let counters = counters.clone();
@@ -185,7 +185,7 @@ async fn a_ractor_actor_runs_once_in_the_cluster() {
 }
 
 #[tokio::test]
-async fn an_actix_actor_runs_once_in_the_cluster() {
+async fn actix_actor_works_as_singleton() {
     let (counters, arbiter) = (Counters::default(), run_in_system(Arbiter::current).await);
     let start_singleton = |node: &Node| {
         let (counters, arbiter) = (counters.clone(), arbiter.clone());

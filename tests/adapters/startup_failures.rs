@@ -84,7 +84,7 @@ async fn wait_for_problem(node: &Node, code: Code) -> Diagnostic {
 }
 
 #[tokio::test]
-async fn the_log_says_why_a_kameo_actor_has_not_started() {
+async fn kameo_actor_start_failure_is_logged() {
     for panics in [false, true] {
         let (log, node) = (Log::start(), start().await);
         let register = |actor: &ActorRef<FailingActor>, path: &str| {
@@ -99,7 +99,7 @@ async fn the_log_says_why_a_kameo_actor_has_not_started() {
 }
 
 #[tokio::test]
-async fn what_is_sent_to_an_actor_whose_start_fails_is_a_dead_letter_and_costs_no_try() {
+async fn failed_start_dead_letters_messages_without_using_retry_attempt() {
     let node = start().await;
     let register = |is_kameo: bool, path: &str| {
         let path = if is_kameo {
@@ -187,7 +187,7 @@ async fn ractor_singleton_that_stops_at_startup_is_reported() {
 
 #[cfg(feature = "entities")]
 #[tokio::test]
-async fn the_log_says_why_a_kameo_entity_has_not_started() {
+async fn kameo_entity_start_failure_is_logged() {
     let (log, node) = (Log::start(), start().await);
     node.cluster().join([node.address()]).await.unwrap();
     let spawn = |_| <FailingActor as Spawn>::spawn(FailingActor(false));

@@ -44,7 +44,7 @@ impl Service<Count> for SerialService {
 }
 
 #[tokio::test]
-async fn a_service_answers_as_fast_as_it_is_ready() {
+async fn service_is_called_only_when_ready() {
     let (ada, bob, service) = (start().await, start().await, SerialService::default());
     ada.spawn("/user/narrow", adapter::tower(service.clone())).unwrap();
     let remote = bob.resolve(ada.path("/user/narrow")).unwrap();

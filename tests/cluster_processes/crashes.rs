@@ -3,7 +3,7 @@
 use crate::{NEVER_MS, member, process_cluster};
 
 #[tokio::test]
-async fn a_killed_process_becomes_unreachable_is_downed_and_removed() {
+async fn killed_process_becomes_unreachable_then_downed_and_removed() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await;
     cluster.form(0..3).await;
@@ -17,7 +17,7 @@ async fn a_killed_process_becomes_unreachable_is_downed_and_removed() {
 }
 
 #[tokio::test]
-async fn the_last_of_six_goes_when_five_crash_at_once() {
+async fn survivor_downs_itself_when_five_of_six_crash() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(6).await;
     cluster.form(0..6).await;
@@ -27,7 +27,7 @@ async fn the_last_of_six_goes_when_five_crash_at_once() {
 }
 
 #[tokio::test]
-async fn a_process_that_is_paused_comes_back_and_nobody_is_downed() {
+async fn paused_process_recovers_without_downing() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await.with(member::STABLE_AFTER, NEVER_MS);
     cluster.form(0..3).await;
@@ -40,7 +40,7 @@ async fn a_process_that_is_paused_comes_back_and_nobody_is_downed() {
 }
 
 #[tokio::test]
-async fn a_process_that_is_paused_for_too_long_stops_when_it_wakes() {
+async fn process_paused_too_long_stops_on_resume() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await;
     cluster.form(0..3).await;

@@ -3,7 +3,7 @@
 use crate::{acquire_permit, member, process_cluster};
 
 #[tokio::test]
-async fn a_coordinator_that_has_stood_still_moves_nothing() {
+async fn coordinator_moves_no_shards_after_process_pause() {
     let _permit = acquire_permit().await;
     let mut cluster = process_cluster(4).await.with(member::ENTITIES, 1);
     // Member 0 forms the cluster, so it is the oldest member and becomes the coordinator.

@@ -19,7 +19,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test]
-async fn nodes_in_three_processes_talk_through_proxies_and_end_on_command() {
+async fn three_processes_communicate_through_proxies_and_exit_on_command() {
     let controller = Controller::start(NAMES).await.unwrap();
     let mut nodes: Vec<Process> = NAMES.iter().map(|name| node(name, &controller)).collect();
     controller.joined(LONG_TIMEOUT).await.unwrap();
@@ -38,7 +38,7 @@ async fn nodes_in_three_processes_talk_through_proxies_and_end_on_command() {
 }
 
 #[tokio::test]
-async fn a_killed_process_is_missing_at_the_barrier() {
+async fn killed_process_is_missing_at_barrier() {
     let controller = Controller::start(NAMES).await.unwrap();
     let mut nodes: Vec<Process> = NAMES.iter().map(|name| node(name, &controller)).collect();
     controller.wait("heard", LONG_TIMEOUT).await.unwrap();
@@ -94,7 +94,7 @@ async fn node_main() {
 }
 
 #[tokio::test]
-async fn a_process_that_ends_too_early_is_reported_at_once_with_what_it_said() {
+async fn early_exit_is_reported_immediately_with_output() {
     let mut failing = sh("echo getting up; echo trouble >&2; exit 7");
     match failing.line(|line| line == "ready", LONG_TIMEOUT).await.unwrap_err() {
         ProcessError::EndedEarly { name, status, output } => {
@@ -106,7 +106,7 @@ async fn a_process_that_ends_too_early_is_reported_at_once_with_what_it_said() {
 }
 
 #[tokio::test]
-async fn a_process_that_says_nothing_is_late_at_its_own_deadline() {
+async fn waiting_for_silent_process_times_out() {
     let mut silent = sh("echo early; exec sleep 600");
     assert_eq!(silent.line(|line| line == "early", LONG_TIMEOUT).await.unwrap(), "early");
     let error = silent.line(|line| line == "ready", SHORT_TIMEOUT).await.unwrap_err();
@@ -116,7 +116,7 @@ async fn a_process_that_says_nothing_is_late_at_its_own_deadline() {
 }
 
 #[tokio::test]
-async fn orders_are_heard_in_order_and_end_with_the_one_who_gives_them() {
+async fn commands_arrive_in_order_and_fail_after_kill() {
     let echo = Process::this_test("harness::says_its_orders", "echo").env("ORDERS", "1");
     let mut echo = echo.start().unwrap();
     for command in ["first", "second ü"] {
@@ -143,7 +143,7 @@ async fn says_its_orders() {
 }
 
 #[tokio::test]
-async fn lines_are_given_in_order_and_once() {
+async fn lines_are_returned_in_order_exactly_once() {
     let mut counting = sh("echo 1; echo 2; echo 3");
     for expected in ["1", "2", "3"] {
         assert_eq!(counting.line(|_| true, LONG_TIMEOUT).await.unwrap(), expected);
@@ -166,7 +166,7 @@ async fn output_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_dropped_process_is_killed() {
+async fn dropped_process_is_killed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let controller = Controller::start(["ada"]).await.unwrap();
     let orphan = Process::this_test("harness::holds_a_link", "ada")
@@ -190,7 +190,7 @@ async fn holds_a_link() {
 }
 
 #[tokio::test]
-async fn a_process_ends_when_its_parent_is_gone() {
+async fn process_exits_when_parent_dies() {
     let controller = Controller::start(["ada"]).await.unwrap();
     // The intermediate parent is killed, and its child then reads end-of-file on stdin.
     let test = std::env::current_exe().unwrap();
@@ -219,7 +219,7 @@ async fn waits_for_its_parent() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_paused_process_says_nothing_until_it_is_resumed() {
+async fn paused_process_produces_no_output_until_resumed() {
     let mut counting = sh("while :; do echo tick; done");
     counting.line(|_| true, LONG_TIMEOUT).await.unwrap();
     counting.pause().await.unwrap();
@@ -231,7 +231,7 @@ async fn a_paused_process_says_nothing_until_it_is_resumed() {
 }
 
 #[tokio::test]
-async fn what_cannot_start_says_so() {
+async fn missing_program_returns_start_error() {
     let missing = Process::program("/no/such/program", "missing").start().unwrap_err();
     assert!(matches!(missing, ProcessError::Start { .. }), "{missing}");
     let missing = Process::example("no_such_example", "missing").start().unwrap_err();

@@ -8,7 +8,7 @@ use crate::process_cluster::NAMES;
 use crate::{NEVER_MS, member, process_cluster};
 
 #[tokio::test]
-async fn nodes_join_all_at_once_and_in_any_order() {
+async fn nodes_join_concurrently_in_any_order() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(6).await.with(member::STABLE_AFTER, NEVER_MS);
     cluster.start(0..5).await;
@@ -24,7 +24,7 @@ async fn nodes_join_all_at_once_and_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_is_late_is_waited_for() {
+async fn nodes_wait_for_late_first_seed() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await.with(member::STABLE_AFTER, NEVER_MS);
     cluster.start(1..3).await;
@@ -43,7 +43,7 @@ async fn a_first_seed_that_is_late_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_restarts_rejoins_what_is_there() {
+async fn restarted_first_seed_rejoins_existing_cluster() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await;
     cluster.form(0..3).await;
@@ -55,7 +55,7 @@ async fn a_first_seed_that_restarts_rejoins_what_is_there() {
 }
 
 #[tokio::test]
-async fn a_seed_that_restarts_while_parted_waits_for_the_cluster_it_knows() {
+async fn seed_restarted_during_partition_rejoins_original_cluster() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(4).await;
     cluster.form(0..4).await;
@@ -70,7 +70,7 @@ async fn a_seed_that_restarts_while_parted_waits_for_the_cluster_it_knows() {
 }
 
 #[tokio::test]
-async fn a_quick_restart_with_other_roles_leaves_one_member_with_the_new_ones() {
+async fn quick_restart_with_new_roles_replaces_member() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(3).await;
     cluster.start(0..2).await;
@@ -88,7 +88,7 @@ async fn a_quick_restart_with_other_roles_leaves_one_member_with_the_new_ones() 
 }
 
 #[tokio::test]
-async fn a_joiner_comes_weakly_up_while_a_member_is_unreachable() {
+async fn joiner_becomes_weakly_up_while_member_is_unreachable() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(4).await.with(member::STABLE_AFTER, NEVER_MS);
     cluster.form(0..3).await;
@@ -106,7 +106,7 @@ async fn a_joiner_comes_weakly_up_while_a_member_is_unreachable() {
 }
 
 #[tokio::test]
-async fn clusters_that_were_formed_apart_become_one() {
+async fn separately_formed_clusters_merge() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(4).await;
     cluster.start(0..4).await;
@@ -121,7 +121,7 @@ async fn clusters_that_were_formed_apart_become_one() {
 }
 
 #[tokio::test]
-async fn clusters_of_different_names_refuse_each_other_with_the_reason_on_each_sides() {
+async fn clusters_with_different_names_both_report_refusal_reason() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(2).await;
     cluster.start_with_env(0, &[(member::SYSTEM, "Shop")]).await;

@@ -14,7 +14,7 @@ use crate::acquire_permit;
 /// Kills the writer and the ledger at random moments, then compares their journals. The environment
 /// variable `KILLS` sets the number of rounds.
 #[tokio::test]
-async fn books_of_both_sides_agree_whoever_is_killed() {
+async fn writer_and_ledger_journals_agree_after_random_kills() {
     let _permit = acquire_permit().await;
     let kills: u32 = env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use crate::process_cluster::NAMES;
 use crate::{NEVER_MS, member, process_cluster};
 
 #[tokio::test]
-async fn the_leader_leaves_and_another_one_leads() {
+async fn new_leader_takes_over_after_leader_leaves() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(4).await.with(member::STABLE_AFTER, NEVER_MS);
     cluster.form(0..4).await;
@@ -30,7 +30,7 @@ async fn the_leader_leaves_and_another_one_leads() {
 }
 
 #[tokio::test]
-async fn who_leaves_while_others_are_parted_is_let_go_when_that_is_resolved() {
+async fn leave_during_partition_completes_after_downing() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(5).await;
     cluster.form(0..5).await;

@@ -5,7 +5,7 @@ use tellwire::testkit::proxy::Cut;
 use crate::{NEVER_MS, member, process_cluster};
 
 #[tokio::test]
-async fn a_partition_that_heals_in_time_costs_nobody() {
+async fn partition_that_heals_in_time_downs_no_member() {
     for cut in [Cut::Silent, Cut::Reset] {
         let _permit = crate::acquire_permit().await;
         let mut cluster = process_cluster(5).await.with(member::STABLE_AFTER, NEVER_MS);
@@ -22,7 +22,7 @@ async fn a_partition_that_heals_in_time_costs_nobody() {
 }
 
 #[tokio::test]
-async fn lost_members_are_looked_for_before_their_back_off_is_over() {
+async fn unreachable_members_are_redialled_before_backoff_expires() {
     let _permit = crate::acquire_permit().await;
     let cluster = process_cluster(5).await.with(member::STABLE_AFTER, NEVER_MS);
     let mut cluster = cluster.with(member::BACKOFF, NEVER_MS);
@@ -37,7 +37,7 @@ async fn lost_members_are_looked_for_before_their_back_off_is_over() {
 }
 
 #[tokio::test]
-async fn of_a_lasting_partition_exactly_one_side_survives() {
+async fn exactly_one_side_survives_lasting_partition() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(5).await;
     cluster.form(0..5).await;
@@ -56,7 +56,7 @@ async fn of_a_lasting_partition_exactly_one_side_survives() {
 }
 
 #[tokio::test]
-async fn of_indirectly_connected_nodes_no_bystander_goes() {
+async fn partial_partition_downs_no_bystander() {
     let _permit = crate::acquire_permit().await;
     let mut cluster = process_cluster(4).await;
     cluster.form(0..4).await;

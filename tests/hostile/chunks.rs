@@ -10,7 +10,7 @@ use crate::raw::{self, Control, RawLink, chooser, non_chooser, with_timeout};
 use crate::{NOTE, NOTES, Note, Target, note, payload};
 
 #[tokio::test]
-async fn chunks_of_any_size_make_the_message_and_others_pass_between_them() {
+async fn chunks_of_any_size_reassemble_and_interleave_with_other_messages() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let text = "long ".repeat(1000);
@@ -32,7 +32,7 @@ async fn chunks_of_any_size_make_the_message_and_others_pass_between_them() {
 }
 
 #[tokio::test]
-async fn a_broken_rule_of_chunks_closes_this_link_and_no_other() {
+async fn chunk_protocol_violation_closes_only_offending_link() {
     let mut target = Target::start().await;
     let mut bystander = RawLink::join(&target.node, non_chooser(1_000)).await;
     let full_body = body("whole");
@@ -79,7 +79,7 @@ async fn a_broken_rule_of_chunks_closes_this_link_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_kept_incomplete_closes_the_link() {
+async fn incomplete_chunked_message_times_out_and_closes_link() {
     let ping = Control::Ping { nonce: 1, received: 0 }.frame();
     for filler in [ping, note("beside"), chunk(1, None, false, b"x")] {
         let target = Target::start_with(|settings| {
@@ -101,7 +101,7 @@ async fn a_message_that_is_kept_incomplete_closes_the_link() {
 }
 
 #[tokio::test]
-async fn a_message_whose_link_ended_is_not_continued_on_the_next() {
+async fn chunked_message_cannot_continue_on_next_link() {
     let mut target = Target::start().await;
     let full_body = body("whole");
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
@@ -118,7 +118,7 @@ async fn a_message_whose_link_ended_is_not_continued_on_the_next() {
 }
 
 #[tokio::test]
-async fn a_bad_message_in_chunks_is_a_dead_letter_like_any_other() {
+async fn undeliverable_chunked_message_becomes_dead_letter() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let truncated = body("cut short");

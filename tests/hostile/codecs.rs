@@ -30,7 +30,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test]
-async fn each_hostile_input_of_each_format_costs_one_dead_letter_that_says_why() {
+async fn malformed_payload_in_any_format_yields_one_dead_letter_with_reason() {
     let builder = raw::builder().codecs(TREES);
     let node = builder.start().await.expect("a node on loopback");
     let (sender, mut trees) = mpsc::channel::<Delivery<Tree>>(8);
@@ -106,7 +106,7 @@ enum Kind {
 }
 
 #[test]
-fn what_a_message_says_is_in_no_refusal() {
+fn decode_errors_do_not_reveal_payload() {
     assert_errors_hide_payload::<Bincode>();
     assert_errors_hide_payload::<Postcard>();
     assert_errors_hide_payload::<MessagePack>();

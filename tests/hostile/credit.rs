@@ -8,7 +8,7 @@ use crate::raw::{self, Control, RawLink, chooser};
 use crate::{NOTE, Note, Target, payload};
 
 #[tokio::test]
-async fn a_peer_that_ignores_its_credit_is_refused_the_rest() {
+async fn messages_beyond_granted_credit_are_refused() {
     let target = Target::start_with(|settings| settings.inbound.mailbox_capacity = 100).await;
     let (mailbox, mut inbox) = bounded::<Note>(1);
     target.node.register("/user/slow", mailbox).expect("a free path");
@@ -35,7 +35,7 @@ async fn a_peer_that_ignores_its_credit_is_refused_the_rest() {
 }
 
 #[tokio::test]
-async fn large_messages_beyond_the_granted_bytes_are_refused() {
+async fn large_messages_beyond_granted_bytes_are_refused() {
     let target = Target::start_with(|settings| settings.inbound.mailbox_bytes = 1 << 20).await;
     let (mailbox, _inbox) = bounded::<Note>(1);
     target.node.register("/user/slow", mailbox).expect("a free path");
@@ -56,7 +56,7 @@ async fn large_messages_beyond_the_granted_bytes_are_refused() {
 }
 
 #[tokio::test]
-async fn a_peer_that_restarts_again_and_again_piles_nothing_up() {
+async fn held_messages_stay_bounded_across_peer_restarts() {
     let target = Target::start_with(|settings| settings.inbound.max_held_bytes = 64 * 1024).await;
     let (mailbox, _inbox) = bounded::<Note>(1);
     target.node.register("/user/slow", mailbox).expect("a free path");
@@ -77,7 +77,7 @@ async fn a_peer_that_restarts_again_and_again_piles_nothing_up() {
 }
 
 #[tokio::test]
-async fn nonsense_about_credit_does_no_harm() {
+async fn invalid_credit_grants_are_harmless() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let max_grant = (u16::MAX, (u64::MAX, u64::MAX));

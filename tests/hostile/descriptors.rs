@@ -13,7 +13,7 @@ use crate::{HealthyPeer, Target};
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_node_without_descriptors_serves_again_when_there_are_some() {
+async fn node_recovers_from_descriptor_exhaustion() {
     let mut child = StarvedNode::start(8);
     let address: tellwire::Address = child.address.parse().expect("an address");
     let mut dials = Vec::new();
@@ -36,7 +36,7 @@ async fn a_node_without_descriptors_serves_again_when_there_are_some() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn silent_links_leave_a_node_its_descriptors() {
+async fn silent_links_do_not_exhaust_descriptors() {
     let mut child = StarvedNode::start(64);
     let address: tellwire::Address = child.address.parse().expect("an address");
     let mut dials = Vec::new();
@@ -55,7 +55,7 @@ async fn silent_links_leave_a_node_its_descriptors() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn clients_leave_a_node_descriptors_for_other_nodes() {
+async fn clients_cannot_use_descriptors_reserved_for_nodes() {
     let mut child = StarvedNode::start(64);
     let (path, mut clients) = (format!("{}/user/echo", child.address), Vec::new());
     let note = crate::Note { text: "are you there?".to_owned() };
@@ -78,7 +78,7 @@ async fn clients_leave_a_node_descriptors_for_other_nodes() {
 
 #[cfg(all(target_os = "linux", feature = "page"))]
 #[tokio::test]
-async fn open_pages_leave_room_to_an_orchestrator_however_few_descriptors_there_are() {
+async fn open_pages_do_not_block_health_checks_at_low_descriptor_limit() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let (mut child, mut page, mut open) = (StarvedNode::start(64), String::new(), Vec::new());
     child.out.read_line(&mut page).expect("where the page is");

@@ -14,7 +14,7 @@ use crate::raw::{self, Control, RawLink, frame, non_chooser, with_timeout};
 use crate::sample_pdus::SamplePdus;
 
 #[tokio::test]
-async fn gossip_that_is_none_stops_no_cluster() {
+async fn malformed_gossip_does_not_disrupt_cluster() {
     let log = Log::with_level(tracing::Level::DEBUG);
     let (ada, bob) = pair().await;
     let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
@@ -40,7 +40,7 @@ async fn gossip_that_is_none_stops_no_cluster() {
 }
 
 #[tokio::test]
-async fn a_flood_of_gossip_is_dropped_and_counted_and_keeps_no_one_out() {
+async fn gossip_flood_is_dropped_and_counted_without_blocking_joins() {
     let (ada, bob) = pair().await;
     let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().gossip_received;
@@ -54,7 +54,7 @@ async fn a_flood_of_gossip_is_dropped_and_counted_and_keeps_no_one_out() {
 }
 
 #[tokio::test]
-async fn a_peer_that_speaks_for_another_is_not_believed() {
+async fn pdus_with_spoofed_sender_are_ignored() {
     let (ada, bob) = pair().await;
     let mut spoofer = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().gossip_received;
@@ -77,7 +77,7 @@ async fn a_peer_that_speaks_for_another_is_not_believed() {
 }
 
 #[tokio::test]
-async fn whatever_a_node_says_that_has_not_joined_no_membership_ends() {
+async fn no_pdu_from_non_member_ends_membership() {
     let (ada, bob) = pair().await;
     let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
     let from =
@@ -103,7 +103,7 @@ async fn whatever_a_node_says_that_has_not_joined_no_membership_ends() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_told_of_a_cluster_that_does_not_answer_forms_one() {
+async fn node_forms_cluster_if_advertised_cluster_does_not_answer() {
     let ada = start(&[]).await;
     let mut spoofer = RawLink::join(&ada, non_chooser(7)).await;
     let from =

@@ -13,7 +13,7 @@ use crate::raw::{self, Control, RawLink, Refusal, Unique, chooser, non_chooser};
 use crate::{DECODED, Note, Target, note, unrelated_address};
 
 #[tokio::test]
-async fn a_silent_peer_is_closed_after_the_handshake_time() {
+async fn silent_link_is_closed_after_handshake_timeout() {
     let target =
         Target::start_with(|settings| settings.association.handshake_timeout = SHORT).await;
     let mut events = target.node.events();
@@ -25,7 +25,7 @@ async fn a_silent_peer_is_closed_after_the_handshake_time() {
 }
 
 #[tokio::test]
-async fn a_hello_that_drips_in_does_not_outlast_the_handshake_time() {
+async fn slow_hello_does_not_extend_handshake_timeout() {
     let target =
         Target::start_with(|settings| settings.association.handshake_timeout = SHORT).await;
     let mut raw = RawLink::connect(&target.node, chooser(1)).await;
@@ -41,7 +41,7 @@ async fn a_hello_that_drips_in_does_not_outlast_the_handshake_time() {
 }
 
 #[tokio::test]
-async fn a_hello_cut_anywhere_gets_no_answer() {
+async fn truncated_hello_gets_no_reply() {
     let target = Target::start().await;
     let valid_hello = RawLink::connect(&target.node, chooser(1)).await.hello().frame();
     for length in 0..valid_hello.len() {
@@ -54,7 +54,7 @@ async fn a_hello_cut_anywhere_gets_no_answer() {
 }
 
 #[tokio::test]
-async fn a_hello_changed_anywhere_never_upsets_the_node() {
+async fn corrupted_hello_does_not_disrupt_node() {
     let target = Target::start().await;
     let valid_hello = RawLink::connect(&target.node, chooser(1)).await.hello().frame();
     for offset in 0..valid_hello.len() {
@@ -71,7 +71,7 @@ async fn a_hello_changed_anywhere_never_upsets_the_node() {
 }
 
 #[tokio::test]
-async fn invalid_hello_closes_the_link() {
+async fn invalid_hello_closes_link() {
     let target = start_with_long_timeouts().await;
     let mut random = fastrand::Rng::with_seed(7);
     let mut garbage: Vec<Vec<u8>> = vec![
@@ -108,7 +108,7 @@ async fn invalid_hello_closes_the_link() {
 }
 
 #[tokio::test]
-async fn no_frame_before_the_hello_reaches_a_codec() {
+async fn frames_before_hello_are_never_decoded() {
     let target = start_with_long_timeouts().await;
     target.node.register::<crate::Counted, _>("/user/counted", |_| {}).expect("a free path");
     let tell = raw::tell("/user/counted", "bincode:hostile.v1.Counted", b"");
@@ -133,7 +133,7 @@ async fn no_frame_before_the_hello_reaches_a_codec() {
 }
 
 #[tokio::test]
-async fn a_frame_out_of_bounds_before_the_hello_closes_the_link() {
+async fn invalid_frame_length_before_hello_closes_link() {
     let target = start_with_long_timeouts().await;
     for length in [0, MAX_HANDSHAKE_FRAME_BYTES + 1, 1 << 24, u32::MAX] {
         let mut raw = RawLink::connect(&target.node, chooser(1)).await;
@@ -146,7 +146,7 @@ async fn a_frame_out_of_bounds_before_the_hello_closes_the_link() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_told_why_it_is_refused() {
+async fn refused_peer_receives_reason() {
     // Use long timeouts, so that the idle link is not counted as an additional refusal.
     let mut target = start_with_long_timeouts().await;
     let node_address = target.node.address().to_string();
@@ -180,7 +180,7 @@ async fn a_stranger_is_told_why_it_is_refused() {
 }
 
 #[tokio::test]
-async fn a_refusal_arrives_whole_although_the_peer_has_said_more() {
+async fn refusal_arrives_intact_despite_unread_input() {
     let target = Target::start().await;
     let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     let mut hello = raw.hello();
@@ -192,7 +192,7 @@ async fn a_refusal_arrives_whole_although_the_peer_has_said_more() {
 }
 
 #[tokio::test]
-async fn no_tell_before_the_activation_is_delivered() {
+async fn tells_before_activation_are_not_delivered() {
     let mut target = start_with_long_timeouts().await;
     for frame in [
         note("early"),
@@ -212,7 +212,7 @@ async fn no_tell_before_the_activation_is_delivered() {
 }
 
 #[tokio::test]
-async fn a_long_frame_before_the_activation_closes_the_link() {
+async fn oversized_frame_before_activation_closes_link() {
     let target = start_with_long_timeouts().await;
     let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     raw.send(&raw.hello().frame()).await;
@@ -222,7 +222,7 @@ async fn a_long_frame_before_the_activation_closes_the_link() {
 }
 
 #[tokio::test]
-async fn a_long_answer_to_a_dial_closes_the_link() {
+async fn oversized_reply_to_dial_closes_link() {
     let target = start_with_long_timeouts().await;
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
@@ -235,7 +235,7 @@ async fn a_long_answer_to_a_dial_closes_the_link() {
 }
 
 #[tokio::test]
-async fn a_false_answer_to_a_dial_closes_the_link_and_the_next_dial_succeeds() {
+async fn invalid_reply_to_dial_closes_link_and_next_dial_succeeds() {
     let target = Target::start_with(|settings| {
         settings.association.backoff_min = Duration::from_millis(1);
         settings.association.backoff_max = Duration::from_millis(1);
@@ -274,7 +274,7 @@ async fn a_false_answer_to_a_dial_closes_the_link_and_the_next_dial_succeeds() {
 }
 
 #[tokio::test]
-async fn a_control_frame_out_of_turn_closes_the_link() {
+async fn unexpected_control_frame_during_handshake_closes_link() {
     let target = start_with_long_timeouts().await;
     for identity in [chooser(1), non_chooser(1)] {
         let welcome = RawLink::connect(&target.node, identity.clone()).await.welcome();
@@ -294,7 +294,7 @@ async fn a_control_frame_out_of_turn_closes_the_link() {
 }
 
 #[tokio::test]
-async fn silent_links_do_not_keep_a_healthy_peer_out() {
+async fn silent_links_do_not_block_healthy_peer() {
     let target =
         Target::start_with(|settings| settings.association.handshake_timeout = SHORT * 5).await;
     let mut silent = Vec::new();
@@ -309,7 +309,7 @@ async fn silent_links_do_not_keep_a_healthy_peer_out() {
 }
 
 #[tokio::test]
-async fn the_latest_of_many_links_of_one_peer_is_kept() {
+async fn only_latest_link_from_same_peer_is_kept() {
     let mut target = start_with_long_timeouts().await;
     let mut links = Vec::new();
     for _ in 0..300 {
@@ -329,7 +329,7 @@ async fn the_latest_of_many_links_of_one_peer_is_kept() {
 }
 
 #[tokio::test]
-async fn the_link_that_was_silent_for_longest_gives_way_to_a_peer() {
+async fn oldest_silent_link_is_evicted_for_new_peer() {
     let log = Log::start();
     let target = Target::start_with(|settings| {
         settings.association.handshake_timeout = LONG;
@@ -347,7 +347,7 @@ async fn the_link_that_was_silent_for_longest_gives_way_to_a_peer() {
 }
 
 #[tokio::test]
-async fn links_that_are_never_activated_are_bounded() {
+async fn unactivated_links_are_bounded() {
     let target = Target::start_with(|settings| {
         settings.association.handshake_timeout = LONG;
         settings.inbound.max_handshakes = 3;

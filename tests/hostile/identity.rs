@@ -14,7 +14,7 @@ fn unique_address(identity: &Unique) -> UniqueAddress {
 }
 
 #[tokio::test]
-async fn the_uid_of_a_live_peer_is_refused_to_a_second_address() {
+async fn uid_of_live_peer_is_refused_from_second_address() {
     let mut target = Target::start().await;
     let mut honest = RawLink::join(&target.node, chooser(7)).await;
     let mut impostor = RawLink::connect(&target.node, non_chooser(7)).await;
@@ -29,7 +29,7 @@ async fn the_uid_of_a_live_peer_is_refused_to_a_second_address() {
 }
 
 #[tokio::test]
-async fn only_the_link_that_delivers_is_told_what_was_received() {
+async fn only_active_link_receives_acknowledgement_count() {
     let mut target = Target::start().await;
     let mut honest = RawLink::join(&target.node, chooser(7)).await;
     honest.send(&note("one")).await;
@@ -44,7 +44,7 @@ async fn only_the_link_that_delivers_is_told_what_was_received() {
 }
 
 #[tokio::test]
-async fn the_uid_of_a_peer_that_is_gone_is_free_again() {
+async fn uid_of_disconnected_peer_can_be_reused() {
     let target = Target::start().await;
     let honest = RawLink::join(&target.node, chooser(7)).await;
     drop(honest);
@@ -65,7 +65,7 @@ async fn the_uid_of_a_peer_that_is_gone_is_free_again() {
 }
 
 #[tokio::test]
-async fn a_node_does_not_talk_to_its_own_uid() {
+async fn node_refuses_peer_with_its_own_uid() {
     let target = Target::start().await;
     let uid = target.node.unique_address().uid().get();
     let mut twin = RawLink::connect(&target.node, chooser(uid)).await;
@@ -74,7 +74,7 @@ async fn a_node_does_not_talk_to_its_own_uid() {
 }
 
 #[tokio::test]
-async fn a_dialled_node_with_the_uid_of_a_live_peer_is_not_talked_to() {
+async fn dialled_node_with_uid_of_live_peer_is_refused() {
     let mut target = Target::start().await;
     let _honest = RawLink::join(&target.node, chooser(7)).await;
     let mut listener = raw::listener().await;
@@ -89,7 +89,7 @@ async fn a_dialled_node_with_the_uid_of_a_live_peer_is_not_talked_to() {
 }
 
 #[tokio::test]
-async fn a_quarantined_incarnation_delivers_no_more_and_a_later_one_does() {
+async fn quarantine_blocks_incarnation_but_not_its_successor() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let quarantined = unique_address(&raw.identity);
@@ -112,7 +112,7 @@ async fn a_quarantined_incarnation_delivers_no_more_and_a_later_one_does() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_quarantined_node_is_a_dead_letter_with_that_reason() {
+async fn messages_queued_for_quarantined_node_become_dead_letters() {
     let mut target = Target::start().await;
     let mut listener = raw::listener().await;
     let peer = raw::address_of(&*listener);
@@ -128,7 +128,7 @@ async fn what_waits_for_a_quarantined_node_is_a_dead_letter_with_that_reason() {
 }
 
 #[tokio::test]
-async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
+async fn acknowledgement_for_previous_incarnation_is_ignored() {
     let mut target = Target::start().await;
     let mut listener = raw::listener().await;
     let remote = target.node.resolve(format!("{}/user/x", raw::address_of(&*listener)));
@@ -173,7 +173,7 @@ fn with_uid_of(node: &HealthyPeer, address: &str) -> Unique {
 }
 
 #[tokio::test]
-async fn a_client_keeps_its_uid_from_nobody() {
+async fn client_cannot_block_node_by_claiming_its_uid() {
     let target = Target::start().await;
     let honest = HealthyPeer::start().await;
     let client = raw::address_at(1).replace("127.0.0.1", "client-7.invalid");
@@ -183,7 +183,7 @@ async fn a_client_keeps_its_uid_from_nobody() {
 }
 
 #[tokio::test]
-async fn of_two_nodes_with_one_uid_the_one_that_answers_at_its_address_is_let_in() {
+async fn uid_conflict_is_won_by_node_that_answers_at_its_address() {
     let target = Target::start().await;
     let honest = HealthyPeer::start().await;
     let _impostor = RawLink::join(&target.node, with_uid_of(&honest, &raw::address_at(1))).await;
@@ -195,7 +195,7 @@ async fn of_two_nodes_with_one_uid_the_one_that_answers_at_its_address_is_let_in
 }
 
 #[tokio::test]
-async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
+async fn impostor_cannot_replace_node_that_answers_at_its_address() {
     // The node dials the claimed address once for each impostor, sequentially, and allows a quarter
     // of the handshake timeout for the check.
     let configure =
@@ -235,7 +235,7 @@ async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
 }
 
 #[tokio::test]
-async fn nobody_takes_the_place_of_a_node_in_the_middle_of_its_handshake() {
+async fn impostor_cannot_replace_node_during_its_handshake() {
     for is_concurrent in [false, true] {
         let configure = |settings: &mut Settings| {
             settings.association.handshake_timeout = 4 * raw::WAIT_TIMEOUT
@@ -267,7 +267,7 @@ async fn nobody_takes_the_place_of_a_node_in_the_middle_of_its_handshake() {
 }
 
 #[tokio::test]
-async fn the_last_dials_of_a_process_that_was_started_again_are_no_refusals() {
+async fn stale_dials_from_restarted_process_are_not_counted_as_refusals() {
     let target = Target::start().await;
     let honest = HealthyPeer::start().await;
     honest.ask_echo(&target.node, 1).await;

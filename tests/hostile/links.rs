@@ -16,7 +16,7 @@ use crate::raw::{self, Control, RawLink, Refusal, Unique, chooser, non_chooser, 
 use crate::{HealthyPeer, NOTE, Note, Target, note};
 
 #[tokio::test]
-async fn a_frame_above_the_limit_closes_the_link_before_its_bytes_arrive() {
+async fn oversized_frame_closes_link_before_its_body_arrives() {
     let target = Target::start_with(|settings| settings.inbound.max_message = MAX_MESSAGE).await;
     let limit = u32::try_from(MAX_MESSAGE + FRAME_OVERHEAD_BYTES).unwrap();
     for (uid, length) in (1..).zip([0, limit + 1, 1 << 30, u32::MAX]) {
@@ -28,7 +28,7 @@ async fn a_frame_above_the_limit_closes_the_link_before_its_bytes_arrive() {
 }
 
 #[tokio::test]
-async fn a_place_for_bytes_that_never_come_costs_the_link() {
+async fn bulk_placeholder_without_data_closes_link() {
     let target = Target::start().await;
     for (uid, bytes) in (1..).zip([1, 70_000, 1 << 30, u32::MAX]) {
         let mut raw = RawLink::join(&target.node, chooser(uid)).await;
@@ -39,7 +39,7 @@ async fn a_place_for_bytes_that_never_come_costs_the_link() {
 }
 
 #[tokio::test]
-async fn pings_without_end_are_answered_and_starve_nobody() {
+async fn ping_flood_is_answered_without_starving_other_peers() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     for nonce in 0..20_000 {
@@ -54,7 +54,7 @@ async fn pings_without_end_are_answered_and_starve_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_tiny_frames_does_not_stop_a_healthy_peer() {
+async fn flood_of_tiny_frames_does_not_block_healthy_peer() {
     let target = Target::start().await;
     let stop = Arc::new(AtomicBool::new(false));
     let mut floods = Vec::new();
@@ -85,7 +85,7 @@ async fn a_flood_of_tiny_frames_does_not_stop_a_healthy_peer() {
 }
 
 #[tokio::test]
-async fn a_peer_that_stops_reading_fills_its_own_outbox_only() {
+async fn peer_that_stops_reading_fills_only_its_own_outbox() {
     let mut target = Target::start_with(|settings| settings.outbox.max_bytes = 256 * KIB).await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     fill_outbox(&mut target, &mut raw).await;
@@ -95,7 +95,7 @@ async fn a_peer_that_stops_reading_fills_its_own_outbox_only() {
 }
 
 #[tokio::test]
-async fn what_is_half_written_to_a_peer_that_stops_is_not_thought_received() {
+async fn unacknowledged_messages_to_stopped_peer_are_reported_lost() {
     let mut target = Target::start_with(|settings| settings.outbox.max_bytes = 256 * KIB).await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let accepted = fill_outbox(&mut target, &mut raw).await;
@@ -146,7 +146,7 @@ fn is_stuck(target: &Target) -> bool {
 }
 
 #[tokio::test]
-async fn a_peer_that_stops_inside_a_frame_is_found_dead() {
+async fn peer_that_stalls_mid_frame_is_detected_as_dead() {
     let mut target = Target::start_with(fast_liveness).await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let frame = note("half");
@@ -157,7 +157,7 @@ async fn a_peer_that_stops_inside_a_frame_is_found_dead() {
 }
 
 #[tokio::test]
-async fn a_tell_that_comes_byte_by_byte_is_delivered() {
+async fn tell_sent_byte_by_byte_is_delivered() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, non_chooser(1)).await;
     for byte in note("drop by drop") {
@@ -168,7 +168,7 @@ async fn a_tell_that_comes_byte_by_byte_is_delivered() {
 }
 
 #[tokio::test]
-async fn a_frame_that_drips_without_end_closes_the_link() {
+async fn endlessly_slow_frame_closes_link() {
     let target = Target::start_with(fast_liveness).await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&u32::try_from(MIB).unwrap().to_be_bytes()).await;
@@ -184,7 +184,7 @@ async fn a_frame_that_drips_without_end_closes_the_link() {
 }
 
 #[tokio::test]
-async fn a_second_link_does_not_keep_a_dead_one_alive() {
+async fn second_link_does_not_keep_dead_link_alive() {
     let target = Target::start_with(|settings| {
         fast_liveness(settings);
         settings.association.handshake_timeout = Duration::from_secs(120);
@@ -233,7 +233,7 @@ async fn pongs_for_a_peer_that_does_not_read_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_later_incarnation_fences_the_earlier_one() {
+async fn new_incarnation_fences_previous_one() {
     let mut target = Target::start().await;
     let mut old = RawLink::join(&target.node, chooser(1)).await;
     old.send(&note("old")).await;
@@ -252,7 +252,7 @@ async fn a_later_incarnation_fences_the_earlier_one() {
 }
 
 #[tokio::test]
-async fn a_control_frame_out_of_turn_closes_an_active_link_and_the_peer_may_return() {
+async fn unexpected_control_frame_closes_active_link_and_peer_can_reconnect() {
     let mut target = Target::start().await;
     for (uid, identity) in [(1, chooser(0)), (2, non_chooser(0))] {
         let identity = Unique { uid, ..identity };
@@ -277,7 +277,7 @@ async fn a_control_frame_out_of_turn_closes_an_active_link_and_the_peer_may_retu
 }
 
 #[tokio::test]
-async fn a_goodbye_is_answered_and_the_peer_may_return() {
+async fn goodbye_is_answered_and_peer_can_reconnect() {
     let mut target = Target::start().await;
     for identity in [chooser(1), non_chooser(1)] {
         let mut raw = RawLink::join(&target.node, identity.clone()).await;
@@ -292,7 +292,7 @@ async fn a_goodbye_is_answered_and_the_peer_may_return() {
 }
 
 #[tokio::test]
-async fn strangers_that_come_and_go_leave_room_for_others() {
+async fn transient_peers_do_not_exhaust_peer_limit() {
     let target = Target::start_with(|settings| {
         settings.inbound.max_peers = 8;
         settings.association.give_up_after = Duration::from_millis(10);

@@ -11,7 +11,7 @@ use crate::raw::{self, RawLink, chooser};
 use crate::{NOTE, NOTES, Nest, Target, Texts, Units, note, payload};
 
 #[test]
-fn a_length_alone_reserves_nothing() {
+fn announced_frame_length_allocates_no_memory() {
     run_in_child_process("memory::lengths");
 }
 
@@ -36,7 +36,7 @@ async fn lengths() {
 }
 
 #[test]
-fn bombs_of_depth_and_length_are_undecodable() {
+fn excessive_depth_and_length_are_undecodable() {
     run_in_child_process("memory::bombs");
 }
 
@@ -71,7 +71,7 @@ async fn bombs() {
 }
 
 #[test]
-fn many_names_for_few_actors_hold_little_memory() {
+fn many_dictionary_ids_for_one_actor_use_little_memory() {
     run_in_child_process("memory::names");
 }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn both_roles_of_a_handshake_lead_to_delivery() {
+async fn messages_are_delivered_in_both_handshake_roles() {
     let mut target = Target::start().await;
     for identity in [chooser(1), non_chooser(1)] {
         let mut raw = RawLink::join(&target.node, identity.clone()).await;
@@ -27,7 +27,7 @@ async fn both_roles_of_a_handshake_lead_to_delivery() {
 }
 
 #[tokio::test]
-async fn a_frame_of_an_unknown_kind_is_counted_and_skipped() {
+async fn unknown_frame_kind_is_counted_and_skipped() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     for kind in 14..=u8::MAX {
@@ -39,7 +39,7 @@ async fn a_frame_of_an_unknown_kind_is_counted_and_skipped() {
 }
 
 #[tokio::test]
-async fn an_unknown_manifest_costs_one_dead_letter_each_time() {
+async fn each_unknown_manifest_yields_one_dead_letter() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let mut random = fastrand::Rng::with_seed(1);
@@ -63,7 +63,7 @@ async fn an_unknown_manifest_costs_one_dead_letter_each_time() {
 }
 
 #[tokio::test]
-async fn a_payload_cut_at_any_length_is_undecodable() {
+async fn truncated_or_padded_payload_is_undecodable() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     raw.send(&[raw::define(1, NOTES), raw::define(2, NOTE)].concat()).await;
@@ -87,7 +87,7 @@ async fn a_payload_cut_at_any_length_is_undecodable() {
 }
 
 #[tokio::test]
-async fn dead_letters_before_a_broken_rule_are_not_lost() {
+async fn dead_letters_before_protocol_violation_are_recorded() {
     let target = Target::start().await;
     let (full, _receiver) = mpsc::channel::<Delivery<Note>>(1);
     let (closed, _) = mpsc::channel::<Delivery<Note>>(1);
@@ -115,7 +115,7 @@ async fn dead_letters_before_a_broken_rule_are_not_lost() {
 }
 
 #[tokio::test]
-async fn a_broken_rule_of_the_wire_closes_this_link_and_no_other() {
+async fn wire_protocol_violation_closes_only_offending_link() {
     let mut target = Target::start().await;
     let mut bystander = RawLink::join(&target.node, non_chooser(1_000)).await;
     let too_many = (1..=200).flat_map(|n| raw::define(n, &format!("{n:0>400}"))).collect();
@@ -159,7 +159,7 @@ async fn a_broken_rule_of_the_wire_closes_this_link_and_no_other() {
 }
 
 #[tokio::test]
-async fn no_trick_in_a_path_reaches_an_actor() {
+async fn malformed_paths_reach_no_actor() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let full_path = target.node.path(NOTES).expect("a path").to_string();
@@ -212,7 +212,7 @@ async fn no_trick_in_a_path_reaches_an_actor() {
 }
 
 #[tokio::test]
-async fn a_sender_on_another_node_is_not_believed() {
+async fn sender_path_on_another_node_is_ignored() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let path_on_target = target.node.path("/user/echo").expect("a path").to_string();
@@ -246,7 +246,7 @@ async fn a_sender_on_another_node_is_not_believed() {
 }
 
 #[tokio::test]
-async fn a_reply_to_no_ask_is_ignored() {
+async fn reply_without_pending_ask_is_ignored() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let remote = target.node.resolve(format!("{}/user/x", raw.identity.address)).expect("a path");
@@ -268,7 +268,7 @@ async fn a_reply_to_no_ask_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_bad_reply_fails_its_ask_alone() {
+async fn invalid_reply_fails_only_its_ask() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let remote = target.node.resolve(format!("{}/user/x", raw.identity.address)).expect("a path");
@@ -291,7 +291,7 @@ async fn a_bad_reply_fails_its_ask_alone() {
 }
 
 #[tokio::test]
-async fn an_ask_that_ends_nowhere_is_answered_with_the_reason() {
+async fn undeliverable_ask_fails_with_reason() {
     let target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
     let cases = [
@@ -311,7 +311,7 @@ async fn an_ask_that_ends_nowhere_is_answered_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_mailbox_or_codec_costs_its_message_alone() {
+async fn panic_in_mailbox_or_codec_loses_only_that_message() {
     let mut target = Target::start().await;
     let node = &target.node;
     node.register::<Note, _>("/user/panics", |_| panic!("a mailbox that panics")).expect("free");
@@ -343,7 +343,7 @@ async fn a_panic_in_a_mailbox_or_codec_costs_its_message_alone() {
 }
 
 #[tokio::test]
-async fn an_actor_that_panics_stops_alone() {
+async fn actor_panic_stops_only_that_actor() {
     let mut target = Target::start().await;
     let fragile = target.node.spawn("/user/fragile", async |note: Note, _: &mut _| {
         assert_ne!(note.text, "push", "an actor that panics");
@@ -357,7 +357,7 @@ async fn an_actor_that_panics_stops_alone() {
 }
 
 #[tokio::test]
-async fn a_hundred_thousand_bad_tells_flood_neither_log_nor_stream() {
+async fn many_bad_tells_flood_neither_log_nor_dead_letter_stream() {
     let lines = LineCounter::default();
     let _guard = set_thread_subscriber(lines.clone());
     let started = std::time::Instant::now();

@@ -10,7 +10,7 @@ use crate::raw::{Control, Hello, RawLink, Rest, Unique, WAIT_TIMEOUT, chooser, n
 use crate::{HOSTILE, NOTE, Target, note};
 
 #[tokio::test]
-async fn a_node_lists_its_registry_behind_its_activate_to_whoever_has_another() {
+async fn node_sends_registry_after_activate_if_fingerprints_differ() {
     let target = Target::start().await;
     for identity in [chooser(1), non_chooser(1)] {
         let mut raw = join(&target, identity, OTHER_FINGERPRINT).await;
@@ -28,7 +28,7 @@ async fn a_node_lists_its_registry_behind_its_activate_to_whoever_has_another() 
 }
 
 #[tokio::test]
-async fn a_peer_with_the_same_registry_or_a_silent_one_is_sent_no_list() {
+async fn registry_is_not_sent_if_peer_fingerprint_is_equal_or_zero() {
     let mut target = Target::start().await;
     let same = target.node.registry().fingerprint();
     for (uid, registry) in [(1, same), (2, 0)] {
@@ -41,7 +41,7 @@ async fn a_peer_with_the_same_registry_or_a_silent_one_is_sent_no_list() {
 }
 
 #[tokio::test]
-async fn a_list_that_breaks_the_rules_costs_the_link() {
+async fn invalid_registry_list_closes_link() {
     let mut target = Target::start().await;
     let wide = format!("a:v1.{}\n", "x".repeat(190)).repeat(50);
     let cases: [&[(&str, Rest)]; 10] = [
@@ -69,7 +69,7 @@ async fn a_list_that_breaks_the_rules_costs_the_link() {
 }
 
 #[tokio::test]
-async fn an_endless_list_ends_at_its_bound() {
+async fn registry_list_over_limit_closes_link() {
     let target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let (mut names, mut is_open) = (0, true);
@@ -90,7 +90,7 @@ async fn an_endless_list_ends_at_its_bound() {
 }
 
 #[tokio::test]
-async fn messages_whose_schema_differs_are_never_decoded() {
+async fn messages_with_mismatched_schema_are_never_decoded() {
     let mut target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let listed = codecs_frame(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing);
@@ -112,7 +112,7 @@ async fn messages_whose_schema_differs_are_never_decoded() {
 }
 
 #[tokio::test]
-async fn a_list_from_a_link_that_does_not_deliver_is_not_believed() {
+async fn registry_list_from_inactive_link_is_ignored() {
     let mut target = Target::start().await;
     let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     let hello = Hello { registry: OTHER_FINGERPRINT, ..raw.hello() };
@@ -126,7 +126,7 @@ async fn a_list_from_a_link_that_does_not_deliver_is_not_believed() {
 }
 
 #[tokio::test]
-async fn the_event_lists_no_more_than_it_may() {
+async fn registry_difference_event_is_truncated_at_limit() {
     let mut target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let lines: String = (0..100).map(|number| format!("a:v1.{number:03}\n")).collect();

@@ -12,8 +12,8 @@
 //! | Scenario | Tests |
 //! |---|---|
 //! | Nodes join in any order, or all at once | `joining::nodes_join_in_any_order`, `nodes_join_all_at_once` |
-//! | The first seed starts late, or restarts | `joining::the_first_seed_comes_late`, `the_first_seed_restarts_into_what_is_there` |
-//! | A seed restarts while partitioned from the other nodes | `islands::a_seed_that_restarts_cut_off_makes_an_island_that_is_reported` |
+//! | The first seed starts late, or restarts | `joining::cluster_forms_only_after_late_first_seed_starts`, `restarted_first_seed_joins_existing_cluster` |
+//! | A seed restarts while partitioned from the other nodes | `islands::seed_restarted_in_isolation_forms_island_that_is_reported` |
 //! | Quick restarts with different roles | `joining::quick_restarts_change_roles` |
 //! | A single crash, several crashes, or five of six nodes at once | `crashes::a_crashed_member_…`, `several_crash_…`, `when_five_of_six_crash_…` |
 //! | A second crash before downing has decided about the first | `crashes::two_crashes_however_far_apart_…` |
@@ -23,30 +23,30 @@
 //! | Lasting failures of arbitrary links, where downed nodes rejoin | `cuts` |
 //! | A partition while a node joins | `partitions::a_joining_node_on_the_smaller_side_…` |
 //! | The leader leaves, with or without a crashed member | `leaving::the_leader_leaves_…` |
-//! | A member leaves during a partition | `leaving::a_member_leaves_while_the_cluster_is_parted` |
-//! | A node joins while a member is unreachable | `joining::a_joiner_is_weakly_up_while_a_member_is_unreachable` |
+//! | A member leaves during a partition | `leaving::member_leaves_during_partition` |
+//! | A node joins while a member is unreachable | `joining::joiner_is_weakly_up_while_member_is_unreachable` |
 //! | New nodes start, leave and crash during a partition | `newcomers` |
 //! | Operator commands (leave, restart, join, down), with and without partitions | `orders` |
-//! | Two clusters are commanded to join each other | `islands::two_clusters_told_to_join_each_other_stay_two` |
-//! | An hour of 5 % loss, 200 ms jitter and 2 s process pauses | `clocks::nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses` |
+//! | Two clusters are commanded to join each other | `islands::two_clusters_commanded_to_join_each_other_stay_separate` |
+//! | An hour of 5 % loss, 200 ms jitter and 2 s process pauses | `clocks::no_member_is_removed_in_hour_of_loss_jitter_and_pauses` |
 //! | A data centre is lost, returns, is downed manually or leaves; two of three are separated | `centres` |
 //! | Clusters merge after a partition, or after forming separately | `reunion` |
 //! | Random faults in random order, and determinism for a given seed | `chaos` |
 //!
 //! | Invalid input | Tests |
 //! |---|---|
-//! | Gossip from a non-member, or with a spoofed sender | `hostile::gossip_of_a_stranger_is_ignored`, `a_pdu_in_the_name_of_another_is_ignored` |
+//! | Gossip from a non-member, or with a spoofed sender | `hostile::gossip_from_non_member_is_ignored`, `pdu_with_spoofed_sender_is_ignored` |
 //! | Any PDU from a non-member: a client, or a node that left, was removed or never joined | `strangers` |
-//! | Gossip from a previous incarnation | `hostile::gossip_of_an_earlier_incarnation_is_ignored` |
-//! | Gossip for another cluster | `hostile::gossip_of_another_cluster_is_ignored` |
+//! | Gossip from a previous incarnation | `hostile::gossip_from_previous_incarnation_is_ignored` |
+//! | Gossip for another cluster | `hostile::gossip_for_another_cluster_is_ignored` |
 //! | Gossip with more members than the limit | `hostile::gossip_with_too_many_members_is_refused` |
 //! | Gossip in which statuses move backward | `hostile::statuses_that_go_backwards_are_corrected` |
-//! | Gossip that declares the receiver dead | `hostile::a_tombstone_of_the_receiver_is_refused`; the tests with non-members cover `Down` |
-//! | A member that reports all other members as unreachable | `hostile::a_member_that_accuses_all_others_goes_alone` |
-//! | Truncated, corrupted or oversized PDUs | `hostile::pdus_cut_short_or_too_long_are_ignored` |
+//! | Gossip that declares the receiver dead | `hostile::tombstone_for_receiver_is_refused`; the tests with non-members cover `Down` |
+//! | A member that reports all other members as unreachable | `hostile::member_reporting_all_others_unreachable_is_downed_alone` |
+//! | Truncated, corrupted or oversized PDUs | `hostile::truncated_or_oversized_pdus_are_ignored` |
 //! | Process pauses: of one node, of all nodes, or lasting until removal | `crashes::short_pauses_…`, `a_pause_of_all_…`, `clocks::a_member_paused_…` |
 //! | A paused process resumes after all members that removed it are gone | `sleepers` |
-//! | Wall clock skew; monotonic clocks jump only because of pauses | `clocks::wall_clocks_that_are_years_apart_do_no_harm` |
+//! | Wall clock skew; monotonic clocks jump only because of pauses | `clocks::wall_clock_skew_of_years_is_harmless` |
 
 #[path = "cluster_simulation/chaos.rs"]
 mod chaos;

@@ -85,28 +85,28 @@ fn explore(min_states: usize, bounds: Bounds) -> usize {
 }
 
 #[test]
-fn two_join_in_every_order() {
+fn invariants_hold_with_two_joins() {
     explore(100, Bounds { joins: 2, ..BOUNDS });
 }
 
 #[test]
-fn one_joins_and_one_leaves_in_every_order() {
+fn invariants_hold_with_join_and_leave() {
     explore(100, Bounds { joins: 1, leaves: 1, ..BOUNDS });
 }
 
 #[test]
-fn one_joins_and_one_crashes_in_every_order() {
+fn invariants_hold_with_join_and_crash() {
     explore(100, Bounds { joins: 1, crashes: 1, ..BOUNDS });
 }
 
 #[test]
-fn one_joins_twice_and_leaves_in_every_order() {
+fn invariants_hold_with_join_leave_and_rejoin() {
     explore(100, Bounds { joins: 1, leaves: 1, rejoins: 1, ..BOUNDS });
 }
 
 #[test]
 #[ignore = "takes minutes: run it in release"]
-fn five_million_states_in_every_order() {
+fn invariants_hold_with_large_bounds() {
     let generated: usize = [
         Bounds { joins: 2, max_in_flight: 3, ..BOUNDS },
         Bounds { joins: 2, crashes: 1, max_in_flight: 1, ..BOUNDS },

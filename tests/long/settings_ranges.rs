@@ -24,7 +24,7 @@ use tellwire::{Node, Settings};
 type Row<S, T> = (&'static str, T, T, &'static str, fn(&mut S, T));
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_work_with_any_size_or_refuse_it() {
+async fn node_size_settings_work_or_are_rejected_at_boundaries() {
     let rows: [Row<Settings, usize>; 22] = [
         ("outbox.max_bytes", KIB, MAX, "1024..", |s, v| s.outbox.max_bytes = v),
         ("outbox.max_bulk_bytes", 64 * KIB, MAX, "65536..", |s, v| s.outbox.max_bulk_bytes = v),
@@ -59,7 +59,7 @@ async fn nodes_work_with_any_size_or_refuse_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_work_with_any_time_or_refuse_it() {
+async fn node_duration_settings_work_or_are_rejected_at_boundaries() {
     let default = Settings::local().association;
     let (min_liveness_timeout, max_ping_interval) =
         (default.ping_interval + NS, default.liveness_timeout - NS);
@@ -108,7 +108,7 @@ async fn nodes_work_with_any_time_or_refuse_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_work_with_any_size_or_refuse_it() {
+async fn cluster_size_settings_work_or_are_rejected_at_boundaries() {
     let net = Net::Mem(InProcessNetwork::new());
     let rows: [Row<Settings, usize>; 3] = [
         ("cluster.max_pdus", 1, MAX, "1..", |s, v| s.cluster.max_pdus = v),
@@ -131,7 +131,7 @@ async fn members_work_with_any_size_or_refuse_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_work_with_any_time_or_refuse_it() {
+async fn cluster_duration_settings_work_or_are_rejected_at_boundaries() {
     let net = Net::Mem(InProcessNetwork::new());
     let rows: [Row<Settings, Duration>; 4] = [
         ("state.gossip_interval", 10 * MS, FOREVER, "10ms..", |s, v| s.state.gossip_interval = v),

@@ -32,7 +32,7 @@ async fn ask(from: &Node, to: &Node) -> Result<Doubled, AskError> {
 }
 
 #[tokio::test]
-async fn nodes_with_the_same_secret_let_each_other_in() {
+async fn nodes_with_same_secret_accept_each_other() {
     on_each_transport(async |net| {
         let ada = start(net.builder().shared_secret(SECRET)).await;
         // A secret read from a file may have a byte order mark and a trailing newline.
@@ -46,7 +46,7 @@ async fn nodes_with_the_same_secret_let_each_other_in() {
 }
 
 #[tokio::test]
-async fn who_does_not_know_the_secret_is_kept_out_and_both_sides_say_why() {
+async fn secret_mismatch_is_refused_and_both_sides_report_reason() {
     let net = Net::Tcp;
     let with_secret = |secret: Option<&str>| match secret {
         Some(secret) => net.builder().shared_secret(secret),
@@ -73,7 +73,7 @@ async fn who_does_not_know_the_secret_is_kept_out_and_both_sides_say_why() {
 }
 
 #[tokio::test]
-async fn two_secrets_differ_also_where_one_of_them_is_still_optional() {
+async fn different_secrets_are_refused_even_if_one_is_optional() {
     let ada = start(Net::Tcp.builder().shared_secret(SharedSecret::new(SECRET).optional())).await;
     let bob = start(Net::Tcp.builder().shared_secret(OTHER_SECRET)).await;
     let (mut ada_events, mut bob_events) = (ada.events(), bob.events());
@@ -106,7 +106,7 @@ async fn node_with_an_outdated_secret_reports_the_refused_peer() {
 }
 
 #[tokio::test]
-async fn a_running_cluster_gets_a_secret_and_then_another_one() {
+async fn running_cluster_can_introduce_and_rotate_secret() {
     let net = Net::Tcp;
     let (first, next) = (SharedSecret::new(SECRET), SharedSecret::new(OTHER_SECRET));
     let mut nodes = Vec::new();
@@ -135,14 +135,14 @@ async fn a_running_cluster_gets_a_secret_and_then_another_one() {
 }
 
 #[tokio::test]
-async fn a_secret_that_can_be_guessed_is_refused_at_the_start() {
+async fn start_fails_on_short_secret() {
     let error = Net::Tcp.builder().shared_secret("hunter2").start().await.unwrap_err();
     assert!(matches!(error, StartError::Secret { .. }));
     assert!(error.to_string().contains("it has 7 bytes, and needs 16 or more"), "{error}");
 }
 
 #[tokio::test]
-async fn an_actor_for_members_refuses_others_until_they_are_members() {
+async fn members_only_actor_refuses_peer_until_it_joins() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         ada.actor::<Double, _>("/user/double", double)
@@ -165,7 +165,7 @@ async fn an_actor_for_members_refuses_others_until_they_are_members() {
 }
 
 #[tokio::test]
-async fn an_actor_may_ask_its_senders_for_a_proof() {
+async fn actor_can_require_authenticated_senders() {
     let net = Net::Tcp;
     let ada = net.builder().shared_secret(SharedSecret::new(SECRET).optional());
     let ada = ada.start().await.unwrap();
@@ -181,7 +181,7 @@ async fn an_actor_may_ask_its_senders_for_a_proof() {
 }
 
 #[tokio::test]
-async fn who_has_left_the_cluster_is_no_member_while_its_link_stands() {
+async fn former_member_is_refused_although_link_stays_up() {
     let net = Net::Tcp;
     for leaver in 0..2 {
         let node = || net.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
@@ -201,7 +201,7 @@ async fn who_has_left_the_cluster_is_no_member_while_its_link_stands() {
 }
 
 #[tokio::test]
-async fn who_has_left_the_cluster_watches_no_actor_for_members_any_more() {
+async fn watch_of_members_only_actor_ends_when_watcher_leaves() {
     let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
     let (ada, bob) = (node().await, node().await);
     let actor = ada.actor::<Double, _>("/user/double", double).accept::<Double>();
@@ -221,7 +221,7 @@ async fn who_has_left_the_cluster_watches_no_actor_for_members_any_more() {
 }
 
 #[tokio::test]
-async fn an_actor_may_be_there_for_its_own_node_alone() {
+async fn actor_can_be_restricted_to_local_senders() {
     let (ada, bob) = Net::Tcp.pair().await;
     let actor = ada.actor::<Double, _>("/user/double", double).accept::<Double>();
     actor.only_from(Peers::Nobody).spawn().unwrap();

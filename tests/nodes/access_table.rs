@@ -44,7 +44,7 @@ struct Guest {
 }
 
 #[tokio::test]
-async fn each_may_ask_what_the_manual_says() {
+async fn permissions_match_documented_access_table() {
     let authority = Authority::new("the shop");
     let folder = tempfile::tempdir().unwrap();
     let ca_file = folder.path().join("ca.pem");

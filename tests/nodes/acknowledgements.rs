@@ -6,7 +6,7 @@ use crate::common::{Net, Note, association, until, within};
 use tellwire::transport::InProcessNetwork;
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_crashes_costs_few_dead_letters_for_what_has_arrived() {
+async fn peer_crash_reports_few_delivered_messages_as_dead_letters() {
     let net = Net::Mem(InProcessNetwork::new());
     let (ada, bob) = net.pair().await;
     let notes = ada.register("/user/notes", |_: Note| {}).unwrap();
@@ -24,7 +24,7 @@ async fn a_peer_that_crashes_costs_few_dead_letters_for_what_has_arrived() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_know_how_long_a_round_trip_takes_although_they_are_never_silent() {
+async fn round_trip_is_measured_on_links_that_are_never_idle() {
     let net = Net::Mem(InProcessNetwork::new());
     let ada = net.node().await;
     let bob = net.builder().seeds([ada.address()]).start().await.unwrap();

@@ -46,7 +46,7 @@ impl Actor<Command> for Tally {
 }
 
 #[tokio::test]
-async fn an_actor_with_state_takes_two_message_types() {
+async fn stateful_actor_accepts_two_message_types() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let tally = ada.actor("/user/tally", Tally::default()).accept::<Double>().accept::<Text>();
@@ -59,7 +59,7 @@ async fn an_actor_with_state_takes_two_message_types() {
 }
 
 #[tokio::test]
-async fn an_actor_that_takes_no_messages_is_refused_with_what_to_call() {
+async fn actor_accepting_no_messages_is_refused_with_hint() {
     let node = crate::common::Net::Tcp.builder().start().await.unwrap();
     let tally = node.actor::<Command, _>("/user/tally", Tally::default()).only_from(Peers::Members);
     let error = tally.spawn().unwrap_err();
@@ -70,7 +70,7 @@ async fn an_actor_that_takes_no_messages_is_refused_with_what_to_call() {
 }
 
 #[tokio::test]
-async fn a_path_is_registered_once() {
+async fn path_can_be_registered_only_once() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let path = ada.register("/user/one", |_: Note| {}).unwrap();
@@ -89,7 +89,7 @@ async fn a_path_is_registered_once() {
 }
 
 #[tokio::test]
-async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letters() {
+async fn stopped_actor_finishes_current_message_and_dead_letters_rest() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate_in, mut gate) = bounded::<Double>(8);
@@ -126,7 +126,7 @@ async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letter
 }
 
 #[tokio::test]
-async fn an_actor_stops_itself() {
+async fn actor_can_stop_itself() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/brief", async |_: Note, cx: &mut Context| cx.stop()).unwrap();
@@ -141,7 +141,7 @@ async fn an_actor_stops_itself() {
 }
 
 #[tokio::test]
-async fn a_panic_stops_that_actor_and_no_other() {
+async fn panic_stops_only_panicking_actor() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let panicking = async |note: Note, _: &mut Context| assert_ne!(note.seq, 0, "as wanted");
@@ -164,7 +164,7 @@ async fn a_panic_stops_that_actor_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_tell_names_its_sender_and_a_reply_goes_there() {
+async fn reply_to_tell_goes_to_named_sender() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let double = async |Double(n): Double, cx: &mut Context| cx.reply(&Doubled(2 * n));
@@ -197,7 +197,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test]
-async fn a_path_inside_a_message_resolves_on_a_third_node() {
+async fn path_in_message_resolves_to_actor_on_third_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
@@ -215,7 +215,7 @@ async fn a_path_inside_a_message_resolves_on_a_third_node() {
 }
 
 #[tokio::test]
-async fn a_tokio_channel_is_a_mailbox_for_messages_or_deliveries() {
+async fn tokio_channel_serves_as_mailbox_for_messages_or_deliveries() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (sender, mut bare) = tokio::sync::mpsc::channel::<Note>(8);
@@ -241,7 +241,7 @@ async fn a_tokio_channel_is_a_mailbox_for_messages_or_deliveries() {
 }
 
 #[tokio::test]
-async fn unregistering_lets_go_of_the_mailbox() {
+async fn unregister_drops_mailbox() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -255,7 +255,7 @@ async fn unregistering_lets_go_of_the_mailbox() {
 }
 
 #[tokio::test]
-async fn an_unregistered_actor_handles_what_waits_and_stops() {
+async fn unregistered_actor_drains_mailbox_and_stops() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut seen) = collector::<Note>();
@@ -279,7 +279,7 @@ async fn an_unregistered_actor_handles_what_waits_and_stops() {
 }
 
 #[tokio::test]
-async fn a_bounded_mailbox_keeps_its_order_and_its_bound() {
+async fn bounded_mailbox_preserves_order_and_capacity() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut inbox) = bounded::<Note>(10);
@@ -299,7 +299,7 @@ async fn a_bounded_mailbox_keeps_its_order_and_its_bound() {
 }
 
 #[tokio::test]
-async fn the_mailbox_of_an_actor_is_bounded_by_its_setting() {
+async fn actor_mailbox_is_bounded_by_mailbox_capacity() {
     on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.mailbox_capacity = 3).await;
         let bob = net.node().await;
@@ -321,7 +321,7 @@ async fn the_mailbox_of_an_actor_is_bounded_by_its_setting() {
 
 /// Runs in virtual time, so that a busy machine cannot cause the shutdown to miss its deadline.
 #[tokio::test(start_paused = true)]
-async fn a_message_that_never_ends_does_not_keep_its_node_from_ending_in_time() {
+async fn stuck_handler_does_not_delay_shutdown() {
     let (ada, bob) = Net::Mem(InProcessNetwork::new()).pair().await;
     let stuck = async |_: Note, _: &mut Context| std::future::pending::<()>().await;
     let actor = ada.spawn("/user/stuck", stuck).unwrap();

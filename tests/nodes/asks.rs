@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 #[tokio::test]
-async fn an_ask_gets_its_reply() {
+async fn ask_receives_reply() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
@@ -29,7 +29,7 @@ async fn an_ask_gets_its_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_of_concurrent_asks_each_get_their_own_reply() {
+async fn concurrent_asks_each_receive_their_own_reply() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
@@ -48,7 +48,7 @@ async fn thousands_of_concurrent_asks_each_get_their_own_reply() {
 }
 
 #[tokio::test]
-async fn a_task_whose_asks_are_all_answered_lets_others_run() {
+async fn task_with_many_ready_asks_yields_to_other_tasks() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (doubler, double) = (spawn_doubler(&ada, &bob), Double(1));
@@ -71,7 +71,7 @@ async fn a_task_whose_asks_are_all_answered_lets_others_run() {
 }
 
 #[tokio::test]
-async fn an_ask_to_this_node_itself_gets_its_reply() {
+async fn local_ask_receives_reply() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let doubler = spawn_doubler(&ada, &ada);
@@ -83,7 +83,7 @@ async fn an_ask_to_this_node_itself_gets_its_reply() {
 }
 
 #[tokio::test]
-async fn the_deadline_covers_a_peer_that_cannot_be_reached() {
+async fn ask_to_unreachable_peer_fails_at_deadline() {
     on_each_transport(async |net| {
         let bob = net.node().await;
         let unused = net.unused_address();
@@ -99,7 +99,7 @@ async fn the_deadline_covers_a_peer_that_cannot_be_reached() {
 }
 
 #[tokio::test]
-async fn an_ask_to_a_peer_that_stays_away_fails_when_it_is_given_up() {
+async fn ask_to_unreachable_peer_fails_when_node_gives_up() {
     on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
@@ -113,7 +113,7 @@ async fn an_ask_to_a_peer_that_stays_away_fails_when_it_is_given_up() {
 }
 
 #[tokio::test]
-async fn an_ask_to_an_unknown_path_fails_at_once() {
+async fn ask_to_unknown_path_fails_immediately() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let target = bob.resolve(ada.path("/user/nobody")).unwrap();
@@ -125,7 +125,7 @@ async fn an_ask_to_an_unknown_path_fails_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_burst_of_asks_that_fail_is_answered_to_the_last() {
+async fn every_ask_in_failing_burst_receives_its_error() {
     on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.outbox.max_control_bytes = 4 * 1024).await;
         let bob = net.node().await;
@@ -144,7 +144,7 @@ async fn a_burst_of_asks_that_fail_is_answered_to_the_last() {
 }
 
 #[tokio::test]
-async fn an_ask_in_a_manifest_the_peer_does_not_know_fails_at_once() {
+async fn ask_with_unknown_manifest_fails_immediately() {
     on_each_transport(async |net| {
         let ada = net.builder().codecs(&[]).start().await.unwrap();
         let bob = net.node().await;
@@ -155,7 +155,7 @@ async fn an_ask_in_a_manifest_the_peer_does_not_know_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_of_a_type_that_the_actor_does_not_take_fails_at_once() {
+async fn ask_with_unaccepted_type_fails_immediately() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let path = ada.register("/user/notes", |_: Note| {}).unwrap();
@@ -166,7 +166,7 @@ async fn an_ask_of_a_type_that_the_actor_does_not_take_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_to_a_full_mailbox_that_refuses_the_newest_fails_at_once() {
+async fn ask_refused_by_full_mailbox_fails_immediately() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut inbox) = bounded::<Double>(1);
@@ -181,7 +181,7 @@ async fn an_ask_to_a_full_mailbox_that_refuses_the_newest_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_to_a_mailbox_that_is_gone_fails_at_once() {
+async fn ask_to_closed_mailbox_fails_immediately() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, inbox) = bounded::<Double>(1);
@@ -198,7 +198,7 @@ async fn an_ask_to_a_mailbox_that_is_gone_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_that_the_actor_drops_fails_at_once() {
+async fn ask_dropped_by_actor_fails_immediately() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/silent", async |_: Double, _: &mut Context| {}).unwrap();
@@ -210,7 +210,7 @@ async fn an_ask_that_the_actor_drops_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_that_the_actor_panics_on_fails_at_once() {
+async fn ask_fails_immediately_when_actor_panics() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = ada.spawn("/user/clumsy", async |_: Double, _: &mut Context| panics());
@@ -222,7 +222,7 @@ async fn an_ask_that_the_actor_panics_on_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_that_the_mailbox_panics_on_fails_at_once() {
+async fn ask_fails_immediately_when_mailbox_panics() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let path = ada.register("/user/clumsy", |_: Double| panics()).unwrap();
@@ -235,7 +235,7 @@ async fn an_ask_that_the_mailbox_panics_on_fails_at_once() {
 }
 
 #[tokio::test]
-async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once() {
+async fn queued_ask_fails_immediately_when_actor_stops() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let actor = async |_: Double, cx: &mut Context| {
@@ -263,7 +263,7 @@ async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once()
 }
 
 #[tokio::test]
-async fn a_reply_of_another_type_than_asked_for_is_an_error_of_its_own() {
+async fn reply_of_unexpected_type_is_reply_error() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &bob);
@@ -274,7 +274,7 @@ async fn a_reply_of_another_type_than_asked_for_is_an_error_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_cancelled_ask_leaves_nothing_behind() {
+async fn cancelled_ask_leaves_no_pending_state() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
@@ -298,7 +298,7 @@ async fn a_cancelled_ask_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn more_asks_than_allowed_are_refused_and_nothing_is_sent() {
+async fn asks_over_limit_are_refused_without_sending() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let bob = net.node_with(|settings| settings.outbox.max_asks = 1).await;
@@ -325,7 +325,7 @@ impl Actor<Double> for Forwarder {
 }
 
 #[tokio::test]
-async fn a_forwarded_ask_is_answered_by_an_actor_of_the_same_node() {
+async fn forwarded_ask_is_answered_on_same_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &ada);
@@ -336,7 +336,7 @@ async fn a_forwarded_ask_is_answered_by_an_actor_of_the_same_node() {
 }
 
 #[tokio::test]
-async fn a_forwarded_ask_is_answered_from_a_third_node() {
+async fn forwarded_ask_is_answered_from_third_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
@@ -351,7 +351,7 @@ async fn a_forwarded_ask_is_answered_from_a_third_node() {
 }
 
 #[tokio::test]
-async fn a_forwarded_ask_leaves_no_task_behind() {
+async fn forwarded_ask_leaks_no_task() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let doubler = spawn_doubler(&ada, &ada);
@@ -368,7 +368,7 @@ async fn a_forwarded_ask_leaves_no_task_behind() {
 }
 
 #[tokio::test]
-async fn a_forwarded_ask_that_fails_on_the_third_node_fails_at_once_with_its_reason() {
+async fn forwarded_ask_fails_immediately_with_reason_from_third_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let eve = net.node().await;
@@ -379,7 +379,7 @@ async fn a_forwarded_ask_that_fails_on_the_third_node_fails_at_once_with_its_rea
 }
 
 #[tokio::test]
-async fn an_ask_whose_peer_dies_fails_at_once() {
+async fn ask_fails_immediately_when_peer_dies() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
@@ -397,7 +397,7 @@ async fn an_ask_whose_peer_dies_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_reply_to_a_former_incarnation_is_no_answer_to_the_next_ones_ask() {
+async fn reply_to_previous_incarnation_does_not_answer_new_ask() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
@@ -419,7 +419,7 @@ async fn a_reply_to_a_former_incarnation_is_no_answer_to_the_next_ones_ask() {
 }
 
 #[tokio::test]
-async fn asks_of_a_node_that_stops_fail_and_later_ones_are_refused() {
+async fn shutdown_fails_pending_asks_and_refuses_new_ones() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (target, mut inbox) = silent_actor(&ada, &bob);
@@ -443,7 +443,7 @@ async fn asks_of_a_node_that_stops_fail_and_later_ones_are_refused() {
 }
 
 #[tokio::test]
-async fn an_ask_of_a_node_to_itself_may_have_been_processed_when_it_stops() {
+async fn local_ask_pending_at_shutdown_fails_as_possibly_processed() {
     on_each_transport(async |net| {
         let node = net.node().await;
         let (target, mut inbox) = silent_actor(&node, &node);
@@ -457,7 +457,7 @@ async fn an_ask_of_a_node_to_itself_may_have_been_processed_when_it_stops() {
 }
 
 #[tokio::test]
-async fn a_relayed_reply_that_the_asker_cannot_take_fails_as_too_large() {
+async fn relayed_reply_over_askers_limit_fails_as_too_large() {
     on_each_transport(async |net| {
         let (ada, eve) = net.pair().await;
         let bob = net.node_with(|settings| settings.inbound.max_message = 64 * 1024).await;

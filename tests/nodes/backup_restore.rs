@@ -183,7 +183,7 @@ impl BillingNode {
 }
 
 #[tokio::test]
-async fn a_follower_whose_store_was_restored_gets_again_what_that_has_lost() {
+async fn restored_follower_receives_lost_records_again() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
         let (fixture, run) = Fixture::start(mode).await;
         run.store.back_up(fixture.file("backup")).await.unwrap();
@@ -203,7 +203,7 @@ async fn a_follower_whose_store_was_restored_gets_again_what_that_has_lost() {
 /// By the time the follower is restored, the record numbers in its backup refer to different
 /// records.
 #[tokio::test]
-async fn a_follower_is_restored_after_its_journal_was() {
+async fn follower_can_be_restored_after_its_journal() {
     for new_count in 1..=6 {
         let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
         fixture.back_up_visits("old visits").await;
@@ -227,7 +227,7 @@ async fn a_follower_is_restored_after_its_journal_was() {
 /// - `r` restarts the journal's node.
 /// - `L` saves a newer file of the journal, and `l` returns to the newer file.
 #[tokio::test]
-async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_has_started() {
+async fn restored_follower_catches_up_across_journal_restarts() {
     for scenario in [
         "J 4 5 F j 6 7 r 8 f",
         "J 4 5 j F 6 7 r 8 f",
@@ -263,7 +263,7 @@ async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_ha
 
 /// The journal's backup contains the records, but predates their parking.
 #[tokio::test]
-async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
+async fn records_parked_after_journal_backup_are_redelivered() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
         for starts_new_term in [false, true] {
             let (mut fixture, run) = Fixture::start(mode).await;
@@ -298,7 +298,7 @@ async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handled_since() {
+async fn forgotten_follower_receives_unhandled_parked_records() {
     for restarts in [false, true] {
         let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
         fixture.visit(&[FAILING_VISIT, FAILING_VISIT + 1, 6]).await;
@@ -330,7 +330,7 @@ async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handle
 
 /// The actor's node does not persist offsets, and keeps running throughout.
 #[tokio::test]
-async fn an_actor_without_a_store_gets_what_a_restored_journal_has_not_set_aside() {
+async fn storeless_actor_receives_record_unparked_by_journal_restore() {
     let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let (sender, delivered) = mpsc::unbounded_channel();
     let handler = async |sender: &mut mpsc::UnboundedSender<u64>, visit: u64, _: &mut Context| {
@@ -359,7 +359,7 @@ async fn an_actor_without_a_store_gets_what_a_restored_journal_has_not_set_aside
 }
 
 #[tokio::test]
-async fn a_copy_of_the_file_does_as_well_where_positions_are_in_transactions() {
+async fn file_copy_works_as_backup_with_transactional_offsets() {
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
     drop(store::open(fixture.file("bills")).await);
@@ -372,7 +372,7 @@ async fn a_copy_of_the_file_does_as_well_where_positions_are_in_transactions() {
 }
 
 #[tokio::test]
-async fn nothing_comes_again_after_a_crash() {
+async fn follower_crash_causes_no_redelivery() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
         let (mut fixture, mut run) = Fixture::start(mode).await;
         for visit in [4, 6] {
@@ -387,7 +387,7 @@ async fn nothing_comes_again_after_a_crash() {
 }
 
 #[tokio::test]
-async fn records_that_were_set_aside_at_the_end_do_not_come_again() {
+async fn trailing_parked_records_are_not_redelivered() {
     let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     fixture.visit(&[FAILING_VISIT]).await;
     fixture.visit(&[FAILING_VISIT + 1, FAILING_VISIT + 2]).await;
@@ -402,7 +402,7 @@ async fn records_that_were_set_aside_at_the_end_do_not_come_again() {
 }
 
 #[tokio::test]
-async fn a_follower_with_a_new_store_gets_all_records_once_it_was_forgotten() {
+async fn follower_with_new_store_receives_all_records_after_forget() {
     let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
     drop(store::open(fixture.file("bills")).await);
@@ -417,7 +417,7 @@ async fn a_follower_with_a_new_store_gets_all_records_once_it_was_forgotten() {
 }
 
 #[tokio::test]
-async fn a_follower_whose_store_is_gone_goes_on_and_both_nodes_log_what_it_does_not_get() {
+async fn follower_with_lost_store_continues_and_both_nodes_log_gap() {
     let log = Log::start();
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
@@ -437,7 +437,7 @@ async fn a_follower_whose_store_is_gone_goes_on_and_both_nodes_log_what_it_does_
 
 /// Keeping the new store matters, because the store may already contain other data.
 #[tokio::test]
-async fn a_follower_whose_store_is_gone_gets_what_it_lacks_and_keeps_the_new_one() {
+async fn follower_with_lost_store_catches_up_and_keeps_new_store() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
         for restarts in [false, true] {
             let log = Log::start();
@@ -467,7 +467,7 @@ async fn a_follower_whose_store_is_gone_gets_what_it_lacks_and_keeps_the_new_one
 }
 
 #[tokio::test]
-async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
+async fn follower_forgotten_while_offline_receives_no_more_records() {
     let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     drop(run);
     drop(store::open(fixture.file("bills")).await);
@@ -486,7 +486,7 @@ async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
 /// fails.
 #[cfg(unix)]
 #[tokio::test]
-async fn a_commit_that_fails_with_its_store_costs_no_try_and_is_not_done_again() {
+async fn store_failure_in_commit_uses_no_attempt_and_is_not_repeated() {
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     fs::rename(fixture.file("bills"), fixture.file("away")).unwrap();
     fixture.visits.append(&4).await.unwrap();
@@ -499,7 +499,7 @@ async fn a_commit_that_fails_with_its_store_costs_no_try_and_is_not_done_again()
 }
 
 #[tokio::test]
-async fn what_was_set_aside_behind_a_backup_comes_again_with_the_others() {
+async fn record_parked_after_follower_backup_is_redelivered_in_order() {
     let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     run.store.back_up(fixture.file("backup")).await.unwrap();
     fixture.visit(&[4, FAILING_VISIT, 6]).await;
@@ -512,7 +512,7 @@ async fn what_was_set_aside_behind_a_backup_comes_again_with_the_others() {
 }
 
 #[tokio::test]
-async fn what_the_journal_no_longer_keeps_is_lost_to_a_restored_follower_and_the_log_says_so() {
+async fn restored_follower_skips_and_logs_expired_records() {
     let log = Log::start();
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     run.store.back_up(fixture.file("backup")).await.unwrap();

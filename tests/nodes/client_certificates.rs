@@ -99,7 +99,7 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
 }
 
 #[tokio::test]
-async fn who_gets_the_certificate_of_a_node_while_it_runs_becomes_a_member_and_loses_no_tell() {
+async fn client_joins_without_loss_after_reloading_node_certificate() {
     for (endpoint, encrypt) in NETWORKS {
         for bob_endpoint in ["tcp://127.0.0.1:0", endpoint] {
             let (authority, folder) = (Authority::new("the shop"), TempDir::new());

@@ -15,7 +15,7 @@ fn client(net: &Net) -> NodeBuilder {
 }
 
 #[tokio::test]
-async fn a_client_is_answered_and_told_over_the_link_that_it_has_opened() {
+async fn client_receives_replies_and_tells_over_its_own_link() {
     on_each_transport(async |net| {
         let give_up_after = Duration::from_millis(100);
         let server =
@@ -50,7 +50,7 @@ async fn a_client_is_answered_and_told_over_the_link_that_it_has_opened() {
 }
 
 #[tokio::test]
-async fn a_client_neither_listens_nor_joins() {
+async fn client_neither_listens_nor_joins() {
     let listens = client(&Net::Tcp).listen("tcp://127.0.0.1:0").start().await;
     assert!(matches!(listens, Err(StartError::ClientListens)));
     let joins = client(&Net::Tcp).seeds(["tcp://127.0.0.1:1"]).start().await;

@@ -55,7 +55,7 @@ async fn read_reports_damage(journal: &Journal<String>, from: u64) -> bool {
 }
 
 #[tokio::test]
-async fn damage_in_the_last_write_before_a_crash_is_refused() {
+async fn corrupted_last_write_before_crash_is_refused() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
     let texts = node.journal::<String>("texts", &open(&path).await).unwrap();
@@ -77,7 +77,7 @@ async fn damage_in_the_last_write_before_a_crash_is_refused() {
 }
 
 #[tokio::test]
-async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
+async fn discarded_last_write_before_crash_is_logged() {
     let (directory, node, log) =
         (tempfile::tempdir().unwrap(), Net::Tcp.node().await, Log::start());
     let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
@@ -97,7 +97,7 @@ async fn the_log_says_when_the_last_write_before_a_crash_is_left_out() {
 }
 
 #[tokio::test]
-async fn a_large_file_with_one_wrong_bit_is_refused_and_left_as_it_is() {
+async fn large_file_with_flipped_bit_is_refused_and_left_unchanged() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let path = directory.path().join("store");
     fill(&node, &path, 9).await;
@@ -118,7 +118,7 @@ async fn a_large_file_with_one_wrong_bit_is_refused_and_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_store_that_was_damaged_while_it_is_open_gives_no_backup() {
+async fn backup_of_store_corrupted_while_open_fails() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let (path, backup) = (directory.path().join("store"), directory.path().join("backup"));
     fill(&node, &path, 0).await;
@@ -132,7 +132,7 @@ async fn a_store_that_was_damaged_while_it_is_open_gives_no_backup() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
+async fn backup_during_continuous_writes_reports_no_corruption() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let path = directory.path().join("store");
     fill(&node, &path, 4).await;
@@ -155,7 +155,7 @@ async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
 /// Compaction must not copy corrupted data, because the data would get valid checksums in the new
 /// file.
 #[tokio::test]
-async fn damage_does_not_move_into_a_smaller_file() {
+async fn compaction_does_not_mask_corruption() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     let path = directory.path().join("store");
     fill(&node, &path, 20).await;
@@ -170,7 +170,7 @@ async fn damage_does_not_move_into_a_smaller_file() {
 
 /// Such gaps can exist in a backup that an earlier version made of a corrupted file.
 #[tokio::test]
-async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
+async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
     let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
     node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     for reader in ["records", "records from there", "backup", "follower", "group", "sync"] {
@@ -208,7 +208,7 @@ async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
 
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
-async fn rows_that_are_missing_between_others_are_damage() {
+async fn gap_in_postgres_rows_is_reported_as_corruption() {
     let Some((server, url)) =
         crate::store_fixtures::server().zip(crate::store_fixtures::database())
     else {

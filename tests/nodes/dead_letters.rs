@@ -68,7 +68,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_tell_to_an_unknown_path_is_one_dead_letter() {
+async fn tell_to_unknown_path_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.tell("/user/nobody", &note(0));
@@ -78,7 +78,7 @@ async fn a_tell_to_an_unknown_path_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_tell_in_an_unknown_manifest_is_one_dead_letter() {
+async fn tell_with_unknown_manifest_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::with(&net, |ada| ada.codecs(ONLY_TEXT)).await;
         fixture.ada.register("/user/notes", |_: Note| {}).unwrap();
@@ -89,7 +89,7 @@ async fn a_tell_in_an_unknown_manifest_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_tell_of_a_type_that_the_actor_does_not_take_is_one_dead_letter() {
+async fn tell_with_unaccepted_type_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.ada.register("/user/doubles", |_: Double| {}).unwrap();
@@ -109,7 +109,7 @@ impl RemoteMessage for NoteWithoutNumbers {
 }
 
 #[tokio::test]
-async fn a_payload_that_is_not_what_its_manifest_says_is_one_dead_letter() {
+async fn undecodable_payload_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.ada.register("/user/notes", |_: Note| {}).unwrap();
@@ -121,7 +121,7 @@ async fn a_payload_that_is_not_what_its_manifest_says_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_tell_to_a_full_mailbox_that_refuses_the_newest_is_one_dead_letter() {
+async fn tell_refused_by_full_mailbox_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         let (mailbox, mut inbox) = bounded::<Note>(2);
@@ -136,7 +136,7 @@ async fn a_tell_to_a_full_mailbox_that_refuses_the_newest_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_tell_to_a_mailbox_that_is_gone_is_one_dead_letter() {
+async fn tell_to_closed_mailbox_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         let (mailbox, inbox) = tokio::sync::mpsc::channel::<Note>(2);
@@ -149,7 +149,7 @@ async fn a_tell_to_a_mailbox_that_is_gone_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_tell_to_a_path_that_was_unregistered_is_one_dead_letter() {
+async fn tell_to_unregistered_path_yields_one_dead_letter() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -166,7 +166,7 @@ async fn a_tell_to_a_path_that_was_unregistered_is_one_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_mailbox_that_panics_loses_the_one_tell() {
+async fn mailbox_panic_loses_only_that_tell() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         let (record, mut seen) = collector::<u64>();
@@ -196,7 +196,7 @@ impl Mailbox<Note> for PanickingMailbox {
 }
 
 #[tokio::test]
-async fn a_mailbox_that_panics_on_every_batch_makes_one_dead_letter_of_each_tell() {
+async fn batch_panic_in_mailbox_yields_one_dead_letter_per_tell() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.ada.register("/user/broken", PanickingMailbox).unwrap();
@@ -232,7 +232,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test]
-async fn a_codec_that_panics_loses_the_one_tell() {
+async fn codec_panic_loses_only_that_tell() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.ada.register("/user/notes", |_: Unreadable| {}).unwrap();
@@ -254,7 +254,7 @@ impl From<Note> for Converted {
 }
 
 #[tokio::test]
-async fn a_conversion_that_panics_loses_the_one_tell() {
+async fn conversion_panic_loses_only_that_tell() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         let actor = async |_: Converted, _: &mut Context| {};
@@ -266,7 +266,7 @@ async fn a_conversion_that_panics_loses_the_one_tell() {
 }
 
 #[tokio::test]
-async fn tells_to_a_peer_that_stays_away_become_dead_letters_when_it_is_given_up() {
+async fn tells_to_unreachable_peer_become_dead_letters_when_node_gives_up() {
     on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
@@ -293,7 +293,7 @@ async fn tells_to_a_peer_that_stays_away_become_dead_letters_when_it_is_given_up
 }
 
 #[tokio::test]
-async fn a_peer_that_appears_after_it_was_given_up_is_talked_to_again() {
+async fn peer_is_redialled_after_node_gave_up() {
     on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
@@ -321,7 +321,7 @@ async fn a_peer_that_appears_after_it_was_given_up_is_talked_to_again() {
 }
 
 #[tokio::test]
-async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
+async fn tells_to_unreachable_peer_are_bounded_and_accounted_for() {
     on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| {
@@ -354,7 +354,7 @@ async fn ten_thousand_tells_to_nobody_are_bounded_and_all_accounted_for() {
 }
 
 #[tokio::test]
-async fn a_sender_that_waits_for_room_gets_it_when_the_peer_is_given_up() {
+async fn blocked_sender_resumes_when_node_gives_up_on_peer() {
     on_each_transport(async |net| {
         let bob = net
             .node_with(|settings| {
@@ -373,7 +373,7 @@ async fn a_sender_that_waits_for_room_gets_it_when_the_peer_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_message_too_large_is_refused_to_the_caller() {
+async fn oversized_message_is_refused_at_sender() {
     on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.max_message = 1024).await;
         let bob = net.node().await;
@@ -402,7 +402,7 @@ const NOTE: &str = "bincode:test.v1.Note";
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn a_question_of_an_operator_is_no_dead_letter_where_none_are_answered() {
+async fn admin_query_to_node_without_admin_is_not_dead_letter() {
     let (guest, host) = crate::common::Net::Tcp.pair().await;
     let mut letters = host.dead_letters();
     let admin = tellwire::admin::Admin::new(&guest, &host.address()).unwrap();
@@ -414,7 +414,7 @@ async fn a_question_of_an_operator_is_no_dead_letter_where_none_are_answered() {
 }
 
 #[tokio::test]
-async fn gossip_takes_no_line_of_the_log_from_others() {
+async fn gossip_does_not_consume_log_rate_limit() {
     let log = Log::start();
     let node = Net::Tcp.node_with(|settings| settings.observe.log_lines_per_second = 1).await;
     node.cluster().join([node.address()]).await.unwrap();

@@ -137,7 +137,7 @@ fn sequence_numbers(messages: &[Slow]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn what_is_decoded_for_long_keeps_its_place_and_nobody_else_waiting() {
+async fn slow_decode_preserves_order_without_blocking_other_actors() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
@@ -160,7 +160,7 @@ async fn what_is_decoded_for_long_keeps_its_place_and_nobody_else_waiting() {
 }
 
 #[tokio::test]
-async fn what_is_decoded_slowly_holds_its_own_senders_back() {
+async fn slow_decode_applies_backpressure_to_its_senders() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (gate, double) = (Gate::new(), doubler(&ada, &bob));
@@ -186,7 +186,7 @@ async fn what_is_decoded_slowly_holds_its_own_senders_back() {
 }
 
 #[tokio::test]
-async fn a_message_outlives_the_link_that_brought_it() {
+async fn message_being_decoded_survives_link_loss() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let (transport, links) = WrappedTransport::breaking(&net);
@@ -212,7 +212,7 @@ async fn a_message_outlives_the_link_that_brought_it() {
 }
 
 #[tokio::test]
-async fn an_actor_that_stops_ends_what_is_being_decoded_for_it() {
+async fn actor_stop_dead_letters_messages_being_decoded() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let gate = Gate::new();
@@ -240,7 +240,7 @@ async fn an_actor_that_stops_ends_what_is_being_decoded_for_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_accounts_for_what_it_is_decoding() {
+async fn shutdown_accounts_for_messages_being_decoded() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let gate = Gate::new();
@@ -262,7 +262,7 @@ async fn a_node_that_stops_accounts_for_what_it_is_decoding() {
 }
 
 #[tokio::test]
-async fn a_large_message_that_cannot_be_decoded_is_refused_like_a_small_one() {
+async fn undecodable_large_message_is_refused_like_small_one() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut messages) = collector::<Slow>();
@@ -286,7 +286,7 @@ async fn a_large_message_that_cannot_be_decoded_is_refused_like_a_small_one() {
 }
 
 #[tokio::test]
-async fn a_reply_that_is_decoded_for_long_keeps_nobody_waiting_and_outlives_its_link() {
+async fn slow_reply_decode_blocks_no_traffic_and_survives_link_loss() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let (transport, links) = WrappedTransport::breaking(&net);
@@ -313,7 +313,7 @@ async fn a_reply_that_is_decoded_for_long_keeps_nobody_waiting_and_outlives_its_
 }
 
 #[tokio::test]
-async fn a_sender_that_waits_for_room_encodes_its_message_once() {
+async fn blocked_sender_encodes_message_once() {
     let net = Net::Tcp;
     let mut settings = Settings::local();
     settings.outbox.max_bulk_bytes = 64 * 1024;
@@ -330,7 +330,7 @@ async fn a_sender_that_waits_for_room_encodes_its_message_once() {
 
 /// Runs on a single thread, so that a writer that does not yield delays all other tasks.
 #[tokio::test]
-async fn a_link_that_takes_whatever_it_is_given_leaves_others_their_turn() {
+async fn writer_yields_even_if_link_never_blocks() {
     let (transport, bytes_written) = unbounded_transport();
     let bob = Node::builder(crate::common::SYSTEM).listen("tcp://127.0.0.1:0").transport(transport);
     let (ada, bob) = (Net::Tcp.node().await, bob.start().await.unwrap());

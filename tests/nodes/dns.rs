@@ -85,7 +85,7 @@ async fn node(server: SocketAddr) -> Node {
 }
 
 #[tokio::test]
-async fn nodes_find_each_other_by_their_records_and_later_ones_by_the_next() {
+async fn nodes_discover_each_other_through_current_srv_records() {
     let (server, records) = server().await;
     let mut nodes = Vec::new();
     for _ in 0..3 {
@@ -227,7 +227,7 @@ async fn srv_accepts_underscores_and_skips_the_root_target() {
 }
 
 #[tokio::test]
-async fn node_without_seeds_names_the_dns_name() {
+async fn failed_seed_lookup_diagnostic_names_dns_name() {
     let (server, records) = server().await;
     let node = node(server).await;
     wait_for_lookup_failure(&node).await;

@@ -31,7 +31,7 @@ fn register_encoded(node: &Node, from: &Node, mailbox: impl Mailbox<Received>) -
 }
 
 #[tokio::test]
-async fn an_actor_takes_messages_by_name_and_replies_in_bytes() {
+async fn untyped_actor_receives_by_wire_name_and_replies_encoded() {
     on_each_transport(async |net| {
         let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let (mailbox, mut inbox) = bounded::<Received>(8);
@@ -54,7 +54,7 @@ async fn an_actor_takes_messages_by_name_and_replies_in_bytes() {
 }
 
 #[tokio::test]
-async fn who_asks_learns_which_reply_it_cannot_read() {
+async fn ask_error_names_reply_type_that_caller_cannot_decode() {
     on_each_transport(async |net| {
         let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let (mailbox, mut inbox) = bounded::<Received>(8);
@@ -86,7 +86,7 @@ async fn who_asks_learns_which_reply_it_cannot_read() {
 }
 
 #[tokio::test]
-async fn replies_of_unknown_types_come_in_the_formats_that_were_named() {
+async fn replies_of_unknown_types_use_formats_from_replies_in() {
     on_each_transport(async |net| {
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         let builder = net.builder().registry(registry).replies_in(["bincode"]);
@@ -119,7 +119,7 @@ async fn replies_of_unknown_types_come_in_the_formats_that_were_named() {
 }
 
 #[tokio::test]
-async fn what_an_actor_cannot_decode_is_a_dead_letter_and_no_reply() {
+async fn undecodable_message_becomes_dead_letter_and_fails_ask() {
     on_each_transport(async |net| {
         let (ada, bob) = (untyped_node(&net).await, net.node().await);
         let mut letters = ada.dead_letters();
@@ -141,7 +141,7 @@ async fn what_an_actor_cannot_decode_is_a_dead_letter_and_no_reply() {
 }
 
 #[tokio::test]
-async fn a_sender_of_bytes_waits_for_a_slow_actor() {
+async fn encoded_send_waits_for_slow_actor() {
     let (ada, bob) = (untyped_node(&Net::Tcp).await, untyped_node(&Net::Tcp).await);
     let (mailbox, mut inbox) = bounded::<Received>(1);
     let slow = register_encoded(&ada, &bob, mailbox);
@@ -165,7 +165,7 @@ async fn a_sender_of_bytes_waits_for_a_slow_actor() {
 }
 
 #[tokio::test]
-async fn a_group_is_told_and_asked_in_bytes() {
+async fn group_supports_encoded_tells_and_asks() {
     let nodes = cluster(2).await;
     let worker = async |message: Double, cx: &mut Context| cx.reply(&Doubled(2 * message.0));
     nodes[0].spawn("/user/worker", worker).unwrap();
@@ -199,7 +199,7 @@ impl Mailbox<Received> for IdleProbe {
 }
 
 #[tokio::test]
-async fn a_shutdown_waits_for_mailboxes_that_are_not_idle() {
+async fn shutdown_waits_for_busy_mailboxes() {
     let (ada, bob) = (untyped_node(&Net::Tcp).await, Net::Tcp.node().await);
     let probe = IdleProbe::default();
     register_encoded(&ada, &bob, probe.clone());

@@ -17,7 +17,7 @@ fn resolve(from: &Node, to: &Node, path: &str) -> RemoteRef {
 }
 
 #[tokio::test]
-async fn an_actor_says_in_words_why_it_does_not_reply_also_through_others() {
+async fn actor_failure_reason_reaches_caller_even_when_forwarded() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let full = async |_: Double, cx: &mut Context| cx.fail("disk is full");
@@ -37,7 +37,7 @@ async fn an_actor_says_in_words_why_it_does_not_reply_also_through_others() {
 }
 
 #[tokio::test]
-async fn the_asker_learns_that_the_reply_was_too_large() {
+async fn oversized_reply_fails_ask_with_too_large() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let bob = net.node_with(|settings| settings.inbound.max_message = 64 * 1024).await;
@@ -50,7 +50,7 @@ async fn the_asker_learns_that_the_reply_was_too_large() {
 }
 
 #[tokio::test]
-async fn an_asker_who_does_not_want_to_wait_for_a_node_that_is_away_need_not() {
+async fn ask_if_up_fails_fast_when_peer_is_unreachable() {
     on_each_transport(async |net| {
         let (ada, absent) = (net.node().await, net.unused_address());
         let target = ada.resolve(absent.path("/user/away")).unwrap();

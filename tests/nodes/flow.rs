@@ -85,7 +85,7 @@ fn small_limits(capacity: usize, max_held: usize) -> Settings {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fast_sender_and_a_slow_actor_lose_and_reorder_nothing() {
+async fn slow_actor_receives_all_messages_of_fast_sender_in_order() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (slow, handled, out_of_order) = SlowActor::new();
@@ -100,7 +100,7 @@ async fn a_fast_sender_and_a_slow_actor_lose_and_reorder_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_actor_of_this_node_itself_holds_its_senders_back_too() {
+async fn slow_local_actor_applies_backpressure() {
     let settings = small_limits(100, 100);
     let ada = Net::Tcp.builder().settings(settings).start().await.unwrap();
     let (slow, handled, out_of_order) = SlowActor::new();
@@ -112,7 +112,7 @@ async fn a_slow_actor_of_this_node_itself_holds_its_senders_back_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_starved_target_is_full_while_others_on_the_link_go_on() {
+async fn target_without_credit_does_not_block_others_on_same_link() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(20, 100)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(20, 100)).start().await.unwrap();
@@ -146,7 +146,7 @@ async fn a_starved_target_is_full_while_others_on_the_link_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_senders_together_are_held_to_the_documented_sum() {
+async fn backlog_of_many_senders_stays_within_documented_bound() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(64, 1000)).start().await.unwrap();
         let (mailbox, mut inbox) = bounded::<Note>(64);
@@ -183,7 +183,7 @@ async fn many_senders_together_are_held_to_the_documented_sum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_links_take_no_credit_along() {
+async fn broken_links_do_not_leak_credit() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(32, 50)).start().await.unwrap();
         let (transport, wires) = WrappedTransport::breaking(&net);
@@ -231,7 +231,7 @@ async fn broken_links_take_no_credit_along() {
 
 /// The queued messages may exceed the credit that the new incarnation has granted.
 #[tokio::test]
-async fn what_waits_for_a_peer_that_restarts_is_held_back_by_its_slow_actor() {
+async fn backpressure_applies_to_messages_queued_during_peer_restart() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -253,7 +253,7 @@ async fn what_waits_for_a_peer_that_restarts_is_held_back_by_its_slow_actor() {
 }
 
 #[tokio::test]
-async fn an_actor_that_stops_lets_its_senders_go_with_dead_letters() {
+async fn stopped_actor_unblocks_senders_with_dead_letters() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(16, 50)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(16, 50)).start().await.unwrap();
@@ -277,7 +277,7 @@ async fn an_actor_that_stops_lets_its_senders_go_with_dead_letters() {
 }
 
 #[tokio::test]
-async fn tells_to_nobody_never_wait_for_credit() {
+async fn tells_to_unknown_path_never_wait_for_credit() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
@@ -289,7 +289,7 @@ async fn tells_to_nobody_never_wait_for_credit() {
 }
 
 #[tokio::test]
-async fn an_ask_waits_for_a_full_mailbox_as_long_as_its_deadline_says() {
+async fn ask_waits_for_full_mailbox_until_timeout() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(4, 50)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(4, 50)).start().await.unwrap();
@@ -324,7 +324,7 @@ async fn an_ask_waits_for_a_full_mailbox_as_long_as_its_deadline_says() {
 }
 
 #[tokio::test]
-async fn what_waits_for_credit_ends_with_the_peer() {
+async fn messages_waiting_for_credit_fail_when_peer_stops() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(4, 500)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(4, 500)).start().await.unwrap();
@@ -357,7 +357,7 @@ async fn what_waits_for_credit_ends_with_the_peer() {
 }
 
 #[tokio::test]
-async fn what_waits_for_credit_is_flushed_before_a_node_ends() {
+async fn shutdown_flushes_messages_waiting_for_credit() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(4, 5000)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(4, 5000)).start().await.unwrap();
@@ -386,7 +386,7 @@ impl Mailbox<Note> for Arc<SingleSlotMailbox> {
 }
 
 #[tokio::test]
-async fn any_mailbox_that_says_full_holds_its_senders_back() {
+async fn custom_mailbox_that_returns_full_applies_backpressure() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let slot = Arc::new(SingleSlotMailbox(std::sync::Mutex::new(None)));
@@ -409,7 +409,7 @@ async fn any_mailbox_that_says_full_holds_its_senders_back() {
 }
 
 #[tokio::test]
-async fn a_registration_that_refuses_the_newest_slows_nobody() {
+async fn when_full_refuse_drops_newest_without_backpressure() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut inbox) = bounded::<Note>(10);
@@ -424,7 +424,7 @@ async fn a_registration_that_refuses_the_newest_slows_nobody() {
 }
 
 #[tokio::test]
-async fn types_of_one_actor_keep_their_order_through_a_full_mailbox() {
+async fn full_mailbox_preserves_order_across_message_types() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(5, 100)).start().await.unwrap();
         let bob = net.node().await;
@@ -444,7 +444,7 @@ async fn types_of_one_actor_keep_their_order_through_a_full_mailbox() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn literal_targets_beyond_the_dictionary_are_held_back_too() {
+async fn backpressure_applies_to_targets_outside_dictionary() {
     on_each_transport(async |net| {
         let ada = net.builder().settings(small_limits(8, 500)).start().await.unwrap();
         let bob = net.builder().settings(small_limits(8, 500)).start().await.unwrap();
@@ -472,7 +472,7 @@ async fn fill_dictionary(from: &Node, to: &Node) {
 const MESSAGE_COUNT: u64 = 200_000;
 
 #[tokio::test]
-async fn clients_that_come_and_go_leave_no_more_than_a_bound_in_front_of_a_full_mailbox() {
+async fn backlog_from_short_lived_clients_is_bounded() {
     let node = Net::Tcp.node_with(|settings| settings.inbound.max_held_bytes = 256 << 10).await;
     let (mailbox, _inbox) = bounded::<Text>(1);
     node.register("/user/stuck", mailbox).unwrap();

@@ -61,7 +61,7 @@ async fn check_states(store: &Store) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_with_entity_states_opens_whole() {
+async fn golden_file_with_entity_states_opens_intact() {
     let golden = Path::new("tests/golden/store-2-entities.lz4");
     let folder = tempfile::tempdir().unwrap();
     if env::var_os("WRITE_GOLDEN").is_some() {
@@ -122,7 +122,7 @@ mod postgres {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn database_of_version_2_opens_whole() {
+    async fn golden_database_of_version_2_opens_intact() {
         let Some(server) = server() else { return };
         if env::var_os("WRITE_GOLDEN").is_some() {
             let url = server.database().unwrap();

@@ -39,7 +39,7 @@ async fn ask_path(group: &Group) -> String {
 }
 
 #[tokio::test]
-async fn an_actor_that_is_started_again_at_once_has_left_and_joined() {
+async fn immediate_actor_restart_is_reported_as_left_and_joined() {
     let nodes = cluster(2).await;
     let mut changes = nodes[1].group("workers").changes();
     let path = worker(&nodes[0], "workers", "a");
@@ -52,7 +52,7 @@ async fn an_actor_that_is_started_again_at_once_has_left_and_joined() {
 }
 
 #[tokio::test]
-async fn every_member_finds_the_actors_of_a_group_until_they_end() {
+async fn all_nodes_see_group_members_until_they_leave_or_stop() {
     let mut nodes = cluster(3).await;
     let groups: Vec<_> = nodes.iter().map(|node| node.group("workers")).collect();
     let mut changes = groups[2].changes();
@@ -94,7 +94,7 @@ impl Takes<u32> for Worker {
 }
 
 #[tokio::test]
-async fn a_handle_with_a_type_reaches_the_same_members() {
+async fn typed_group_handle_reaches_same_members() {
     let node = Net::Tcp.node().await;
     let path = worker(&node, "workers", "a");
     let workers = node.group("workers").typed::<Worker>();
@@ -111,7 +111,7 @@ async fn a_handle_with_a_type_reaches_the_same_members() {
 }
 
 #[tokio::test]
-async fn messages_go_to_one_member_to_that_of_a_key_or_to_all() {
+async fn group_routes_round_robin_by_key_and_to_all() {
     let nodes = cluster(2).await;
     let paths =
         [worker(&nodes[0], "g", "a"), worker(&nodes[0], "g", "b"), worker(&nodes[1], "g", "c")];
@@ -147,7 +147,7 @@ async fn messages_go_to_one_member_to_that_of_a_key_or_to_all() {
 }
 
 #[tokio::test]
-async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
+async fn slow_member_is_skipped_and_does_not_block_group() {
     let mut settings = Settings::local();
     (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
     (settings.outbox.max_held_frames, settings.outbox.max_frames) = (4, 4);
@@ -187,7 +187,7 @@ async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn asks_go_on_to_another_member_only_where_they_may() {
+async fn lost_ask_is_retried_only_with_repeat_lost_asks() {
     let nodes = cluster(3).await;
     let (ask_sender, mut asks) = mpsc::unbounded_channel::<()>();
     for node in &nodes[1..] {
@@ -221,7 +221,7 @@ async fn asks_go_on_to_another_member_only_where_they_may() {
 }
 
 #[tokio::test]
-async fn a_repeated_ask_that_the_next_member_refuses_says_that_it_may_have_run() {
+async fn retried_ask_refused_by_next_member_reports_may_have_run() {
     let nodes = cluster(2).await;
     let (ask_sender, mut asks) = mpsc::unbounded_channel::<()>();
     let never_replies =
@@ -244,7 +244,7 @@ async fn a_repeated_ask_that_the_next_member_refuses_says_that_it_may_have_run()
 }
 
 #[tokio::test]
-async fn roles_and_data_centres_narrow_a_group() {
+async fn group_is_filtered_by_role_and_data_centre() {
     let first = Net::Tcp.builder().roles(["web", "gpu"]).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
     let second = Net::Tcp.builder().seeds([first.address()]).roles(["web"]).data_centre("north");
@@ -260,7 +260,7 @@ async fn roles_and_data_centres_narrow_a_group() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_back_brings_its_actors_and_no_others() {
+async fn rejoining_node_announces_only_its_current_actors() {
     let nodes = cluster(2).await;
     let third = join(&nodes[0]).await;
     let (address, path) = (third.address(), worker(&third, "g", "a"));
@@ -282,7 +282,7 @@ async fn a_node_that_comes_back_brings_its_actors_and_no_others() {
 }
 
 #[tokio::test]
-async fn wrong_use_has_its_own_answer() {
+async fn misuse_returns_specific_errors() {
     let nodes = cluster(2).await;
     let group = nodes[0].group("g");
     let elsewhere = worker(&nodes[1], "other", "a");
@@ -316,7 +316,7 @@ async fn wrong_use_has_its_own_answer() {
 }
 
 #[tokio::test]
-async fn a_node_sets_right_whatever_another_one_says_of_its_actors_however_much_that_is() {
+async fn node_removes_any_number_of_forged_entries_about_its_actors() {
     // Exceeds the number of changed entries that the group service records between two polls.
     const FORGED_ENTRIES: usize = 20_000;
     let nodes = cluster(2).await;

@@ -32,7 +32,7 @@ async fn next<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
 }
 
 #[tokio::test]
-async fn refs_to_one_actor_are_one_key_of_a_map() {
+async fn refs_to_same_actor_are_equal_map_keys() {
     let node = node().await;
     let ada = node.resolve("/user/ada").unwrap();
     assert_eq!(ada.to_string(), "mem://Handles@here:1/user/ada");
@@ -44,7 +44,7 @@ async fn refs_to_one_actor_are_one_key_of_a_map() {
 }
 
 #[tokio::test]
-async fn streams_of_a_node_are_streams() {
+async fn subscriptions_implement_stream() {
     let node = node().await;
     let mut updates = node.cluster().subscribe();
     let first = next(&mut updates).await;
@@ -64,7 +64,7 @@ async fn streams_of_a_node_are_streams() {
 }
 
 #[tokio::test]
-async fn streams_end_when_the_node_is_shut_down_whoever_holds_it() {
+async fn streams_end_on_shutdown_while_node_handle_exists() {
     let node = node().await;
     let (mut letters, mut events) = (node.dead_letters(), node.events());
     node.resolve("/user/nobody").unwrap().tell(&Ping).unwrap();
@@ -83,7 +83,7 @@ async fn streams_end_when_the_node_is_shut_down_whoever_holds_it() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_limit_of_handshakes_hears_its_peers() {
+async fn node_with_unlimited_handshakes_accepts_peers() {
     let net = InProcessNetwork::new();
     let mut settings = tellwire::Settings::default();
     settings.inbound.max_handshakes = usize::MAX;
@@ -97,7 +97,7 @@ async fn a_node_without_a_limit_of_handshakes_hears_its_peers() {
 }
 
 #[tokio::test]
-async fn an_error_that_main_returns_says_what_to_do() {
+async fn start_error_debug_output_includes_remedy() {
     let start = Node::builder("Handles").listen("tcp://0.0.0.0:0").start();
     let Err(error) = start.await else { panic!("plain TCP left the loopback") };
     assert!(matches!(error, StartError::Plaintext { .. }));

@@ -46,7 +46,7 @@ async fn expect_records(
 }
 
 #[tokio::test]
-async fn a_journal_may_have_messages_that_are_made_of_others() {
+async fn journal_supports_composite_messages() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
         here.journal::<Option<u64>>("sums", &store).unwrap().append(&Some(7)).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_journal_may_have_messages_that_are_made_of_others() {
 }
 
 #[tokio::test]
-async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
+async fn remote_follower_receives_each_record_once_in_order() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
@@ -92,7 +92,7 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
+async fn slow_follower_confirms_progress_within_batch() {
     // Batch sizes double, so this record falls in the middle of a batch.
     const FAST: u64 = 2_500;
     on_each_store(async |store| {
@@ -120,7 +120,7 @@ async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
 }
 
 #[tokio::test]
-async fn a_record_that_fails_is_tried_again_and_then_set_aside() {
+async fn failing_record_is_retried_then_parked() {
     on_each_store(async |store| {
         let node = node().await;
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -147,7 +147,7 @@ async fn a_record_that_fails_is_tried_again_and_then_set_aside() {
 }
 
 #[tokio::test]
-async fn a_record_can_be_confirmed_by_hand_and_the_next_one_waits() {
+async fn next_record_waits_for_manual_confirmation() {
     on_each_store(async |store| {
         let node = node().await;
         let pending = Arc::new(Mutex::new(VecDeque::<(u64, ReplyTo)>::new()));
@@ -232,7 +232,7 @@ impl LedgerFixture {
 }
 
 #[tokio::test]
-async fn after_crashes_of_both_sides_a_transaction_is_not_done_again() {
+async fn transaction_is_not_repeated_after_both_nodes_crash() {
     for positions in [false, true] {
         let (sender, mut inbox) = mpsc::unbounded_channel();
         let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
@@ -260,7 +260,7 @@ async fn after_crashes_of_both_sides_a_transaction_is_not_done_again() {
 }
 
 #[tokio::test]
-async fn a_journal_that_was_restored_from_a_backup_goes_on() {
+async fn journal_continues_after_restore_from_backup() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
     let _ledger = fixture.ledger(true).await;
@@ -278,7 +278,7 @@ async fn a_journal_that_was_restored_from_a_backup_goes_on() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_forgotten_gets_only_what_its_store_does_not_know() {
+async fn forgotten_follower_receives_only_records_missing_from_its_store() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
     let (file, backup) =
@@ -306,7 +306,7 @@ async fn a_follower_that_was_forgotten_gets_only_what_its_store_does_not_know() 
 }
 
 #[tokio::test]
-async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_follows_again() {
+async fn running_actor_receives_all_records_again_after_forget() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
@@ -333,7 +333,7 @@ async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_fo
 }
 
 #[tokio::test]
-async fn records_are_kept_for_a_follower_that_has_not_handled_any() {
+async fn records_are_retained_for_follower_without_confirmations() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -364,7 +364,7 @@ async fn records_are_kept_for_a_follower_that_has_not_handled_any() {
 }
 
 #[tokio::test]
-async fn a_group_shares_the_records_and_gets_those_that_a_dead_member_had() {
+async fn group_shares_records_and_takes_over_from_dead_member() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -405,7 +405,7 @@ async fn a_group_shares_the_records_and_gets_those_that_a_dead_member_had() {
 }
 
 #[tokio::test]
-async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again() {
+async fn group_handles_other_records_while_some_keep_failing() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -437,7 +437,7 @@ async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again(
 }
 
 #[tokio::test]
-async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
+async fn single_records_reach_healthy_member_despite_failing_members() {
     on_each_store(async |store| {
         let node = node().await;
         let (workers, (sender, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
@@ -461,7 +461,7 @@ async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one() {
+async fn last_attempt_goes_to_healthy_member_when_several_fail() {
     for (failing, attempts) in [(2, 2), (3, 3), (4, 10)] {
         let node = node().await;
         let workers = node.group("workers");
@@ -490,7 +490,7 @@ async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one(
 }
 
 #[tokio::test]
-async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_says_so() {
+async fn parked_records_survive_restart_and_are_retried_on_request() {
     let folder = tempfile::tempdir().unwrap();
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let is_fixed = Arc::new(AtomicBool::new(false));
@@ -553,7 +553,7 @@ async fn until_async(condition: impl AsyncFn() -> bool) {
 }
 
 #[tokio::test]
-async fn an_actor_gets_again_what_it_alone_has_failed_with() {
+async fn single_follower_can_retry_and_discard_parked_record() {
     on_each_store(async |store| {
         let node = node().await;
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -580,7 +580,7 @@ async fn an_actor_gets_again_what_it_alone_has_failed_with() {
 }
 
 #[tokio::test]
-async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
+async fn records_after_failing_record_are_not_redelivered_on_restart() {
     on_each_store(async |store| {
         let node = node().await;
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -643,7 +643,7 @@ fn slow_worker(node: &Node, path: &str, sender: &RecordSender) {
 }
 
 #[tokio::test]
-async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
+async fn group_repeats_no_record_after_graceful_shutdown() {
     on_each_store(async |store| {
         let there = cluster(1).await.remove(0);
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -682,7 +682,7 @@ async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
 }
 
 #[tokio::test]
-async fn only_what_a_member_has_at_the_deadline_comes_again_after_a_stop_of_the_journal() {
+async fn only_records_in_flight_at_shutdown_deadline_are_redelivered() {
     on_each_store(async |store| {
         let there = cluster(1).await.remove(0);
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -718,7 +718,7 @@ async fn only_what_a_member_has_at_the_deadline_comes_again_after_a_stop_of_the_
 }
 
 #[tokio::test]
-async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
+async fn graceful_shutdown_persists_follower_offset() {
     const FAST: u64 = 4_000;
     on_each_store(async |store| {
         let there = node().await;
@@ -756,7 +756,7 @@ async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
 }
 
 #[tokio::test]
-async fn a_follower_that_cannot_be_reached_does_not_hold_up_the_end_of_the_journal() {
+async fn unreachable_follower_does_not_delay_shutdown() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
@@ -772,7 +772,7 @@ async fn a_follower_that_cannot_be_reached_does_not_hold_up_the_end_of_the_journ
 /// Also covers a member that has left the cluster, which is never contacted again except as a new
 /// incarnation.
 #[tokio::test]
-async fn a_follower_whose_program_has_ended_is_missed_in_the_words_of_the_system() {
+async fn follower_on_stopped_node_reports_os_error() {
     for is_member in [false, true] {
         let (here, there) = match is_member {
             true => {
@@ -844,7 +844,7 @@ async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() {
+async fn actor_stuck_on_only_record_is_reported_after_minutes() {
     let node = node().await;
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     let (printer, worker) = (node.spawn("/user/printer", hang), node.spawn("/user/worker", hang));
@@ -869,7 +869,7 @@ async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_database_that_is_away_for_half_an_hour_costs_no_record() {
+async fn half_hour_database_outage_loses_no_record() {
     let node = node().await;
     let start = tokio::time::Instant::now();
     let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -903,7 +903,7 @@ async fn a_database_that_is_away_for_half_an_hour_costs_no_record() {
 }
 
 #[tokio::test]
-async fn wrong_use_has_its_own_answer() {
+async fn misuse_returns_specific_errors() {
     let node = node().await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
@@ -932,7 +932,7 @@ async fn wrong_use_has_its_own_answer() {
 }
 
 #[tokio::test]
-async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
+async fn members_only_actor_refuses_records_from_former_member() {
     on_each_store(async |store| {
         let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
         let (here, there) = (node().await, node().await);
@@ -958,7 +958,7 @@ async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
 }
 
 #[tokio::test]
-async fn no_journal_of_another_node_tells_an_actor_of_an_end() {
+async fn remote_journal_cannot_deliver_terminated() {
     on_each_store(async |store| {
         let (here, there) = (node().await, node().await);
         let (mailbox, mut inbox) = mpsc::channel::<Delivery<Terminated>>(8);

@@ -68,7 +68,7 @@ fn kill(killable: KillableNode) {
 }
 
 #[tokio::test]
-async fn records_behind_one_that_takes_long_do_not_all_come_again() {
+async fn records_after_slow_record_are_not_all_redelivered() {
     let store = Store::in_memory();
     let mut killable = KillableNode::start(&store).await;
     let slow_record = loop {

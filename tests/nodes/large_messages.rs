@@ -57,7 +57,7 @@ fn size(random: &mut fastrand::Rng) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_another_cause() {
+async fn tell_from_mailbox_during_link_read_wakes_writer() {
     on_each_transport(async |net| {
         let mut settings = Settings::local();
         // Suppress pings, so that no other traffic wakes the writer.
@@ -83,7 +83,7 @@ async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_anoth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_of_all_sizes_reach_each_actor_in_the_order_told() {
+async fn messages_of_all_sizes_reach_each_actor_in_order() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let mut random = fastrand::Rng::with_seed(3);
@@ -132,7 +132,7 @@ async fn next_or_done(loads: &mut crate::common::Collected<Load>, node: &Node) -
 }
 
 #[tokio::test]
-async fn messages_of_all_sizes_to_this_node_itself_arrive_in_order() {
+async fn local_messages_of_all_sizes_arrive_in_order() {
     let ada = Net::Tcp.node().await;
     let (mailbox, mut loads) = collector::<Load>();
     let target = ada.resolve(ada.register("/user/loads", mailbox).unwrap()).unwrap();
@@ -146,7 +146,7 @@ async fn messages_of_all_sizes_to_this_node_itself_arrive_in_order() {
 }
 
 #[tokio::test]
-async fn a_message_and_a_reply_of_the_largest_size_arrive_intact() {
+async fn message_and_reply_of_max_size_arrive_intact() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let echo = async |load: Load, cx: &mut Context| cx.reply(&load);
@@ -162,7 +162,7 @@ async fn a_message_and_a_reply_of_the_largest_size_arrive_intact() {
 }
 
 #[tokio::test]
-async fn small_tells_to_another_actor_pass_a_large_message() {
+async fn small_tell_to_other_actor_overtakes_large_message() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (order, mut arrivals) = collector::<&str>();
@@ -178,7 +178,7 @@ async fn small_tells_to_another_actor_pass_a_large_message() {
 }
 
 #[tokio::test]
-async fn a_large_message_does_not_overtake_the_tells_before_it() {
+async fn large_message_does_not_overtake_earlier_tells() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut loads) = collector::<Load>();
@@ -195,7 +195,7 @@ async fn a_large_message_does_not_overtake_the_tells_before_it() {
 }
 
 #[tokio::test]
-async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link() {
+async fn message_over_peer_limit_becomes_dead_letter_and_link_survives() {
     on_each_transport(async |net| {
         let ada = net.node_with(|settings| settings.inbound.max_message = 100_000).await;
         let bob = net.node().await;
@@ -224,7 +224,7 @@ async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link(
 }
 
 #[tokio::test]
-async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others() {
+async fn full_bulk_lane_refuses_only_large_messages() {
     on_each_transport(async |net| {
         let absent = net.unused_address();
         let bob = net.node_with(|settings| settings.outbox.max_bulk_bytes = 1 << 20).await;
@@ -246,7 +246,7 @@ async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others(
 }
 
 #[tokio::test]
-async fn large_messages_that_reach_nobody_are_one_dead_letter_each() {
+async fn undeliverable_large_message_is_single_dead_letter() {
     on_each_transport(async |net| {
         let absent = net.unused_address();
         let bob = net
@@ -272,7 +272,7 @@ async fn large_messages_that_reach_nobody_are_one_dead_letter_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_breaks_anywhere_in_a_large_message_loses_and_doubles_nothing_unreported() {
+async fn link_break_in_large_message_causes_no_duplicate_or_silent_loss() {
     on_each_transport(async |net| {
         let mut total_lost = 0;
         for cut in (0..40).map(|cut| 5000 + cut * 10_007) {
@@ -309,7 +309,7 @@ async fn a_link_that_breaks_anywhere_in_a_large_message_loses_and_doubles_nothin
 }
 
 #[tokio::test]
-async fn a_large_ask_whose_link_breaks_before_its_end_is_answered_over_the_next() {
+async fn interrupted_large_ask_is_answered_over_next_link() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let echo = async |load: Load, cx: &mut Context| cx.reply(&Note { from: 0, seq: load.seq });

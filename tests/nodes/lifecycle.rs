@@ -19,7 +19,7 @@ use tellwire::{Node, Settings};
 use tokio::runtime::{Handle, Runtime};
 
 #[tokio::test]
-async fn talk_goes_on_when_the_peer_restarts_at_the_same_port() {
+async fn messaging_resumes_after_peer_restarts_on_same_port() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
@@ -51,7 +51,7 @@ async fn talk_goes_on_when_the_peer_restarts_at_the_same_port() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
+async fn every_tell_during_restart_is_received_or_dead_letter() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (address, mut old_letters) = (ada.address(), ada.dead_letters());
@@ -103,7 +103,7 @@ async fn count_letters(letters: &mut DeadLetterStream) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
+async fn shutdown_flushes_100_000_queued_tells() {
     on_each_transport(async |net| {
         // All tells must be flushed within the drain timeout.
         let mut settings = long_link_timeouts();
@@ -139,7 +139,7 @@ async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
 }
 
 #[tokio::test]
-async fn a_tell_right_before_shutdown_is_flushed_over_a_link_that_was_not_there() {
+async fn shutdown_opens_link_to_flush_last_tell() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -153,7 +153,7 @@ async fn a_tell_right_before_shutdown_is_flushed_over_a_link_that_was_not_there(
 }
 
 #[tokio::test]
-async fn tells_to_this_node_itself_are_flushed_by_shutdown() {
+async fn shutdown_flushes_local_tells() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -168,7 +168,7 @@ async fn tells_to_this_node_itself_are_flushed_by_shutdown() {
 }
 
 #[tokio::test]
-async fn shutdown_reports_what_an_unreachable_peer_did_not_get() {
+async fn shutdown_reports_unflushed_tells_to_unreachable_peer() {
     on_each_transport(async |net| {
         let bob = net.node().await;
         let absent = net.unused_address();
@@ -183,7 +183,7 @@ async fn shutdown_reports_what_an_unreachable_peer_did_not_get() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
+async fn peer_shutdown_under_load_loses_no_tell_silently() {
     on_each_transport(async |net| {
         for _ in 0..20 {
             let (ada, bob) = net.pair().await;
@@ -212,7 +212,7 @@ async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
 }
 
 #[tokio::test]
-async fn two_nodes_that_stop_at_once_both_end_in_time() {
+async fn simultaneous_shutdowns_both_finish_in_time() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -227,14 +227,14 @@ async fn two_nodes_that_stop_at_once_both_end_in_time() {
 }
 
 #[test]
-fn shutdown_leaves_no_task_and_gives_the_port_back() {
+fn shutdown_releases_tasks_and_port() {
     assert_no_leaks(async |node: Node| {
         node.shutdown(LONG).await;
     });
 }
 
 #[test]
-fn dropping_the_last_handle_ends_everything() {
+fn dropping_last_handle_releases_tasks_and_port() {
     assert_no_leaks(async |node: Node| drop(node));
 }
 
@@ -291,7 +291,7 @@ async fn streams_end_with_their_node() {
 }
 
 #[tokio::test]
-async fn an_address_in_use_is_a_start_error() {
+async fn start_fails_if_address_is_in_use() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let result = net.builder_at(ada.address().endpoint()).start().await;
@@ -305,7 +305,7 @@ async fn an_address_in_use_is_a_start_error() {
 }
 
 #[tokio::test]
-async fn a_host_that_does_not_resolve_is_a_start_error() {
+async fn start_fails_if_host_does_not_resolve() {
     let started = Net::Tcp.builder_at("tcp://no-such-host.invalid:0").allow_plaintext().start();
     let error = within("the resolver", started).await.unwrap_err();
     assert!(
@@ -316,7 +316,7 @@ async fn a_host_that_does_not_resolve_is_a_start_error() {
 }
 
 #[tokio::test]
-async fn a_bad_endpoint_is_a_start_error() {
+async fn start_fails_on_invalid_endpoint() {
     for bad in ["", "127.0.0.1", "tcp://127.0.0.1", "tcp://x@127.0.0.1:0", "tcp://[::1:0"] {
         let error = Net::Tcp.builder_at(bad).start().await.unwrap_err();
         assert!(matches!(error, StartError::Address(_)), "{bad}: {error:?}");
@@ -345,7 +345,7 @@ async fn plaintext_off_loopback_is_refused_unless_allowed() {
 }
 
 #[tokio::test]
-async fn a_scheme_without_transport_is_a_start_error() {
+async fn start_fails_on_scheme_without_transport() {
     let error = Net::Tcp.builder_at("mem://node:0").start().await.unwrap_err();
     assert!(matches!(&error, StartError::UnknownScheme { scheme } if scheme == "mem"), "{error:?}");
     let node = Net::Tcp.node().await;
@@ -354,7 +354,7 @@ async fn a_scheme_without_transport_is_a_start_error() {
 }
 
 #[tokio::test]
-async fn a_required_codec_that_is_missing_is_named() {
+async fn start_error_names_missing_required_codec() {
     let node = Net::Tcp.builder().codecs(NO_CODECS).require(COMMON).start();
     match node.await {
         Err(StartError::Registry(error @ RegistryError::Missing { .. })) => {
@@ -366,7 +366,7 @@ async fn a_required_codec_that_is_missing_is_named() {
 }
 
 #[tokio::test]
-async fn a_setting_out_of_range_is_named() {
+async fn start_error_names_setting_out_of_range() {
     let mut settings = Settings::local();
     settings.outbox.max_frames = 0;
     match Net::Tcp.builder().settings(settings).start().await {
@@ -376,7 +376,7 @@ async fn a_setting_out_of_range_is_named() {
 }
 
 #[test]
-fn a_start_outside_a_runtime_is_a_start_error() {
+fn start_fails_outside_runtime() {
     let mut starting = std::pin::pin!(Net::Tcp.builder().start());
     let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
     match starting.as_mut().poll(&mut cx) {
@@ -413,7 +413,7 @@ impl Transport for PortMapping {
 }
 
 #[tokio::test]
-async fn the_advertised_host_and_port_are_what_peers_see() {
+async fn peers_see_advertised_host_and_port() {
     let mapping = PortMapping(InProcessNetwork::new());
     let builder = || Node::builder("Test").transport(mapping.clone());
     let ada = builder().listen("mem://private:1").advertise("mem://public:9");
@@ -429,7 +429,7 @@ async fn the_advertised_host_and_port_are_what_peers_see() {
 }
 
 #[tokio::test]
-async fn an_advertised_port_zero_is_the_port_listened_on() {
+async fn advertised_port_zero_becomes_listening_port() {
     let ada = Net::Tcp.builder().advertise("tcp://localhost:0").start().await.unwrap();
     assert_ne!(ada.address().port(), 0);
     let (mailbox, mut notes) = collector::<Note>();
@@ -441,7 +441,7 @@ async fn an_advertised_port_zero_is_the_port_listened_on() {
 }
 
 #[tokio::test]
-async fn nodes_talk_over_ipv6() {
+async fn nodes_communicate_over_ipv6() {
     let ada = Net::Tcp.builder_at("tcp://[::1]:0").start().await.unwrap();
     let bob = Net::Tcp.builder_at("tcp://[::1]:0").start().await.unwrap();
     let (mailbox, mut notes) = collector::<Note>();
@@ -452,7 +452,7 @@ async fn nodes_talk_over_ipv6() {
 }
 
 #[tokio::test]
-async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
+async fn peer_of_other_system_is_refused_and_both_sides_report_reason() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let endpoint = ada.address().endpoint();
@@ -481,7 +481,7 @@ async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
 }
 
 #[tokio::test]
-async fn a_peer_that_says_goodbye_is_told_again_once_it_is_back() {
+async fn tells_resume_after_graceful_peer_restart() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
@@ -528,7 +528,7 @@ const PRIVATE: &str = "mem://Test@private:1";
 static NO_CODECS: &[CodecEntry] = &[];
 
 #[tokio::test(start_paused = true)]
-async fn links_of_an_age_give_way_to_new_ones_and_no_tell_is_lost() {
+async fn links_are_replaced_at_max_age_without_loss() {
     let net = Net::Mem(InProcessNetwork::new());
     let minute = Duration::from_secs(60);
     let ada = net.node_with(|settings| settings.association.max_link_age = Some(minute)).await;

@@ -27,7 +27,7 @@ async fn refusal(host: &Node, action: impl FnOnce()) -> String {
 }
 
 #[tokio::test]
-async fn who_only_looks_whether_the_port_is_open_is_nobody_s_fault() {
+async fn port_probes_are_not_reported_as_failures() {
     let nets = [
         Net::Tcp,
         #[cfg(feature = "tls")]
@@ -57,7 +57,7 @@ async fn who_only_looks_whether_the_port_is_open_is_nobody_s_fault() {
 }
 
 #[tokio::test]
-async fn who_speaks_another_protocol_is_told_apart() {
+async fn refusal_identifies_http_and_proxy_protocol() {
     let host = Net::Tcp.node().await;
     for (request, expected) in [
         ("GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n", "speaks HTTP"),
@@ -73,7 +73,7 @@ async fn who_speaks_another_protocol_is_told_apart() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
-async fn a_client_with_a_certificate_hears_that_a_node_speaks_no_tls() {
+async fn tls_client_learns_that_node_has_no_tls_transport() {
     let host = Net::Tcp.node().await;
     let client = Net::tls().add_transport(Node::builder(SYSTEM).client()).start().await.unwrap();
     let target = client.resolve(host.path("/user/nobody").unwrap()).unwrap();
@@ -171,7 +171,7 @@ impl Transport for HangingDial {
 }
 
 #[tokio::test]
-async fn a_dial_without_an_answer_says_where_the_name_has_led() {
+async fn dial_timeout_error_lists_resolved_addresses() {
     let client = Node::builder(SYSTEM).client().transport(HangingDial);
     let client = client.settings(tellwire::Settings::local()).start().await.unwrap();
     let target = client.resolve("mem://Test@web.shop:1/user/x").unwrap();

@@ -29,7 +29,7 @@ async fn compression_ratio(net: &Net, compress: [bool; 2]) -> f64 {
 }
 
 #[tokio::test]
-async fn frames_travel_compressed_where_both_nodes_want_that() {
+async fn frames_are_compressed_only_if_both_nodes_enable_it() {
     on_each_transport(async |net| {
         assert!(compression_ratio(&net, [true, true]).await < 0.1);
         for one_sided in [[true, false], [false, true]] {
@@ -40,7 +40,7 @@ async fn frames_travel_compressed_where_both_nodes_want_that() {
 }
 
 #[tokio::test]
-async fn a_pack_that_breaks_the_rules_costs_the_link() {
+async fn malformed_compressed_frame_closes_link() {
     let node =
         Net::Tcp.builder_for_system(SYSTEM, "tcp://127.0.0.1:0").compress().start().await.unwrap();
     let compressed = |length: u32, block: &[u8]| {

@@ -13,7 +13,7 @@ use tellwire::{Node, RemoteRef};
 use tokio::sync::Barrier;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_million_tells_of_eight_senders_arrive_once_and_in_order() {
+async fn million_tells_from_eight_senders_arrive_once_in_order() {
     let (ada, bob) = Net::Tcp.pair().await;
     let next: Arc<[AtomicU64; SENDERS]> = Arc::default();
     let out_of_order = Arc::new(AtomicU64::new(0));
@@ -48,7 +48,7 @@ async fn tell_many(node: Node, path: tellwire::ActorPath, from: usize) {
 }
 
 #[tokio::test]
-async fn tells_told_before_the_handshake_arrive_first_and_in_order() {
+async fn tells_sent_before_handshake_arrive_first_in_order() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -95,7 +95,7 @@ async fn tasks_racing_for_the_first_tell_dial_once() {
 }
 
 #[tokio::test]
-async fn both_directions_use_the_one_link() {
+async fn both_directions_share_one_link() {
     on_each_transport(async |net| {
         let ((here, from_ada), (there, from_bob)) =
             (WrappedTransport::counting(&net), WrappedTransport::counting(&net));
@@ -122,7 +122,7 @@ async fn both_directions_use_the_one_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_dial_each_other_at_once_lose_and_reorder_nothing() {
+async fn simultaneous_dial_loses_and_reorders_nothing() {
     on_each_transport(async |net| {
         for _ in 0..10 {
             let (ada, bob) = net.pair().await;
@@ -146,7 +146,7 @@ async fn two_nodes_that_dial_each_other_at_once_lose_and_reorder_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_tells_over_many_fresh_links_are_never_lost() {
+async fn first_tells_over_new_links_are_never_lost() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -166,7 +166,7 @@ async fn the_first_tells_over_many_fresh_links_are_never_lost() {
 }
 
 #[tokio::test]
-async fn two_message_types_reach_one_actor_in_the_order_told() {
+async fn two_message_types_reach_one_actor_in_send_order() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (record, mut seen) = collector::<u64>();
@@ -185,7 +185,7 @@ async fn two_message_types_reach_one_actor_in_the_order_told() {
 }
 
 #[tokio::test]
-async fn two_mailboxes_of_one_path_see_the_order_told() {
+async fn two_mailboxes_of_one_path_preserve_send_order() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (record, mut seen) = collector::<u64>();
@@ -207,12 +207,12 @@ async fn two_mailboxes_of_one_path_see_the_order_told() {
 }
 
 #[tokio::test]
-async fn tells_interleaved_over_a_hundred_actors_keep_each_actors_order() {
+async fn interleaved_tells_preserve_order_per_actor() {
     on_each_transport(async |net| interleave(net, 100, 100).await).await;
 }
 
 #[tokio::test]
-async fn more_paths_than_the_dictionary_holds_keep_each_actors_order() {
+async fn order_is_preserved_when_paths_exceed_dictionary() {
     on_each_transport(async |net| interleave(net, 1500, 3).await).await;
 }
 
@@ -240,7 +240,7 @@ async fn interleave(net: Net, actors: u32, rounds: u64) {
 }
 
 #[tokio::test]
-async fn tells_to_this_node_itself_arrive_in_order() {
+async fn local_tells_arrive_in_order() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -263,7 +263,7 @@ const TELLS_PER_SENDER: u64 = 125_000;
 const RACERS: usize = 64;
 
 #[tokio::test(start_paused = true)]
-async fn who_sends_much_lets_the_writer_and_others_run() {
+async fn busy_sender_yields_to_writer_and_other_tasks() {
     let (ada, bob) = Net::Mem(InProcessNetwork::new()).pair().await;
     let (mailbox, mut notes) = collector::<Note>();
     let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
@@ -284,7 +284,7 @@ async fn who_sends_much_lets_the_writer_and_others_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn senders_outside_of_the_node_s_runtime_are_served_too() {
+async fn send_works_outside_node_runtime() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();

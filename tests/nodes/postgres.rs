@@ -69,7 +69,7 @@ impl OpenTransaction {
 }
 
 #[tokio::test]
-async fn records_of_many_writers_on_two_nodes_have_numbers_without_gaps_in_the_order_of_commits() {
+async fn concurrent_appends_on_two_nodes_are_gapless_and_in_commit_order() {
     let Some(url) = database() else { return };
     check_concurrent_writers(&url, 1_000).await;
 }
@@ -112,7 +112,7 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
 }
 
 #[tokio::test]
-async fn a_journal_of_another_type_is_refused_when_it_is_first_used() {
+async fn journal_type_mismatch_is_detected_on_first_use() {
     let Some(url) = database() else { return };
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
     node.journal::<String>("texts", &store).unwrap().append(&"ada".to_owned()).await.unwrap();
@@ -129,7 +129,7 @@ async fn a_journal_of_another_type_is_refused_when_it_is_first_used() {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_named_and_passwords_are_not() {
+async fn connect_errors_name_cause_and_hide_password() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let database = url.rsplit('/').next().unwrap();
@@ -192,7 +192,7 @@ async fn wrong_settings_are_named_and_passwords_are_not() {
 }
 
 #[tokio::test]
-async fn a_node_whose_leases_are_in_another_database_is_not_let_in() {
+async fn node_with_different_lease_database_cannot_join() {
     let (Some(url), Some(other)) = (database(), database()) else { return };
     let start = async |url: &str| {
         let leases = Store::connect(url).await.unwrap().leases();

@@ -59,7 +59,7 @@ async fn refusal_reasons(guest: &Node, host: &Node, target: &str) -> [String; 2]
 }
 
 #[tokio::test]
-async fn nodes_join_and_tell_and_see_whom_the_certificate_of_the_other_names() {
+async fn nodes_join_communicate_and_see_peer_certificate_names() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["ada.shop", "127.0.0.1"])).await;
     let seed = format!("quic://localhost:{}", ada.address().port());
@@ -73,7 +73,7 @@ async fn nodes_join_and_tell_and_see_whom_the_certificate_of_the_other_names() {
 }
 
 #[tokio::test]
-async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
+async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
     let (ours, theirs) = (Authority::new("the shop"), Authority::new("another shop"));
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
@@ -111,7 +111,7 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
 }
 
 #[tokio::test]
-async fn who_does_not_answer_at_its_own_address_is_no_member() {
+async fn node_unreachable_at_its_advertised_address_cannot_join() {
     let authority = Authority::new("the shop");
     let [ada, elsewhere] = [
         node(authority.identity(&["127.0.0.1"])).await,
@@ -132,7 +132,7 @@ async fn who_does_not_answer_at_its_own_address_is_no_member() {
 }
 
 #[tokio::test]
-async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
+async fn server_with_wrong_certificate_name_receives_no_messages() {
     let authority = Authority::new("the shop");
     let impostor = node(authority.identity(&["db.shop"])).await;
     let path = double(&impostor);
@@ -143,7 +143,7 @@ async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
 }
 
 #[tokio::test]
-async fn new_links_use_changed_files() {
+async fn new_links_use_reloaded_certificate_files() {
     let authority = Authority::new("the shop");
     let folder = std::env::temp_dir().join(format!("tellwire-quic-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
@@ -195,7 +195,7 @@ fn killable_node(endpoint: String, identity: Identity) -> (Runtime, Address) {
 }
 
 #[test]
-fn a_killed_node_is_found_again_when_it_is_back() {
+fn killed_node_is_reachable_again_after_restart() {
     let authority = Authority::new("the shop");
     let identity = || authority.identity(&["127.0.0.1"]);
     let (runtime, ada) = killable_node("quic://127.0.0.1:0".to_owned(), identity());
@@ -233,7 +233,7 @@ fn gate_bulk_stream(mut gate: watch::Receiver<bool>, mut link: Link) -> Link {
 }
 
 #[tokio::test]
-async fn a_bulk_message_that_is_held_up_holds_up_its_like_and_no_gossip() {
+async fn stalled_bulk_stream_blocks_same_target_but_not_gossip() {
     let net = Net::quic();
     let (gate, closed) = watch::channel(false);
     let gated = WrappedTransport::over(&net, move |link| gate_bulk_stream(closed.clone(), link));
@@ -272,7 +272,7 @@ async fn a_bulk_message_that_is_held_up_holds_up_its_like_and_no_gossip() {
 }
 
 #[tokio::test]
-async fn rubbish_harms_nobody() {
+async fn random_datagrams_do_not_disrupt_links() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["127.0.0.1"])).await;
     let path = double(&ada);

@@ -9,7 +9,7 @@ use tellwire::node::{Delivery, Mailbox, Refused};
 use crate::common::{LONG, Text, association, next_dead_letter, on_each_transport, until};
 
 #[tokio::test]
-async fn the_sender_sees_what_the_peer_refused_with_its_reason() {
+async fn sender_sees_refused_message_with_reason() {
     on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let mut letters = bob.dead_letters();
@@ -26,7 +26,7 @@ async fn the_sender_sees_what_the_peer_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn many_refusals_are_summed_and_the_link_stays() {
+async fn many_refusals_are_aggregated_and_link_stays_up() {
     on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
@@ -42,7 +42,7 @@ async fn many_refusals_are_summed_and_the_link_stays() {
 }
 
 #[tokio::test]
-async fn a_refused_ask_is_answered_and_not_told_twice() {
+async fn refused_ask_is_not_also_reported_as_refused_tell() {
     on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
@@ -71,7 +71,7 @@ impl Mailbox<Text> for FullThenOverflow {
 }
 
 #[tokio::test]
-async fn the_sender_also_sees_what_was_refused_after_it_had_waited() {
+async fn sender_sees_refusal_of_message_that_waited_in_backlog() {
     on_each_transport(async |net| {
         let (ada, bob) = (net.node().await, net.node().await);
         let mut letters = bob.dead_letters();

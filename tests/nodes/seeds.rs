@@ -17,7 +17,7 @@ use tellwire::{Address, Endpoint, Node, Settings};
 use tokio::net::TcpSocket;
 
 #[tokio::test]
-async fn a_seed_is_found_by_another_spelling_of_its_address() {
+async fn seed_is_found_by_alternative_address() {
     let ada = tcp().start().await.unwrap();
     let port = ada.address().port();
     let alias = format!("tcp://LocalHost.:{port}/");
@@ -32,7 +32,7 @@ async fn a_seed_is_found_by_another_spelling_of_its_address() {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_is_spelled_otherwise_forms_the_cluster() {
+async fn first_seed_listed_by_alias_forms_cluster() {
     let ada = tcp().standalone().start().await.unwrap();
     let seeds = [format!("tcp://localhost:{}", ada.address().port())];
     ada.cluster().join(&seeds).await.unwrap();
@@ -41,7 +41,7 @@ async fn a_first_seed_that_is_spelled_otherwise_forms_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_list_from_an_environment_variable_is_one_text() {
+async fn seed_list_is_parsed_from_single_string() {
     let ada = tcp().start().await.unwrap();
     let absent = Net::Tcp.unused_address();
     let variable = format!("\"{}/, TCP://{}\"\n", absent.address.endpoint(), host_port(&ada));
@@ -50,7 +50,7 @@ async fn a_list_from_an_environment_variable_is_one_text() {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
+async fn first_seed_with_members_file_forms_no_cluster_alone() {
     let path = |n: usize| {
         std::env::temp_dir().join(format!("tellwire-members-{}-{n}", std::process::id()))
     };
@@ -82,7 +82,7 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
 /// This happens if the network fails just after the node's cluster has dissolved to merge into the
 /// other cluster.
 #[tokio::test]
-async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former_one() {
+async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     let mut settings = ClusterSettings::local();
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
     let slow_downing = |node: NodeBuilder| node.cluster_settings(settings.clone());
@@ -118,7 +118,7 @@ async fn crash_and_reserve_port(node: Node) -> impl Sized {
 }
 
 #[tokio::test]
-async fn members_that_could_not_be_written_are_as_soon_as_they_can() {
+async fn failed_members_file_write_is_retried() {
     let folder = tempfile::tempdir().unwrap();
     let (file, blocker) = (folder.path().join("members"), folder.path().join("members.new"));
     std::fs::create_dir(&blocker).unwrap();
@@ -132,7 +132,7 @@ async fn members_that_could_not_be_written_are_as_soon_as_they_can() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_moved_does_not_wait_for_its_former_members() {
+async fn moved_node_does_not_wait_for_former_members() {
     let gone = Net::Tcp.unused_address();
     let file = TempFile::new("moved", &format!("# tellwire members 1 of 1\n{}\n", gone.address));
     let endpoint = format!("tcp://{}", host_port(&tcp().start().await.unwrap()));
@@ -141,7 +141,7 @@ async fn a_node_that_has_moved_does_not_wait_for_its_former_members() {
 }
 
 #[tokio::test]
-async fn nodes_that_change_their_ports_one_after_the_other_stay_one_cluster() {
+async fn rolling_port_change_keeps_single_cluster() {
     let ada = tcp().start().await.unwrap();
     let bob = tcp().seeds([ada.address()]).start().await.unwrap();
     wait_for_cluster(&[&ada, &bob]).await;
@@ -155,7 +155,7 @@ async fn nodes_that_change_their_ports_one_after_the_other_stay_one_cluster() {
 }
 
 #[tokio::test]
-async fn an_empty_list_is_as_none() {
+async fn empty_seed_list_means_no_seeds() {
     for none in [&[][..], &[""], &[" , "]] {
         let ada = tcp().seeds(none).start().await.unwrap();
         assert_eq!(ada.cluster().phase(), Phase::Idle);
@@ -170,7 +170,7 @@ async fn an_empty_list_is_as_none() {
 }
 
 #[tokio::test]
-async fn a_file_of_seeds_is_read_again_while_the_node_looks() {
+async fn seeds_file_is_reread_during_discovery() {
     let (absent, ada) = (Net::Tcp.unused_address(), tcp().start().await.unwrap());
     let file = TempFile::new("changing", &format!("{} # gone\n", absent.address.endpoint()));
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
@@ -183,7 +183,7 @@ async fn a_file_of_seeds_is_read_again_while_the_node_looks() {
 }
 
 #[tokio::test]
-async fn a_file_may_be_empty_at_first_but_not_missing_or_wrong() {
+async fn seeds_file_may_be_empty_but_not_missing_or_invalid() {
     let (file, ada) = (TempFile::new("filled", "# none yet"), tcp().start().await.unwrap());
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
@@ -204,7 +204,7 @@ async fn a_file_may_be_empty_at_first_but_not_missing_or_wrong() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_behind_one_name_find_each_other_and_form_one_cluster() {
+async fn nodes_behind_one_service_name_form_one_cluster() {
     let service = ServiceTransport::new(Lookup::All);
     let mut nodes = Vec::new();
     for number in 1..=3 {
@@ -214,7 +214,7 @@ async fn nodes_behind_one_name_find_each_other_and_form_one_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_leads_to_one_node_at_a_time_leads_into_the_cluster() {
+async fn nodes_join_through_load_balanced_service_name() {
     let service = ServiceTransport::new(Lookup::One);
     let ada = service.node(1, &["mem://web-1:1"]).await;
     ada.cluster().when_up().await.unwrap();

@@ -52,7 +52,7 @@ fn spawn_worker(node: &Node, permits: &Arc<Semaphore>) -> Collected<Note> {
 }
 
 #[tokio::test]
-async fn actors_finish_what_they_have_and_nothing_new_comes_in() {
+async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let permits = Arc::new(Semaphore::new(0));
@@ -88,7 +88,7 @@ async fn actors_finish_what_they_have_and_nothing_new_comes_in() {
 }
 
 #[tokio::test]
-async fn senders_learn_what_a_stuck_actor_has_left() {
+async fn messages_left_by_stuck_actor_are_reported_to_senders() {
     on_each_transport(async |net| {
         // The stuck actor uses up three quarters of the deadline. The remainder may be too short on
         // a busy machine, so retry with longer deadlines.
@@ -133,7 +133,7 @@ async fn check_unhandled_reports(net: &Net, deadline: Duration) -> bool {
 }
 
 #[tokio::test]
-async fn an_actor_hands_its_work_on_to_others_while_the_node_stops() {
+async fn actor_can_forward_to_local_actors_during_shutdown() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (done, mut seen) = collector();
@@ -171,7 +171,7 @@ async fn an_actor_hands_its_work_on_to_others_while_the_node_stops() {
 }
 
 #[tokio::test]
-async fn each_message_until_the_last_moment_is_accounted_for() {
+async fn every_message_sent_during_shutdown_is_accounted_for() {
     on_each_transport(async |net| {
         for _ in 0..20 {
             let (ada, bob) = net.pair().await;
@@ -221,7 +221,7 @@ async fn each_message_until_the_last_moment_is_accounted_for() {
 }
 
 #[tokio::test]
-async fn each_message_is_accounted_for_if_both_nodes_stop_at_the_same_time() {
+async fn every_message_is_accounted_for_in_simultaneous_shutdown() {
     on_each_transport(async |net| {
         for _ in 0..20 {
             let (ada, bob) = net.pair().await;
@@ -249,7 +249,7 @@ async fn each_message_is_accounted_for_if_both_nodes_stop_at_the_same_time() {
 }
 
 #[tokio::test]
-async fn an_actor_may_stop_its_own_node() {
+async fn actor_can_shut_down_its_own_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let node = ada.clone();
@@ -268,7 +268,7 @@ async fn an_actor_may_stop_its_own_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_takes_nothing_more_does_not_move_the_deadline() {
+async fn stalled_peer_does_not_extend_shutdown_deadline() {
     let net = Net::Mem(InProcessNetwork::new());
     let (frozen, freeze) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (state, signal) = (Arc::clone(&frozen), Arc::clone(&freeze));
@@ -288,7 +288,7 @@ async fn a_peer_that_takes_nothing_more_does_not_move_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_left_still_answers_what_was_asked_before() {
+async fn former_member_replies_to_earlier_asks() {
     let net = Net::Mem(InProcessNetwork::new());
     let ada = net.node().await;
     let bob = net.builder().seeds([ada.address()]).start().await.unwrap();
@@ -345,7 +345,7 @@ fn freezable_link(link: Link, frozen: &Arc<Notify>, freeze: &Arc<Notify>) -> Lin
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_stays_one_until_its_last_reply_is_out() {
+async fn node_stays_member_until_last_reply_is_sent() {
     let net = Net::Mem(InProcessNetwork::new());
     let ada = net.node().await;
     let bob = net.builder().seeds([ada.address()]).start().await.unwrap();
@@ -366,7 +366,7 @@ async fn a_member_stays_one_until_its_last_reply_is_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_left_before_stops_at_once() {
+async fn node_that_already_left_shuts_down_immediately() {
     let net = Net::Mem(InProcessNetwork::new());
     let ada = net.node().await;
     let bob = net.builder().seeds([ada.address()]).start().await.unwrap();
@@ -385,7 +385,7 @@ async fn a_node_that_has_left_before_stops_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_of_all_nodes_that_stop_waits_for_none_that_has_gone() {
+async fn cluster_shutdown_does_not_wait_for_stopped_nodes() {
     for round in 0..5 {
         let net = Net::Mem(InProcessNetwork::new());
         let first = net.node().await;
@@ -419,7 +419,7 @@ async fn the_last_of_all_nodes_that_stop_waits_for_none_that_has_gone() {
 }
 
 #[tokio::test]
-async fn an_ask_whose_caller_is_told_is_not_left_undone() {
+async fn ask_with_reported_failure_does_not_count_as_unfinished() {
     on_each_transport(async |net| {
         for _ in 0..20 {
             let (ada, bob) = net.pair().await;
@@ -445,7 +445,7 @@ async fn an_ask_whose_caller_is_told_is_not_left_undone() {
 }
 
 #[tokio::test]
-async fn an_ask_of_a_node_that_has_gone_is_not_left_undone() {
+async fn ask_to_stopped_peer_does_not_count_as_unfinished() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let echo = async |message: Double, cx: &mut Context| cx.reply(&message);
@@ -464,7 +464,7 @@ async fn an_ask_of_a_node_that_has_gone_is_not_left_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_that_is_started_again_whenever_it_stops_does_not_hold_up_its_node() {
+async fn respawning_supervisor_does_not_delay_shutdown() {
     let node = Net::Mem(InProcessNetwork::new()).node().await;
     let handle = node.clone();
     let supervisor = tokio::spawn(async move {
@@ -484,7 +484,7 @@ async fn an_actor_that_is_started_again_whenever_it_stops_does_not_hold_up_its_n
 }
 
 #[tokio::test]
-async fn a_service_of_the_user_hears_of_ends_and_works_before_the_node_leaves() {
+async fn on_actor_end_and_before_leaving_hooks_are_called() {
     let (ada, bob) = Net::Mem(InProcessNetwork::new()).pair().await;
     ada.cluster().join([ada.address()]).await.unwrap();
     let (notes, mut seen) = collector::<Note>();

@@ -57,7 +57,7 @@ impl Actor<u32> for Billing {
 }
 
 #[tokio::test]
-async fn a_singleton_may_be_for_members_only() {
+async fn singleton_can_be_restricted_to_members() {
     let ada = Net::Tcp.builder().start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     let echo = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
@@ -132,7 +132,7 @@ impl Fleet {
 }
 
 #[tokio::test]
-async fn it_runs_on_the_oldest_member_and_moves_on_without_losing_a_tell() {
+async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     let (mut fleet, mut inbox) = Fleet::start(4).await;
     fleet.wait_for_run_on(0).await;
     let caller = fleet.nodes.pop().unwrap();
@@ -157,7 +157,7 @@ async fn it_runs_on_the_oldest_member_and_moves_on_without_losing_a_tell() {
 }
 
 #[tokio::test]
-async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
+async fn slow_singleton_drains_backlog_before_node_leaves() {
     const TELLS: u32 = 1_000;
     let mut settings = Settings::local();
     (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
@@ -202,7 +202,7 @@ async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_waits_until_one_that_moves_has_been_told() {
+async fn leaving_node_waits_to_deliver_tells_to_starting_singleton() {
     let nodes = crate::state::cluster(2).await;
     let (sender, mut inbox) = mpsc::unbounded_channel::<u32>();
     let may_run = Arc::new(AtomicBool::new(false));
@@ -231,7 +231,7 @@ async fn a_node_that_leaves_waits_until_one_that_moves_has_been_told() {
 }
 
 #[tokio::test]
-async fn it_starts_elsewhere_after_a_crash_and_what_was_told_waits() {
+async fn singleton_fails_over_and_receives_buffered_tells() {
     let (mut fleet, mut inbox) = Fleet::start(3).await;
     fleet.wait_for_run_on(0).await;
     fleet.wait_for_convergence().await;
@@ -254,7 +254,7 @@ async fn it_starts_elsewhere_after_a_crash_and_what_was_told_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_its_own_node_has_told_it_is_done_before_it_stops() {
+async fn singleton_handles_local_tells_before_stopping() {
     let (fleet, mut inbox) = Fleet::start(1).await;
     fleet.wait_for_run_on(0).await;
     let (node, billing) = &fleet.nodes[0];
@@ -271,7 +271,7 @@ async fn what_its_own_node_has_told_it_is_done_before_it_stops() {
 }
 
 #[tokio::test]
-async fn a_run_that_fails_is_followed_by_the_next() {
+async fn singleton_restarts_after_panic() {
     let (fleet, _inbox) = Fleet::start(2).await;
     fleet.wait_for_run_on(0).await;
     let first = fleet.nodes[0].1.runs_here().unwrap();
@@ -317,7 +317,7 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
 }
 
 #[tokio::test]
-async fn names_that_no_singleton_can_have_are_not_remembered() {
+async fn claim_with_overlong_name_is_rejected() {
     let nodes = crate::state::cluster(2).await;
     let age = (1_u32, nodes[1].address().to_string());
     let claim = async |length| {

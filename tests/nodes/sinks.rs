@@ -58,7 +58,7 @@ fn custom_sink() -> (impl RemoteMessageSink, crate::common::Collected<ReceivedTe
 }
 
 #[tokio::test]
-async fn a_sink_gets_path_name_payload_sender_and_peer() {
+async fn sink_receives_path_name_payload_sender_and_peer() {
     on_each_transport(async |net| {
         let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
@@ -83,7 +83,7 @@ async fn a_sink_gets_path_name_payload_sender_and_peer() {
 }
 
 #[tokio::test]
-async fn a_sink_gets_the_tells_to_its_own_node_too() {
+async fn sink_receives_local_tells() {
     on_each_transport(async |net| {
         let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
@@ -94,7 +94,7 @@ async fn a_sink_gets_the_tells_to_its_own_node_too() {
 }
 
 #[tokio::test]
-async fn a_sinks_error_is_one_dead_letter_and_a_panic_costs_one_tell() {
+async fn sink_error_or_panic_causes_single_dead_letter() {
     on_each_transport(async |net| {
         let (sink, mut seen) = custom_sink();
         let ada = net.builder().sink(sink).start().await.unwrap();
@@ -124,7 +124,7 @@ async fn a_sinks_error_is_one_dead_letter_and_a_panic_costs_one_tell() {
 }
 
 #[tokio::test]
-async fn nothing_can_be_registered_beside_a_sink() {
+async fn node_with_sink_rejects_registrations() {
     on_each_transport(async |net| {
         let ada = net.builder().sink(custom_sink().0).start().await.unwrap();
         assert_eq!(ada.register("/user/x", |_: Note| {}), Err(RegisterError::Sink));
@@ -184,7 +184,7 @@ async fn gossip_and_tells_share_one_association_and_keep_flowing() {
 }
 
 #[tokio::test]
-async fn gossip_alone_brings_a_link_up_and_a_panic_costs_one_pdu() {
+async fn gossip_opens_link_and_sink_panic_loses_one_pdu() {
     on_each_transport(async |net| {
         let (callback, mut gossip) = collector::<(UniqueAddress, Vec<u8>)>();
         let ada = net.builder().gossip(GossipCallback(callback)).start().await.unwrap();
@@ -203,7 +203,7 @@ async fn gossip_alone_brings_a_link_up_and_a_panic_costs_one_pdu() {
 }
 
 #[tokio::test]
-async fn gossip_to_nobody_is_bounded() {
+async fn gossip_queue_for_unreachable_peer_is_bounded() {
     on_each_transport(async |net| {
         let bob = net.node().await;
         let absent = net.unused_address();
@@ -224,7 +224,7 @@ mod recording {
     use tellwire::testkit::{RecordingSink, TooFew};
 
     #[tokio::test]
-    async fn a_recording_sink_gives_the_tells_in_their_order() {
+    async fn recording_sink_returns_tells_in_order() {
         on_each_transport(async |net| {
             let sink = RecordingSink::new(100);
             let ada = net.builder().sink(sink.clone()).start().await.unwrap();
@@ -245,7 +245,7 @@ mod recording {
     }
 
     #[tokio::test]
-    async fn a_recording_sink_is_bounded_and_what_is_over_is_a_dead_letter() {
+    async fn recording_sink_overflow_becomes_dead_letters() {
         on_each_transport(async |net| {
             let sink = RecordingSink::new(2);
             let ada = net.builder().sink(sink.clone()).start().await.unwrap();
@@ -260,7 +260,7 @@ mod recording {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_for_too_many_tells_ends_and_takes_nothing() {
+    async fn wait_for_fails_when_too_few_tells_arrive() {
         let sink = RecordingSink::new(2);
         let deadline = Duration::from_secs(5);
         let started = tokio::time::Instant::now();

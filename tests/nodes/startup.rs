@@ -11,7 +11,7 @@ use tellwire::membership::machine::Phase;
 use tellwire::node::{Context, RegisterError, StartError};
 
 #[tokio::test]
-async fn what_was_sent_while_a_node_restarts_finds_the_actors_of_its_builder() {
+async fn messages_sent_during_restart_reach_actors_from_builder() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
@@ -37,7 +37,7 @@ async fn what_was_sent_while_a_node_restarts_finds_the_actors_of_its_builder() {
 }
 
 #[tokio::test]
-async fn a_closed_node_lets_nobody_in_and_joins_nothing_until_it_opens() {
+async fn closed_node_neither_accepts_peers_nor_joins_until_opened() {
     on_each_transport(async |net| {
         let seed = net.node().await;
         let late = net.builder().seeds([seed.address()]).closed().start().await.unwrap();
@@ -63,7 +63,7 @@ async fn a_closed_node_lets_nobody_in_and_joins_nothing_until_it_opens() {
 }
 
 #[tokio::test]
-async fn an_actor_keeps_the_state_that_it_was_spawned_with() {
+async fn actor_keeps_state_from_spawn_with() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let sum = async |sum: &mut u64, Double(number): Double, cx: &mut Context| {
@@ -80,7 +80,7 @@ async fn an_actor_keeps_the_state_that_it_was_spawned_with() {
 }
 
 #[tokio::test]
-async fn a_node_does_not_start_with_an_actor_that_it_cannot_have() {
+async fn start_fails_on_duplicate_actor_path() {
     let greet = async |_: Note, _: &mut Context| {};
     let builder = Net::Tcp.builder().spawn("/user/one", greet).spawn("/user/one", greet);
     let refused = builder.start().await;

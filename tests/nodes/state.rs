@@ -32,7 +32,7 @@ async fn wait_for_value(state: &State<u64>, key: &str, value: Option<u64>) {
 }
 
 #[tokio::test]
-async fn every_member_has_what_one_of_them_writes_and_removes() {
+async fn writes_and_removals_replicate_to_all_members() {
     let nodes = cluster(4).await;
     let states: Vec<State<u64>> = nodes.iter().map(|node| node.state("stock")).collect();
     let mut changes = states[3].changes();
@@ -67,7 +67,7 @@ async fn every_member_has_what_one_of_them_writes_and_removes() {
 }
 
 #[tokio::test]
-async fn a_write_says_who_has_it() {
+async fn write_reports_members_that_acknowledged_it() {
     let mut nodes = cluster(3).await;
     let stock: State<u64> = nodes[0].state("stock");
     let reached = stock.set("tea", &1).unwrap().reached(Members::All, LONG).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_write_says_who_has_it() {
 }
 
 #[tokio::test]
-async fn a_new_member_gets_a_large_state_and_brings_its_own() {
+async fn new_member_receives_large_state_and_contributes_its_entries() {
     let nodes = cluster(2).await;
     let stock: State<u64> = nodes[0].state("stock");
     for number in 0..20_000 {
@@ -118,7 +118,7 @@ async fn a_new_member_gets_a_large_state_and_brings_its_own() {
 }
 
 #[tokio::test]
-async fn a_member_that_leaves_has_handed_over_all_that_it_alone_had() {
+async fn leaving_member_hands_off_unreplicated_entries() {
     // A quarter of the leave timeout is available for handing off the state.
     let first = Net::Tcp.node_with(|settings| settings.cluster.leave_timeout = LONG).await;
     first.cluster().join([first.address()]).await.unwrap();
@@ -133,7 +133,7 @@ async fn a_member_that_leaves_has_handed_over_all_that_it_alone_had() {
 }
 
 #[tokio::test]
-async fn a_new_member_can_wait_until_it_has_what_the_others_have() {
+async fn when_ready_waits_for_initial_replication() {
     let nodes = cluster(2).await;
     let stock: State<u64> = nodes[0].state("stock");
     within("a node without a cluster", Net::Tcp.node().await.state::<u64>("stock").when_ready())
@@ -153,7 +153,7 @@ async fn a_new_member_can_wait_until_it_has_what_the_others_have() {
 }
 
 #[tokio::test]
-async fn wrong_use_has_its_own_answer() {
+async fn misuse_returns_specific_errors() {
     let mut settings = Settings::local();
     settings.state.max_value = 100;
     let node = Net::Tcp.builder().settings(settings).start().await.unwrap();
@@ -176,7 +176,7 @@ async fn wrong_use_has_its_own_answer() {
 }
 
 #[tokio::test]
-async fn a_member_that_speaks_before_it_is_known_as_one_is_heard_later_and_nothing_is_lost() {
+async fn state_message_before_joining_causes_no_dead_letter() {
     let (ada, bob) = Net::Tcp.pair().await;
     // An encoded `StatePdu::Sum` with a table checksum of 5 and `forgotten` set to 0.
     let sum = (1_u8, 5_u64, 0_u64);
@@ -191,7 +191,7 @@ async fn a_member_that_speaks_before_it_is_known_as_one_is_heard_later_and_nothi
 }
 
 #[tokio::test]
-async fn changes_end_with_the_node_whatever_waits() {
+async fn change_stream_ends_on_shutdown_despite_pending_items() {
     let node = Net::Tcp.node().await;
     let stock = node.state::<u64>("stock");
     let mut changes = stock.changes();

@@ -91,7 +91,7 @@ async fn stores_of_all_formats_can_be_opened() {
 /// The golden file has the contents written by [`fill`], plus parked records, which were introduced
 /// later.
 #[tokio::test]
-async fn what_earlier_versions_have_set_aside_is_found() {
+async fn records_parked_by_earlier_versions_are_found() {
     let folder = tempfile::tempdir().unwrap();
     let (golden, path) = ("tests/golden/store-2-aside.lz4", folder.path().join("store"));
     if std::env::var_os("WRITE_GOLDEN").is_some() {
@@ -121,7 +121,7 @@ async fn what_earlier_versions_have_set_aside_is_found() {
 }
 
 #[tokio::test]
-async fn damaged_files_and_newer_ones_are_refused_and_stay_as_they_are() {
+async fn damaged_and_newer_files_are_refused_unmodified() {
     let folder = tempfile::tempdir().unwrap();
     let (intact, path) = (folder.path().join("whole"), folder.path().join("store"));
     fill(&intact).await;
@@ -163,7 +163,7 @@ async fn damaged_files_and_newer_ones_are_refused_and_stay_as_they_are() {
 }
 
 #[test]
-fn the_log_says_where_a_new_store_begins() {
+fn new_store_is_logged_once_with_its_path() {
     let (folder, log) = (tempfile::tempdir().unwrap(), Log::with_level(Level::INFO));
     let (missing, empty) = (folder.path().join("missing"), folder.path().join("empty"));
     fs::write(&empty, "").unwrap();
@@ -193,7 +193,7 @@ async fn wait_for_append_error(journal: &Journal<u64>, expected: &str) {
 /// lost.
 #[cfg(unix)]
 #[tokio::test]
-async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
+async fn copy_without_parked_record_is_refused() {
     let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
     let [path, away, copy] = ["store", "away", "copy"].map(|name| folder.path().join(name));
     let store = open(&path).await;
@@ -215,7 +215,7 @@ async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
 /// The very next append fails, regardless of what has replaced the file.
 #[cfg(unix)]
 #[tokio::test]
-async fn no_record_goes_into_a_file_that_was_taken_away() {
+async fn append_fails_after_file_is_moved_or_replaced() {
     let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
     let file = |name| folder.path().join(name);
     let (path, link, away, copy, other) =
@@ -262,7 +262,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
 /// A shell redirection can truncate the file in this way.
 #[cfg(unix)]
 #[tokio::test]
-async fn no_record_goes_into_a_file_that_somebody_has_emptied() {
+async fn append_fails_after_file_is_truncated() {
     for length in [0, 5_000] {
         let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
         let path = folder.path().join("store");
@@ -299,7 +299,7 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
 /// Simulates a bind-mounted file, whose path still resolves after the file has been unlinked.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn no_record_goes_into_a_mounted_file_that_was_removed() {
+async fn append_fails_after_mounted_file_is_removed() {
     use std::os::fd::AsRawFd;
     let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
     let path = folder.path().join("store");
@@ -316,7 +316,7 @@ async fn no_record_goes_into_a_mounted_file_that_was_removed() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_link_to_a_disk_that_is_not_there_yet_stays() {
+async fn dangling_symlink_is_refused_and_preserved() {
     let folder = tempfile::tempdir().unwrap();
     let (link, file) = (folder.path().join("link"), folder.path().join("disk/clinic.db"));
     std::os::unix::fs::symlink(&file, &link).unwrap();
@@ -330,7 +330,7 @@ async fn a_link_to_a_disk_that_is_not_there_yet_stays() {
 }
 
 #[tokio::test]
-async fn a_store_that_has_no_id_gets_one() {
+async fn store_without_id_is_assigned_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     fill(&path).await;
@@ -348,7 +348,7 @@ async fn a_store_that_has_no_id_gets_one() {
 
 #[cfg(unix)]
 #[test]
-fn a_store_is_its_owners_alone_unless_its_owner_says_otherwise() {
+fn new_store_is_private_and_existing_permissions_are_kept() {
     use std::os::unix::fs::PermissionsExt;
 
     let folder = tempfile::tempdir().unwrap();
@@ -376,7 +376,7 @@ async fn wait_for_first_record<M: RemoteMessage>(journal: &Journal<M>, min: u64)
 }
 
 #[tokio::test]
-async fn what_is_no_longer_kept_goes_while_records_are_appended() {
+async fn retention_deletes_records_during_appends() {
     on_each_store(async |store| {
         let node = node().await;
         let logs = node.journal::<String>("logs", &store).unwrap();
@@ -399,7 +399,7 @@ async fn what_is_no_longer_kept_goes_while_records_are_appended() {
 }
 
 #[tokio::test]
-async fn records_go_when_their_time_is_over_though_nobody_writes() {
+async fn retention_deletes_expired_records_without_writes() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -412,7 +412,7 @@ async fn records_go_when_their_time_is_over_though_nobody_writes() {
 }
 
 #[tokio::test]
-async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
+async fn records_are_retained_as_soon_as_follower_starts() {
     on_each_store(async |store| {
         let node = node().await;
         node.spawn("/user/old", async |_: u64, _: &mut Context| {}).unwrap();

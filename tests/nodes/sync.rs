@@ -97,7 +97,7 @@ impl Site {
 }
 
 #[tokio::test]
-async fn two_nodes_get_what_they_lack_and_nothing_twice() {
+async fn sync_exchanges_missing_records_without_duplicates() {
     on_each_store(async |store| {
         let (here, there) = (Site::in_memory().await, Site::new(&store).await);
         here.write(&["a1", "a2"]).await;
@@ -121,7 +121,7 @@ async fn two_nodes_get_what_they_lack_and_nothing_twice() {
 }
 
 #[tokio::test]
-async fn records_pass_through_a_third_node_in_their_order_and_with_their_time() {
+async fn records_relayed_through_hub_keep_order_and_timestamp() {
     on_each_store(async |store| {
         let (a, hub, b) =
             (Site::in_memory().await, Site::new(&store).await, Site::in_memory().await);
@@ -145,7 +145,7 @@ async fn records_pass_through_a_third_node_in_their_order_and_with_their_time() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_never_comes_before_those_that_its_writer_had_seen() {
+async fn concurrent_sync_preserves_causal_order() {
     let (hub, shop, other) =
         (Site::in_memory().await, Site::in_memory().await, Site::in_memory().await);
     hub.write(&["hub"]).await;
@@ -186,7 +186,7 @@ async fn a_record_never_comes_before_those_that_its_writer_had_seen() {
 }
 
 #[tokio::test]
-async fn a_bound_on_the_bytes_ends_a_sync_and_the_next_one_goes_on_there() {
+async fn sync_stops_at_byte_limit_and_next_sync_resumes() {
     on_each_store(async |store| {
         let (site, hub) = (Site::in_memory().await, Site::new(&store).await);
         let text = |from: &str, number| format!("{from} {number} {}", fastrand::u64(..));
@@ -227,7 +227,7 @@ async fn a_bound_on_the_bytes_ends_a_sync_and_the_next_one_goes_on_there() {
 
 /// The range of limits includes cases in which the records fill the budget to the last byte.
 #[tokio::test]
-async fn no_byte_passes_beyond_the_bound() {
+async fn sync_never_exceeds_byte_limit() {
     let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
     for max in 1_500..1_900 {
         for writer in [&site, &hub] {
@@ -240,7 +240,7 @@ async fn no_byte_passes_beyond_the_bound() {
 }
 
 #[tokio::test]
-async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
+async fn diverging_copies_of_one_store_lose_no_records() {
     on_each_store(async |store| {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
@@ -288,7 +288,7 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
 /// Covers a race: a sync detects that the store was restored, after a concurrent sync has already
 /// read the store's position.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_store_may_sync_with_two_at_once_while_it_writes() {
+async fn restored_store_supports_concurrent_syncs_and_writes() {
     for _ in 0..6 {
         on_each_store(async |store| {
             let folder = tempfile::tempdir().unwrap();
@@ -342,7 +342,7 @@ async fn a_restored_store_may_sync_with_two_at_once_while_it_writes() {
 }
 
 #[tokio::test]
-async fn a_hub_serves_many_at_a_time() {
+async fn hub_serves_many_concurrent_syncs() {
     on_each_store(async |store| {
         let hub = Site::new(&store).await;
         let mut sites = Vec::new();
@@ -371,7 +371,7 @@ async fn a_hub_serves_many_at_a_time() {
 }
 
 #[tokio::test]
-async fn who_may_not_or_has_other_messages_is_told_so() {
+async fn sync_reports_closed_journal_and_type_mismatch() {
     let (here, there) = (Site::in_memory().await, Site::in_memory().await);
     let store = Store::in_memory();
     let (peer, journal) = (there.node.address(), "closed".to_owned());
@@ -419,7 +419,7 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
 /// With a shared store, the journal's type is checked during the sync.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
-async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
+async fn sync_refuses_shared_journal_of_other_type() {
     let Some(url) = crate::store_fixtures::database() else { return };
     let (here, there) = (Site::in_memory().await, Site::in_memory().await);
     let numbers = Store::connect(&url).await.unwrap();
@@ -442,7 +442,7 @@ async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
 /// takes a fraction of a second with a good plan, and minutes with a bad plan.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
-async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
+async fn database_syncs_long_history_of_alternating_writers() {
     const TURNS: u64 = 20_000;
     let Some(url) = crate::store_fixtures::database() else { return };
     let (hub, site) =
@@ -470,7 +470,7 @@ async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
 /// A randomized test in which sites write, sync with random peers, are copied or restored, and have
 /// syncs interrupted. In the end, all sites must have the same records, in causal order.
 #[tokio::test]
-async fn whatever_happens_all_end_with_the_same_records() {
+async fn random_scenarios_converge() {
     for seed in 0..SEEDS {
         let mut simulation = Simulation::new(seed);
         simulation.run().await;
@@ -481,7 +481,7 @@ async fn whatever_happens_all_end_with_the_same_records() {
 /// Every second site uses a database instead of a file.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
-async fn whatever_happens_to_files_and_databases_all_end_with_the_same_records() {
+async fn random_scenarios_with_files_and_databases_converge() {
     if crate::store_fixtures::server().is_none() {
         return;
     }
@@ -648,7 +648,7 @@ impl Simulation {
 }
 
 #[tokio::test]
-async fn a_state_is_folded_from_a_snapshot_and_the_rest() {
+async fn fold_resumes_from_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     let node = Net::Tcp.builder().settings(Settings::local()).start().await.unwrap();
@@ -672,7 +672,7 @@ async fn a_state_is_folded_from_a_snapshot_and_the_rest() {
 const SEEDS: u64 = 8;
 
 #[tokio::test]
-async fn both_nodes_log_what_was_removed_before_a_sync() {
+async fn both_nodes_log_records_deleted_before_sync() {
     for hub_initiates in [false, true] {
         on_each_store(async |store| {
             let (site, hub, log) = (Site::new(&store).await, Site::in_memory().await, Log::start());
@@ -694,7 +694,7 @@ async fn both_nodes_log_what_was_removed_before_a_sync() {
 }
 
 #[tokio::test]
-async fn the_log_says_once_that_the_last_records_of_a_writer_were_removed_before_a_sync() {
+async fn deleted_last_records_of_writer_are_logged_once() {
     for hub_initiates in [false, true] {
         let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
         let (third, log) = (Site::in_memory().await, Log::start());

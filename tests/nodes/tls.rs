@@ -46,7 +46,7 @@ async fn ask(node: &Node, path: &str) -> Result<Doubled, AskError> {
 }
 
 #[tokio::test]
-async fn nodes_join_and_tell_and_see_whom_the_certificate_of_the_other_names() {
+async fn nodes_join_communicate_and_see_peer_certificate_names() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["ada.shop", "127.0.0.1"])).await;
     let bob = authority.identity(&["127.0.0.1", "spiffe://shop/bob"]);
@@ -68,7 +68,7 @@ impl RemoteMessageSink for PeerNamesSink {
 }
 
 #[tokio::test]
-async fn a_sink_sees_the_names_of_the_sender() {
+async fn sink_sees_sender_certificate_names() {
     let authority = Authority::new("the shop");
     let (names, mut seen) = mpsc::unbounded_channel();
     let ada = builder(authority.identity(&["127.0.0.1"]))
@@ -83,7 +83,7 @@ async fn a_sink_sees_the_names_of_the_sender() {
 }
 
 #[tokio::test]
-async fn a_seed_may_be_dialled_by_a_name_that_its_certificate_lacks() {
+async fn seed_can_be_dialled_by_name_missing_from_its_certificate() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["127.0.0.1"])).await;
     let seed = format!("tls://localhost:{}", ada.address().port());
@@ -93,7 +93,7 @@ async fn a_seed_may_be_dialled_by_a_name_that_its_certificate_lacks() {
 }
 
 #[tokio::test]
-async fn a_client_needs_a_certificate_and_no_name() {
+async fn client_certificate_needs_no_host_name() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["127.0.0.1"])).await;
     let client = Node::builder(SYSTEM).client();
@@ -102,7 +102,7 @@ async fn a_client_needs_a_certificate_and_no_name() {
 }
 
 #[tokio::test]
-async fn who_asks_for_no_certificates_answers_anybody() {
+async fn anonymous_clients_are_served_when_allowed() {
     let authority = Authority::new("the shop");
     let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
     let ada =
@@ -115,7 +115,7 @@ async fn who_asks_for_no_certificates_answers_anybody() {
 }
 
 #[tokio::test]
-async fn new_links_use_changed_files_and_running_links_go_on() {
+async fn new_links_use_reloaded_certificate_and_old_links_stay_up() {
     let authority = Authority::new("the shop");
     let folder = files::TempDir::new();
     let write = |issued: &Issued| {
@@ -151,7 +151,7 @@ async fn new_links_use_changed_files_and_running_links_go_on() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_ends_soon_or_names_another_host_is_an_event() {
+async fn expiring_or_misnamed_certificate_raises_event() {
     let authority = Authority::new("the shop");
     let issued = authority.issue_with(&["web-1.shop"], |params| {
         params.not_after =
@@ -170,7 +170,7 @@ async fn a_certificate_that_ends_soon_or_names_another_host_is_an_event() {
 }
 
 #[tokio::test]
-async fn a_cluster_moves_from_tcp_to_tls_node_by_node() {
+async fn cluster_migrates_from_tcp_to_tls_node_by_node() {
     let authority = Authority::new("the shop");
     let tls = || Tls::new(authority.identity(&["127.0.0.1"]));
     let start = async |scheme: &str, seeds: &[&Node]| {
@@ -202,7 +202,7 @@ async fn a_cluster_moves_from_tcp_to_tls_node_by_node() {
 }
 
 #[tokio::test]
-async fn who_dials_a_further_endpoint_is_told_the_address() {
+async fn node_joins_through_additional_endpoint() {
     let authority = Authority::new("the shop");
     let ada = builder(authority.identity(&["127.0.0.1"])).also_listen("tcp://127.0.0.1:0");
     let ada = ada.start().await.unwrap();
@@ -214,7 +214,7 @@ async fn who_dials_a_further_endpoint_is_told_the_address() {
 }
 
 #[tokio::test]
-async fn where_no_certificate_is_asked_for_is_in_the_log() {
+async fn endpoints_without_client_authentication_are_logged() {
     let authority = Authority::new("the shop");
     let log = Log::with_level(tracing::Level::INFO);
     let ada = builder(authority.identity(&["127.0.0.1"])).start().await.unwrap();
@@ -244,7 +244,7 @@ async fn node_without_a_transport_for_its_seed_reports_the_cause() {
 }
 
 #[tokio::test]
-async fn a_slow_actor_holds_back_its_senders_and_all_arrives_in_order() {
+async fn long_stream_of_sends_arrives_in_order() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["127.0.0.1"])).await;
     let bob = node(authority.identity(&["127.0.0.1"])).await;

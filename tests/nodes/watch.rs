@@ -93,7 +93,7 @@ async fn wait_for_watches(watcher: &Node, watched: &Node) {
 }
 
 #[tokio::test]
-async fn the_end_comes_behind_the_last_message_and_once() {
+async fn terminated_arrives_once_after_last_message() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let path = ada.path("/user/speaker").unwrap();
@@ -131,7 +131,7 @@ async fn the_end_comes_behind_the_last_message_and_once() {
 }
 
 #[tokio::test]
-async fn a_task_waits_for_the_end_of_an_actor_here_or_elsewhere() {
+async fn task_can_await_local_or_remote_termination() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         for (name, from) in [("here", &ada), ("elsewhere", &bob)] {
@@ -153,7 +153,7 @@ async fn a_task_waits_for_the_end_of_an_actor_here_or_elsewhere() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_former_actor_is_told_although_another_one_is_there() {
+async fn termination_is_reported_although_path_was_reused() {
     let net = Net::Tcp;
     let ada = net.node().await;
     let (breaking, wires) = WrappedTransport::breaking(&net);
@@ -174,7 +174,7 @@ async fn the_end_of_a_former_actor_is_told_although_another_one_is_there() {
 }
 
 #[tokio::test]
-async fn a_broken_link_neither_ends_a_watch_nor_loses_an_end() {
+async fn watches_survive_broken_links() {
     let net = Net::Tcp;
     let ada = net.node().await;
     let (breaking, wires) = WrappedTransport::breaking(&net);
@@ -200,7 +200,7 @@ async fn a_broken_link_neither_ends_a_watch_nor_loses_an_end() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_ends_its_actors() {
+async fn node_shutdown_terminates_watched_actors() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
         let (_actor, target) = idle(&ada, &bob, "/user/one");
@@ -237,7 +237,7 @@ fn killable_node(endpoint: &str) -> (Runtime, Node) {
 }
 
 #[test]
-fn a_killed_node_is_gone_when_it_is_back_or_after_a_time() {
+fn watch_on_killed_node_ends_on_restart_or_timeout() {
     let survivor = Runtime::new().unwrap();
     let bob = survivor.block_on(Net::Tcp.node());
     let watch = |node: &Node, timeout| {
@@ -263,7 +263,7 @@ fn a_killed_node_is_gone_when_it_is_back_or_after_a_time() {
 }
 
 #[tokio::test]
-async fn a_cluster_decides_about_its_members() {
+async fn watch_on_member_ends_with_downing_decision() {
     let (ada, bob) = (Net::Tcp.node().await, Net::Tcp.node().await);
     // A node that rejoined immediately would be reported as restarted instead of downed.
     let mut settings = Settings::local();
@@ -281,7 +281,7 @@ async fn a_cluster_decides_about_its_members() {
 }
 
 #[tokio::test]
-async fn ten_thousand_watches_end_and_leave_nothing() {
+async fn ten_thousand_watches_end_without_leaks() {
     let (ada, bob) = Net::Tcp.pair().await;
     let (actor, target) = idle(&ada, &bob, "/user/one");
     let terminations: Vec<_> =
@@ -300,7 +300,7 @@ async fn ten_thousand_watches_end_and_leave_nothing() {
 }
 
 #[tokio::test]
-async fn who_cannot_be_told_cannot_watch() {
+async fn watch_fails_without_terminated_handler_or_over_limit() {
     let mut settings = Settings::local();
     settings.outbox.max_watches = 1;
     let ada = Net::Tcp.node().await;
@@ -321,7 +321,7 @@ async fn who_cannot_be_told_cannot_watch() {
 }
 
 #[tokio::test]
-async fn an_actor_that_is_not_for_everybody_is_unknown_to_the_others() {
+async fn restricted_actor_appears_unknown_to_unauthorized_watcher() {
     let (ada, bob) = Net::Tcp.pair().await;
     let hidden = ada.actor::<Note, _>("/user/hidden", async |_: Note, _: &mut Context| {});
     hidden.accept::<Note>().only_from(Peers::Members).spawn().unwrap();
@@ -330,7 +330,7 @@ async fn an_actor_that_is_not_for_everybody_is_unknown_to_the_others() {
 }
 
 #[tokio::test]
-async fn an_end_in_quarantine_is_told() {
+async fn quarantine_ends_watch_as_node_downed() {
     let (ada, bob) = Net::Tcp.pair().await;
     let (_actor, target) = idle(&ada, &bob, "/user/one");
     let termination = target.watch().into_future();
@@ -346,7 +346,7 @@ async fn an_end_in_quarantine_is_told() {
 }
 
 #[tokio::test]
-async fn a_panic_and_a_dropped_receiver_end_an_actor_too() {
+async fn panic_and_dropped_receiver_terminate_actor() {
     let (ada, bob) = Net::Tcp.pair().await;
     let panicking = async |Note { seq, .. }: Note, _: &mut Context| assert_eq!(seq, 0, "as told");
     ada.spawn("/user/falls", panicking).unwrap();
@@ -371,7 +371,7 @@ async fn a_panic_and_a_dropped_receiver_end_an_actor_too() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_left_its_cluster_does_not_wait_for_it() {
+async fn watch_of_former_member_does_not_wait_for_downing_decision() {
     let ada = Net::Tcp.node().await;
     let bob = Net::Tcp.builder().seeds([ada.address()]).start().await.unwrap();
     within("a member", bob.cluster().when_up()).await.unwrap();
@@ -391,7 +391,7 @@ pub(crate) fn encode_terminated(path: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_actor_learns_of_ends_from_its_own_node_alone() {
+async fn terminated_from_remote_sender_is_refused() {
     let (ada, bob) = Net::Tcp.pair().await;
     let (actor, target) = idle(&ada, &bob, "/user/alive");
     let path = target.path().to_string();
@@ -410,7 +410,7 @@ async fn an_actor_learns_of_ends_from_its_own_node_alone() {
 }
 
 #[tokio::test]
-async fn who_may_not_send_to_an_actor_any_more_learns_nothing_of_its_end() {
+async fn watcher_that_lost_access_does_not_learn_termination_cause() {
     let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
     let (ada, bob) = (node().await, node().await);
     bob.cluster().join([ada.address()]).await.unwrap();
@@ -428,7 +428,7 @@ async fn who_may_not_send_to_an_actor_any_more_learns_nothing_of_its_end() {
 }
 
 #[tokio::test]
-async fn a_task_that_watches_hears_of_the_end_of_its_own_node() {
+async fn watch_fails_when_watchers_own_node_stops() {
     on_each_transport(async |net| {
         for is_dropped in [false, true] {
             let (ada, bob) = net.pair().await;

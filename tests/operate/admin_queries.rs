@@ -18,7 +18,7 @@ async fn lone_node() -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_and_orders_are_passed_on_to_members_alone() {
+async fn queries_and_commands_are_forwarded_only_to_members() {
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     let (stranger, operator) = (lone_node().await, client().await);
@@ -45,7 +45,7 @@ async fn questions_and_orders_are_passed_on_to_members_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_whose_questions_wait_keeps_nobody_out() {
+async fn pending_queries_of_one_caller_do_not_block_others() {
     let (node, greedy, operator) = (lone_node().await, client().await, client().await);
     let [greedy, operator] =
         [&greedy, &operator].map(|caller| Admin::new(caller, &node.address()).unwrap());

@@ -31,7 +31,7 @@ pub(crate) async fn run_err(arguments: &[&str]) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_shown_to_people_and_to_scripts() {
+async fn cluster_commands_print_text_and_json() {
     let shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     let (first, last) = (shop.address(0), shop.address(2));
@@ -91,7 +91,7 @@ async fn a_cluster_is_shown_to_people_and_to_scripts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_in_no_cluster_is_told_to_form_one_and_another_to_join_it() {
+async fn join_command_forms_and_joins_cluster() {
     let start = async || {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
         builder.standalone().start().await.unwrap()
@@ -115,7 +115,7 @@ async fn a_node_that_is_in_no_cluster_is_told_to_form_one_and_another_to_join_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn actors_are_told_and_asked_in_json() {
+async fn tell_and_ask_commands_use_json() {
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .admin(Peers::Trusted)
@@ -162,7 +162,7 @@ async fn actors_are_told_and_asked_in_json() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn results_options_and_lists_are_shown_and_taken() {
+async fn ask_command_supports_results_options_and_lists() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
     node.spawn("/user/cart", async |item: Option<AddItem>, cx: &mut Context| {
         let added = item.map(|item| Added { lines: item.sku.len() });
@@ -234,7 +234,7 @@ async fn parked_records_are_listed_and_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_gone_for_good_is_forgotten_by_its_name() {
+async fn forget_command_removes_follower_by_name() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, address) = (&shop.nodes[0], shop.address(0));
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
@@ -258,7 +258,7 @@ async fn a_follower_that_is_gone_for_good_is_forgotten_by_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_not_ask_is_told_how_to() {
+async fn refused_query_explains_how_to_get_access() {
     let closed = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
     let (code, stderr) = run_err(&["-n", &closed.address().to_string(), "members"]).await;
     assert_eq!(code, 4);
@@ -304,7 +304,7 @@ async fn member_that_refuses_queries_is_named_but_no_problem() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_reached_where_it_was_found_whatever_it_calls_itself() {
+async fn node_is_reached_at_given_endpoint_despite_advertised_address() {
     let start = async |advertised: String| {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").advertise(advertised);
         let node = builder.admin(Peers::Trusted).start().await.unwrap();
@@ -337,7 +337,7 @@ async fn a_node_is_reached_where_it_was_found_whatever_it_calls_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_holds_over_tls_with_options_on_both_sides_of_the_command() {
+async fn tls_options_work_before_and_after_subcommand() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let tls = Tls::new(authority.identity(&["shop-0.shop.test"]));
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
@@ -358,7 +358,7 @@ async fn the_same_holds_over_tls_with_options_on_both_sides_of_the_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_a_node_over_tls_without_a_certificate_is_told_how_to_show_one() {
+async fn missing_certificate_error_names_tls_options() {
     let tls = Tls::new(Authority::new("the shop").identity(&["127.0.0.1"]));
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
@@ -372,7 +372,7 @@ async fn who_asks_a_node_over_tls_without_a_certificate_is_told_how_to_show_one(
 }
 
 #[tokio::test]
-async fn an_empty_variable_counts_as_not_set_and_a_secret_in_a_wrong_one_is_not_shown() {
+async fn empty_variable_is_ignored_and_misplaced_secret_is_not_printed() {
     let absent = crate::common::Net::Tcp.unused_address();
     let secret = "6f1ed002ab5595859014ebf0951522d9";
     let run = async |arguments: &[&str], variables: &[(&str, &str)]| {
@@ -399,7 +399,7 @@ async fn an_empty_variable_counts_as_not_set_and_a_secret_in_a_wrong_one_is_not_
 
 #[cfg(unix)]
 #[test]
-fn a_closed_output_ends_every_command_quietly() {
+fn commands_exit_quietly_on_closed_output() {
     use std::process::Command;
 
     for arguments in
@@ -428,7 +428,7 @@ fn closed_pipe() -> std::process::ChildStdin {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_happens_can_be_followed() {
+async fn follow_flag_streams_dead_letters() {
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .admin(Peers::Trusted)
@@ -453,13 +453,13 @@ async fn what_happens_can_be_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_gets_completions_and_a_manual_page() {
+async fn completions_and_man_page_are_printed() {
     assert!(run_ok(&["completions", "bash"]).await.contains("dead-letters"));
     assert!(run_ok(&["man"]).await.contains(".SH NAME"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_named_by_tcp_is_asked_so_by_who_has_a_certificate() {
+async fn tcp_address_is_dialled_over_tcp_despite_certificate_options() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
@@ -476,7 +476,7 @@ async fn a_node_that_is_named_by_tcp_is_asked_so_by_who_has_a_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_certificate_names_no_host_is_asked_by_who_allows_its_name() {
+async fn allow_flag_accepts_certificate_without_host_name() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let tls = Tls::new(authority.identity(&["spiffe://shop/web"])).allow_anonymous_clients();
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);

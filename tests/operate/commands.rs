@@ -51,7 +51,7 @@ fn logged_commands(log: &Log, needle: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn each_order_is_logged_however_much_else_is() {
+async fn every_command_is_logged_despite_log_rate_limit() {
     let (log, _guard) = Log::start();
     let (node, operator) = (node().await, client().await);
     let admin = Admin::new(&operator, &node.address()).unwrap();
@@ -63,7 +63,7 @@ async fn each_order_is_logged_however_much_else_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_flood_of_idle_orders_hides_one_that_has_an_effect() {
+async fn flood_of_no_op_commands_does_not_hide_effective_command() {
     let (log, _guard) = Log::start();
     let net = InProcessNetwork::new();
     let start = |endpoint| {
@@ -86,7 +86,7 @@ async fn no_flood_of_idle_orders_hides_one_that_has_an_effect() {
 }
 
 #[tokio::test]
-async fn an_order_that_is_passed_on_is_logged_with_who_has_given_it() {
+async fn forwarded_command_is_logged_with_its_issuer() {
     let (log, _guard) = Log::start();
     let (shop, operator) = (Shop::start(2, |_, builder| builder).await, client().await);
     shop.when_up(2).await;
@@ -100,7 +100,7 @@ async fn an_order_that_is_passed_on_is_logged_with_who_has_given_it() {
 }
 
 #[tokio::test]
-async fn each_who_records_a_link_is_logged_once_for_messages_and_once_for_what_they_say() {
+async fn recording_is_logged_once_per_operator_and_payload_mode() {
     let (log, _guard) = Log::start();
     let (node, operators) = (node().await, [client().await, client().await]);
     let peer = operators[0].address();
@@ -123,7 +123,7 @@ async fn each_who_records_a_link_is_logged_once_for_messages_and_once_for_what_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_order_whose_outcome_is_not_known_says_so() {
+async fn command_with_unknown_outcome_reports_uncertainty() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     // No member can finish leaving while another member is unreachable.
@@ -146,7 +146,7 @@ async fn an_order_whose_outcome_is_not_known_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
+async fn leave_command_reports_blocking_member() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
@@ -164,7 +164,7 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_member_that_was_let_go_hears_what_that_still_does() {
+async fn leave_command_reports_progress_of_exiting_member() {
     let with_long_timeout =
         |_, builder: NodeBuilder| builder.setting("cluster.leave_timeout", "600s").unwrap();
     // With these timeouts, the command notices a silent node long before the failure detector does,
@@ -231,7 +231,7 @@ async fn former_member_cannot_be_queried_or_told_to_leave() {
 }
 
 #[tokio::test]
-async fn an_order_to_join_that_one_to_leave_overtakes_is_refused() {
+async fn join_command_overtaken_by_leave_is_refused() {
     let (log, _guard) = Log::start();
     let dead_seed = Net::Tcp.unused_address();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
@@ -254,7 +254,7 @@ async fn an_order_to_join_that_one_to_leave_overtakes_is_refused() {
 }
 
 #[tokio::test]
-async fn so_is_the_order_to_a_member_that_leaves_before_two_clusters_are_one() {
+async fn join_command_is_refused_if_member_leaves_before_merge() {
     let (log, _guard) = Log::start();
     let start = async || {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
@@ -276,7 +276,7 @@ async fn so_is_the_order_to_a_member_that_leaves_before_two_clusters_are_one() {
 }
 
 #[tokio::test]
-async fn nobody_is_said_to_join_who_has_ended_since_the_order() {
+async fn join_command_fails_if_node_shuts_down_meanwhile() {
     let ((log, _guard), dead_seed) = (Log::start(), Net::Tcp.unused_address());
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
@@ -295,7 +295,7 @@ async fn nobody_is_said_to_join_who_has_ended_since_the_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_seed_that_is_gone_takes_one_order_after_the_other() {
+async fn node_waiting_for_dead_seed_accepts_successive_join_commands() {
     let [dead_seed, mistyped] = [(); 2].map(|()| Net::Tcp.unused_address());
     let seed = dead_seed.address.endpoint().to_string();
     let start = async || {
@@ -348,7 +348,7 @@ async fn client_certificate_prevents_joining_and_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_removed_before_it_ends_is_missed_by_nobody() {
+async fn node_removed_before_shutdown_reports_that_it_left() {
     let shop = Shop::start(2, |_, builder| {
         let mut settings = Settings::local();
         settings.cluster.when_downed = WhenDowned::GoOn;
@@ -422,7 +422,7 @@ async fn unreachable_member_is_logged_with_its_observers() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_told_to_end_is_no_warning() {
+async fn unreachable_leaving_member_is_not_logged_as_warning() {
     let (log, _guard) = Log::start();
     let mut shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
@@ -453,7 +453,7 @@ async fn a_member_that_was_told_to_end_is_no_warning() {
 }
 
 #[tokio::test]
-async fn a_refused_command_is_one_line() {
+async fn refused_command_is_logged_once() {
     let (log, _guard) = Log::start();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members);
     let node = builder.start().await.unwrap();

@@ -161,7 +161,7 @@ fn host_and_port(node: &Node) -> String {
 const HEALTH: &str = "document.getElementById('health').className";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_users_write_stays_text() {
+async fn dashboard_escapes_user_supplied_names() {
     if !browser::is_installed() {
         return;
     }
@@ -186,7 +186,7 @@ async fn what_users_write_stays_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_orchestrator_learns_when_a_node_takes_part() {
+async fn readiness_probe_fails_while_joining_or_shutting_down() {
     let builder = |port| {
         Node::builder("Shop")
             .listen(format!("tcp://127.0.0.1:{port}"))
@@ -219,7 +219,7 @@ async fn an_orchestrator_learns_when_a_node_takes_part() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_ready_has_the_shared_states() {
+async fn ready_node_has_received_shared_state() {
     // With the `Local` preset, a busy machine makes the nodes suspect each other during the transfer,
     // and a node without a reachable member has nothing to wait for.
     let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
@@ -237,7 +237,7 @@ async fn a_node_that_is_ready_has_the_shared_states() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_keep_neither_an_orchestrator_nor_an_open_page_out() {
+async fn idle_connections_do_not_block_probes_or_open_dashboard() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let page = node.page_address().unwrap();
@@ -266,7 +266,7 @@ async fn silent_connections_keep_neither_an_orchestrator_nor_an_open_page_out() 
 }
 
 #[tokio::test]
-async fn open_pages_keep_no_orchestrator_out_since_the_oldest_gives_way() {
+async fn oldest_dashboard_connection_is_evicted_to_admit_probes() {
     let (log, _guard) = Log::start();
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
     let node = node.start().await.unwrap();
@@ -295,7 +295,7 @@ async fn open_pages_keep_no_orchestrator_out_since_the_oldest_gives_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_sites_see_nothing_of_the_page() {
+async fn dashboard_rejects_cross_site_requests() {
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .admin(Peers::Trusted)
@@ -349,7 +349,7 @@ async fn dashboard_reports_silent_node() {
 }
 
 #[tokio::test]
-async fn other_work_has_its_turn_between_requests_that_come_in_a_row() {
+async fn server_yields_between_pipelined_requests() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let mut stream = TcpStream::connect(node.page_address().unwrap()).await.unwrap();

@@ -26,7 +26,7 @@ async fn kill(shop: &Shop, number: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_runs_again_at_another_port_before_it_is_missed_is_back() {
+async fn member_restarted_on_new_port_before_detection_is_not_missing() {
     let mesh = Mesh::start(4).await.unwrap();
     let seeds = (0..2).map(|node| mesh.endpoint(node)).collect();
     let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };

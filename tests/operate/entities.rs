@@ -45,7 +45,7 @@ async fn carts(node: &Node) -> EntitiesReport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home() {
+async fn entity_is_reachable_through_any_host_and_counted_by_its_owner() {
     let (shop, hosts) = start().await;
     let addresses = [shop.address(0), shop.address(1)];
     let mut counts = [0, 0];
@@ -76,7 +76,7 @@ async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_an_entity_at_a_wrong_place_is_told_where_to() {
+async fn misdirected_entity_request_is_redirected_or_explained() {
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     let first = host(&shop.nodes[0], 16);
@@ -104,7 +104,7 @@ async fn who_asks_for_an_entity_at_a_wrong_place_is_told_where_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_moves_and_what_waits_for_it_is_counted() {
+async fn moving_shards_and_buffered_tells_are_counted() {
     let (shop, mut hosts) = start().await;
     let [old, new] = [&shop.nodes[0], &shop.nodes[1]];
     let is_on_old = |key: &String| old.entity("cart", key).home() == Some(old.address());

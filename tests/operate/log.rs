@@ -20,7 +20,7 @@ fn count(log: &Log, needle: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_declares_members_dead_says_why_and_who_hears_it_from_whom() {
+async fn downing_is_logged_with_its_reason_and_source() {
     let (log, _guard) = Log::start();
     let network = Network::builder(5).seeds([0]).start().await.unwrap();
     network.members().all_up(5).await;
@@ -33,7 +33,7 @@ async fn who_declares_members_dead_says_why_and_who_hears_it_from_whom() {
 }
 
 #[tokio::test]
-async fn a_node_that_asks_in_vain_again_and_again_is_one_line() {
+async fn repeated_unauthorized_queries_are_logged_once() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members).start();
     let (host, guest) = (node().await.unwrap(), node().await.unwrap());
@@ -44,7 +44,7 @@ async fn a_node_that_asks_in_vain_again_and_again_is_one_line() {
 }
 
 #[test]
-fn a_certificate_that_comes_together_with_its_authority_is_a_warning() {
+fn certificate_reloaded_together_with_new_ca_logs_warning() {
     let (log, _guard) = Log::start();
     let (folder, old) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
     let path = |name| folder.path().join(name);
@@ -63,7 +63,7 @@ fn a_certificate_that_comes_together_with_its_authority_is_a_warning() {
 }
 
 #[tokio::test]
-async fn who_has_moved_to_tls_asks_nobody_of_its_members_file_in_the_clear() {
+async fn tls_only_node_skips_plaintext_addresses_in_members_file() {
     let (log, _guard) = Log::start();
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
     let file = folder.path().join("members");
@@ -80,7 +80,7 @@ async fn who_has_moved_to_tls_asks_nobody_of_its_members_file_in_the_clear() {
 }
 
 #[test]
-fn what_is_left_out_of_the_authorities_is_a_warning() {
+fn ignored_content_in_ca_bundle_logs_warning() {
     let (log, _guard) = Log::start();
     let authority = Authority::new("the shop");
     let (issued, pem) = (authority.issue(&["127.0.0.1"]), authority.pem());
@@ -94,7 +94,7 @@ fn what_is_left_out_of_the_authorities_is_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
+async fn repeated_dead_letters_are_throttled_and_counted_in_next_line() {
     let (log, _guard) = Log::start();
     let network = Network::builder(1).start().await.unwrap();
     let node = network.node(0).unwrap();
@@ -118,7 +118,7 @@ async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
 }
 
 #[tokio::test]
-async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
+async fn refused_join_command_leaves_no_association_or_problem() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let secret = "6f1ed002ab5595859014ebf0951522d9";
@@ -147,7 +147,7 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn the_first_line_says_where_a_node_listens_that_advertises_a_name() {
+async fn startup_line_shows_listen_address_when_advertising_hostname() {
     let (log, _guard) = Log::start();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let _node = builder.advertise("tcp://localhost:2551").start().await.unwrap();
@@ -155,7 +155,7 @@ async fn the_first_line_says_where_a_node_listens_that_advertises_a_name() {
 }
 
 #[tokio::test]
-async fn who_passes_an_order_on_says_that_it_was_refused() {
+async fn forwarding_node_logs_refusal_of_command() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let forwarder = node().admin(Peers::Members).start().await.unwrap();
@@ -169,7 +169,7 @@ async fn who_passes_an_order_on_says_that_it_was_refused() {
 }
 
 #[tokio::test]
-async fn a_long_order_and_its_refusal_are_cut_off_in_the_log_with_a_mark() {
+async fn long_command_and_refusal_are_truncated_in_log() {
     let (log, _guard) = Log::start();
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
@@ -297,7 +297,7 @@ async fn member_missing_after_power_cut_is_reported_with_a_cause() {
 }
 
 #[tokio::test]
-async fn a_password_in_an_address_is_not_repeated() {
+async fn password_in_address_is_redacted() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let target = node().admin(Peers::Trusted).start().await.unwrap();
@@ -358,7 +358,7 @@ async fn unresolved_tie_is_logged_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_advertises_tls_and_listens_in_the_clear_says_so() {
+async fn advertising_tls_on_plaintext_listener_is_logged() {
     let (log, _guard) = Log::start();
     for (scheme, lines) in [("tcp", 0), ("tls", 1)] {
         let node = Node::builder("Shop").listen("tcp://127.0.0.1:0");
@@ -368,7 +368,7 @@ async fn a_node_that_advertises_tls_and_listens_in_the_clear_says_so() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
+async fn node_that_never_joined_does_not_log_leaving() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let alone = node().standalone().start().await.unwrap();
@@ -379,7 +379,7 @@ async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
 
 /// Runs in child processes, so that the environment variables do not affect other tests.
 #[test]
-fn a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it() {
+fn ineffective_secret_logs_warning_without_its_value() {
     const NAME: &str = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
     if std::env::var_os("LOOSE_SECRET").is_some() {
         let (log, _guard) = Log::start();
@@ -387,7 +387,7 @@ fn a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it() {
         return eprint!("{}", log.lines().join("\n"));
     }
     let stderr_with = |secret: &str| {
-        let test = "log::a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it";
+        let test = "log::ineffective_secret_logs_warning_without_its_value";
         let mut program = std::process::Command::new(std::env::current_exe().unwrap());
         program.args([test, "--exact", "--nocapture"]).env("LOOSE_SECRET", secret);
         crate::text(&program.output().unwrap().stderr)

@@ -42,7 +42,7 @@ impl Recorder for TestRecorder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_figures_for_prometheus_and_for_the_recorder_which_has_the_sums_of_all_nodes() {
+async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
     metrics::set_global_recorder(TestRecorder).unwrap_or_else(|_| panic!("it is the only one"));
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")

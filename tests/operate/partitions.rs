@@ -73,7 +73,7 @@ async fn separately_formed_clusters_report_each_others_seeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_alone_since_the_other_seed_has_left_is_not_wrong() {
+async fn lone_seed_reports_no_problem_after_peer_leaves() {
     let mut shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     shop.nodes.pop().unwrap().shutdown(Duration::from_secs(10)).await;
@@ -127,7 +127,7 @@ async fn unreachable_member_suppresses_its_unresponsive_actors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_does_not_join_through_a_seed_that_does_not_answer() {
+async fn join_through_unresponsive_seed_fails_on_member() {
     let shop = Shop::start(1, |_, builder| builder).await;
     shop.when_up(1).await;
     let absent = Net::Tcp.unused_address().address.endpoint().to_string();
@@ -139,7 +139,7 @@ async fn a_member_does_not_join_through_a_seed_that_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_told_to_join_hears_whom_the_node_does_not_reach() {
+async fn join_names_unreachable_member() {
     let mesh = Mesh::start(4).await.unwrap();
     let seeds = (0..2).map(|node| mesh.endpoint(node)).collect();
     let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
@@ -244,7 +244,7 @@ async fn linked_clusters_report_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_joins_through_a_seed_that_calls_itself_otherwise() {
+async fn member_joins_through_seed_alias() {
     let (first, second, operator) =
         (single_member_cluster().await, single_member_cluster().await, client().await);
     let admin = Admin::new(&operator, &first.address()).unwrap();
@@ -253,7 +253,7 @@ async fn a_member_joins_through_a_seed_that_calls_itself_otherwise() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_reports_obstacles_of_a_member() {
+async fn join_command_on_member_reports_blockers() {
     let (first, second) = (single_member_cluster().await, single_member_cluster().await);
     let address = first.address().to_string();
     let by_name = format!("localhost:{}", second.address().port());
@@ -272,7 +272,7 @@ async fn join_reports_obstacles_of_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_hears_that_the_seed_refuses_its_certificate() {
+async fn join_reports_that_seed_refuses_certificate() {
     let authority = Authority::new("the shop");
     let start = async |identity: Identity| {
         let builder = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
@@ -297,7 +297,7 @@ async fn a_member_hears_that_the_seed_refuses_its_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
+async fn join_to_self_on_refused_node_reports_separate_cluster() {
     let mesh = Mesh::start(2).await.unwrap();
     let seeds = vec![mesh.endpoint(0)];
     let mut shop = Shop { mesh, seeds, nodes: Vec::new(), admin_peers: |_| Peers::Trusted };
@@ -417,7 +417,7 @@ async fn absent_named_nodes_share_a_line_with_full_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_seed_that_can_be_dialled_and_cannot_dial_forms_no_second_cluster() {
+async fn first_seed_with_server_only_certificate_forms_no_second_cluster() {
     let shop = Authority::new("the shop");
     let server_only = shop.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
@@ -531,7 +531,7 @@ async fn same_problem_on_several_members_is_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_order_to_join_a_cluster_that_is_kept_apart_is_refused_whatever_its_member_is_called() {
+async fn join_to_keep_apart_cluster_is_refused_even_by_alias() {
     let mut settings = tellwire::membership::settings::ClusterSettings::default();
     settings.islands = tellwire::membership::settings::Islands::KeepApart;
     let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
@@ -549,7 +549,7 @@ async fn an_order_to_join_a_cluster_that_is_kept_apart_is_refused_whatever_its_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_tells_a_node_without_seeds_to_form_a_cluster_hears_how_to_take_it_back() {
+async fn join_as_first_seed_explains_how_to_cancel() {
     let (mut settings, absent) = (manual_downing(), Net::Tcp.unused_address());
     settings.join.seed_timeout = Duration::from_secs(600);
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").cluster_settings(settings);

@@ -64,7 +64,7 @@ async fn record(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
+async fn replay_resends_recording_and_compares_replies() {
     let (recorded, peer, cart) = linked().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("monday.jsonl");
@@ -123,7 +123,7 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_told_of_what_messages_say_unless_that_is_asked_for() {
+async fn recording_omits_payloads_unless_requested() {
     let (recorded, peer, cart) = linked().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("names.jsonl");
@@ -169,7 +169,7 @@ async fn nothing_is_told_of_what_messages_say_unless_that_is_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_actor_gets_all_that_is_replayed() {
+async fn slow_actor_receives_every_replayed_message() {
     let mut settings = Settings::local();
     (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (64, 0);
     let slow = Node::builder("Shop").listen("tcp://127.0.0.1:0").settings(settings);
@@ -192,7 +192,7 @@ async fn a_slow_actor_gets_all_that_is_replayed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_the_first_version_is_read() {
+async fn version_1_recording_is_readable() {
     let file = "tests/golden/recording-1.jsonl";
     let shown = run_ok(&["replay", file, "--show"]).await;
     assert_eq!(shown.lines().count(), 9, "{shown}");
@@ -207,7 +207,7 @@ async fn a_file_of_the_first_version_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_recorded_for_an_entity_is_sent_to_its_key() {
+async fn replay_sends_entity_messages_to_recorded_key() {
     let ((recorded, peer, _), target) = (linked().await, node(0).await);
     let measure = async |_: AddItem, cx: &mut Context| {
         let lines = cx.entity().unwrap().key.len();

@@ -97,7 +97,7 @@ pub(crate) fn write_certificate(folder: &Path, authority: &Authority, days: i64)
 }
 
 #[tokio::test]
-async fn nodes_of_another_system_hide_no_trouble_of_their_host() {
+async fn refusals_of_other_system_do_not_hide_other_errors_from_host() {
     let node = node().await;
     let (endpoint, mut others) = (node.address().endpoint().to_string(), Vec::new());
     for _ in 0..10 {
@@ -207,7 +207,7 @@ fn over_tls(identity: Identity) -> NodeBuilder {
 }
 
 #[tokio::test]
-async fn a_certificate_that_ends_soon_is_among_the_figures_until_it_is_renewed() {
+async fn expiring_certificate_appears_in_metrics_until_renewed() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
@@ -296,7 +296,7 @@ async fn client_hello(identity: Identity) -> Vec<u8> {
 // The runtime is single-threaded, so the node finishes reporting before the test sees the
 // connection close.
 #[tokio::test]
-async fn who_has_hung_up_before_a_paused_node_answers_was_not_refused_for_plain_text() {
+async fn hangup_after_client_hello_is_not_reported_as_plaintext() {
     let authority = Authority::new("the shop");
     let hello = client_hello(authority.identity(&["127.0.0.1"])).await;
     let (log, _guard) = Log::start();
@@ -413,7 +413,7 @@ async fn downed_member_is_resolved_by_replacement_on_another_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_that_runs_again_by_another_name_is_wrong_no_more() {
+async fn downed_member_is_resolved_by_restart_under_other_name() {
     let builder = |port: u16| {
         let builder = Node::builder("Shop").listen(format!("tcp://127.0.0.1:{port}"));
         builder.preset(Preset::Local).admin(Peers::Trusted)
@@ -491,7 +491,7 @@ async fn explain_reports_named_node_outside_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_ends_in_order_is_not_wrong() {
+async fn graceful_shutdown_is_not_reported_as_problem() {
     static GATE: Notify = Notify::const_new();
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
@@ -687,7 +687,7 @@ async fn peer_supplied_text_is_escaped() {
 }
 
 #[tokio::test]
-async fn the_log_says_who_gave_an_order() {
+async fn log_names_caller_of_admin_command() {
     let ((log, _guard), node, operator) = (Log::start(), node().await, client().await);
     let (admin, operator_address) =
         (Admin::new(&operator, &node.address()).unwrap(), operator.address());
@@ -732,7 +732,7 @@ async fn mutual_refusal_is_explained_once() {
 }
 
 #[tokio::test]
-async fn who_claims_the_address_of_a_live_node_hears_that_it_is_taken() {
+async fn node_claiming_live_address_is_told_it_is_taken() {
     let (host, live) = (node().await, node().await);
     let admin_from = |caller: &Node| Admin::new(caller, &host.address()).unwrap();
     admin_from(&live).ping().await.unwrap();
@@ -929,7 +929,7 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
 }
 
 #[tokio::test]
-async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
+async fn repeated_refusals_do_not_evict_other_events() {
     let host = node().await;
     let admin = Admin::new(&host, &host.address()).unwrap();
     host.cluster().join([host.address()]).await.unwrap();
@@ -948,7 +948,7 @@ async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
 }
 
 #[tokio::test]
-async fn a_question_of_a_node_that_is_no_member_yet_is_refused_and_no_dead_letter() {
+async fn query_from_non_member_is_refused_without_dead_letter() {
     let host = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members);
     let host = host.start().await.unwrap();
     let newcomer = node().await;
@@ -957,7 +957,7 @@ async fn a_question_of_a_node_that_is_no_member_yet_is_refused_and_no_dead_lette
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_it_has_left_one() {
+async fn leave_while_joining_reports_that_node_was_in_no_cluster() {
     let absent = Net::Tcp.unused_address();
     let node = with_seed(absent.address.endpoint()).start().await.unwrap();
     let reply = Admin::new(&node, &node.address()).unwrap().leave().await.unwrap();
@@ -1115,7 +1115,7 @@ async fn refusals_from_one_host_are_bounded_across_addresses() {
 }
 
 #[tokio::test]
-async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() {
+async fn certificate_refusal_by_client_is_resolved_by_renewal() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let [certificate, key, authorities] =
         ["cert", "key", "ca"].map(|name| folder.path().join(name));
@@ -1232,7 +1232,7 @@ async fn peer_limit_is_reported_once() {
 }
 
 #[tokio::test]
-async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
+async fn actor_failure_text_is_recorded_only_with_payloads() {
     let (node, operator) = (node().await, client().await);
     node.spawn("/user/pay", async |card_number: u32, cx: &mut Context| {
         cx.fail(card_number.to_string())

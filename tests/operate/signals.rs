@@ -19,7 +19,7 @@ use crate::common::{Net, until, within};
 /// A child program that joins a cluster and runs until a signal arrives. Does nothing unless
 /// another test starts the program in a separate process.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_program() {
+async fn child_in_cluster() {
     if std::env::var_os("SHOP_LISTEN").is_none() {
         return;
     }
@@ -36,7 +36,7 @@ async fn the_program() {
 
 /// A child program that has either no seeds or only unreachable seeds.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_program_that_is_in_no_cluster() {
+async fn child_without_cluster() {
     let Ok(seeds) = std::env::var("SHOP_IN_VAIN") else { return };
     let has_seeds = !seeds.is_empty();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([seeds]);
@@ -52,7 +52,7 @@ async fn the_program_that_is_in_no_cluster() {
 /// A child program with work that outlasts any test. The work blocks a thread of tokio's blocking
 /// pool, the runtime's only worker thread, or an actor.
 #[test]
-fn the_program_that_blocks() {
+fn child_that_blocks() {
     let Ok(blocking_site) = std::env::var("SHOP_BLOCKS") else { return };
     let deadline = std::env::var("SHOP_DEADLINE").unwrap().parse().unwrap();
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -78,7 +78,7 @@ fn the_program_that_blocks() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_ends_by_its_deadline_whatever_blocks_its_threads() {
+async fn program_exits_by_deadline_despite_blocked_threads() {
     let assert_exits = async |blocking_site: &str, is_clean: bool| {
         let (mut program, mut stderr) = start_blocked(blocking_site, 4).await;
         terminate(&program).await;
@@ -94,7 +94,7 @@ async fn a_program_ends_by_its_deadline_whatever_blocks_its_threads() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_signal_ends_a_program_at_once() {
+async fn second_signal_terminates_program_immediately() {
     for blocking_site in ["pool", "worker", "actor"] {
         let (mut program, mut stderr) = start_blocked(blocking_site, 3_000).await;
         let exit = async {
@@ -119,7 +119,7 @@ async fn a_second_signal_ends_a_program_at_once() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_whose_errors_nobody_reads_ends_as_any_other() {
+async fn program_with_closed_stderr_exits_normally() {
     let (mut program, stderr) = start_blocked("pool", 2).await;
     drop(stderr);
     terminate(&program).await;
@@ -129,7 +129,7 @@ async fn a_program_whose_errors_nobody_reads_ends_as_any_other() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_is_in_no_cluster_leaves_nothing_undone() {
+async fn program_without_cluster_shuts_down_cleanly() {
     let (unused, silent) = (Net::Tcp.unused_address(), TcpListener::bind("127.0.0.1:0").unwrap());
     let seeds = [
         String::new(),
@@ -138,8 +138,7 @@ async fn a_program_that_is_in_no_cluster_leaves_nothing_undone() {
     ];
     for (seeds, signal) in seeds.iter().flat_map(|seeds| [(seeds, "-TERM"), (seeds, "-INT")]) {
         let variables = [("SHOP_IN_VAIN", seeds.clone())];
-        let (mut program, mut stderr) =
-            start_child("the_program_that_is_in_no_cluster", variables).await;
+        let (mut program, mut stderr) = start_child("child_without_cluster", variables).await;
         send_signal(&program, signal).await;
         let status = within("the program to end", program.wait()).await.unwrap();
         let stderr = read_remaining(&mut stderr).await;
@@ -151,12 +150,12 @@ async fn a_program_that_is_in_no_cluster_leaves_nothing_undone() {
 #[cfg(unix)]
 type Stderr = BufReader<ChildStderr>;
 
-/// Starts `the_program_that_blocks`, and waits until the program has started its blocking work.
+/// Starts `child_that_blocks`, and waits until the program has started its blocking work.
 #[cfg(unix)]
 async fn start_blocked(blocking_site: &str, deadline: u64) -> (Child, Stderr) {
     let variables =
         [("SHOP_BLOCKS", blocking_site.to_owned()), ("SHOP_DEADLINE", deadline.to_string())];
-    start_child("the_program_that_blocks", variables).await
+    start_child("child_that_blocks", variables).await
 }
 
 /// Starts a child program from this file, and waits until the program is ready.
@@ -204,12 +203,12 @@ const READY: &str = "the program is ready";
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_leaves_its_cluster_when_it_is_told_to_end() {
+async fn program_leaves_cluster_on_sigterm() {
     let first =
         Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(tellwire::settings::Preset::Local);
     let first = first.start().await.unwrap();
     let mut program = Command::new(std::env::current_exe().unwrap())
-        .args(["signals::the_program", "--exact", "--nocapture"])
+        .args(["signals::child_in_cluster", "--exact", "--nocapture"])
         .envs([
             ("SHOP_LISTEN", "tcp://127.0.0.1:0"),
             ("SHOP_PRESET", "local"),

@@ -76,7 +76,7 @@ const ITEM: AddItem = AddItem { sku: String::new(), count: 3 };
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
-async fn an_ask_through_three_nodes_is_one_trace() {
+async fn ask_through_three_nodes_forms_one_trace() {
     let collector = Collector::start();
     let [till, shop, stock] = three_nodes().await;
     let handler =
@@ -103,7 +103,7 @@ async fn an_ask_through_three_nodes_is_one_trace() {
 }
 
 #[tokio::test]
-async fn what_other_systems_have_added_to_a_trace_goes_along() {
+async fn foreign_trace_state_is_propagated() {
     let collector = Collector::start();
     let [till, shop, stock] = three_nodes().await;
     let (mailbox, mut inbox) = mpsc::channel::<Delivery<AddItem>>(1);
@@ -127,7 +127,7 @@ async fn what_other_systems_have_added_to_a_trace_goes_along() {
 }
 
 #[tokio::test]
-async fn a_tell_takes_its_trace_to_actors_that_the_program_brought() {
+async fn tell_propagates_trace_to_registered_mailbox() {
     let collector = Collector::start();
     let [till, _, stock] = three_nodes().await;
     let (mailbox, mut inbox) = mpsc::channel::<Delivery<AddItem>>(1);
@@ -151,7 +151,7 @@ async fn a_tell_takes_its_trace_to_actors_that_the_program_brought() {
 }
 
 #[tokio::test]
-async fn work_that_failed_shows_as_failed() {
+async fn failed_handler_sets_span_status_to_error() {
     let collector = Collector::start();
     let [till, _, stock] = three_nodes().await;
     stock

@@ -189,7 +189,7 @@ async fn group_member_that_fails_every_record_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_left_behind_a_cut_counts_nobody_as_unreachable() {
+async fn node_that_left_during_partition_reports_no_unreachable_members() {
     let shop = Shop::start(2, |number, builder| builder.data_centre(format!("c{number}"))).await;
     shop.when_up(2).await;
     shop.mesh.deafen(0, 1);

@@ -119,30 +119,30 @@ proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn every_endpoint_survives_its_text(endpoint in endpoint()) {
+    fn endpoint_round_trips(endpoint in endpoint()) {
         assert_round_trip(&endpoint);
         assert_encodes_as(&endpoint, &endpoint.as_str());
     }
 
     #[test]
-    fn every_address_survives_its_text(address in address()) {
+    fn address_round_trips(address in address()) {
         assert_round_trip(&address);
         assert_encodes_as(&address, &address.as_str());
     }
 
     #[test]
-    fn every_uid_survives_its_text(value in any::<u64>()) {
+    fn uid_round_trips(value in any::<u64>()) {
         assert_round_trip(&Uid::new(value));
         assert_encodes_as(&Uid::new(value), &value);
     }
 
     #[test]
-    fn every_unique_address_survives_its_text(unique in unique_address()) {
+    fn unique_address_round_trips(unique in unique_address()) {
         assert_round_trip(&unique);
     }
 
     #[test]
-    fn every_path_survives_its_text(path in path()) {
+    fn path_round_trips(path in path()) {
         assert_round_trip(&path);
         assert_encodes_as(&path, &path.to_string());
     }
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn other_spellings_of_a_host_give_the_same_address(bits in any::<u128>(), name in host_name()) {
+    fn equivalent_host_notations_parse_to_same_address(bits in any::<u128>(), name in host_name()) {
         let ip = Ipv6Addr::from(bits);
         let long = ip.segments().map(|part| format!("{part:04X}")).join(":");
         let text = |host: &str| format!("tcp://A@{host}:1").parse::<Address>().unwrap();
@@ -199,7 +199,7 @@ proptest! {
     }
 
     #[test]
-    fn a_child_leads_back_to_its_parent(path in path(), name in segment()) {
+    fn child_path_has_original_path_as_parent(path in path(), name in segment()) {
         if let Ok(child) = path.child(&name) {
             assert_eq!(child.name(), name.as_str());
             assert_eq!(child.parent(), Some(path.clone()));
@@ -209,7 +209,7 @@ proptest! {
     }
 
     #[test]
-    fn a_local_text_is_checked_as_it_is_parsed(text in "(/?[a-z.:%@]{0,2}){0,4}") {
+    fn check_local_agrees_with_parsing(text in "(/?[a-z.:%@]{0,2}){0,4}") {
         let parsed = text.parse::<ActorPath>();
         match ActorPath::check_local(&text) {
             Ok(()) => assert!(parsed.unwrap().is_local()),
@@ -221,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_panics_and_what_is_accepted_is_canonical(text in prop_oneof![
+    fn parsing_never_panics_and_accepts_only_canonical_text(text in prop_oneof![
         ".*",
         "[a-z:/@.#0-9\\[\\]-]{0,60}",
         "(tcp|\u{e9})://.{0,4}@?\\[?.{0,6}\\]?:?[0-9]{0,6}(#[0-9a-f]{15,17})?(/.{0,4}){0,3}",
@@ -269,7 +269,7 @@ macro_rules! refused {
 }
 
 #[test]
-fn hostile_endpoints_are_refused_for_the_right_reason() {
+fn malformed_endpoints_fail_with_specific_errors() {
     refused! { Endpoint,
         "" => AddressError::SchemeMissing(_),
         "127.0.0.1:80" => AddressError::SchemeMissing(_),
@@ -284,7 +284,7 @@ fn hostile_endpoints_are_refused_for_the_right_reason() {
 }
 
 #[test]
-fn hostile_addresses_are_refused_for_the_right_reason() {
+fn malformed_addresses_fail_with_specific_errors() {
     refused! { Address,
         // The length is checked first.
         format!("tcp://A@{}:1", "a".repeat(375)) => AddressError::TooLong { length: 385, limit: 384 },
@@ -360,7 +360,7 @@ fn hostile_addresses_are_refused_for_the_right_reason() {
 }
 
 #[test]
-fn hostile_incarnations_are_refused_for_the_right_reason() {
+fn malformed_unique_addresses_fail_with_specific_errors() {
     refused! { UniqueAddress,
         "#".repeat(402) => AddressError::TooLong { length: 402, limit: 401 },
         "tcp://A@h:1" => AddressError::UidMissing(_),
@@ -376,7 +376,7 @@ fn hostile_incarnations_are_refused_for_the_right_reason() {
 }
 
 #[test]
-fn hostile_paths_are_refused_for_the_right_reason() {
+fn malformed_paths_fail_with_specific_errors() {
     refused! { ActorPath,
         format!("/{}", "a/".repeat(256)) => PathError::TooLong { length: 513 },
         "\u{0}".repeat(1 << 20) => PathError::TooLong { length: 1_048_576 },
@@ -433,7 +433,7 @@ fn values_at_their_limits_are_accepted() {
 }
 
 #[test]
-fn bytes_that_hold_no_valid_text_are_refused() {
+fn deserialization_rejects_invalid_text() {
     let standard = bincode::config::standard();
     for text in ["tcp://A@h:0", "", "\u{0}"] {
         let bytes = bincode::serde::encode_to_vec(text, standard).unwrap();

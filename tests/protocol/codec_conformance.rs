@@ -20,32 +20,32 @@ fn peak_heap(run: &mut dyn FnMut()) -> usize {
 }
 
 #[test]
-fn bincode_conforms_and_holds_little() {
+fn bincode_conforms_with_bounded_memory() {
     conforms_within::<Bincode>(&[Gap::SelfDescription], peak_heap);
 }
 
 #[test]
-fn json_holds_little() {
+fn json_conforms_with_bounded_memory() {
     conforms_within::<Json>(&[Gap::NonFinite, Gap::NestedOptions, Gap::StructuredKeys], peak_heap);
 }
 
 #[test]
-fn postcard_holds_little() {
+fn postcard_conforms_with_bounded_memory() {
     conforms_within::<Postcard>(&[Gap::SelfDescription], peak_heap);
 }
 
 #[test]
-fn messagepack_holds_little() {
+fn messagepack_conforms_with_bounded_memory() {
     conforms_within::<MessagePack>(&[Gap::NestedOptions], peak_heap);
 }
 
 #[test]
-fn cbor_holds_little() {
+fn cbor_conforms_with_bounded_memory() {
     conforms_within::<Cbor>(&[Gap::NestedOptions], peak_heap);
 }
 
 #[test]
-fn protobuf_holds_little() {
+fn protobuf_conforms_with_bounded_memory() {
     let tree =
         |inner| Tree { name: "té".to_owned(), bytes: vec![7; 300], numbers: vec![1], inner };
     let messages = [tree(vec![tree(Vec::new()), Tree::default()])];
@@ -66,7 +66,7 @@ struct Tree {
 }
 
 #[test]
-fn a_long_list_of_large_absent_things_is_refused_before_it_fills_the_memory() {
+fn long_sparse_list_is_rejected_before_exhausting_memory() {
     sparse_lists_are_bounded::<Bincode>();
     sparse_lists_are_bounded::<Postcard>();
     sparse_lists_are_bounded::<MessagePack>();
@@ -102,19 +102,19 @@ fn sparse_lists_are_bounded<C: Codec<Vec<Sparse>> + Codec<SparseMaps>>() {
 
 #[test]
 #[should_panic(expected = "is it a gap, NonFinite?")]
-fn a_gap_has_to_be_named() {
+fn undeclared_gap_fails_conformance() {
     conforms::<Json>(&[Gap::NestedOptions, Gap::StructuredKeys]);
 }
 
 #[test]
 #[should_panic(expected = "StructuredKeys is no gap")]
-fn a_named_gap_has_to_show() {
+fn declared_gap_that_does_not_occur_fails_conformance() {
     conforms::<Bincode>(&[Gap::SelfDescription, Gap::StructuredKeys]);
 }
 
 #[test]
 #[should_panic(expected = "Framing is no gap")]
-fn framing_that_works_is_no_gap() {
+fn declared_framing_gap_fails_if_framing_works() {
     message_conforms::<Bincode, _>(&["tea".to_owned()], &[Gap::Framing]);
 }
 
@@ -188,42 +188,42 @@ flawed!(Wasteful, |message, out| Bincode::encode(message, out), |bytes| {
 
 #[test]
 #[should_panic(expected = "held 52")]
-fn a_codec_that_wastes_memory_is_found() {
+fn codec_that_wastes_memory_is_detected() {
     message_conforms_within::<Wasteful, _>(&["tea".to_owned()], &[], peak_heap);
 }
 
 #[test]
 #[should_panic(expected = "overwrote what was there")]
-fn a_codec_that_overwrites_is_found() {
+fn codec_that_overwrites_buffer_is_detected() {
     conforms::<Overwriting>(&[Gap::SelfDescription]);
 }
 
 #[test]
 #[should_panic(expected = "followed by [0]")]
-fn a_codec_that_ignores_trailing_bytes_is_found() {
+fn codec_that_ignores_trailing_bytes_is_detected() {
     message_conforms::<Lenient, _>(&["tea".to_owned()], &[]);
 }
 
 #[test]
 #[should_panic(expected = "was accepted after 0 bytes")]
-fn a_codec_that_accepts_half_a_message_is_found() {
+fn codec_that_accepts_truncated_message_is_detected() {
     message_conforms::<Padding, _>(&["tea".to_owned()], &[]);
 }
 
 #[test]
 #[should_panic(expected = "panicked on")]
-fn a_codec_that_panics_is_found() {
+fn codec_that_panics_is_detected() {
     message_conforms::<Panicking, _>(&["tea".to_owned()], &[]);
 }
 
 #[test]
 #[should_panic(expected = "a nest of")]
-fn a_codec_that_hides_what_was_too_deep_is_found() {
+fn codec_that_hides_depth_error_is_detected() {
     conforms::<HidesDepthError>(&[Gap::SelfDescription]);
 }
 
 #[test]
 #[should_panic(expected = "[ff] gave Ok")]
-fn a_codec_that_mends_text_is_found() {
+fn codec_that_repairs_invalid_utf8_is_detected() {
     conforms::<RepairsText>(&[Gap::SelfDescription]);
 }

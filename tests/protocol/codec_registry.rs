@@ -115,7 +115,7 @@ fn any_zoo() -> impl Strategy<Value = Zoo> {
 
 proptest! {
     #[test]
-    fn every_zoo_comes_back_unchanged(zoo in any_zoo()) {
+    fn generated_messages_round_trip(zoo in any_zoo()) {
         let registry = CodecRegistry::from_tables(&[ZOO]).unwrap();
         let decoded: Zoo = registry.decode("bincode:zoo.v1.Zoo", &encoded(&zoo)).unwrap();
         assert_eq!(decoded, zoo);
@@ -137,7 +137,7 @@ fn bincode_bytes_are_frozen() {
 }
 
 #[test]
-fn long_lists_of_small_numbers_are_no_bomb() {
+fn long_list_of_small_numbers_is_accepted() {
     let numbers = Page { items: vec![1_u128; Bincode::MAX_BYTES / 16 + 1] };
     let mut bytes = Vec::new();
     <Bincode as Codec<_>>::encode(&numbers, &mut bytes).unwrap();
@@ -161,7 +161,7 @@ fn nesting_within_the_budget_is_accepted() {
 }
 
 #[test]
-fn elements_without_bytes_are_counted() {
+fn zero_sized_elements_count_towards_limit() {
     let mut bytes = vec![0xfd];
     bytes.extend_from_slice(&(1_u64 << 36).to_le_bytes());
     let limit = 1024 + 4 * bytes.len();
@@ -214,7 +214,7 @@ impl<'de> Visitor<'de> for Probe {
 }
 
 #[test]
-fn a_chain_of_claimed_lengths_reserves_little() {
+fn nested_claimed_lengths_preallocate_bounded_memory() {
     let bytes: Vec<u8> = [0xfc, 0xff, 0xff, 0xff, 0x7f].repeat(100);
     assert!(matches!(decode_fault::<Probe>(&bytes), CodecFault::Decode(_)));
     let hints = HINTS.take();
@@ -224,7 +224,7 @@ fn a_chain_of_claimed_lengths_reserves_little() {
 }
 
 #[test]
-fn finished_collections_give_their_reservation_back() {
+fn finished_collections_release_their_reservation() {
     let mut bytes = vec![0xfb, 0xd0, 0x07];
     bytes.extend([[1, 0]; 2000].concat());
     assert!(<Bincode as Codec<Probe>>::decode(&bytes).is_ok());
@@ -286,12 +286,12 @@ impl<'de> Deserialize<'de> for Lenient {
 }
 
 #[test]
-fn an_exceeded_budget_cannot_be_swallowed() {
+fn exceeded_budget_fails_even_if_type_ignores_errors() {
     assert_eq!(decode_fault::<Lenient>(&[1; 200]), CodecFault::TooDeep { limit: 128 });
 }
 
 #[test]
-fn types_that_need_a_self_describing_format_get_a_plain_error() {
+fn type_needing_self_describing_format_gets_clear_error() {
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
     enum Either {
@@ -331,7 +331,7 @@ tellwire::remote_messages! {
 }
 
 #[test]
-fn faulty_types_leave_the_buffer_and_the_caller_unharmed() {
+fn faulty_types_return_errors_and_leave_buffer_unchanged() {
     for (message, fault) in [
         (Faulty(0), CodecFault::Encode("cannot be sent".to_owned())),
         (Faulty(2), CodecFault::Panicked),
@@ -417,7 +417,7 @@ fn each_manifest_has_its_formats_schema_and_rank() {
 }
 
 #[test]
-fn old_versions_decode_into_the_newest_step_by_step() {
+fn old_versions_decode_through_conversion_chain() {
     let registry = CodecRegistry::from_tables(&[PRICES]).unwrap();
     let price = |cents| Ok(Price { cents, currency: "EUR".to_owned() });
     assert_eq!(registry.decode("json:shop.v2.Price", br#"{"cents":5}"#), price(5));
@@ -428,7 +428,7 @@ fn old_versions_decode_into_the_newest_step_by_step() {
 }
 
 #[test]
-fn a_type_is_sent_in_its_newest_version_and_first_format_first() {
+fn encodings_list_newest_version_and_first_format_first() {
     let price = Price { cents: 500, currency: "EUR".to_owned() };
     let encoded = |encoding: &codec::Encoding<Price>| {
         let mut bytes = Vec::new();
@@ -480,7 +480,7 @@ tellwire::remote_messages! {
 }
 
 #[test]
-fn a_part_has_its_versions_whatever_format_it_has_by_itself() {
+fn composite_keeps_versions_of_its_part_regardless_of_codec() {
     let [_, old] = <Vec<Label>>::ENCODINGS else { panic!("there are two versions") };
     let mut bytes = Vec::new();
     old[0].encode(&vec![Label("tea".to_owned(), 2)], &mut bytes).unwrap();
@@ -488,7 +488,7 @@ fn a_part_has_its_versions_whatever_format_it_has_by_itself() {
 }
 
 #[test]
-fn a_conversion_that_panics_is_a_fault_and_leaves_the_buffer_as_it_was() {
+fn panicking_conversion_fails_and_leaves_buffer_unchanged() {
     let price = Price { cents: u64::MAX, currency: String::new() };
     let mut out = b"before".to_vec();
     let oldest = Price::ENCODINGS[2][0].encode(&price, &mut out).unwrap_err();
@@ -543,7 +543,7 @@ fn messages_declared_in_a_function_are_linked_too() {
 }
 
 #[test]
-fn one_entry_reached_twice_is_no_duplicate() {
+fn entry_registered_twice_is_not_duplicate() {
     let linked = CodecRegistry::linked().unwrap();
     let more = linked.clone().with_tables(&[ZOO, ZOO]).unwrap();
     assert_eq!(more.len(), linked.len());
@@ -563,7 +563,7 @@ fn duplicates_name_both_origins() {
 }
 
 #[test]
-fn one_origin_does_not_excuse_two_types() {
+fn two_types_with_same_origin_are_duplicates() {
     let error = CodecRegistry::from_tables(&[CLASH, TWIN]).unwrap_err().to_string();
     assert!(
         error.contains("codec_registry::Age") && error.contains("codec_registry::Zoo"),
@@ -572,7 +572,7 @@ fn one_origin_does_not_excuse_two_types() {
 }
 
 #[test]
-fn require_names_everything_missing_and_the_cure() {
+fn require_lists_missing_messages_and_remedy() {
     let registry = CodecRegistry::from_tables(&[nested::TICKETS]).unwrap();
     let text = registry.require(ZOO).unwrap_err().to_string();
     for entry in ZOO {
@@ -582,13 +582,13 @@ fn require_names_everything_missing_and_the_cure() {
 }
 
 #[test]
-fn require_refuses_a_name_that_belongs_to_another_type() {
+fn require_rejects_name_registered_for_another_type() {
     let registry = CodecRegistry::from_tables(&[CLASH]).unwrap();
     assert!(matches!(registry.require(ZOO), Err(RegistryError::Duplicate { .. })));
 }
 
 #[test]
-fn registries_side_by_side_do_not_share_entries() {
+fn separate_registries_do_not_share_entries() {
     let zoo = CodecRegistry::from_tables(&[ZOO]).unwrap();
     let clash = CodecRegistry::from_tables(&[CLASH]).unwrap();
     let empty = CodecRegistry::from_tables(&[]).unwrap();
@@ -632,7 +632,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn entries_are_listed_in_the_order_of_their_names() {
+fn entries_are_sorted_by_name() {
     let registry = CodecRegistry::from_tables(&[ZOO, nested::TICKETS]).unwrap();
     let names: Vec<_> = registry.iter().map(CodecEntry::manifest).collect();
     assert_eq!(names, ["v3.Ticket", "zoo.v1.AgePage", "zoo.v1.TextPage", "zoo.v1.Zoo"]);

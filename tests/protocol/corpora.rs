@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use fuzz::{TARGETS, Verdict, run, seeds};
 
 #[test]
-fn every_corpus_keeps_the_promises() {
+fn corpus_inputs_uphold_invariants() {
     for (name, target) in TARGETS {
         let inputs = corpus(name);
         assert!(!inputs.is_empty(), "{name} has no corpus");
@@ -37,7 +37,7 @@ fn every_seed_is_in_its_corpus() {
 }
 
 #[test]
-fn every_seed_of_a_codec_is_a_message() {
+fn every_codec_seed_is_accepted() {
     let codecs = ["bincode", "json", "postcard", "messagepack", "cbor", "protobuf", "gossip"];
     for (name, target) in TARGETS.iter().filter(|(name, _)| codecs.contains(name)) {
         for (number, seed) in seeds(name).iter().enumerate() {
@@ -47,7 +47,7 @@ fn every_seed_of_a_codec_is_a_message() {
 }
 
 #[test]
-fn every_cut_seed_keeps_the_promises() {
+fn truncated_seeds_uphold_invariants() {
     for (name, target) in TARGETS.iter().filter(|(name, _)| *name != "association") {
         for seed in seeds(name) {
             for length in 0..seed.len() {
@@ -58,7 +58,7 @@ fn every_cut_seed_keeps_the_promises() {
 }
 
 #[test]
-fn the_node_under_fuzz_hears_every_caller() {
+fn fuzzed_node_keeps_accepting_new_links() {
     let (name, target) = TARGETS.iter().find(|(name, _)| *name == "association").expect("a target");
     let links = seeds(name);
     // The other inputs contain their own handshake, which is valid only once.

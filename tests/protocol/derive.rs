@@ -61,7 +61,7 @@ remote_messages! {
 }
 
 #[test]
-fn derived_messages_travel_under_their_manifest() {
+fn derived_messages_round_trip_under_their_manifest() {
     let registry = CodecRegistry::linked().unwrap();
     let item = AddItem { sku: "tea".to_owned() };
     let mut bytes = Vec::new();
@@ -89,7 +89,7 @@ fn derived_messages_are_linked_beside_listed_ones() {
 }
 
 #[test]
-fn origin_is_the_place_of_the_derive() {
+fn origin_is_source_location_of_derive() {
     let registry = CodecRegistry::linked().unwrap();
     let origin = registry.find("json:derive.v1.AddItem").unwrap().origin();
     let line =

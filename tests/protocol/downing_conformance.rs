@@ -25,7 +25,7 @@ fn keep_oldest_conforms() {
 }
 
 #[test]
-fn static_quorum_conforms_but_for_uneven_news() {
+fn static_quorum_conforms_except_for_uneven_news_gap() {
     for size in 1..=3 {
         let quorum = StaticQuorum::new(size.try_into().unwrap());
         // The suite's clusters are too small for two quorums of three.
@@ -56,7 +56,7 @@ impl<F: Fn(&View) -> Decision + Send> DowningStrategy for FnStrategy<F> {
 }
 
 #[test]
-fn a_timeout_lets_both_sides_go_on_and_has_to_say_so() {
+fn timeout_strategy_must_declare_both_sides_gap() {
     let timeout = FnStrategy("timeout", |_: &View| Decision::DownUnreachable);
     let failure = conformance_failure(&timeout, &[]);
     assert!(failure.contains("both sides go on") && failure.contains("BothSides"), "{failure}");
@@ -64,7 +64,7 @@ fn a_timeout_lets_both_sides_go_on_and_has_to_say_so() {
 }
 
 #[test]
-fn a_tie_that_both_sides_win_is_found() {
+fn tie_won_by_both_sides_is_detected() {
     let half = FnStrategy("half", |view: &View| {
         let reachable =
             view.counted(None).filter(|member| view.is_reachable(&member.address)).count();
@@ -76,7 +76,7 @@ fn a_tie_that_both_sides_win_is_found() {
 }
 
 #[test]
-fn a_majority_that_forgets_who_is_arriving_is_found() {
+fn majority_that_ignores_joining_members_is_detected() {
     let hasty = FnStrategy("hasty", |view: &View| {
         if !view.indirectly_connected().is_empty() {
             return Decision::DownIndirectlyConnected;
@@ -92,7 +92,7 @@ fn a_majority_that_forgets_who_is_arriving_is_found() {
 }
 
 #[test]
-fn one_that_spares_itself_leaves_members_that_cannot_reach_each_other() {
+fn strategy_that_leaves_disconnected_survivors_is_detected() {
     let spares = FnStrategy("spares", |view: &View| {
         let is_indirectly_connected = view.unreachable().is_subset(view.indirectly_connected());
         if is_indirectly_connected { Decision::DownSelf } else { Decision::DownAll }
@@ -102,7 +102,7 @@ fn one_that_spares_itself_leaves_members_that_cannot_reach_each_other() {
 }
 
 #[test]
-fn one_that_remembers_is_found() {
+fn stateful_strategy_is_detected() {
     let calls = AtomicUsize::new(0);
     let stateful =
         FnStrategy("moody", move |_: &View| match calls.fetch_add(1, Ordering::Relaxed) % 3 {
@@ -114,7 +114,7 @@ fn one_that_remembers_is_found() {
 }
 
 #[test]
-fn one_that_panics_is_found_with_its_view() {
+fn panicking_strategy_is_reported_with_its_view() {
     let fragile = FnStrategy("fragile", |view: &View| {
         assert!(!view.members().is_empty(), "nobody is there");
         Decision::DownAll
@@ -124,7 +124,7 @@ fn one_that_panics_is_found_with_its_view() {
 }
 
 #[test]
-fn a_gap_that_does_not_show_is_refused() {
+fn declared_gap_that_does_not_occur_fails_conformance() {
     let failure = conformance_failure(&DownAll, &[Gap::BothSides]);
     assert!(failure.contains("is no gap"), "{failure}");
 }

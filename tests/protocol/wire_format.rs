@@ -185,7 +185,7 @@ fn last_chunk_has_its_golden_bytes() {
 }
 
 #[test]
-fn failure_has_its_golden_bytes_and_a_bounded_text() {
+fn failure_has_its_golden_bytes_and_bounded_text() {
     let golden = [0, 0, 0, 11, 8, 0, 0, 0, 0, 0, 0, 1, 0, b'n', b'o'];
     let failure = Failure { correlation: 256, text: "no" };
     assert_eq!(encode_frame(FrameKind::FAILURE, |out| failure.encode(out)), golden);
@@ -199,12 +199,12 @@ fn failure_has_its_golden_bytes_and_a_bounded_text() {
 }
 
 #[test]
-fn unknown_kinds_are_handed_up() {
+fn unknown_frame_kinds_are_passed_to_caller() {
     assert_eq!(body_of(&[0, 0, 0, 2, 99, 1], FrameKind(99)), [1]);
 }
 
 #[test]
-fn hello_of_something_else_is_refused() {
+fn hello_with_bad_magic_or_truncation_is_refused() {
     let found = *b"HTTP";
     assert_eq!(HelloPrefix::parse(b"HTTP/1.1"), Err(FrameError::BadMagic { found }));
     assert_eq!(HelloPrefix::parse(b"TWR"), Err(FrameError::Truncated { what: "magic" }));
@@ -212,7 +212,7 @@ fn hello_of_something_else_is_refused() {
 }
 
 #[test]
-fn hello_without_a_version_is_refused() {
+fn hello_with_invalid_version_range_is_refused() {
     let none = FrameError::VersionRange { min: 0, max: 1 };
     assert_eq!(HelloPrefix::parse(b"TWR1\x00\x01"), Err(none));
     let empty = FrameError::VersionRange { min: 2, max: 1 };
@@ -256,7 +256,7 @@ fn literals_have_1_to_512_bytes_of_utf8() {
 }
 
 #[test]
-fn every_cut_of_a_header_is_an_error() {
+fn truncated_header_is_error_at_every_length() {
     let header = TellHeader {
         sender: Some(TextRef::Literal("/s")),
         correlation: Some(1),
@@ -282,7 +282,7 @@ fn extension_records_must_fill_their_length_exactly() {
 }
 
 #[test]
-fn unknown_extensions_are_stepped_over() {
+fn unknown_extensions_are_skipped() {
     let extensions = Extensions::parse(&[250, 0, 2, 1, 2, 3, 0, 1, 7, 3, 0, 1, 8]).unwrap();
     assert_eq!(extensions.get(3), Some(&[7][..]));
     assert_eq!(extensions.get(4), None);
@@ -345,7 +345,7 @@ fn any_optional<T: Clone + std::fmt::Debug>(
 
 proptest! {
     #[test]
-    fn any_cutting_of_a_stream_gives_the_same_frames(
+    fn frames_do_not_depend_on_read_boundaries(
         frames in vec(any_frame(), 0..20),
         pieces in vec(1..5000usize, 1..20),
     ) {
@@ -359,13 +359,13 @@ proptest! {
     }
 
     #[test]
-    fn byte_by_byte_gives_the_same_frames(kind: u8, body in vec(any::<u8>(), 0..100)) {
+    fn single_byte_reads_yield_same_frames(kind: u8, body in vec(any::<u8>(), 0..100)) {
         let stream = encode_frame(FrameKind(kind), |out| out.extend_from_slice(&body)).repeat(3);
         prop_assert_eq!(decode_frames(&stream, &[1]), Ok(vec![(FrameKind(kind), body); 3]));
     }
 
     #[test]
-    fn no_bytes_upset_the_decoder(
+    fn decoder_never_panics_on_arbitrary_bytes(
         bytes in vec(prop_oneof![Just(0u8), any::<u8>()], 0..3000),
         pieces in vec(1..400usize, 1..10),
     ) {
@@ -376,7 +376,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_upset_a_parser(
+    fn parsers_never_panic_on_arbitrary_bytes(
         flags in 0..8u8,
         rest in vec(prop_oneof![3 => Just(0u8), 1 => 0..4u8, 1 => any::<u8>()], 0..60),
     ) {
@@ -402,7 +402,7 @@ proptest! {
     }
 
     #[test]
-    fn tell_reads_back_as_it_was_written(
+    fn tell_round_trips(
         target in Text::any(),
         manifest in Text::any(),
         sender in any_optional(Text::any()),
@@ -424,7 +424,7 @@ proptest! {
     }
 
     #[test]
-    fn plain_tell_in_one_piece_is_what_its_pieces_give(
+    fn plain_tell_fast_path_matches_general_encoding(
         before in vec(any::<u8>(), 0..20),
         target in 1_u16..=1024,
         manifest in 1_u16..=1024,
@@ -441,7 +441,7 @@ proptest! {
     }
 
     #[test]
-    fn plain_ask_and_reply_in_one_piece_are_what_their_pieces_give(
+    fn plain_ask_and_reply_fast_paths_match_general_encoding(
         before in vec(any::<u8>(), 0..20),
         target in 1_u16..=1024,
         manifest in 1_u16..=1024,
@@ -471,7 +471,7 @@ proptest! {
     }
 
     #[test]
-    fn reply_reads_back_as_it_was_written(
+    fn reply_round_trips(
         correlation: u64,
         manifest in Text::any(),
         records in any_records(),
@@ -486,7 +486,7 @@ proptest! {
     }
 
     #[test]
-    fn chunk_hello_and_define_read_back_as_they_were_written(
+    fn chunk_hello_and_define_round_trip(
         message: u32,
         start: Option<(u32, u8)>,
         is_last: bool,

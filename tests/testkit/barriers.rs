@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 
 #[tokio::test]
-async fn nodes_meet_round_after_round_under_one_label() {
+async fn barrier_label_is_reusable_across_rounds() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for name in ["a", "b", "c"] {
@@ -34,7 +34,7 @@ async fn nodes_meet_round_after_round_under_one_label() {
 }
 
 #[tokio::test]
-async fn a_label_that_timed_out_stays_failed_for_whoever_comes_late() {
+async fn timed_out_barrier_stays_failed_for_late_arrivals() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
     // The participant that times out also fails the barrier for the participant with the longer
@@ -73,7 +73,7 @@ async fn arriving_twice_counts_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_dies_counts_no_more_until_it_is_back() {
+async fn disconnected_participant_counts_as_missing_until_it_rejoins() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
     let mut a = RawClient::join(&controller, "a").await;
     a.send("2 barrier up 60000").await;
@@ -91,7 +91,7 @@ async fn a_node_that_dies_counts_no_more_until_it_is_back() {
 }
 
 #[tokio::test]
-async fn who_leaves_or_is_removed_is_not_waited_for() {
+async fn barrier_does_not_wait_for_departed_or_removed_participants() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let (mut a, b) = (join(&controller, "a").await, join(&controller, "b").await);
     let (arrivals, left) = with_timeout(async {
@@ -107,7 +107,7 @@ async fn who_leaves_or_is_removed_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn the_driver_waits_without_arriving_and_names_who_never_came() {
+async fn controller_waits_without_arriving_and_names_missing_participants() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
     let (arrived, missing) = timed_out(with_timeout(controller.wait("unheard-of", SHORT)).await);
     assert_eq!((arrived.as_str(), missing.as_str()), ("", "a,b"));
@@ -148,7 +148,7 @@ async fn values_are_exchanged_and_waited_for() {
 }
 
 #[tokio::test]
-async fn names_that_cannot_be_are_refused_before_anything_is_sent() {
+async fn invalid_names_are_rejected_before_sending() {
     for names in [&[][..], &["a", "a"]] {
         let started = Controller::start(names.iter().copied()).await;
         assert!(matches!(started, Err(BarrierError::Nodes { nodes }) if nodes == names.len()));
@@ -165,7 +165,7 @@ async fn names_that_cannot_be_are_refused_before_anything_is_sent() {
 }
 
 #[tokio::test]
-async fn strangers_and_doubles_are_refused_at_the_join() {
+async fn unknown_and_duplicate_participants_cannot_join() {
     let controller = Controller::start(["a"]).await.unwrap();
     let _a = join(&controller, "a").await;
     for name in ["a", "stranger"] {
@@ -178,7 +178,7 @@ async fn strangers_and_doubles_are_refused_at_the_join() {
 }
 
 #[tokio::test]
-async fn garbage_ends_the_link_that_brings_it_and_no_other() {
+async fn malformed_input_closes_only_its_own_link() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
     let mut b = join(&controller, "b").await;
     let endless = [b'x'; 5_000];
@@ -200,7 +200,7 @@ async fn garbage_ends_the_link_that_brings_it_and_no_other() {
 }
 
 #[tokio::test]
-async fn every_table_has_a_bound() {
+async fn controller_enforces_all_limits() {
     let mut settings = ControllerSettings::default();
     (settings.max_labels, settings.max_values, settings.max_links) = (1, 1, 2);
     settings.max_waiting = 2;
@@ -221,7 +221,7 @@ async fn every_table_has_a_bound() {
 }
 
 #[tokio::test]
-async fn other_machines_may_join_where_the_controller_is_told_to_listen() {
+async fn controller_listens_on_configured_address_and_defaults_to_loopback() {
     let mut settings = ControllerSettings::default();
     settings.listen.set_ip([0, 0, 0, 0].into());
     let controller = Controller::start_with(["a"], settings).await.unwrap();
@@ -259,7 +259,7 @@ async fn commands_reach_the_node_and_its_proxy() {
 }
 
 #[tokio::test]
-async fn a_controller_that_ends_ends_every_wait_at_once() {
+async fn controller_shutdown_fails_all_waits_immediately() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let address = controller.address();
     let mut a = join(&controller, "a").await;
@@ -275,7 +275,7 @@ async fn a_controller_that_ends_ends_every_wait_at_once() {
 }
 
 #[tokio::test]
-async fn a_controller_that_talks_nonsense_is_told_apart_from_one_that_is_down() {
+async fn invalid_controller_reply_is_distinguished_from_outage() {
     let join_error = |line: &'static str| async move {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -312,14 +312,14 @@ async fn a_controller_that_talks_nonsense_is_told_apart_from_one_that_is_down() 
 
 // The paused clock advances as soon as all tasks are idle.
 #[tokio::test(start_paused = true)]
-async fn a_controller_that_says_nothing_is_found_out() {
+async fn silent_controller_is_detected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let joined = Participant::join(listener.local_addr().unwrap(), "a").await;
     assert!(matches!(joined, Err(BarrierError::ControllerSilent(_))));
 }
 
 #[test]
-fn a_dropped_controller_leaves_no_task_behind() {
+fn dropped_controller_leaks_no_tasks() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let controller = Controller::start(["a", "b"]).await.unwrap();

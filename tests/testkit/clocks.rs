@@ -17,7 +17,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 type Fault = (fn(&TestClock), &'static [usize], bool);
 
 #[tokio::test(start_paused = true)]
-async fn what_is_removed_or_stopped_is_so_everywhere_although_clocks_were_wrong() {
+async fn removals_reach_all_nodes_despite_clock_skew() {
     let ahead = |clock: &TestClock| clock.step_ahead(3_650 * DAY);
     let behind = |clock: &TestClock| clock.step_back(3 * DAY);
     let faults: [Fault; 4] = [
@@ -81,7 +81,7 @@ async fn assert_removals_propagate(nodes: &[Node], index: usize, node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_node_of_a_network_has_a_clock_of_its_own_which_it_keeps() {
+async fn each_node_has_its_own_clock_that_survives_restart() {
     let network = Network::mesh(2).await.unwrap();
     let clock = network.clock(0).unwrap();
     assert_eq!(clock.time(), SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_225_600));

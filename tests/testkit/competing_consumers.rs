@@ -63,7 +63,7 @@ async fn append(jobs: &Journal<u64>, all: impl IntoIterator<Item = u64>) -> u64 
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_that_end_a_singleton_hold_up_neither_good_ones_nor_each_other() {
+async fn poison_records_block_neither_good_records_nor_each_other() {
     let (_network, node, jobs) = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let attempts = Attempts::default();
@@ -87,7 +87,7 @@ async fn records_that_end_a_singleton_hold_up_neither_good_ones_nor_each_other()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_record_is_tried_again_while_many_untried_ones_wait() {
+async fn failed_record_is_retried_despite_large_backlog() {
     let (_network, node, jobs) = start().await;
     let attempts = worker(&node, "/user/a");
     append(&jobs, (0..2_000).map(|job| if job % 2 == 0 { BAD + job } else { SLOW + job })).await;
@@ -97,7 +97,7 @@ async fn a_failed_record_is_tried_again_while_many_untried_ones_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_set_aside_is_tried_again_between_the_next_records() {
+async fn parked_records_are_retried_between_new_records() {
     let (_network, node, jobs) = start().await;
     let attempts = worker(&node, "/user/a");
     let follower = jobs.share(&node.group("workers")).tries(1).start().unwrap();
@@ -111,7 +111,7 @@ async fn what_was_set_aside_is_tried_again_between_the_next_records() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_rests_only_if_it_fails_with_all() {
+async fn member_backs_off_only_if_every_record_fails() {
     let (_network, node, jobs) = start().await;
     let attempts = worker(&node, "/user/a");
     let _follower = share(&node, &jobs);
@@ -124,7 +124,7 @@ async fn a_member_rests_only_if_it_fails_with_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_has_become_slow_says_how_far_it_is_and_gives_the_rest_back() {
+async fn slow_member_reports_progress_and_returns_remaining_records() {
     let (_network, node, jobs) = start().await;
     let first = worker(&node, "/user/a");
     let follower = share(&node, &jobs);
@@ -141,7 +141,7 @@ async fn a_member_that_has_become_slow_says_how_far_it_is_and_gives_the_rest_bac
 }
 
 #[tokio::test(start_paused = true)]
-async fn good_records_do_not_wait_behind_a_long_row_of_bad_ones() {
+async fn good_records_do_not_wait_behind_many_bad_records() {
     let (_network, node, jobs) = start().await;
     let attempts = worker(&node, "/user/a");
     append(&jobs, (BAD..BAD + 300).chain(0..10)).await;
@@ -151,7 +151,7 @@ async fn good_records_do_not_wait_behind_a_long_row_of_bad_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_fails_with_all_does_not_use_up_the_tries_of_good_records() {
+async fn always_failing_member_does_not_exhaust_attempts_of_good_records() {
     let (_network, node, jobs) = start().await;
     worker(&node, "/user/slow");
     node.spawn("/user/sick", async |_: u64, _: &mut Context| Err::<(), _>("no paper")).unwrap();
@@ -162,7 +162,7 @@ async fn a_member_that_fails_with_all_does_not_use_up_the_tries_of_good_records(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_hangs_keeps_no_failed_record_from_the_others_for_long() {
+async fn hanging_member_does_not_block_retries_on_other_members() {
     let (_network, node, jobs) = start().await;
     let hangs = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     node.spawn("/user/stuck", hangs).unwrap();
@@ -177,7 +177,7 @@ async fn a_member_that_hangs_keeps_no_failed_record_from_the_others_for_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_records_that_fail_the_first_is_named() {
+async fn follower_error_names_first_failing_record() {
     let (_network, node, jobs) = start().await;
     worker(&node, "/user/a");
     let follower = share(&node, &jobs);
@@ -190,7 +190,7 @@ async fn of_records_that_fail_the_first_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_gets_on_is_not_said_to_be_stuck_at_a_later_record() {
+async fn progressing_group_is_not_reported_as_stuck_at_later_record() {
     let (_network, node, jobs) = start().await;
     worker(&node, "/user/a");
     worker(&node, "/user/b");
@@ -206,7 +206,7 @@ async fn a_group_that_gets_on_is_not_said_to_be_stuck_at_a_later_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed() {
+async fn hang_within_batch_is_not_blamed_on_first_record() {
     let (_network, node, jobs) = start().await;
     let hangs = async |job: u64, _: &mut Context| {
         if job == SLOW {
@@ -223,7 +223,7 @@ async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_member_has_failed_with_for_a_while_does_not_wait_for_a_slow_one() {
+async fn temporarily_failed_records_do_not_wait_for_slow_member() {
     let (_network, node, jobs) = start().await;
     let slow = async |_: u64, _: &mut Context| sleep(Duration::from_secs(30)).await;
     let recovers_at = Instant::now() + Duration::from_secs(5);

@@ -29,7 +29,7 @@ fn incarnations(network: &Network) -> Vec<UniqueAddress> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
+async fn rolling_restart_during_partition_forces_no_rejoin() {
     for restarted in [3..6, 0..3, 0..6] {
         let network = start_partitioned(&[0, 1, 2], &[3, 4, 5]).await;
         for node in restarted.clone() {
@@ -50,7 +50,7 @@ async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_data_centre_that_has_left_behind_a_cut_is_removed_when_it_says_so() {
+async fn data_centre_that_left_during_partition_is_removed_after_healing() {
     let network = start_partitioned(&[0, 1], &[2, 3]).await;
     for node in [2, 3] {
         network.node(node).unwrap().cluster().leave().await.unwrap();

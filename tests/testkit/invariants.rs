@@ -25,7 +25,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_invariants_hold_through_faults_and_every_tell_is_accounted_for() {
+async fn invariants_hold_and_tells_are_accounted_for_under_faults() {
     run_with_faults(async |network, _, seed, number| match (number, number + seed) {
         (_, 5 | 25) => network.reset(0, 1).unwrap(),
         (_, 10) => network.cut(0, 2).unwrap(),
@@ -37,7 +37,7 @@ async fn all_invariants_hold_through_faults_and_every_tell_is_accounted_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_hold_through_crashes_and_quarantine_too() {
+async fn invariants_hold_through_crashes_and_quarantine() {
     run_with_faults(async |network, order, _, number| match number {
         10 => network.crash(2).await.unwrap(),
         20 => listen(&network.restart(2).await.unwrap(), order),
@@ -51,7 +51,7 @@ async fn they_hold_through_crashes_and_quarantine_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_hold_when_somebody_comes_back_who_was_declared_dead() {
+async fn invariants_hold_when_downed_member_returns() {
     let builder = Network::builder(3).seeds([0, 1]).seed(1).latency(Duration::from_millis(2));
     let network = builder.start().await.unwrap();
     network.members().all_up(3).await;
@@ -66,7 +66,7 @@ async fn they_hold_when_somebody_comes_back_who_was_declared_dead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_closure_sees_every_step_and_its_complaint_comes_with_seed_and_trace() {
+async fn closure_invariant_sees_every_step_and_fails_with_seed_and_trace() {
     let steps = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
     let counted = Arc::clone(&steps);
     let network = Network::builder(2)
@@ -97,7 +97,7 @@ async fn a_closure_sees_every_step_and_its_complaint_comes_with_seed_and_trace()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_invariant_that_nobody_asked_for_fails_the_test() {
+async fn unchecked_violation_panics_when_network_is_dropped() {
     let builder = || Network::builder(1).invariant_that("never", |_| Err("as ever".to_owned()));
     let unchecked = builder().start().await.unwrap();
     let payload = catch_unwind(AssertUnwindSafe(|| drop(unchecked))).unwrap_err();
@@ -116,7 +116,7 @@ async fn a_broken_invariant_that_nobody_asked_for_fails_the_test() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn swapped_and_doubled_messages_are_out_of_order() {
+async fn swapped_and_duplicated_messages_violate_order() {
     for numbers in [[1, 3, 2], [1, 2, 2]] {
         let order = InOrder::new();
         let network = Network::builder(2).invariant(order.clone()).start().await.unwrap();
@@ -130,7 +130,7 @@ async fn swapped_and_doubled_messages_are_out_of_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tell_that_is_under_way_has_not_ended() {
+async fn in_flight_tell_prevents_settling() {
     let network = Network::builder(2).invariant(Accounted).start().await.unwrap();
     network.nodes().iter().for_each(|node| listen(node, &InOrder::new()));
     network.cut(0, 1).unwrap();
@@ -163,7 +163,7 @@ async fn queues_fill_to_their_bound_and_no_further() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_links_at_once_are_seen_while_both_nodes_dial() {
+async fn duplicate_links_are_detected_during_simultaneous_dial() {
     let strict = OneLink { patience: Duration::ZERO };
     let network = Network::builder(2)
         .latency(Duration::from_millis(20))
@@ -180,7 +180,7 @@ async fn two_links_at_once_are_seen_while_both_nodes_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invariant_that_meddles_neither_hangs_nor_recurses() {
+async fn invariant_that_injects_faults_neither_hangs_nor_recurses() {
     let (sender, handle) = tokio::sync::watch::channel(None::<Network>);
     let injector = invariants::that("meddles", move |_| {
         handle

@@ -25,7 +25,7 @@ fn spawn_printer(node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_node_stands_still_is_named_before_the_link_is_given_up() {
+async fn follower_reports_silent_node_before_link_times_out() {
     let network = Network::pair().await.unwrap();
     let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
     spawn_printer(&remote);
@@ -51,7 +51,7 @@ async fn a_follower_whose_node_stands_still_is_named_before_the_link_is_given_up
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_one() {
+async fn only_record_that_crashes_its_consumer_is_parked() {
     for is_shared in [false, true] {
         // Use three nodes, so that the cluster survives the crash of a single node.
         let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
@@ -97,7 +97,7 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_named() {
+async fn hanging_retry_is_reported_and_blocks_no_other_record() {
     let network = Network::pair().await.unwrap();
     let (node, is_fixed) = (network.node(0).unwrap(), Arc::new(AtomicBool::new(false)));
     for worker in ["/user/a", "/user/b"] {
@@ -128,7 +128,7 @@ async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_na
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs() {
+async fn retried_record_waits_for_consumer_and_is_reported_if_it_hangs() {
     for is_shared in [true, false] {
         let network = Network::pair().await.unwrap();
         let node = network.node(0).unwrap();
@@ -166,7 +166,7 @@ async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs()
 
 /// The acknowledgement of the last records is lost in the crash, but is no longer needed.
 #[tokio::test(start_paused = true)]
-async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
+async fn journal_crash_causes_no_dead_letters_at_followers() {
     for seed in 1..=20 {
         let network = Network::builder(2).seed(seed).start().await.unwrap();
         let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
@@ -187,7 +187,7 @@ async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
+async fn follower_error_names_unregistered_message_type() {
     /// A message type that is not registered in any table.
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Refund;
@@ -213,7 +213,7 @@ async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_members_that_hang_are_named() {
+async fn follower_error_names_all_hanging_members() {
     let network = Network::pair().await.unwrap();
     let node = network.node(0).unwrap();
     for name in ["a", "b", "c", "sound"] {
@@ -263,7 +263,7 @@ async fn member_that_rejects_all_records_is_reported_while_others_handle_them() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_yet_to_join_does_not_say_that_a_group_is_empty() {
+async fn joining_node_does_not_report_group_as_empty() {
     let network = Network::pair().await.unwrap();
     let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
     local.cluster().join([remote.address()]).await.unwrap();

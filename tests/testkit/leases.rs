@@ -64,7 +64,7 @@ async fn until(description: &str, condition: impl Fn() -> bool) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_halves_one_goes_on_and_the_other_one_ends() {
+async fn exactly_one_half_survives_even_split() {
     for seed in 0..10 {
         let cluster = LeasedCluster::start(4, seed).await;
         cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
@@ -85,7 +85,7 @@ async fn of_two_halves_one_goes_on_and_the_other_one_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_half_that_is_refused_later_ends_then() {
+async fn half_is_downed_when_lease_is_eventually_refused() {
     let cluster = LeasedCluster::start(4, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
     cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
@@ -97,7 +97,7 @@ async fn a_half_that_is_refused_later_ends_then() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_larger_side_needs_no_lease() {
+async fn majority_survives_without_lease() {
     let cluster = LeasedCluster::start(5, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     cluster.connections[2..].iter().for_each(|connection| connection.set_away(true));
@@ -136,7 +136,7 @@ fn start_leased(node: &Node) -> Singleton {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leased_singleton_stops_when_its_lease_cannot_be_renewed_and_runs_elsewhere() {
+async fn leased_singleton_moves_when_lease_cannot_be_renewed() {
     let cluster = LeasedCluster::start(3, 1).await;
     let singletons: Vec<_> = cluster.network.nodes().iter().map(start_leased).collect();
     let runs = |node: usize| singletons[node].runs_here();
@@ -165,7 +165,7 @@ async fn a_leased_singleton_stops_when_its_lease_cannot_be_renewed_and_runs_else
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_with_the_same_leases_have_one_leased_singleton() {
+async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
     let (leases, mut nodes, mut singletons) = (Leases::new(), Vec::new(), Vec::new());
     for _ in 0..2 {
         // Release the cluster lease, as if the backend had lost the lease. Otherwise the second
@@ -303,7 +303,7 @@ async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_use_is_told_at_the_start() {
+async fn missing_or_unavailable_lease_fails_at_startup() {
     let network = Network::pair().await.unwrap();
     let node = network.node(0).unwrap();
     let echo = |_| async |_: u32, _: &mut Context| {};
@@ -317,7 +317,7 @@ async fn wrong_use_is_told_at_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_of_leases_grow_from_holder_to_holder() {
+async fn fencing_token_grows_with_each_holder() {
     let (leases, ttl, mut last) = (Leases::new(), Duration::from_secs(1), 0);
     for holder in ["ada", "bob", "ada"] {
         let taken = leases.take("it", holder, ttl).await.unwrap();
@@ -329,7 +329,7 @@ async fn numbers_of_leases_grow_from_holder_to_holder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more() {
+async fn form_command_outlasts_lease_of_dead_cluster_then_expires() {
     for is_dead in [false, true] {
         let cluster = LeasedCluster::start(3, 1).await;
         cluster.network.isolate(2).unwrap();
@@ -347,7 +347,7 @@ async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_that_has_ended_makes_no_first_seed_of_a_node_whose_seeds_file_is_empty() {
+async fn expired_form_command_forms_no_cluster_with_empty_seeds_file() {
     let (leases, file) = (Leases::new(), tempfile::NamedTempFile::new().unwrap());
     leases.take("cluster/Test", "another", Duration::from_secs(60)).await.unwrap();
     let each = move |_, node: NodeBuilder| node.lease(leases.clone()).seeds_file(file.path());
@@ -361,7 +361,7 @@ async fn an_order_that_has_ended_makes_no_first_seed_of_a_node_whose_seeds_file_
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_that_is_repeated_has_its_own_time() {
+async fn repeated_form_command_restarts_its_timeout() {
     let cluster = LeasedCluster::start(3, 1).await;
     cluster.network.isolate(2).unwrap();
     sleep(Duration::from_secs(60)).await;

@@ -62,7 +62,7 @@ async fn assert_stays_out(node: &Node, cause: StopCause) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_declared_dead_while_it_leaves_stays_out() {
+async fn node_downed_while_leaving_does_not_rejoin() {
     let network = cluster(4, WhenDowned::Rejoin).await;
     let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
     // No member can finish leaving while another member is unreachable.
@@ -82,7 +82,7 @@ async fn who_is_declared_dead_while_it_leaves_stays_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_asked_to_leave_after_its_membership_has_ended_stays_out() {
+async fn node_told_to_leave_after_downing_does_not_rejoin() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
     ada.cluster().down(&bob.address()).await.unwrap();
@@ -92,7 +92,7 @@ async fn who_is_asked_to_leave_after_its_membership_has_ended_stays_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_joins_no_cluster_meanwhile() {
+async fn node_does_not_rejoin_during_shutdown() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
     let slow = async |_: u32, _: &mut Context| sleep(Duration::from_secs(20)).await;
@@ -109,7 +109,7 @@ async fn a_node_that_shuts_down_joins_no_cluster_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_cut_off_does_not_say_that_it_has_left() {
+async fn isolated_node_does_not_report_that_it_left() {
     for when_downed in [WhenDowned::GoOn, WhenDowned::Rejoin] {
         let network = cluster(3, when_downed).await;
         let cleo = network.node(2).unwrap();
@@ -123,7 +123,7 @@ async fn who_was_cut_off_does_not_say_that_it_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_looks_for_a_cluster_after_it_was_declared_dead_has_nothing_to_leave() {
+async fn rejoining_node_shuts_down_cleanly() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let cleo = network.node(2).unwrap();
     let before = cleo.unique_address();
@@ -134,7 +134,7 @@ async fn who_looks_for_a_cluster_after_it_was_declared_dead_has_nothing_to_leave
 }
 
 #[tokio::test(start_paused = true)]
-async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
+async fn shutdown_drains_actors_despite_unreachable_member() {
     for (deadline, has_left) in [(10, false), (60, true)] {
         let network = cluster(3, WhenDowned::Rejoin).await;
         let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
@@ -162,7 +162,7 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_removed_hears_that_from_a_member_that_has_come_since() {
+async fn removed_node_learns_of_removal_from_newer_member() {
     let mut settings = ClusterSettings::local();
     // The isolated node makes no downing decision, as if its process were paused.
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
@@ -185,7 +185,7 @@ async fn who_was_removed_hears_that_from_a_member_that_has_come_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_leaves_as_others_are_declared_dead_does_not_remember_these() {
+async fn leaving_node_drops_downed_members_from_members_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("members");
     let node_file = file.clone();
@@ -324,7 +324,7 @@ async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
 /// The other cluster's greeting is addressed to the node's former incarnation, and the new
 /// incarnation answers the greeting.
 #[tokio::test(start_paused = true)]
-async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once() {
+async fn communicating_clusters_do_not_merge_after_quick_restart() {
     let network = Network::builder(3).start().await.unwrap();
     let (hub, hub_address) = (network.node(0).unwrap(), network.address(0).unwrap());
     for node in [0, 1] {
@@ -368,7 +368,7 @@ async fn member_downed_while_leaving_is_not_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_about_to_come_back_by_itself_is_not_said_to_need_a_restart() {
+async fn join_error_on_rejoining_node_does_not_suggest_restart() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let (first, last) = (network.node(0).unwrap(), network.node(2).unwrap());
     let before = last.unique_address();
@@ -385,7 +385,7 @@ async fn who_is_about_to_come_back_by_itself_is_not_said_to_need_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_that_has_left_and_runs_on_is_not_missed_by_a_member_that_comes_later() {
+async fn later_member_does_not_report_departed_seed_as_silent() {
     let network = cluster(4, WhenDowned::Rejoin).await;
     network.node(1).unwrap().cluster().leave().await.unwrap();
     sleep(Duration::from_secs(10)).await;
@@ -399,7 +399,7 @@ async fn a_seed_that_has_left_and_runs_on_is_not_missed_by_a_member_that_comes_l
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_that_leaves_while_some_have_not_heard_of_it_holds_nobody_up() {
+async fn newcomer_that_leaves_before_all_know_it_blocks_no_member() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     assert!(network.node(4).unwrap().shutdown(Duration::from_secs(30)).await.has_left);
     sleep(Duration::from_secs(10)).await;
@@ -417,7 +417,7 @@ async fn a_newcomer_that_leaves_while_some_have_not_heard_of_it_holds_nobody_up(
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone() {
+async fn internal_messages_to_lost_member_do_not_count_as_unflushed() {
     for lost in 0..3 {
         let network = cluster(3, WhenDowned::Rejoin).await;
         let nodes = network.nodes();
@@ -446,7 +446,7 @@ async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone()
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_that_do_not_reach_each_other_the_one_goes_that_leaves_anyway() {
+async fn cut_between_two_members_removes_the_one_that_is_leaving() {
     for (leavers, after) in [(&[0][..], 7), (&[0, 2], 7), (&[0, 2], 10)] {
         let network = cluster(3, WhenDowned::Rejoin).await;
         let nodes = network.nodes();
@@ -469,7 +469,7 @@ async fn of_two_that_do_not_reach_each_other_the_one_goes_that_leaves_anyway() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_reaches_no_member_does_not_say_that_it_misses_only_some() {
+async fn node_that_reaches_no_member_does_not_report_partial_reachability() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let last = network.node(1).unwrap().cluster();
     network.crash(0).await.unwrap();
@@ -497,7 +497,7 @@ async fn join_refusal_is_cleared_when_the_refused_node_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time() {
+async fn shutdown_meets_deadline_when_every_phase_times_out() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let node = network.node(0).unwrap();
     let slow = async |_: u32, _: &mut Context| sleep(Duration::from_secs(60)).await;
@@ -517,7 +517,7 @@ async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_have_just_stalled_do_not_keep_the_states_from_the_one_that_answers() {
+async fn shutdown_replicates_state_to_live_member_despite_stalled_ones() {
     let without_replication = |_, builder: NodeBuilder| {
         let builder = builder.preset(Preset::Lan).setting("state.push_to", "members=0").unwrap();
         builder.setting("state.gossip_interval", "1h").unwrap()

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::failing::failure;
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_is_seen_as_unreachable_then_removed_and_a_restart_as_another_member() {
+async fn crashed_node_is_unreachable_then_removed_and_restarts_as_new_member() {
     let network = cluster(3).await;
     let mut members = network.members();
     members.all_up(3).await;
@@ -31,7 +31,7 @@ async fn a_crash_is_seen_as_unreachable_then_removed_and_a_restart_as_another_me
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_side_of_a_partition_can_be_asked_by_itself() {
+async fn each_side_of_partition_can_be_checked_separately() {
     let network = cluster(5).await;
     network.members().all_up(5).await;
     let ids: Vec<_> = (0..5).map(|node| id(&network, node)).collect();
@@ -50,7 +50,7 @@ async fn each_side_of_a_partition_can_be_asked_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heal_before_downing_is_seen_as_reachable_again() {
+async fn member_is_reachable_again_if_healed_before_downing() {
     let network = cluster(3).await;
     let mut members = network.members();
     members.all_up(3).await;
@@ -63,7 +63,7 @@ async fn a_heal_before_downing_is_seen_as_reachable_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_state_can_be_waited_for() {
+async fn until_waits_for_arbitrary_condition() {
     let network = cluster(2).await;
     let mut members = network.members();
     members.until("both have a number", |state| all_numbered(state.members())).await;
@@ -78,7 +78,7 @@ fn all_numbered(members: &[Member]) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_does_not_come_fails_at_the_limit_with_every_view() {
+async fn unmet_expectation_fails_at_timeout_and_shows_every_view() {
     let network = cluster(2).await;
     network.members().all_up(2).await;
     network.cut(0, 1).unwrap();
@@ -98,7 +98,7 @@ async fn what_does_not_come_fails_at_the_limit_with_every_view() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_of_the_wanted_size_are_not_one() {
+async fn all_up_rejects_two_clusters_of_expected_size() {
     let network = Network::builder(4)
         .each(|node, builder| builder.seeds([format!("mem://node-{}:1", node / 2 * 2)]))
         .start()
@@ -111,7 +111,7 @@ async fn two_clusters_of_the_wanted_size_are_not_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stranger_is_not_passed_off_as_removed() {
+async fn expectation_about_non_member_fails_immediately() {
     let network = cluster(2).await;
     network.members().all_up(2).await;
     let address: Address = "mem://Test@elsewhere:1".parse().unwrap();
@@ -129,7 +129,7 @@ async fn a_stranger_is_not_passed_off_as_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seeds_that_are_no_nodes_are_refused() {
+async fn out_of_range_seed_is_rejected() {
     let refused = Network::builder(2).seeds([0, 2]).start().await;
     assert!(matches!(refused, Err(NetworkError::NoSuchNode { node: 2, nodes: 2 })));
 }

@@ -17,7 +17,7 @@ use tokio::runtime::Builder;
 use tokio::time::sleep;
 
 #[test]
-fn however_clusters_are_told_to_join_each_other_they_are_one_in_the_end() {
+fn clusters_eventually_merge_under_random_faults() {
     Seeds::from_environment(3).run("merges", |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
         runtime.unwrap().block_on(run_scenario(seed));
@@ -26,7 +26,7 @@ fn however_clusters_are_told_to_join_each_other_they_are_one_in_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_joins_a_data_centre_of_six_at_its_end_does_not_wait_for_the_youngest_for_ever() {
+async fn node_joining_dissolving_data_centre_does_not_wait_forever() {
     run_scenario(837).await;
 }
 

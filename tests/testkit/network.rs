@@ -48,7 +48,7 @@ async fn tells_and_asks_travel_between_the_nodes_of_a_mesh() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_fails_old_handles_and_a_restart_is_another_incarnation() {
+async fn crash_invalidates_handles_and_restart_is_new_incarnation() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
@@ -85,7 +85,7 @@ async fn a_crash_fails_old_handles_and_a_restart_is_another_incarnation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_under_way_at_a_crash_is_gone_and_accounted_for() {
+async fn in_flight_message_is_lost_in_crash_and_accounted_for() {
     let network = Network::builder(2).latency(Duration::from_millis(100)).start().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
@@ -115,7 +115,7 @@ async fn what_is_under_way_at_a_crash_is_gone_and_accounted_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_holds_back_and_a_recovery_loses_nothing() {
+async fn cut_delays_messages_and_recovery_loses_none() {
     let (network, bob, to_ada, mut inbox) = linked().await;
     network.cut(0, 1).unwrap();
     for count in 1..50 {
@@ -131,7 +131,7 @@ async fn a_cut_holds_back_and_a_recovery_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_cut_is_noticed_and_healed_by_a_new_link() {
+async fn long_cut_is_detected_and_healed_by_new_link() {
     let (network, bob, to_ada, mut inbox) = linked().await;
     let mut events = bob.events();
     network.cut(0, 1).unwrap();
@@ -143,7 +143,7 @@ async fn a_long_cut_is_noticed_and_healed_by_a_new_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_one_way_leaves_the_other_open() {
+async fn one_way_cut_leaves_other_direction_open() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let (mut at_ada, mut at_bob) = (counter(&ada), counter(&bob));
@@ -160,7 +160,7 @@ async fn a_cut_one_way_leaves_the_other_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolation_and_splits_cut_just_what_they_name() {
+async fn isolation_and_splits_cut_only_specified_links() {
     let network = Network::mesh(5).await.unwrap();
     network.isolate(4).unwrap();
     assert_eq!(reachability(&network).await, ["0123", "0123", "0123", "0123", "4"]);
@@ -191,7 +191,7 @@ async fn reconnecting_leaves_crashed_peers_and_other_cuts_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ignored_kinds_do_not_come_and_the_others_do() {
+async fn only_ignored_frame_kinds_are_dropped() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
@@ -211,7 +211,7 @@ async fn ignored_kinds_do_not_come_and_the_others_do() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn latency_and_bandwidth_take_their_time() {
+async fn latency_and_bandwidth_delay_delivery() {
     let rate = NonZeroU64::new(10_000).unwrap();
     let network = Network::builder(2)
         .latency(Duration::from_millis(100))
@@ -278,7 +278,7 @@ async fn jitter_and_broken_links_keep_order_and_account_for_every_tell() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn corruption_ends_links_and_never_nodes() {
+async fn corruption_closes_links_but_never_stops_nodes() {
     let network = Network::builder(2).seed(3).corruption(0.2).start().await.unwrap();
     let (ada, bob) = both(&network);
     let _inbox = counter(&ada);
@@ -294,7 +294,7 @@ async fn corruption_ends_links_and_never_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_come_together_again_once_corruption_stops_whatever_they_were_made_to_believe() {
+async fn nodes_reconnect_once_corruption_stops() {
     for seed in 0..40 {
         let network = Network::builder(2).seed(seed).corruption(0.2).start().await.unwrap();
         let (ada, bob) = both(&network);
@@ -343,7 +343,7 @@ async fn two_nodes_come_together_again_once_corruption_stops_whatever_they_were_
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_byte_for_byte() {
+fn same_seed_produces_identical_trace() {
     let runs = [trace_with_faults(5), trace_with_faults(5), trace_with_faults(6)];
     assert!(runs[0].lines().count() > 300, "{}", runs[0]);
     for needed in ["IsLost", "IsCorrupted", "BreaksTheLink", "crash 2", "restart 2", "recover"] {
@@ -397,7 +397,7 @@ fn first_difference<'a>(one: &'a str, other: &'a str) -> Option<(&'a str, &'a st
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_customiser_sees_every_start() {
+async fn each_callback_applies_to_every_start() {
     let network = Network::builder(2)
         .each(|number, builder| {
             let mut settings = Settings::local();
@@ -419,7 +419,7 @@ async fn the_customiser_sees_every_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_on_what_is_not_there_are_refused_by_name() {
+async fn invalid_faults_are_rejected_with_specific_errors() {
     assert!(matches!(Network::mesh(0).await, Err(NetworkError::Size { nodes: 0 })));
     let too_many = Network::mesh(MAX_NODES + 1).await;
     assert!(matches!(too_many, Err(NetworkError::Size { .. })));
@@ -450,7 +450,7 @@ async fn faults_on_what_is_not_there_are_refused_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_that_is_not_in_the_network_is_unreachable_at_once() {
+async fn address_outside_network_is_immediately_unreachable() {
     let network = Network::pair().await.unwrap();
     let stranger = "mem://Test@elsewhere:1".parse().unwrap();
     match network.number_of(&stranger) {
@@ -467,7 +467,7 @@ async fn an_address_that_is_not_in_the_network_is_unreachable_at_once() {
 }
 
 #[test]
-fn a_dropped_network_leaves_no_task_behind() {
+fn dropped_network_leaks_no_tasks() {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let network = Network::mesh(3).await.unwrap();

@@ -74,7 +74,7 @@ impl Shop {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_again() {
+async fn newly_failed_record_does_not_wait_behind_retried_records() {
     let shop = Shop::open().await;
     shop.park(300, true).await.stop();
     let (printer, follower) = (shop.printer("/user/printer", FAILS), shop.follow(true).start());
@@ -88,7 +88,7 @@ async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_agai
 }
 
 #[tokio::test(start_paused = true)]
-async fn retried_records_count_as_waiting_and_their_obstacle_is_reported() {
+async fn retried_records_count_as_waiting_and_stall_reason_is_reported() {
     for (is_shared, reason) in [(true, "nobody is in the group"), (false, "no actor at this path")]
     {
         let shop = Shop::open().await;

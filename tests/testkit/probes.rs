@@ -30,7 +30,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_probe_passes_what_comes_and_fails_what_does_not() {
+async fn probe_accepts_expected_messages_and_fails_otherwise() {
     let (network, mut probe) = start_with_probe().await;
     let to_probe = network.node(1).unwrap().resolve(probe.path().clone()).unwrap();
     to_probe.tell(&text("one")).unwrap();
@@ -62,7 +62,7 @@ async fn a_probe_passes_what_comes_and_fails_what_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_for_nothing_takes_all_its_time() {
+async fn expect_none_waits_for_full_duration() {
     let (network, mut probe) = start_with_probe().await;
     let start = Instant::now();
     probe.expect_none(SECOND).await;
@@ -72,7 +72,7 @@ async fn waiting_for_nothing_takes_all_its_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eventually_says_what_did_not_become_so() {
+async fn eventually_reports_unmet_condition_and_location() {
     let mut polls = 0;
     eventually("it was looked at thrice", SECOND, || {
         polls += 1;
@@ -109,7 +109,7 @@ async fn dead_letters_are_expected_by_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raw_peer_talks_frame_by_frame_whoever_chooses_the_link() {
+async fn raw_peer_exchanges_frames_whichever_side_chooses_link() {
     for (node, other) in [(0, 1), (1, 0)] {
         let network = Network::pair().await.unwrap();
         let ada = network.node(node).unwrap();
@@ -136,7 +136,7 @@ async fn a_raw_peer_talks_frame_by_frame_whoever_chooses_the_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raw_peer_fails_the_test_where_the_script_is_not_followed() {
+async fn raw_peer_panics_if_expected_frame_is_missing() {
     let network = Network::pair().await.unwrap();
     let mut peer = raw(&network, 0, 1).await;
     peer.join().await;
@@ -146,19 +146,19 @@ async fn a_raw_peer_fails_the_test_where_the_script_is_not_followed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_network_gives_no_transport_for_what_is_not_there() {
+async fn network_has_no_transport_for_unknown_node() {
     let network = Network::pair().await.unwrap();
     assert!(network.transport(2).is_err());
 }
 
 #[test]
-fn the_mailboxes_of_this_crate_conform() {
+fn built_in_mailboxes_conform() {
     mailbox::conforms(Tokio::new, |number| number);
     mailbox::conforms(BuiltIn::new, |number| text(&number.to_string()));
 }
 
 #[test]
-fn a_mailbox_that_breaks_a_promise_does_not_conform() {
+fn mailbox_that_violates_contract_fails_conformance() {
     for flaw in [Flaw::Unbounded, Flaw::Lifo, Flaw::FullWhenClosed, Flaw::DropsBatchRefusals] {
         let run = std::panic::catch_unwind(|| {
             mailbox::conforms(|capacity| Flawed::new(flaw, capacity), |number| number);
@@ -169,7 +169,7 @@ fn a_mailbox_that_breaks_a_promise_does_not_conform() {
 }
 
 #[tokio::test]
-async fn a_transport_that_breaks_a_promise_does_not_conform() {
+async fn transport_that_violates_contract_fails_conformance() {
     let flawed = AnyScheme(InProcessNetwork::new());
     let run = tokio::spawn(transport::conforms(transport::Subject {
         transport: Arc::new(flawed),

@@ -27,7 +27,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test]
-async fn without_faults_bytes_pass_both_ways_to_their_end() {
+async fn bytes_and_eof_pass_both_ways_without_faults() {
     let (proxy, _target, mut near, mut far) = linked().await;
     near.write_all(b"question").await.unwrap();
     near.shutdown().await.unwrap();
@@ -39,7 +39,7 @@ async fn without_faults_bytes_pass_both_ways_to_their_end() {
 }
 
 #[tokio::test]
-async fn a_stall_holds_one_direction_back_and_loses_nothing() {
+async fn stall_delays_one_direction_without_loss() {
     let (proxy, _target, mut near, mut far) = linked().await;
     proxy.handle().stall(Direction::ToTarget);
     near.write_all(b"held").await.unwrap();
@@ -52,7 +52,7 @@ async fn a_stall_holds_one_direction_back_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_stalled_writer_is_held_back_in_the_end() {
+async fn stalled_writer_eventually_gets_backpressure() {
     let (proxy, _target, mut near, mut far) = linked().await;
     proxy.handle().blackhole();
     let chunk = vec![7; 64 * 1024];
@@ -67,7 +67,7 @@ async fn a_stalled_writer_is_held_back_in_the_end() {
 }
 
 #[tokio::test]
-async fn latency_bandwidth_and_drip_take_at_least_their_time() {
+async fn latency_bandwidth_and_drip_delay_delivery() {
     let (proxy, _target, mut near, mut far) = linked().await;
     let mut flow = Flow::default();
     (flow.latency, flow.jitter) = (Duration::from_millis(60), Duration::from_millis(5));
@@ -87,7 +87,7 @@ async fn latency_bandwidth_and_drip_take_at_least_their_time() {
 }
 
 #[tokio::test]
-async fn a_half_close_ends_one_direction_alone() {
+async fn half_close_closes_only_one_direction() {
     let (proxy, _target, mut near, mut far) = linked().await;
     near.write_all(b"before").await.unwrap();
     assert_eq!(read(&mut far, 6).await, b"before");
@@ -104,7 +104,7 @@ async fn a_half_close_ends_one_direction_alone() {
 }
 
 #[tokio::test]
-async fn a_reset_strikes_both_sides_and_leaves_new_links_alone() {
+async fn reset_affects_both_ends_but_not_new_links() {
     let (proxy, target, mut near, mut far) = linked().await;
     proxy.handle().reset();
     for stream in [&mut near, &mut far] {
@@ -148,7 +148,7 @@ async fn new_links_are_refused_while_there_is_no_target_or_on_demand() {
 }
 
 #[test]
-fn a_dropped_proxy_ends_its_links_and_tasks() {
+fn dropped_proxy_closes_links_and_stops_tasks() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (proxy, _target, mut near, _far) = linked().await;
@@ -165,7 +165,7 @@ fn a_dropped_proxy_ends_its_links_and_tasks() {
 }
 
 #[tokio::test]
-async fn a_node_behind_a_proxy_outlives_its_faults() {
+async fn node_behind_proxy_recovers_from_reset() {
     let proxy = FaultProxy::bind().await.unwrap();
     let front = format!("tcp://{}", proxy.address());
     let builder = || Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
@@ -193,7 +193,7 @@ async fn a_node_behind_a_proxy_outlives_its_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_whose_node_is_gone_refuses_nobody() {
+async fn proxy_without_target_causes_no_handshake_refusal() {
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
     let node = node.start().await.unwrap();
     let (mut events, mut proxies) = (node.events(), Vec::new());
@@ -214,13 +214,13 @@ async fn a_proxy_whose_node_is_gone_refuses_nobody() {
 }
 
 #[tokio::test]
-async fn a_mesh_parts_each_pair_of_nodes_by_itself_and_either_way() {
+async fn tcp_mesh_partitions_each_pair_and_direction_separately() {
     assert_partitions_each_pair(Mesh::start(3).await.unwrap(), "tcp", |detours| detours).await;
 }
 
 #[cfg(feature = "quic")]
 #[tokio::test]
-async fn a_mesh_for_datagrams_does_the_same() {
+async fn udp_mesh_partitions_each_pair_and_direction_separately() {
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
     let identity = Identity::from_pem(&certificate, key, &certificate).unwrap();

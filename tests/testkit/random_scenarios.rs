@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::singletons::{CheckedSingleton, InstanceChecker, SLOW};
 
 #[test]
-fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
+fn cluster_recovers_from_random_commands_and_faults() {
     // Seed 2088: a joining node knows only two members, of which the first restarts and the second
     // leaves.
     let config = ScenarioConfig { regression_seeds: &[2088], ..DEFAULT_CONFIG };
@@ -44,13 +44,13 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
-fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
+fn cluster_with_minimum_size_recovers_from_random_commands() {
     let config = ScenarioConfig { seeds: 2, minimum: 4, ..DEFAULT_CONFIG };
     run_scenario(config, async |scenario| scenario.run_commands_and_verify().await);
 }
 
 #[test]
-fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_runs_twice() {
+fn singleton_is_unique_when_nodes_join_split_cluster_below_minimum() {
     // Seed 11: each side keeps one founding member, and gains enough new nodes to reach the
     // minimum.
     let config = ScenarioConfig { seeds: 6, minimum: 3, regression_seeds: &[11], ..DEFAULT_CONFIG };
@@ -80,7 +80,7 @@ fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_
 }
 
 #[test]
-fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
+fn cluster_recovers_from_rapid_membership_churn() {
     // Seed 1869: a `Welcome` is lost, and the only remaining member is not a seed node.
     let config = ScenarioConfig { regression_seeds: &[1869], ..DEFAULT_CONFIG };
     run_scenario(config, async |scenario| {
@@ -99,7 +99,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
-fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
+fn singleton_is_unique_when_nodes_leave_during_partitions() {
     // Seed 1838: a node is already `Down` when its own downing decision is due.
     let config = ScenarioConfig { regression_seeds: &[1838], ..DEFAULT_CONFIG };
     run_scenario(config, async |scenario| {
@@ -117,12 +117,12 @@ fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
 }
 
 #[test]
-fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() {
+fn busy_singleton_is_unique_during_graceful_restarts() {
     run_graceful_restarts(1);
 }
 
 #[test]
-fn with_data_centres_a_busy_singleton_never_runs_twice_however_nodes_are_started_again() {
+fn busy_singleton_is_unique_during_restarts_across_data_centres() {
     run_graceful_restarts(3);
 }
 
@@ -144,7 +144,7 @@ fn run_graceful_restarts(centres: usize) {
 }
 
 #[test]
-fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
+fn singleton_is_unique_across_crashes_with_members_files() {
     // Seeds 343 and 489: two nodes form a cluster at the same moment.
     let config = ScenarioConfig {
         seeds: 6,
@@ -162,7 +162,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_start
 }
 
 #[test]
-fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
+fn singleton_is_unique_with_mixed_strategies_and_members_files() {
     let config = ScenarioConfig { seeds: 6, has_members_files: true, ..DEFAULT_CONFIG };
     run_scenario(config, async |scenario| {
         for _ in 0..scenario.rng.u8(3..=10) {
@@ -181,7 +181,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strateg
 }
 
 #[test]
-fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
+fn singleton_is_unique_across_crashes_with_data_centres() {
     // Seed 71: two of three data centres are restarted during the partition.
     let config = ScenarioConfig {
         centres: 3,
@@ -201,7 +201,7 @@ fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_starte
 }
 
 #[test]
-fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
+fn cluster_with_data_centres_recovers_from_random_commands() {
     let config = ScenarioConfig { centres: 3, ..DEFAULT_CONFIG };
     run_scenario(config, async |scenario| {
         scenario.isolate_data_centre();
@@ -210,7 +210,7 @@ fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
-fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
+fn entities_groups_and_states_recover_from_random_commands() {
     for centres in [1, 3] {
         run_scenario(ScenarioConfig { centres, ..DEFAULT_CONFIG }, async |scenario| {
             scenario.add_services().await;
@@ -220,7 +220,7 @@ fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
 }
 
 #[test]
-fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
+fn entities_are_unique_across_crashes_with_members_files() {
     // Seed 3: the coordinator is killed before its successor has learned of all new members.
     for centres in [1, 3] {
         run_scenario(
@@ -238,7 +238,7 @@ fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
 }
 
 #[test]
-fn whoever_is_mute_or_deaf_nothing_runs_twice() {
+fn nothing_runs_twice_during_one_way_partition() {
     run_scenario(
         ScenarioConfig { seeds: 6, has_members_files: true, ..DEFAULT_CONFIG },
         async |scenario| {
@@ -251,7 +251,7 @@ fn whoever_is_mute_or_deaf_nothing_runs_twice() {
 }
 
 #[test]
-fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() {
+fn cluster_with_random_settings_completes_downing_and_recovers() {
     run_scenario(
         ScenarioConfig { has_random_settings: true, ..DEFAULT_CONFIG },
         async |scenario| {
@@ -265,7 +265,7 @@ fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() 
 }
 
 #[test]
-fn whatever_is_set_nothing_runs_twice_with_members_files() {
+fn nothing_runs_twice_with_random_settings_and_members_files() {
     // These seeds cover two cases. A node forms a cluster without a former member, and is killed
     // while waiting for the member. Two new nodes that do not know each other outlive all full
     // members.

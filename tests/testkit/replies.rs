@@ -163,7 +163,7 @@ async fn stalled_peer_delays_only_its_own_asks_to_entities() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_reader_is_held_back_instead_of_refused() {
+async fn slow_reader_gets_backpressure_instead_of_refusals() {
     let network = start(2, |settings| {
         settings.inbound.mailbox_capacity = 16;
         settings.inbound.max_window = 0;

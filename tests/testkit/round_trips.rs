@@ -40,7 +40,7 @@ async fn measure_asks(from: usize, to: usize) -> [f64; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_tell_arrives_after_two_and_a_half_round_trips_whoever_dials() {
+async fn first_message_takes_two_and_a_half_round_trips_from_either_side() {
     for (from, to) in [(0, 1), (1, 0)] {
         let [cold, warm] = measure_asks(from, to).await;
         assert!((0.99..1.01).contains(&warm), "a warm ask took {warm} round trips");

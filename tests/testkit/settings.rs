@@ -57,7 +57,7 @@ fn other_incarnations(network: &Network) -> Vec<impl PartialEq + std::fmt::Debug
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_works_stays_when_it_meets_one_that_is_too_small_to_come_up() {
+async fn working_cluster_survives_merge_with_cluster_below_minimum() {
     let network = start(4, |_, node| with_minimum(3, node)).await;
     let before = other_incarnations(&network);
     form_second_cluster(&network).await;
@@ -67,7 +67,7 @@ async fn a_cluster_that_works_stays_when_it_meets_one_that_is_too_small_to_come_
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_it_does_when_it_meets_the_last_member_of_one_that_ends() {
+async fn working_cluster_survives_merge_with_cluster_that_is_shutting_down() {
     let network = start(4, |_, node| node).await;
     let before = other_incarnations(&network);
     form_second_cluster(&network).await;
@@ -120,7 +120,7 @@ async fn larger_side_of_cluster_below_minimum_survives_partition() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_larger_side_of_one_that_is_too_small_goes_on_whoever_is_shut_down() {
+async fn larger_side_below_minimum_survives_whichever_node_shuts_down() {
     for (leaver, staying) in [(4, 2), (1, 3)] {
         let network = start(5, |_, node| with_minimum(6, node)).await;
         let before = network.node(2).unwrap().unique_address();
@@ -135,7 +135,7 @@ async fn the_larger_side_of_one_that_is_too_small_goes_on_whoever_is_shut_down()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_seed_whose_secret_was_refused_takes_no_silence_for_the_end_of_the_others() {
+async fn first_seed_with_refused_secret_forms_no_cluster_when_isolated() {
     let secrets = |number, node: NodeBuilder| match number {
         0 => node.shared_secret("6f1ed002ab5595859014ebf0951522d9"),
         _ => node.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"),
@@ -210,7 +210,7 @@ async fn join_refusal_is_cleared_when_the_refusing_cluster_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newcomers_that_cannot_come_up_give_up_when_the_last_full_member_is_lost() {
+async fn joining_members_give_up_when_last_full_member_is_lost() {
     let configure = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
         (settings.minimum.members, settings.downing.unstable) = (3, Unstable::Wait);
@@ -230,7 +230,7 @@ async fn newcomers_that_cannot_come_up_give_up_when_the_last_full_member_is_lost
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_stalls_keeps_no_other_one_from_being_ready() {
+async fn stalled_member_does_not_delay_readiness_of_others() {
     for stalled in 0..3 {
         let network = start(3, |_, node| node).await;
         network.isolate(stalled).unwrap();
@@ -265,7 +265,7 @@ async fn new_member_is_not_ready_while_all_other_members_are_unreachable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did() {
+async fn restart_from_members_file_counts_majority_by_role() {
     for (with_role, members) in [(0, [1, 0, 0]), (1, [0, 2, 2])] {
         let folder = tempfile::tempdir().unwrap();
         let each = move |number: usize, node: NodeBuilder| {
@@ -285,7 +285,7 @@ async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mistyped_order_to_a_node_without_seeds_is_no_seed_that_is_missed() {
+async fn mistyped_join_address_is_not_reported_as_missing_seed() {
     let each = |_, node: NodeBuilder| node.admin(Peers::Any);
     let network = Network::builder(3).each(each).start().await.unwrap();
     network.crash(2).await.unwrap();
@@ -384,7 +384,7 @@ async fn join_refusal_is_reported_before_old_incarnation_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_before() {
+async fn clusters_merge_even_if_contact_node_leaves_first() {
     for (leaver, is_cut) in [(1, false), (4, false), (1, true)] {
         let network = Network::builder(6).each(|_, node| node.preset(Preset::Lan));
         let network = network.invariants(Vec::new()).start().await.unwrap();
@@ -441,7 +441,7 @@ async fn assert_rejoins_own_cluster(network: &Network, node: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apart() {
+async fn join_command_merges_nothing_if_any_member_keeps_clusters_apart() {
     for apart in [&[0, 1, 2, 3, 4, 5][..], &[2], &[5]] {
         let network = two_clusters(apart).await;
         for _ in 0..2 {
@@ -456,7 +456,7 @@ async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apar
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_order_to_join_is_not_carried_out_when_nobody_keeps_the_clusters_apart() {
+async fn refused_join_command_stays_void_after_objecting_member_leaves() {
     for (apart, wait) in [(&[5], LONG / 60), (&[5], 2 * LONG), (&[2], LONG / 60)] {
         let network = two_clusters(apart).await;
         network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
@@ -468,7 +468,7 @@ async fn a_refused_order_to_join_is_not_carried_out_when_nobody_keeps_the_cluste
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_only_talks_to_a_cluster_that_is_kept_apart_does_not_name_it() {
+async fn messaging_cluster_that_is_kept_apart_raises_no_diagnostic() {
     let network = two_clusters(&[5]).await;
     let other = Admin::new(&network.node(1).unwrap(), &network.address(4).unwrap()).unwrap();
     other.ping().await.unwrap();
@@ -477,7 +477,7 @@ async fn who_only_talks_to_a_cluster_that_is_kept_apart_does_not_name_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn questions_of_operators_to_a_member_that_has_crashed_are_no_dead_letters() {
+async fn admin_queries_to_lost_member_are_not_dead_letters() {
     let network = start(3, |_, node| node).await;
     let node = network.node(0).unwrap();
     let other = Admin::new(&node, &network.address(2).unwrap()).unwrap();
@@ -490,7 +490,7 @@ async fn questions_of_operators_to_a_member_that_has_crashed_are_no_dead_letters
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operator_makes_no_first_seed_of_a_node_without_seeds() {
+async fn join_command_does_not_turn_seedless_node_into_first_seed() {
     let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
     let network = Network::builder(2).each(each).start().await.unwrap();
     network.isolate(0).unwrap();
@@ -511,7 +511,7 @@ async fn an_operator_makes_no_first_seed_of_a_node_without_seeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
+async fn mistaken_join_command_is_cleared_when_its_node_restarts() {
     let each = |number, node: NodeBuilder| match number {
         0 => node.preset(Preset::Lan).admin(Peers::Any).downing(DownAll),
         _ => node.preset(Preset::Lan).admin(Peers::Any),
@@ -532,7 +532,7 @@ async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one() {
+async fn rejoined_node_does_not_report_member_that_returned_and_left() {
     for has_returned in [false, true] {
         let network = start(5, |_, node| node).await;
         network.crash(3).await.unwrap();
@@ -553,7 +553,7 @@ async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one()
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_question_of_an_operator_holds_up_a_shutdown() {
+async fn pending_admin_query_does_not_delay_shutdown() {
     let network = start(3, |_, node| node.preset(Preset::Lan)).await;
     let node = network.node(2).unwrap();
     let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();
@@ -572,7 +572,7 @@ async fn no_question_of_an_operator_holds_up_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_seed_takes_its_own_standstill_for_no_silence_of_the_others() {
+async fn first_seed_does_not_count_own_pause_towards_seed_timeout() {
     let network = start(3, |_, node| node.preset(Preset::Lan)).await;
     network.isolate(0).unwrap();
     network.restart(0).await.unwrap();
@@ -585,7 +585,7 @@ async fn a_first_seed_takes_its_own_standstill_for_no_silence_of_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
+async fn node_shut_down_during_merge_is_not_reported_as_missing() {
     for is_graceful in [false, true] {
         let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
         let network = Network::builder(5).each(each).invariants(Vec::new()).start().await.unwrap();
@@ -606,7 +606,7 @@ async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_that_was_stopped() {
+async fn surviving_singleton_has_higher_token_than_that_of_stopped_cluster() {
     for (is_older, is_merge_delayed) in [(true, false), (true, true), (false, true)] {
         let network = start(4, |_, node| node.preset(Preset::Lan)).await;
         let tokens = Arc::<Mutex<Vec<u64>>>::default();
@@ -680,7 +680,7 @@ async fn lone_member_reports_unreachable_seed_while_another_seed_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joins_finds_in_a_group_only_who_takes_it_for_a_member() {
+async fn joining_node_sees_only_group_members_that_accept_it_as_member() {
     let network = start(6, |_, node| node.preset(Preset::Lan)).await;
     let host = network.node(4).unwrap();
     let echo = async |number: u32, cx: &mut Context| cx.reply(&number);
@@ -751,7 +751,7 @@ async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_question_that_a_node_passes_on_holds_up_its_shutdown() {
+async fn forwarded_admin_query_does_not_delay_shutdown() {
     let network = start(3, |_, node| node.preset(Preset::Lan)).await;
     let node = network.node(2).unwrap();
     let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();

@@ -70,7 +70,7 @@ fn register_singleton(node: &Node, checker: &Arc<InstanceChecker>) -> Singleton 
 pub(crate) const SLOW: u32 = u32::MAX;
 
 #[tokio::test(start_paused = true)]
-async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
+async fn only_surviving_side_runs_singleton_when_partition_splits_further() {
     for (seed, delay) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {
         // The LAN timeouts are longer than the test defaults, which leaves time for further
         // failures.
@@ -96,7 +96,7 @@ async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_hears_the_others_and_is_not_heard_stops_it_in_time() {
+async fn node_that_can_receive_but_not_send_stops_singleton_in_time() {
     for seed in 0..8 {
         let size = 3 + 2 * usize::from(seed % 2 == 0);
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
@@ -116,7 +116,7 @@ async fn who_hears_the_others_and_is_not_heard_stops_it_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
+async fn failover_waits_for_isolated_member_after_manual_down() {
     for (seed, delay, issuer) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
@@ -135,7 +135,7 @@ async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that_runs_it() {
+async fn nodes_reaching_quorum_as_network_heals_join_existing_cluster() {
     for (seed, delay) in [(1, 500), (2, 2_500)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
@@ -162,7 +162,7 @@ async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_again() {
+async fn singleton_waits_for_last_old_member_during_full_restart() {
     for (seed, delay) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(seed).seeds([0, 1, 2]).each(lan);
@@ -193,7 +193,7 @@ async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_that_come_back_one_after_the_other_form_one_cluster_and_not_two() {
+async fn nodes_restarting_in_turn_form_single_cluster() {
     for delay in (2_500..4_300).step_by(200) {
         let folder = tempfile::tempdir().unwrap();
         let files = folder.path().to_owned();
@@ -221,7 +221,7 @@ async fn those_that_come_back_one_after_the_other_form_one_cluster_and_not_two()
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_reaches_it_goes_on_although_another_member_does_not() {
+async fn singleton_stays_available_to_members_that_can_reach_it() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(5).await;
@@ -255,7 +255,7 @@ async fn who_reaches_it_goes_on_although_another_member_does_not() {
 
 /// The network stalls, so that no message arrives for a few seconds.
 #[tokio::test(start_paused = true)]
-async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
+async fn stopping_singleton_handles_tells_buffered_by_stalled_sender() {
     const TELLS: u64 = 1_000;
     let small = |_, node: NodeBuilder| {
         let mut settings = Settings::lan();
@@ -306,7 +306,7 @@ enum StopMode {
 /// The singleton has two minutes of work, whereas tells wait for only 30 s if no instance is
 /// running.
 #[tokio::test(start_paused = true)]
-async fn tells_wait_as_long_as_a_hand_over_goes_on() {
+async fn tells_are_buffered_for_whole_handoff() {
     for mode in [StopMode::NodeLeaves, StopMode::Stopped, StopMode::NodeLost] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
@@ -354,7 +354,7 @@ async fn tells_wait_as_long_as_a_hand_over_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
+async fn isolated_singleton_stops_immediately_after_long_process_pause() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(3).await;
@@ -375,7 +375,7 @@ async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_standstills_do_not_put_off_its_end_behind_a_cut_and_end_none_without_one() {
+async fn short_process_pauses_stop_singleton_only_if_isolated() {
     // Each pair gives the seconds for which the process runs, and the seconds for which the process
     // is then paused.
     let schedules: [&[(u64, u64)]; 3] = [&[(0, 8), (1, 8)], &[(0, 9), (4, 0)], &[(5, 8)]];
@@ -405,7 +405,7 @@ async fn short_standstills_do_not_put_off_its_end_behind_a_cut_and_end_none_with
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_still() {
+async fn singleton_does_not_start_on_replies_from_before_process_pause() {
     for delay in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
@@ -459,7 +459,7 @@ fn register_slow_singleton(
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood_still() {
+async fn draining_singleton_stops_immediately_after_long_process_pause() {
     for shuts_down in [false, true] {
         let with_long_timeout = |_, node: NodeBuilder| {
             node.preset(Preset::Lan).setting("cluster.leave_timeout", "600s").unwrap()
@@ -511,7 +511,7 @@ async fn exiting_node_is_reported_only_once_it_is_isolated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
+async fn busy_singleton_stops_before_successor_starts() {
     // Each case has the job durations in seconds, whether the singleton's node leaves, the delay in
     // seconds before the node is isolated, and the expected number of completed jobs.
     let mut cases = vec![(&[10, 1, 1][..], true, None, 3), (&[10, 600, 1], true, None, 1)];
@@ -551,7 +551,7 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_take_over() {
+async fn draining_singleton_continues_if_lost_member_is_not_its_successor() {
     for (lost, seconds) in
         [1, 2].into_iter().flat_map(|lost| (0..6).map(move |seconds| (lost, seconds)))
     {
@@ -592,7 +592,7 @@ async fn wait_for_host(
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_that_are_started_again_without_its_node_wait_until_that_has_given_up() {
+async fn restarted_nodes_wait_for_isolated_host_to_stop_singleton() {
     let folder = tempfile::tempdir().unwrap();
     let files = folder.path().to_owned();
     let each = move |node: usize, builder: NodeBuilder| {
@@ -614,7 +614,7 @@ async fn those_that_are_started_again_without_its_node_wait_until_that_has_given
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_downed_does_not_say_that_it_runs_nowhere() {
+async fn dead_letter_on_downed_node_blames_missing_membership() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
     let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
@@ -629,7 +629,7 @@ async fn a_node_that_was_downed_does_not_say_that_it_runs_nowhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_crashes_again_and_again_does_not_keep_it_from_moving() {
+async fn crash_looping_node_does_not_block_singleton_failover() {
     for (uptime, crashes) in [(500, false), (2_000, false), (2_000, true)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seeds([0, 1]).each(lan).start().await.unwrap();
@@ -674,7 +674,7 @@ pub(crate) async fn during_crash_loop(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
+async fn partition_that_moves_during_downing_creates_no_second_cluster() {
     // The partition moves before the downing decision, while the decision spreads, or when the
     // losers are removed.
     let times = [7_000, 12_600, 13_300, 14_000, 15_400, 16_100];
@@ -699,7 +699,7 @@ async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_left_keeps_no_tells_for_it() {
+async fn node_that_left_does_not_buffer_singleton_tells() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
     let (nodes, checker) = (network.nodes(), Arc::default());
@@ -715,7 +715,7 @@ async fn a_node_that_has_left_keeps_no_tells_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_ones_waiting() {
+async fn buffered_tells_become_dead_letters_when_their_node_leaves() {
     let network = Network::builder(1).seeds([0]).start().await.unwrap();
     network.members().all_up(1).await;
     let node = network.node(0).unwrap();
@@ -732,7 +732,7 @@ async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take_it() {
+async fn leaving_sender_waits_for_long_handoff_if_successor_remains() {
     for (shuts_down, has_successor) in [(true, true), (false, true), (true, false)] {
         let network = Network::builder(3).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;

@@ -12,7 +12,7 @@ use tellwire::testkit::{Network, Spread};
 use tokio::time::sleep;
 
 #[test]
-fn members_that_wrote_at_random_and_were_cut_off_end_alike() {
+fn members_converge_after_random_writes_and_partitions() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     for seed in 0..seeds.unwrap_or(60) {
         eprintln!("seed {seed}");
@@ -154,7 +154,7 @@ fn remove_around_clock_step(
 }
 
 #[test]
-fn a_removal_removes_whatever_the_clocks_have_said_for_a_moment() {
+fn removal_takes_effect_despite_brief_clock_skew() {
     for_each_clock_fault(|step, skewed, removed| {
         let mut members = with_short_tombstones(1);
         remove_around_clock_step(&mut members, step, skewed, removed);
@@ -173,7 +173,7 @@ fn a_removal_removes_whatever_the_clocks_have_said_for_a_moment() {
 }
 
 #[test]
-fn who_was_away_brings_nothing_back_whatever_the_clocks_have_said() {
+fn returning_member_resurrects_no_key_despite_clock_skew() {
     for_each_clock_fault(|step, skewed, removed| {
         let mut members = with_short_tombstones(2);
         for key in ["one", "two"] {
@@ -190,7 +190,7 @@ fn who_was_away_brings_nothing_back_whatever_the_clocks_have_said() {
 }
 
 #[test]
-fn removals_are_forgotten_in_time_by_all_and_then_nothing_is_said_about_them() {
+fn tombstones_expire_on_all_members_and_leave_gossip() {
     for (ahead, behind) in [(0, 0), (3, 3), (3_000_000, 0), (0, 3_000_000)] {
         let mut members = with_short_tombstones(3);
         members.skew(1, ahead * SECOND);
@@ -211,7 +211,7 @@ fn removals_are_forgotten_in_time_by_all_and_then_nothing_is_said_about_them() {
 }
 
 #[test]
-fn keys_that_come_and_go_leave_nothing_behind_with_little_room() {
+fn key_churn_leaves_no_stale_entries_with_small_capacity() {
     for ahead in [0, 3] {
         let mut settings = StateSettings::default();
         settings.max_entries = 200;
@@ -234,7 +234,7 @@ fn keys_that_come_and_go_leave_nothing_behind_with_little_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_did_not_know_each_other_yet_get_their_writes_soon() {
+async fn writes_made_before_members_know_each_other_replicate_promptly() {
     let mut settings = Settings::lan();
     settings.state.gossip_interval = Duration::from_secs(3_600);
     let each = move |_, node: NodeBuilder| node.settings(settings.clone());

@@ -135,7 +135,7 @@ fn tuples_of_indefinite_length_are_read() {
 }
 
 #[test]
-fn what_is_nested_is_read_alike() {
+fn nested_values_follow_same_decoding_rules() {
     type Nested = (Option<f64>, Vec<Size>, BTreeMap<String, Option<[f64; 1]>>);
     let nested = b"\x9f\x01\x9f\x9f\x01\x02\xff\xff\xbf\x61a\x9f\x03\xff\x61b\xf7\xff\xff";
     let map = BTreeMap::from([("a".to_owned(), Some([3.0])), ("b".to_owned(), None)]);
@@ -158,12 +158,12 @@ fn what_is_nested_is_read_alike() {
 }
 
 #[test]
-fn text_in_pieces_is_read() {
+fn chunked_text_is_read() {
     assert_eq!(<Cbor as Codec<String>>::decode(b"\x7f\x62te\x61a\xff"), Ok("tea".to_owned()));
 }
 
 #[test]
-fn nested_tags_and_open_lists_are_refused_before_the_stack_ends() {
+fn deep_tags_and_indefinite_lists_fail_without_stack_overflow() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(untagged)]
     enum Untagged {

@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn other_manifests_are_refused() {
+    fn invalid_manifests_are_rejected() {
         for manifest in
             ["", "AddItem", "v1", "shop.v.A", "shop.v1x.A", "V1.A", "shop.v1.Größe", "shop.v1.A B"]
         {

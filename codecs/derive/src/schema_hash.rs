@@ -101,7 +101,7 @@ mod tests {
     use super::{canonical_text, hash};
 
     #[test]
-    fn names_order_and_types_are_the_shape() {
+    fn hash_covers_field_names_order_and_types() {
         let same: [DeriveInput; 3] = [
             parse_quote!(
                 struct Item {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn variants_are_part_of_the_shape() {
+    fn hash_covers_variants() {
         let text_of = |input: DeriveInput| canonical_text(&input);
         let text = text_of(parse_quote!(
             enum Order {

@@ -64,7 +64,7 @@ fn json_bytes_are_frozen() {
 }
 
 #[test]
-fn messages_come_back_unchanged() {
+fn messages_round_trip() {
     let registry = CodecRegistry::linked().unwrap();
     registry.require(ORDERS).unwrap();
     assert_eq!(registry.decode::<Order>("json:orders.v1.Order", &encoded(&order())), Ok(order()));
@@ -95,12 +95,12 @@ fn trailing_bytes_are_counted_and_refused() {
 }
 
 #[test]
-fn half_a_surrogate_pair_is_refused() {
+fn unpaired_surrogate_is_rejected() {
     assert!(matches!(decode_error::<String>(br#""\ud800""#), CodecFault::Decode(_)));
 }
 
 #[test]
-fn quoted_input_does_not_swell_the_error() {
+fn error_length_is_bounded_for_large_input() {
     let text = format!(r#"{{"kind":"{}"}}"#, "x".repeat(100_000));
     let CodecFault::Decode(reason) = decode_error::<Line>(text.as_bytes()) else {
         panic!("not refused")

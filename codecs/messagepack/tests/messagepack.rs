@@ -44,7 +44,7 @@ fn messagepack_bytes_are_frozen() {
 }
 
 #[test]
-fn every_byte_behind_a_message_is_counted() {
+fn trailing_bytes_are_counted() {
     // Each tail starts with a marker that is a complete value, requires more bytes, or is reserved.
     for tail in [&b"\xc0"[..], b"\xc3", b"\x91", b"\xcd", b"\xc1", b"\xdd\xff\xff\xff\xff", b"\xa1"]
     {

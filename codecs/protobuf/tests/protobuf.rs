@@ -127,7 +127,7 @@ fn protobuf_bytes_are_frozen() {
 }
 
 #[test]
-fn large_messages_come_back_unchanged() {
+fn large_messages_round_trip() {
     let line = order().lines[1].clone();
     let large = Order { note: Some("ü".repeat(1 << 19)), lines: vec![line; 20_000], ..order() };
     let mut bytes = Vec::new();
@@ -136,7 +136,7 @@ fn large_messages_come_back_unchanged() {
 }
 
 #[test]
-fn deep_nesting_is_refused_before_the_stack_ends() {
+fn deep_nesting_fails_without_stack_overflow() {
     let too_deep = CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH };
     let deep = move || {
         assert_eq!(decode_error::<Nest>(&nested(15_000)), too_deep);
@@ -147,7 +147,7 @@ fn deep_nesting_is_refused_before_the_stack_ends() {
 }
 
 #[test]
-fn nesting_ends_exactly_at_the_limit() {
+fn nesting_limit_is_exact() {
     assert!(<Protobuf as Codec<Nest>>::decode(&nested(Protobuf::MAX_DEPTH)).is_ok());
     let one_more = nested(Protobuf::MAX_DEPTH + 1);
     assert_eq!(decode_error::<Nest>(&one_more), CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH });
@@ -178,7 +178,7 @@ fn invalid_text_is_refused() {
 }
 
 #[test]
-fn cuts_inside_a_field_are_refused() {
+fn truncation_inside_field_is_rejected() {
     let mut bytes = Vec::new();
     codec::encode(&order().lines[1].clone(), &mut bytes).unwrap();
     for length in 1..bytes.len() {
@@ -195,7 +195,7 @@ tellwire::remote_messages! {
 }
 
 #[test]
-fn bytes_behind_a_message_are_more_fields() {
+fn trailing_bytes_are_parsed_as_further_fields() {
     let mut bytes = Vec::new();
     codec::encode(&order().lines[1].clone(), &mut bytes).unwrap();
     let [_] = LINES else { panic!("one entry was declared") };

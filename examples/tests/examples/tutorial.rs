@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 use crate::{TIMEOUT, kill, program};
 
 #[test]
-fn auctions_in_a_file_are_unavailable_until_their_node_restarts() {
+fn file_backed_auctions_are_unavailable_until_node_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("auctions.db");
     let store = file.to_str();
@@ -43,7 +43,7 @@ fn auctions_in_a_file_are_unavailable_until_their_node_restarts() {
 }
 
 #[test]
-fn auctions_in_postgresql_fail_over_when_their_node_is_killed() {
+fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     let Some(server) = Postgres::start().unwrap() else {
         return eprintln!("skipped: PostgreSQL is not installed");
     };

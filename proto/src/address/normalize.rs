@@ -27,7 +27,7 @@ mod tests {
     use crate::address::{Address, Endpoint};
 
     #[test]
-    fn what_people_type_becomes_the_one_spelling() {
+    fn user_input_is_normalized_to_canonical_form() {
         let same = [
             "tcp://web-1.shop:2551",
             " TCP://Web-1.Shop:2551/\r\n",
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unclear_stays_an_error() {
+    fn ambiguous_input_remains_invalid() {
         for text in ["", "web-1", "web-1:2551", "tcp://web-1", "tcp://web-1:", "tcp://a..:1"] {
             assert!(tidy(text).parse::<Endpoint>().is_err(), "{text:?}");
         }

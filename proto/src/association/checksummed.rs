@@ -45,7 +45,7 @@ mod tests {
     use crate::association::control::{ControlPdu, Limits, Welcome, decode_pdu, encode_pdu};
 
     #[test]
-    fn no_flipped_bit_makes_another_node() {
+    fn flipped_bit_never_yields_different_identity() {
         let from = UniqueAddress::new("mem://A@h.test:10".parse().unwrap(), Uid::new(u64::MAX));
         let limits = Limits { max_message: 7 };
         let welcome = Welcome { version: 1, from: from.clone(), limits, registry: 0 };

@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_hello_are_frozen() {
+    fn hello_bytes_are_frozen() {
         let prefix = [ADA, &[7], CHECKSUM, BOB, LIMITS_AND_REGISTRY].concat();
         assert_golden(&identity().hello(bob(), None), &[&prefix[..], &[0]].concat());
         let seen = Some(SeenActivation { uid: Uid::new(3), generation: 300 });
@@ -551,13 +551,13 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_welcome_are_frozen() {
+    fn welcome_bytes_are_frozen() {
         let welcome = ControlPdu::Welcome(identity().welcome());
         assert_golden(&welcome, &[&[0, 1], ADA, &[7], CHECKSUM, LIMITS_AND_REGISTRY].concat());
     }
 
     #[test]
-    fn the_bytes_of_each_refusal_are_frozen() {
+    fn refusal_bytes_are_frozen() {
         let refuse = |refusal| ControlPdu::Refuse(refusal);
         assert_golden(&refuse(Refusal::Version { min: 2, max: 3 }), &[1, 0, 2, 3]);
         assert_golden(&refuse(Refusal::System { system: "A".to_owned() }), &[1, 1, 1, b'A']);
@@ -572,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_the_other_pdus_are_frozen() {
+    fn other_pdu_bytes_are_frozen() {
         let activate = ControlPdu::Activate { generation: 1, received: 70_000 };
         assert_golden(&activate, &[2, 1, 252, 0x70, 0x11, 0x01, 0x00]);
         assert_golden(&ControlPdu::Ping { nonce: 250, received: 0 }, &[3, 250, 0]);
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_credit_are_frozen() {
+    fn credit_bytes_are_frozen() {
         let amount = |messages, bytes| Amount { messages, bytes };
         let grant = Grant { account: 1025, granted: amount(300, 7) };
         let credit = ControlPdu::Credit { grants: vec![grant] };
@@ -607,20 +607,20 @@ mod tests {
     }
 
     #[test]
-    fn the_reasons_on_the_wire_keep_their_order() {
+    fn reason_wire_order_is_frozen() {
         for (index, reason) in (0..).zip(Reason::ALL) {
             assert_golden(&ControlPdu::AskFailed { correlation: 0, reason }, &[7, 0, index]);
         }
     }
 
     #[test]
-    fn bytes_after_a_pdu_are_refused() {
+    fn trailing_bytes_after_pdu_are_rejected() {
         let decoded = decode_pdu::<ControlPdu>(&[6, 0, 0]);
         assert_eq!(decoded, Err(ControlPduError::Trailing { extra: 2 }));
     }
 
     #[test]
-    fn a_pdu_that_is_too_long_is_refused_before_it_is_read() {
+    fn oversized_pdu_is_rejected_before_decoding() {
         let mut bytes = vec![6; MAX_PDU + 1];
         let too_large = Err(ControlPduError::TooLarge { length: MAX_PDU + 1 });
         assert_eq!(decode_pdu::<ControlPdu>(&bytes), too_large);
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_unknown_pdu_is_refused() {
+    fn truncated_or_unknown_pdu_is_rejected() {
         let text_of_2_exabytes = [1, 1, 253, 0, 0, 0, 0, 0, 0, 0, 0x1f];
         let cases: [&[u8]; 6] =
             [&[], &[250], &[1, 250], &[2, 1], &[7, 0, 250], &text_of_2_exabytes];
@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_is_checked_against_the_own_identity() {
+    fn hello_is_validated_against_local_identity() {
         let (acceptor, parse) = (identity(), |text: &str| text.parse::<Address>().unwrap());
         let check = |from: Address, to: Address| {
             let local = UniqueAddress::new(from, Uid::new(1));
@@ -662,7 +662,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(bytes in collection::vec(any::<u8>(), 0..64)) {
+        fn decoder_does_not_panic_on_arbitrary_bytes(bytes in collection::vec(any::<u8>(), 0..64)) {
             if let Ok(pdu) = decode_pdu::<ControlPdu>(&bytes) {
                 prop_assert_eq!(decode_pdu(&encode(&pdu)), Ok(pdu));
             }
@@ -672,7 +672,7 @@ mod tests {
         }
 
         #[test]
-        fn no_change_to_a_good_pdu_makes_the_decoder_panic(
+        fn decoder_does_not_panic_on_corrupted_pdu(
             position in any::<proptest::sample::Index>(),
             byte in any::<u8>(),
         ) {

@@ -104,7 +104,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
-    fn silence_is_asked_about_and_then_fatal() {
+    fn silent_link_is_pinged_then_declared_dead() {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_held_up_asks_first() {
+    fn paused_process_pings_before_declaring_link_dead() {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sides_of_an_idle_link_take_turns() {
+    fn sides_of_idle_link_alternate_pings() {
         let start = Instant::now();
         let mut sides = [Liveness::new(start), Liveness::new(start)];
         let mut pinging_sides = Vec::new();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn any_frame_puts_the_end_off() {
+    fn any_frame_postpones_liveness_timeout() {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         let mut liveness = Liveness::new(start);

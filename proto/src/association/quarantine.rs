@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_incarnation_is_forgotten_first() {
+    fn oldest_incarnation_is_evicted_first() {
         let mut quarantine = Quarantine::default();
         for uid in 0..=CAPACITY as u64 {
             quarantine.fence(Uid::new(uid), FenceCause::Final);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quarantine_that_is_final_is_not_lifted() {
+    fn final_quarantine_is_not_lifted() {
         let mut quarantine = Quarantine::default();
         let entries = [(1, FenceCause::Removed), (2, FenceCause::Final), (1, FenceCause::Removed)];
         entries.into_iter().for_each(|(uid, cause)| quarantine.fence(Uid::new(uid), cause));

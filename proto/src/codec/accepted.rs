@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn more_names_or_bytes_than_may_be_are_refused() {
+    fn list_beyond_name_or_byte_limit_is_rejected() {
         let mut list = Accepted::default();
         for number in 0..MAX_NAMES {
             list.add(&format!("a:x.v1.N{number:05}\n")).unwrap();

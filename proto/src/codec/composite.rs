@@ -526,7 +526,7 @@ mod tests {
     use crate::codec::decode_reply;
 
     #[test]
-    fn made_types_have_different_names() {
+    fn composite_types_have_distinct_manifests() {
         let names = [
             <Result<(), ()>>::MANIFEST,
             <Result<u8, String>>::MANIFEST,
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_made_type_can_be_spelled_as_in_rust() {
+    fn composite_name_is_parsed_from_rust_syntax() {
         let parse = |text: &str| spelled(&format!("json:{text}"));
         let wire_name = |manifest: &str| Some(format!("json:{manifest}"));
         assert_eq!(parse("Result<(), ()>"), wire_name(<Result<(), ()>>::MANIFEST));
@@ -583,7 +583,7 @@ mod tests {
     type Prices = Result<Vec<Option<Price>>, Price>;
 
     #[test]
-    fn a_made_type_has_a_version_for_each_choice_of_its_parts() {
+    fn composite_has_version_for_each_combination_of_part_versions() {
         let name = |kind, parts: &[&str]| name_as_str(&composite_name(kind, parts)).to_owned();
         let list = |part| name("Vec", &[&name("Option", &[part])]);
         let (new, old) = ("made.v2.Price", "made.v1.Price");
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_is_the_one_of_types_without_newer_ones() {
+    fn old_composite_version_encodes_like_old_types_and_round_trips() {
         let prices = || -> Prices { Ok(vec![None, Some(Price(300))]) };
         let euros: Result<Vec<Option<Euros>>, Euros> = Ok(vec![None, Some(Euros(3))]);
         let (mut written, mut expected) = (Vec::new(), Vec::new());
@@ -616,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_an_old_version_costs_no_more_than_its_bytes_justify() {
+    fn old_version_list_rejects_length_that_does_not_match_input() {
         let name = format!("bincode:{}", <Vec<Price>>::ENCODINGS[1][0].manifest());
         let decode = |bytes: &[u8]| {
             decode_reply::<Vec<Price>>(None, &name, bytes).map_err(|error| error.to_string())

@@ -334,7 +334,7 @@ mod tests {
         CodecEntry::new::<Number>(Origin::new("src/number.rs", 7, "shop::number"));
 
     #[test]
-    fn entry_knows_its_names_and_its_type() {
+    fn entry_reports_its_names_and_type() {
         assert_eq!(NUMBER.wire_name(), "bincode:entry.v1.Number");
         assert_eq!(NUMBER.origin().to_string(), "shop::number (src/number.rs:7)");
         assert_eq!(NUMBER.origin().crate_name(), "shop");

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn manifests_of_wrong_bytes_or_length_are_refused() {
+    fn manifests_with_invalid_bytes_or_length_are_rejected() {
         for manifest in ["", "shop.v1.Add Item", "shop:v1.Add", "shop.v1.Größe", "shop.v1.A\n"] {
             assert!(manifest_error(manifest).is_some(), "{manifest}");
         }

@@ -323,7 +323,7 @@ mod tests {
     use super::{CodecFault, MAX_ERROR_TEXT_BYTES};
 
     #[test]
-    fn what_a_parser_says_is_one_short_line() {
+    fn parser_error_is_shortened_to_one_line() {
         let text = format!("a\nb\u{1b}[2J{}", "ü".repeat(10_000));
         for fault in [CodecFault::encode(&text), CodecFault::decode(&text)] {
             let (CodecFault::Encode(text) | CodecFault::Decode(text)) = fault else { panic!() };
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_parser_quotes_is_left_out() {
+    fn quoted_text_is_removed_from_parser_error() {
         for (message, expected) in [
             (
                 r#"invalid type: string "4111 \"x\" 4111", expected u64"#,
@@ -349,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refusal_is_said_to_be_at_a_byte() {
+    fn byte_offset_is_added_only_to_decode_faults() {
         let fault = CodecFault::decode("bad tag 7").at_byte(3);
         assert_eq!(fault, CodecFault::Decode("at byte 3: bad tag 7".to_owned()));
         assert_eq!(CodecFault::TooDeep { limit: 1 }.at_byte(3), CodecFault::TooDeep { limit: 1 });
     }
 
     #[test]
-    fn other_words_stay_as_they_are() {
+    fn unquoted_text_is_unchanged() {
         assert_eq!(CodecFault::decode("bad tag 7"), CodecFault::Decode("bad tag 7".to_owned()));
     }
 }

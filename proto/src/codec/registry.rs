@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_travels_in_parts_and_is_read_back_whole() {
+    fn accepted_list_round_trips_in_parts() {
         for names in [0, 1, 1_000] {
             let registry = registry(names);
             let (parts, is_complete) = registry.parts(512);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_beyond_the_bounds_is_cut_where_peers_would_refuse_it() {
+    fn oversized_accepted_list_is_truncated_at_peer_limit() {
         let (parts, is_complete) = registry(MAX_NAMES).parts(4096);
         let mut accepted = Accepted::default();
         parts.iter().for_each(|part| accepted.add(part).unwrap());

@@ -285,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_written_as_it_is_read() {
+    fn table_round_trips_through_text() {
         let text = "a.v1.A bincode,json 00000000000000ff\nb.v1.B json -\n";
         assert_eq!(table(text).to_string(), text);
         assert_eq!(table("# note\n\nb.v1.B json -").to_string(), "b.v1.B json -\n");
     }
 
     #[test]
-    fn lines_that_cannot_be_read_are_named() {
+    fn parse_error_reports_invalid_line() {
         for line in [
             "a.v1.A json",
             "a.v1.A json - more",
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_old_peers_would_not_understand_is_incompatible() {
+    fn changes_that_break_old_peers_are_incompatible() {
         let before = "a.v1.A json 0000000000000001\nb.v1.B json,cbor -\nc.v1.C json -\n";
         let after = "a.v1.A json 0000000000000002\nb.v1.B cbor -\n";
         let incompatible = |text: &str| (true, text.to_owned());

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_is_kept_out_is_not_absent() {
+    fn refused_node_is_not_reported_as_absent() {
         let missing = about(Code::MemberMissing, &node(1));
         let refused = about(Code::MemberJoinRefused, &node(1));
         assert_wins(&refused, &missing);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_of_a_host_is_hidden_only_by_a_node_on_that_host() {
+    fn host_refusal_is_hidden_only_by_node_on_that_host() {
         let downed = about(Code::MemberDowned, &node(3)).caused_by(Code::TlsPeerCertificate);
         assert_wins(&downed, &refused_host("10.0.0.3", Code::TlsPeerCertificate));
         assert_wins(&downed, &refused_host("10.0.0.3", Code::TlsOwnCertificate));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn unresolved_tie_hides_what_waits_for_it() {
+    fn unresolved_tie_hides_suspended_singleton() {
         let tie = about(Code::ClusterTieUnresolved, Subject::cluster());
         assert_wins(&tie, &about(Code::SingletonSuspended, Subject::singleton("till")));
         assert_both_remain(&tie, &about(Code::SingletonStartFailed, Subject::singleton("till")));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use self::simulation::Simulation;
 
 #[test]
-fn no_shard_is_open_twice_and_in_the_end_all_are_where_they_belong() {
+fn no_shard_is_open_twice_and_placement_converges() {
     let (seeds, time_limit) = seeds();
     let (started_at, first) = (Instant::now(), seeds.start);
     for seed in seeds {

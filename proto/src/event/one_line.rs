@@ -99,7 +99,7 @@ mod tests {
     use super::{MAX_LINE_BYTES, OneLine, brief};
 
     #[test]
-    fn nothing_in_a_text_begins_a_line_or_steers_a_terminal() {
+    fn line_breaks_and_control_characters_are_escaped() {
         let hostile = "a\nb\r\t\u{1b}[1A\u{85}\u{2028}\u{202e}c\u{feff}\u{e0041}";
         let shown = OneLine(hostile).to_string();
         assert_eq!(shown, r"a\nb\r\t\u{1b}[1A\u{85}\u{2028}\u{202e}c\u{feff}\u{e0041}");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_of_all_languages_stay_as_they_are() {
+    fn printable_unicode_is_not_escaped() {
         for text in ["Größe `x` \"y\" C:\\z", "नमस्ते", "می\u{200c}خواهم", "e\u{301}", "👩\u{200d}🌾"]
         {
             assert_eq!(OneLine(text).to_string(), text);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_cut_at_a_whole_character() {
+    fn long_text_is_truncated_at_character_boundary() {
         let shown = OneLine("ü".repeat(10_000)).to_string();
         assert_eq!(shown, "ü".repeat(MAX_LINE_BYTES / 2) + "…");
         assert_eq!(format!("{:#}", OneLine("ü".repeat(10_000))).len(), 20_000);

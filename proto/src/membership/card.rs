@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_one_yields_and_then_the_younger_one() {
+    fn smaller_cluster_dissolves_and_younger_on_tie() {
         use Stance::{Apart, Fixed, Ready, Unsettled};
         let table = [
             ((5, 2, Ready), (9, 3, Ready), true),

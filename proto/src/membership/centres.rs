@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_centre_is_lost_when_half_of_the_watchers_hear_nobody_there() {
+    fn centre_is_unreachable_when_half_of_monitors_reach_no_member() {
         let mut state = three_centres();
         report(&mut state, 1, &[11, 12], Unreachable);
         assert_eq!(lost(&state), [], "one of three may have trouble with its own link");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_watched_any_more_does_not_count_as_heard() {
+    fn unmonitored_member_does_not_count_as_reachable() {
         let mut state = three_centres();
         let moon = Profile::default().with_data_centre(label("moon"));
         (13..=16).for_each(|n| join(&mut state, n, moon.clone(), Up));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_nobody_has_heard_yet_change_nothing() {
+    fn new_member_without_reports_does_not_make_centre_reachable() {
         let mut state = three_centres();
         [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
         let profile = Profile::default().with_data_centre(label("moon"));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn only_watchers_that_are_well_count() {
+    fn exiting_down_and_unreachable_monitors_do_not_count() {
         for status in [Exiting, Down] {
             let mut state = three_centres();
             report(&mut state, 1, &[21], Unreachable);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_data_centres_say_of_each_other_does_not_count() {
+    fn reports_from_other_centres_do_not_count() {
         let mut state = three_centres();
         report(&mut state, 11, &[21], Unreachable);
         report(&mut state, 12, &[21, 1, 2, 3], Unreachable);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_go_or_were_restarted_raise_no_alarm() {
+    fn exiting_down_and_restarted_members_do_not_make_centre_unreachable() {
         for (status, is_lost) in [(Leaving, true), (Exiting, false), (Down, false)] {
             let mut state = three_centres();
             [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_nodes_of_the_first_version() {
+    fn threshold_excludes_nodes_of_first_release() {
         let mut state = three_centres();
         (4..=5).for_each(|n| join(&mut state, n, Profile::default(), Up));
         [1, 2].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_members_that_have_just_joined() {
+    fn threshold_excludes_joining_members() {
         let mut state = three_centres();
         let profile = Profile::default().with_capabilities();
         (4..=5).for_each(|n| join(&mut state, n, profile.clone(), Joining));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn new_members_do_not_take_back_what_older_ones_have_found() {
+    fn centre_stays_unreachable_when_new_monitors_join() {
         let mut state = three_centres();
         [1, 2].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
         let previous = lost_after(&state, &LostCentres::new());
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_five_speak() {
+    fn five_oldest_members_are_monitors() {
         let mut state = Gossip::default();
         (1..=7).rev().for_each(|n| join(&mut state, n, Profile::default(), Up));
         let monitors = monitors(&state, Profile::default().data_centre());

@@ -170,12 +170,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_cluster_converges() {
+    fn empty_cluster_converges() {
         assert!(is_converged(&Gossip::default(), &[]));
     }
 
     #[test]
-    fn only_up_and_leaving_members_must_have_seen_it() {
+    fn only_up_and_leaving_members_must_see_state() {
         for (status, must_see) in [
             (Joining, false),
             (WeaklyUp, false),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_and_is_out_of_reach_has_no_say_any_more() {
+    fn reports_of_unreachable_exiting_observer_are_ignored() {
         let mut state = gossip_of(&[(1, Up), (2, Up), (3, Exiting)]);
         report_unreachable(&mut state, 3, 2);
         mark_seen(&mut state, &[1, 2]);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_confirmed_its_exit_counts_until_it_is_seen_as_exiting() {
+    fn exit_confirmation_has_no_effect_until_member_is_exiting() {
         for status in [Up, Leaving] {
             let mut state = gossip_of(&[(1, Up), (2, status)]);
             mark_seen(&mut state, &[1]);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_member_blocks_unless_it_is_down_or_exiting() {
+    fn unreachable_member_blocks_unless_down_or_exiting() {
         for (status, blocks) in [
             (Joining, true),
             (WeaklyUp, true),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_about_this_node_does_not_block_it() {
+    fn reports_about_local_node_do_not_block_convergence() {
         let mut state = gossip(&[1, 2]);
         mark_seen(&mut state, &[1, 2]);
         report_unreachable(&mut state, 2, 1);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_of_a_downed_observer_does_not_count() {
+    fn reports_of_downed_observer_are_ignored() {
         let mut state = gossip(&[1, 2, 3]);
         mark_seen(&mut state, &[1, 2, 3]);
         report_unreachable(&mut state, 3, 2);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacles_are_named() {
+    fn obstacles_list_blocking_members() {
         let mut state = gossip(&[1, 2, 3]);
         mark_seen(&mut state, &[1]);
         report_unreachable(&mut state, 1, 3);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn other_data_centres_do_not_matter() {
+    fn other_data_centres_do_not_block_convergence() {
         let mut state = gossip(&[1]);
         join_other_centre(&mut state, 2, Up);
         mark_seen(&mut state, &[1]);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_member_of_a_data_centre_waits_for_all_the_others() {
+    fn first_member_of_data_centre_waits_for_all_other_members() {
         for status in [Joining, WeaklyUp, Up, Leaving] {
             let mut state = gossip_of(&[(1, Joining)]);
             join_other_centre(&mut state, 2, status);

@@ -241,7 +241,7 @@ mod tests {
     use crate::membership::tests::{label, unique};
 
     #[test]
-    fn a_refusal_reads_as_a_sentence_that_names_the_settings() {
+    fn join_refusal_message_names_differing_settings() {
         let reason =
             JoinRefusal::Settings { names: vec![label("detector"), label("downing.strategy")] };
         let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why: reason };

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_answers_holds() {
+    fn response_depends_on_clocks_and_seen_sets() {
         let version = |state: &Gossip| Version::of(state);
         let old = base();
         let new = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_compared_for_members_within_reach_only() {
+    fn status_is_accepted_only_from_reachable_members() {
         let mut local = base();
         let compare = |local: &Gossip, from| {
             let receiver = Receiver { own: &unique(1), local, mark: OwnMark::Give };
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_version_merges_the_marks() {
+    fn equal_version_merges_seen_marks() {
         let mut remote = base();
         remote.mark_seen(&unique(2), OwnMark::Give);
         let received = receive(&base(), &remote).unwrap();
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_version_is_answered_with_the_newer() {
+    fn older_version_is_answered_with_local_state() {
         let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let received = receive(&local, &base()).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Kept, Exchange::SendState));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_taken_and_the_mark_sent_back() {
+    fn newer_version_is_adopted_and_seen_mark_is_sent_back() {
         let remote = changed(2, |state| advance_to(state, 3, MemberStatus::Leaving));
         let received = receive(&base(), &remote).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Taken, Exchange::SendState));
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_busy_with_its_exit_neither_marks_nor_answers() {
+    fn node_running_exit_tasks_neither_marks_nor_replies() {
         let remote = changed(2, |state| advance_to(state, 1, MemberStatus::Exiting));
         let receiver = Receiver { own: &unique(1), local: &base(), mark: OwnMark::Withhold };
         let received = receiver.receive(envelope(2, 1, &remote)).unwrap();
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn hearing_of_a_removal_makes_no_version_of_its_own() {
+    fn merging_removal_creates_no_new_version() {
         let local = changed(3, |_| {});
         let mut remote = changed(2, |state| advance_to(state, 3, MemberStatus::Down));
         remote.remove(&unique(3), NOW).unwrap();
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_a_removed_member_that_its_remover_missed_makes_a_new_version() {
+    fn merging_missed_change_of_removed_member_creates_new_version() {
         let local = changed(3, |state| advance_to(state, 2, MemberStatus::Leaving));
         let mut remote = base();
         remote.remove(&unique(3), NOW).unwrap();
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_that_puts_members_back_is_corrected() {
+    fn newer_version_that_reverts_status_is_corrected() {
         let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let mut remote = gossip(&[1, 2, 3]);
         (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_that_brings_back_a_removed_member_is_corrected() {
+    fn newer_version_that_restores_removed_member_is_corrected() {
         let local = changed(1, |state| state.remove(&unique(3), NOW).unwrap());
         let mut remote = gossip(&[1, 2, 3]);
         (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_from_strangers_and_the_unreachable_is_refused() {
+    fn gossip_from_unknown_or_unreachable_sender_is_refused() {
         let receiver = Receiver { own: &unique(1), local: &base(), mark: OwnMark::Give };
         let refused = receiver.receive(envelope(9, 1, &base()));
         assert_eq!(refused, Err(Refusal::UnknownSender { from: unique(9) }));
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn others_cannot_remove_this_node_but_can_down_it() {
+    fn gossip_can_down_but_not_remove_local_node() {
         assert_eq!(receive(&base(), &gossip(&[2, 3])), Err(Refusal::WithoutMe));
         let removed = changed(2, |state| state.remove(&unique(1), NOW).unwrap());
         assert_eq!(receive(&base(), &removed), Err(Refusal::BuriesMe));
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn others_cannot_speak_for_this_node() {
+    fn forged_changes_and_reports_of_local_node_are_refused() {
         let forged = changed(1, |_| {});
         let refused = Refusal::ForgedChanges { claimed: 2, made: 1 };
         assert_eq!(receive(&base(), &forged), Err(refused));
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_node_has_said_cannot_be_unsaid() {
+    fn gossip_cannot_revert_reports_of_local_node() {
         let local = changed(1, |state| {
             state.observe(&unique(1), &unique(3), ReachabilityStatus::Unreachable).unwrap();
         });

@@ -954,14 +954,14 @@ mod tests {
     }
 
     #[test]
-    fn the_only_seed_forms_at_once() {
+    fn only_seed_forms_cluster_immediately() {
         let (mut joiner, _) = start(1, &[1, 1]);
         assert_eq!(steps(&mut joiner), [JoinStep::Form]);
         assert_eq!(joiner.poll_timeout(), None);
     }
 
     #[test]
-    fn a_seed_is_said_to_be_in_no_cluster_only_while_it_says_so() {
+    fn progress_counts_seed_as_non_member_until_reply_expires() {
         let (mut joiner, now) = start(2, &[1, 2]);
         joiner.handle_nack(now, &unique(1));
         let progress = |seconds| joiner.progress(now + SECOND * seconds).unwrap().to_string();
@@ -972,7 +972,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_seed_forms_when_all_others_are_none_or_silent() {
+    fn first_seed_forms_when_others_are_non_members_or_silent() {
         let (mut joiner, now) = start(1, &[1, 2, 3]);
         let expected = [JoinStep::SendInitJoin(address(2)), JoinStep::SendInitJoin(address(3))];
         assert_eq!(steps(&mut joiner), expected);
@@ -990,7 +990,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lets_nobody_in_any_more_is_no_company_for_that() {
+    fn member_that_rejects_join_does_not_count_toward_formation() {
         let (mut joiner, now) = start(1, &[2, 3]);
         let former = [1, 2, 3].map(address).into();
         let rejoin = super::RejoinState::new(address(1), CLUSTER, former, SECOND * 4);
@@ -1012,7 +1012,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_form_a_cluster_yet_asks_again_in_the_next_round() {
+    fn node_without_formation_permit_retries_next_round() {
         let (mut joiner, now) = start(1, &[1, 2]);
         for round in 0..3 {
             let now = now + SECOND * round;
@@ -1025,7 +1025,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_that_refuses_holds_the_first_one_up_and_a_stranger_does_not() {
+    fn refusal_blocks_first_seed_only_if_sent_by_seed() {
         let (mut joiner, now) = start(1, &[1, 2]);
         joiner.handle_contact(&address(9));
         joiner.handle_refused(now, &unique(9), &JoinRefusal::Full);
@@ -1040,7 +1040,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_finds_itself_behind_a_seed_forms_once_nobody_else_turns_up() {
+    fn node_resolved_from_seed_name_forms_after_seed_timeout() {
         let (mut joiner, now) = start(1, &[9]);
         joiner.handle_resolved_seeds(now, vec![address(1)], vec![address(9)]);
         assert!(!advance(&mut joiner, now, now + SECOND * 4).contains(&JoinStep::Form));
@@ -1055,7 +1055,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_asked_again_and_have_no_say() {
+    fn seed_names_are_retried_but_do_not_block_formation() {
         let (mut joiner, now) = start(1, &[1, 9]);
         joiner.handle_resolved_seeds(now, vec![address(1), address(2)], vec![address(9)]);
         let sent = advance(&mut joiner, now, now + SECOND);
@@ -1068,7 +1068,7 @@ mod tests {
     }
 
     #[test]
-    fn another_seed_never_forms() {
+    fn only_first_seed_forms_cluster() {
         let (mut joiner, now) = start(2, &[1, 2, 3]);
         joiner.handle_nack(now, &unique(1));
         joiner.handle_nack(now, &unique(3));
@@ -1077,7 +1077,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_ack_wins_and_is_given_up_for_another() {
+    fn first_ack_wins_until_join_times_out() {
         let (mut joiner, now) = start(3, &[1, 2]);
         joiner.handle_ack(now, &unique(2), CLUSTER);
         assert_eq!(joiner.pending_join(), None, "what it says of itself may be lost");
@@ -1094,7 +1094,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_seed_that_has_heard_of_a_cluster_takes_no_silence_for_its_end() {
+    fn first_seed_does_not_form_on_silence_after_seeing_cluster() {
         let (mut joiner, now) = start(1, &[1, 2]);
         joiner.handle_ack(now, &unique(2), CLUSTER);
         joiner.handle_ack(now, &unique(2), CLUSTER);

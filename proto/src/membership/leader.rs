@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_by_address_and_status_leads() {
+    fn leader_is_chosen_by_status_then_address() {
         type Statuses = &'static [(u16, MemberStatus)];
         let cases: [(Statuses, Option<u16>); 12] = [
             (&[], None),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_of_a_break_has_its_leader() {
+    fn each_side_of_partition_has_own_leader() {
         let mut state = gossip_of(&[(1, Up), (2, Up), (3, Up)]);
         report_unreachable(&mut state, 2, 1);
         report_unreachable(&mut state, 3, 1);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_has_its_own_leader() {
+    fn each_role_has_own_leader() {
         let mut state = gossip_of(&[(1, Up), (2, Up)]);
         let backend = Profile::default().with_roles([label("backend")]).unwrap();
         join(&mut state, 3, backend, Up);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_centre_has_its_own_leader() {
+    fn each_data_centre_has_own_leader() {
         let mut state = gossip_of(&[(2, Up), (3, Up)]);
         join(&mut state, 1, moon(), Up);
         assert_eq!(leader_of(&state, 3), Some(unique(2)));
@@ -319,20 +319,20 @@ mod tests {
     }
 
     #[test]
-    fn the_first_node_of_all_gets_the_first_number() {
+    fn first_member_gets_first_up_number() {
         let plan = planned(&gossip_of(&[(1, Joining)]), &[], &Minimum::default());
         assert_eq!(plan.promote, [(unique(1), number(1))]);
     }
 
     #[test]
-    fn those_who_enter_are_numbered_above_the_youngest_in_the_order_of_addresses() {
+    fn promoted_members_get_next_up_numbers_in_address_order() {
         let state = gossip_of(&[(7, Up), (8, Up), (4, WeaklyUp), (2, Joining)]);
         let plan = planned(&state, &[], &Minimum::default());
         assert_eq!(plan.promote, [(unique(2), number(3)), (unique(4), number(4))]);
     }
 
     #[test]
-    fn each_data_centre_gives_numbers_to_its_own_above_those_of_all() {
+    fn local_promotions_are_numbered_above_all_data_centres() {
         let mut state = gossip_of(&[(1, Up), (2, Joining)]);
         join(&mut state, 3, moon(), Up);
         join(&mut state, 4, moon(), Joining);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_comes_up_before_there_are_enough() {
+    fn no_member_is_promoted_below_minimum_size() {
         let mut state = gossip_of(&[(1, Joining), (2, Joining)]);
         let three = Minimum { members: 3, ..Minimum::default() };
         assert!(planned(&state, &[], &three).is_empty());
@@ -363,13 +363,13 @@ mod tests {
     }
 
     #[test]
-    fn leaving_members_exit_even_the_leader() {
+    fn leaving_members_including_leader_move_to_exiting() {
         let plan = planned(&gossip_of(&[(1, Leaving), (2, Up)]), &[], &Minimum::default());
         assert_eq!(plan, Plan { exit: vec![unique(1)], ..Plan::default() });
     }
 
     #[test]
-    fn only_those_whose_end_is_certain_are_removed() {
+    fn down_or_exiting_members_are_removed_once_unreachable_or_confirmed() {
         use MemberStatus::Removed;
         for status in MemberStatus::ALL.into_iter().filter(|status| *status != Removed) {
             for (is_lost, has_confirmed) in [(false, false), (false, true), (true, false)] {
@@ -390,14 +390,14 @@ mod tests {
     }
 
     #[test]
-    fn a_downed_observer_alone_does_not_get_a_member_removed() {
+    fn report_of_downed_observer_does_not_cause_removal() {
         let mut state = gossip_of(&[(1, Up), (2, Down), (3, Down)]);
         report_unreachable(&mut state, 2, 3);
         assert_eq!(planned(&state, &[], &Minimum::default()).remove, []);
     }
 
     #[test]
-    fn who_is_exiting_in_another_data_centre_has_its_time() {
+    fn exiting_member_of_other_data_centre_is_left_to_its_leader() {
         let mut state = gossip_of(&[(1, Up)]);
         join(&mut state, 2, moon(), Exiting);
         join(&mut state, 3, moon(), Down);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn without_convergence_joining_members_within_reach_become_weakly_up() {
+    fn reachable_joining_members_become_weakly_up_without_convergence() {
         let mut state = gossip_of(&[(1, Up), (2, Joining), (3, Joining), (4, Leaving)]);
         join(&mut state, 5, moon(), Joining);
         report_unreachable(&mut state, 1, 3);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_carried_out_in_one_change() {
+    fn plan_is_applied_in_single_change() {
         let mut state = gossip_of(&[(1, Up), (2, Joining), (3, Leaving), (4, Down)]);
         report_unreachable(&mut state, 1, 4);
         let plan = planned(&state, &[], &Minimum::default());
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_for_another_state_is_refused() {
+    fn plan_for_another_state_is_refused() {
         let plan = planned(&gossip_of(&[(1, Joining)]), &[], &Minimum::default());
         assert!(plan.apply(&mut Gossip::default(), NOW).is_err());
         assert!(plan.apply(&mut gossip_of(&[(1, Leaving)]), NOW).is_err());

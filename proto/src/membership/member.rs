@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_transitions_of_the_table_are_allowed() {
+    fn only_listed_transitions_are_allowed() {
         let allowed = [
             (Joining, vec![WeaklyUp, Up, Leaving, Down, Removed]),
             (WeaklyUp, vec![Up, Leaving, Down, Removed]),
@@ -340,14 +340,14 @@ mod tests {
     }
 
     #[test]
-    fn every_transition_leads_further_along() {
+    fn transitions_only_move_forward() {
         for from in MemberStatus::ALL {
             assert!(from.successors().iter().all(|to| *to > from), "from {from}");
         }
     }
 
     #[test]
-    fn a_member_comes_up_only_with_a_number() {
+    fn promotion_to_up_requires_up_number() {
         let mut member = Member::joining(unique(1), Profile::default());
         let forbidden = MemberError::Forbidden { from: Joining, to: Up };
         assert_eq!(member.advance(Up), Err(forbidden));
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_contradict_each_other_are_refused() {
+    fn inconsistent_status_and_up_number_are_rejected() {
         for (status, up) in [(Joining, Some(1)), (WeaklyUp, Some(1)), (Up, None), (Removed, None)] {
             let up_number = up.map(number);
             let built = Member::from_parts(unique(1), status, up_number, Profile::default());
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_up_number_is_older() {
+    fn smaller_up_number_is_older() {
         let older = member(9, Up, Some(1));
         let younger = member(2, Up, Some(2));
         let not_up = member(1, Joining, None);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn age_means_nothing_across_data_centres() {
+    fn age_is_not_comparable_across_data_centres() {
         let remote_profile = Profile::default().with_data_centre("moon".parse().unwrap());
         let remote = Member::from_parts(unique(2), Up, Some(number(2)), remote_profile).unwrap();
         let local = member(1, Up, Some(1));
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn age_survives_a_merge_with_a_report_that_never_saw_it_up() {
+    fn merge_keeps_up_number_missing_from_later_report() {
         let up = member(1, Up, Some(4));
         let leaving = member(1, Leaving, None);
         assert_eq!(up.merge(&leaving), member(1, Leaving, Some(4)));

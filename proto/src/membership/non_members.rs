@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_waits_for_its_own_number_and_not_for_ever() {
+    fn claim_needs_matching_challenge_reply_and_expires() {
         let (mut non_members, now) = (NonMembers::default(), Instant::now());
         assert!(non_members.handle_claim(now, (CLUSTER, 1), pdu_from(unique(1))));
         assert!(!non_members.handle_claim(now, (CLUSTER, 2), pdu_from(unique(1))));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_there_are_they_have_a_bounded_room() {
+    fn tables_are_bounded() {
         let (mut non_members, now) = (NonMembers::default(), Instant::now());
         for uid in 0..10_000 {
             let node = UniqueAddress::new(unique(1).address().clone(), Uid::new(uid));

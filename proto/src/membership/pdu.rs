@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_frozen() {
+    fn encoding_matches_golden_bytes() {
         for (pdu, golden) in samples().iter().zip(GOLDEN) {
             let summary = r"\x08BOB\x01\x01\x11mem://Test@node:2\x02";
             let golden = golden.replace("CARD", summary);
@@ -431,14 +431,14 @@ mod tests {
     }
 
     #[test]
-    fn every_pdu_survives_its_spelling() {
+    fn every_pdu_round_trips() {
         for pdu in samples() {
             assert_eq!(decode(&bytes(&pdu)), Ok(pdu));
         }
     }
 
     #[test]
-    fn bytes_after_a_pdu_are_refused() {
+    fn trailing_bytes_are_rejected() {
         for pdu in samples() {
             let mut bytes = bytes(&pdu);
             bytes.push(0);
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pdu_cut_short_is_refused() {
+    fn truncated_pdu_is_rejected() {
         for pdu in samples() {
             let bytes = bytes(&pdu);
             for end in 0..bytes.len() {
@@ -458,13 +458,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pdu_beyond_the_limit_is_refused_unread() {
+    fn oversized_pdu_is_rejected_before_decoding() {
         let long = vec![0; MAX_PDU + 1];
         assert_eq!(decode(&long), Err(PduError::TooLong { length: MAX_PDU + 1 }));
     }
 
     #[test]
-    fn a_refused_pdu_leaves_the_buffer_as_it_was() {
+    fn failed_encode_leaves_buffer_unchanged() {
         let mut form = GossipForm::from(&state());
         form.seen = vec![0; MAX_PDU];
         let pdu = MembershipPdu::Welcome {
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_reserves_nothing() {
+    fn forged_length_prefix_does_not_allocate() {
         // A Welcome whose list of profiles claims 2^32 - 1 elements.
         let mut hostile = bytes(&MembershipPdu::InitJoinNack { from: unique(1) });
         hostile[0] = 4;
@@ -491,7 +491,7 @@ mod tests {
         #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn no_bytes_upset_a_reader(bytes in vec(any::<u8>(), 0..400), kind in 0..17u8) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in vec(any::<u8>(), 0..400), kind in 0..17u8) {
             decode_and_validate(&bytes);
             // A random first byte is rarely a valid variant tag, so also try a prefix that is
             // usually valid.
@@ -499,7 +499,7 @@ mod tests {
         }
 
         #[test]
-        fn no_broken_pdu_upsets_a_reader(
+        fn decoding_corrupted_pdu_does_not_panic(
             state in any_gossip(), index in any::<usize>(), byte in any::<u8>(),
         ) {
             let gossip = Box::new(GossipForm::from(&state));
@@ -514,7 +514,7 @@ mod tests {
         }
 
         #[test]
-        fn a_state_survives_the_wire(state in any_gossip()) {
+        fn gossip_state_round_trips(state in any_gossip()) {
             let mut bytes = Vec::new();
             Bincode::encode(&GossipForm::from(&state), &mut bytes).unwrap();
             let form: GossipForm = Bincode::decode(&bytes).unwrap();

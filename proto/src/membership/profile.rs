@@ -250,7 +250,7 @@ mod tests {
     use crate::codec::{Bincode, Codec};
 
     #[test]
-    fn a_label_is_short_and_plain() {
+    fn label_length_and_characters_are_validated() {
         for good in ["a", "dc-1", "1.2.3+build", &"x".repeat(MAX_LABEL_BYTES)] {
             assert_eq!(good.parse::<Label>().unwrap().as_str(), good);
         }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn default_labels_keep_their_own_rule() {
+    fn default_labels_are_valid() {
         let profile = Profile::default();
         for label in [profile.app_version(), profile.data_centre()] {
             assert_eq!(label.as_str().parse().as_ref(), Ok(label));
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_of_a_version_is_a_role_that_users_do_not_see() {
+    fn capability_roles_are_hidden_from_users() {
         let backend: Label = "backend".parse().unwrap();
         let profile = Profile::default().with_roles([backend.clone()]).unwrap().with_capabilities();
         assert!(profile.supports_v2() && !Profile::default().supports_v2());
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_roles_are_refused_here_and_from_the_wire() {
+    fn too_many_roles_are_rejected_by_builder_and_decoder() {
         let roles = |count: usize| (0..count).map(|n| format!("r{n}").parse::<Label>().unwrap());
         assert!(Profile::default().with_roles(roles(MAX_ROLES)).is_ok());
         let result = Profile::default().with_roles(roles(MAX_ROLES + 1));

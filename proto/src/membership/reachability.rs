@@ -351,14 +351,14 @@ mod tests {
     }
 
     #[test]
-    fn finding_everybody_reachable_is_no_news() {
+    fn reachable_report_leaves_empty_table_unchanged() {
         let mut empty = Reachability::default();
         assert!(!change(&mut empty, 1, 2, Reachable));
         assert_eq!(empty, Reachability::default());
     }
 
     #[test]
-    fn the_last_complaint_withdrawn_leaves_only_the_count() {
+    fn withdrawing_last_failure_report_keeps_only_version() {
         let mut table = table(&[(1, 2, Unreachable), (1, 3, Unreachable), (1, 2, Reachable)]);
         assert_eq!(table.records().count(), 2, "rows go when all of them are Reachable");
         assert!(change(&mut table, 1, 3, Reachable));
@@ -367,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn a_first_good_word_is_recorded_beside_complaints() {
+    fn reachable_report_is_recorded_alongside_failure_reports() {
         let table = table(&[(1, 2, Unreachable), (1, 3, Reachable)]);
         assert_eq!(table.records().count(), 2);
         assert_eq!(owned(table.all_unreachable()), nodes(&[2]));
     }
 
     #[test]
-    fn repeating_a_statement_is_no_news() {
+    fn repeated_report_changes_nothing() {
         let mut table = table(&[(1, 2, Unreachable)]);
         assert!(!change(&mut table, 1, 2, Unreachable));
         assert_eq!(table.version_of(&unique(1)), 1);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_severe_statement_counts() {
+    fn aggregate_is_most_severe_status() {
         let table = table(&[(1, 4, Unreachable), (2, 4, Terminated), (3, 5, Unreachable)]);
         assert_eq!(table.aggregate(&unique(4)), Terminated);
         assert_eq!(table.aggregate(&unique(5)), Unreachable);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_name_observers_and_subjects() {
+    fn queries_return_observers_and_subjects() {
         let table = table(&[(1, 4, Unreachable), (2, 4, Terminated), (2, 5, Unreachable)]);
         assert_eq!(owned(table.all_unreachable()), nodes(&[4, 5]));
         assert_eq!(owned(table.unreachable_from(&unique(1))), nodes(&[4]));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_node_forgets_it_as_observer_and_as_subject() {
+    fn remove_drops_node_as_observer_and_subject() {
         let mut table = table(&[(1, 2, Unreachable), (2, 3, Unreachable), (3, 1, Unreachable)]);
         table.remove(&unique(2));
         assert_eq!(owned(table.all_unreachable()), nodes(&[1]));
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn all_rows_of_the_later_count_win_as_a_whole() {
+    fn merge_takes_all_rows_of_higher_version() {
         let early = table(&[(1, 2, Unreachable)]);
         let late = table(&[(1, 2, Unreachable), (1, 3, Unreachable), (1, 2, Reachable)]);
         let merged = early.merge(&late, |_| true);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_withdrawn_complaint_does_not_come_back() {
+    fn merge_does_not_restore_withdrawn_report() {
         let early = table(&[(1, 2, Unreachable)]);
         let late = table(&[(1, 2, Unreachable), (1, 2, Reachable)]);
         assert!(early.merge(&late, |_| true).is_reachable(&unique(2)));
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_keeps_nothing_of_nodes_that_are_not_allowed() {
+    fn merge_drops_disallowed_nodes() {
         let left = table(&[(1, 2, Unreachable), (1, 3, Unreachable)]);
         let right = table(&[(3, 1, Unreachable)]);
         let merged = left.merge(&right, |node| *node != unique(3));
@@ -473,7 +473,7 @@ mod tests {
         }
 
         #[test]
-        fn terminated_survives_any_later_words_of_its_observer(
+        fn terminated_survives_later_reports_by_same_observer(
             before in any_table(), later in vec((1..5u16, any_status()), 0..10),
         ) {
             let mut after = before;
@@ -486,7 +486,7 @@ mod tests {
         }
 
         #[test]
-        fn rows_never_speak_well_only(table in any_table()) {
+        fn observer_rows_are_empty_or_contain_failure(table in any_table()) {
             for (observer, version) in table.versions() {
                 let mut rows = table.records().filter(|row| row.observer == observer).peekable();
                 prop_assert!(rows.peek().is_none() || rows.any(|row| row.status != Reachable));

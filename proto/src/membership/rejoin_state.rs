@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_for_no_turn_of_one_that_its_cluster_had_removed() {
+    fn previously_removed_node_takes_no_precedence() {
         let (former, now) = ((2..=3).map(address).collect(), Instant::now());
         let mut node = RejoinState::new(address(2), OLD, former, 3 * SECOND);
         for other in [1, 3] {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn it_joins_only_where_it_reaches_whom_it_would_meet() {
+    fn joins_only_when_all_contacts_are_reachable() {
         let (mut node, now) = rejoin_state();
         node.answers.handle_summary(now, summary(NEW, 3, &[1, 2, 3]));
         node.answers.handle_answer(now, &address(3), member(3, NEW));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_the_first_version_names_nobody_and_is_enough() {
+    fn answer_of_v1_member_suffices_without_summary() {
         let (mut node, now) = rejoin_state();
         assert!(node.answers.should_request_summary(OLD));
         node.answers.handle_answer(now, &address(4), member(4, OLD));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_clusters_it_joins_the_larger_one() {
+    fn joins_largest_cluster() {
         let (mut node, now) = rejoin_state();
         for (n, cluster, size) in [(3, OLD, 1), (4, NEW, 2), (5, ClusterId::new(9), 1)] {
             node.answers.handle_summary(now, summary(cluster, size, &[n]));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_outside_tell_each_other_gives_way_to_what_members_say() {
+    fn summary_from_member_overrides_summary_from_non_member() {
         let (mut node, now) = rejoin_state();
         let (outdated, current) = (summary(OLD, 4, &[1, 3, 4, 5]), summary(OLD, 2, &[3, 4]));
         let current = Card { speaker: unique(3), ..current };
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_sides_with_one_id_it_joins_the_larger_one() {
+    fn joins_larger_side_of_split_cluster() {
         let (mut node, now) = rejoin_state();
         let smaller = Card { speaker: unique(4), ..summary(OLD, 1, &[4]) };
         for summary in [smaller.clone(), summary(OLD, 2, &[1, 3]), smaller] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_others_only_of_a_cluster_that_it_reaches_itself() {
+    fn forwards_summary_only_of_reachable_cluster() {
         let (mut node, now) = rejoin_state();
         node.answers.handle_summary(now, summary(NEW, 2, &[1, 3]));
         assert_eq!(node.answers.reachable_summary(now), None);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_heard_of_a_cluster_shows_that_it_is_there_and_replaces_nothing() {
+    fn forwarded_summary_blocks_formation_and_keeps_known_contacts() {
         let (mut node, now) = rejoin_state();
         node.answers.handle_summary_from(now, &address(3), summary(NEW, 2, &[1, 3]));
         let later = now + 2 * SECOND;
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_not_answered_yet_may_be_in_a_cluster() {
+    fn silent_nodes_get_grace_period() {
         let (mut node, now) = rejoin_state();
         for n in [3, 4] {
             node.answers.handle_answer(now, &address(n), Answer::Unjoined);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_those_that_return_forms_a_cluster_and_only_if_there_is_none() {
+    fn lowest_rejoining_node_forms_cluster_only_if_none_exists() {
         let (mut node, now) = rejoin_state();
         node.answers.handle_answer(now, &address(1), Answer::Unjoined);
         node.answers.handle_answer(now, &address(3), Answer::Rejoining(OLD));

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ring_of_six_is_that_of_the_tables() {
+    fn selection_in_six_member_ring_matches_golden_table() {
         let table = [
             ("a", "bcdf"),
             ("b", "cdef"),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_ring_is_frozen() {
+    fn ring_order_is_stable_across_versions() {
         // If two versions disagreed on the order, some members of a mixed cluster would be
         // unmonitored.
         assert_eq!(position(&node('a')), GOLDEN_POSITION_OF_A);
@@ -170,7 +170,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_member_is_monitored_by_as_many_as_it_monitors(size in 2..40usize, count in 1..12usize) {
+        fn every_member_has_same_number_of_monitors(size in 2..40usize, count in 1..12usize) {
             let members: BTreeSet<_> = numbered(size).collect();
             let count = NonZeroUsize::new(count).unwrap();
             let mut monitors: BTreeMap<_, usize> = BTreeMap::new();
@@ -187,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn enough_reachable_ones_are_monitored_whoever_is_unreachable(
+        fn enough_reachable_members_are_always_monitored(
             lost in (2..40usize).prop_flat_map(|size| proptest::collection::vec(any::<bool>(), size)),
             count in 1..12usize,
         ) {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_is_kept_is_the_one_that_is_made_anew() {
+    fn updated_ring_matches_rebuilt_ring() {
         let (all, three) = (numbered(40).collect::<Vec<_>>(), NonZeroUsize::new(3).unwrap());
         let mut ring = Ring::default();
         for (first, last) in [(0, 10), (5, 30), (20, 40), (0, 40), (7, 8), (0, 0), (1, 12)] {

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn no_order_changes_who_is_first() {
+    fn join_command_never_changes_first_seed() {
         assert_eq!(all(&[1, 2, 1], &[]), [1, 2]);
         assert_eq!(all(&[1, 2], &[9, 2]), [1, 2, 9]);
         assert_eq!(all(&[1, 2], &[3, 2]), [1, 2, 3]);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_has_room_beside_as_many_seeds_as_a_node_may_have() {
+    fn manual_seeds_fit_when_seed_list_is_full() {
         let full_list: Vec<u16> = (1..=64).collect();
         let all = all(&full_list, &[99]);
         assert_eq!((all.len(), all[0], all[63]), (64, 1, 99));

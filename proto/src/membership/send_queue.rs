@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_gossip_gives_way_first() {
+    fn full_queue_drops_oldest_gossip_first() {
         let mut send_queue = SendQueue::new(2);
         for entry in [PendingSend::Status(unique(2)), nack(3), nack(4), nack(5)] {
             send_queue.push(entry);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_waits_once_until_it_is_taken() {
+    fn queued_state_is_deduplicated_until_dequeued() {
         let mut send_queue = SendQueue::new(9);
         for _ in 0..2 {
             send_queue.push(PendingSend::State(unique(2)));

@@ -471,12 +471,12 @@ mod tests {
     use crate::membership::shared_settings::{Admission, VALUE_SEPARATOR};
 
     #[test]
-    fn the_defaults_are_within_their_ranges() {
+    fn defaults_are_valid() {
         assert_eq!(ClusterSettings::default().check(), Ok(()));
     }
 
     #[test]
-    fn each_preset_is_within_its_ranges_and_slower_than_the_one_before() {
+    fn presets_are_valid_and_increasingly_slow() {
         let presets = [ClusterSettings::local(), ClusterSettings::lan(), ClusterSettings::wan()];
         let times = presets.map(|preset| {
             assert_eq!(preset.check(), Ok(()));
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_that_nodes_compare_are_frozen() {
+    fn shared_setting_texts_are_stable_across_versions() {
         let texts = |settings: ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let shared: BTreeMap<Label, Label> = settings.shared(strategy).into();
             let texts = shared.iter().filter(|(name, _)| !name.as_str().contains(VALUE_SEPARATOR));
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_spelled_as_ever() {
+    fn duration_format_matches_debug_output() {
         for nanos in
             [0, 1, 999, 1_000, 1_500, 200_000_000, 999_999_999, 1_500_000_000, 90_000_000_001]
         {
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_knob_out_of_its_range_is_named() {
+    fn check_names_out_of_range_setting() {
         let mut settings = ClusterSettings::default();
         settings.join.ask_interval = Duration::ZERO;
         let result = settings.check();
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_differ_in_the_detector_and_in_downing_only() {
+    fn detector_and_downing_must_match_but_gossip_may_differ() {
         let base = ClusterSettings::default();
         let names = |other: &ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let required = base.shared(&KeepMajority::default());
@@ -591,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_makes_a_label_and_different_texts_different_ones() {
+    fn distinct_texts_yield_distinct_labels() {
         let labels = ["", "a b", "{}", "ü", &"x".repeat(65), &"x".repeat(66)].map(label);
         let distinct: std::collections::BTreeSet<_> = labels.iter().collect();
         assert_eq!(distinct.len(), labels.len());

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_compared_by_what_the_cluster_requires() {
+    fn only_required_settings_are_compared() {
         let required = settings(&[("codec", "v1"), ("downing", "majority")]);
         let compatible = settings(&[("codec", "v1"), ("downing", "majority"), ("own", "x")]);
         assert_eq!(compatible.check(&required), Admission::Granted);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn later_versions_compare_the_values_that_both_know() {
+    fn newer_versions_compare_only_common_values() {
         let required = settings(&[("a", "old-text"), ("a+x", "1"), ("a+y", "2"), ("b+x", "3")]);
         let compatible = settings(&[("a", "new-text"), ("a+x", "1"), ("a+z", "9")]).with_version();
         assert_eq!(compatible.check(&required), Admission::Granted);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_differ_are_named_as_they_are_typed() {
+    fn differences_are_described_in_config_syntax() {
         let shared = |strategy: &dyn DowningStrategy| ClusterSettings::default().shared(strategy);
         let oldest = shared(&KeepOldest::new(Alone::Keep).with_role("db"));
         let description = oldest.describe_differences(&shared(&KeepMajority::default())).unwrap();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_settings_are_refused() {
+    fn too_many_settings_are_rejected() {
         let many = |count: usize| {
             let pairs = (0..count).map(|n| (label(&format!("s{n}")), label("v")));
             SharedSettings::try_from(pairs.collect::<BTreeMap<_, _>>())

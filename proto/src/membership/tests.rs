@@ -363,7 +363,7 @@ proptest! {
     #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn whatever_happens_versions_are_unique_and_those_left_agree(
+    fn versions_are_unique_and_surviving_nodes_converge(
         events in vec(any_event(), 0..60),
     ) {
         let mut cluster = Cluster::new();

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_age_counts_from_when_a_node_has_heard_of_it_whatever_the_date() {
+    fn age_counts_from_receipt_regardless_of_timestamp() {
         let (mut expiry, now) = (TombstoneExpiry::default(), Instant::now());
         expiry.handle_state(now, &tombstones(&[(1, 0), (2, 1_000_000)]), DAY);
         expiry.handle_state(now + HOUR, &tombstones(&[(1, 0), (2, 1_000_000), (3, 50)]), DAY);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_finds_as_it_comes_in_is_as_old_as_it_says_but_for_an_hour() {
+    fn initial_tombstones_expire_by_timestamp_after_at_least_one_hour() {
         let (mut expiry, now) = (TombstoneExpiry::default(), Instant::now());
         let time = RemovalTime::since_1970(HOUR * 100);
         let initial = tombstones(&[(1, 0), (2, 90), (3, 200)]);

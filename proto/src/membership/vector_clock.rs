@@ -199,7 +199,7 @@ mod tests {
     use crate::membership::tests::{clock, unique};
 
     #[test]
-    fn keys_are_the_same_on_every_machine() {
+    fn node_key_matches_golden_value() {
         let ada = "tcp://Chat@10.0.0.1:2551#00000000deadbeef".parse().unwrap();
         assert_eq!(NodeKey::of(&ada).get(), 0xb8c4_1d66_6576_1f44);
     }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_compare_entry_by_entry() {
+    fn clocks_compare_entry_by_entry() {
         let cases = [
             (clock(&[]), clock(&[]), ClockOrder::Same),
             (clock(&[(1, 1)]), clock(&[(1, 1)]), ClockOrder::Same),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pruned_node_counts_nothing() {
+    fn prune_removes_counter() {
         let mut pruned = clock(&[(1, 4), (2, 1)]);
         pruned.prune(NodeKey::of(&unique(1)));
         assert_eq!(pruned, clock(&[(2, 1)]));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_nobody_can_have_made_are_refused() {
+    fn invalid_clocks_are_rejected() {
         let [a, b] = [NodeKey(1), NodeKey(2)];
         for count in [0, MAX_COUNT + 1, u64::MAX] {
             let error = ClockError::CountOutOfRange { node: a, count };
@@ -261,7 +261,7 @@ mod tests {
         #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn merge_is_the_least_version_that_covers_both(
+        fn merge_is_least_upper_bound(
             a in any_clock(), b in any_clock(), c in any_clock(),
         ) {
             let merged = a.merge(&b);
@@ -274,7 +274,7 @@ mod tests {
         }
 
         #[test]
-        fn comparing_from_the_other_side_gives_the_mirror_image(a in any_clock(), b in any_clock()) {
+        fn swapping_operands_reverses_order(a in any_clock(), b in any_clock()) {
             let mirrored = match a.compare(&b) {
                 ClockOrder::Before => ClockOrder::After,
                 ClockOrder::After => ClockOrder::Before,
@@ -284,7 +284,7 @@ mod tests {
         }
 
         #[test]
-        fn a_change_leads_to_a_later_version(a in any_clock(), n in 1..6u16) {
+        fn increment_yields_later_version(a in any_clock(), n in 1..6u16) {
             let mut later = a.clone();
             later.increment(NodeKey::of(&unique(n)));
             prop_assert_eq!(later.compare(&a), ClockOrder::After);

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_another_decoder_are_taken_in_their_order() {
+    fn pushed_frames_are_returned_in_order() {
         let mut decoder = FrameDecoder::of(frame(&[0; 7]));
         for body in 1..100 {
             decoder.push(split_frame(&frame(&vec![0; body])).unwrap().0);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn length_of_zero_is_refused_and_stays_refused() {
+    fn zero_length_is_permanent_error() {
         let mut decoder = FrameDecoder::default();
         feed(&mut decoder, &[0, 0, 0, 0, 1, 0, 0, 0, 1, 1]);
         assert_eq!(decoder.next_frame(), Err(FrameError::ZeroLength));
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn length_at_the_limit_passes_and_one_more_is_refused() {
+    fn length_at_limit_is_accepted_and_above_limit_rejected() {
         let mut decoder = FrameDecoder::new(11);
         feed(&mut decoder, &frame(&[7; 10]));
         assert_eq!(decoder.next_frame().unwrap().unwrap().body, [7; 10]);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_length_of_all_is_refused_as_soon_as_it_is_read() {
+    fn max_u32_length_is_rejected_immediately() {
         let mut decoder = FrameDecoder::default();
         feed(&mut decoder, &[0xff; 4]);
         let length = usize::try_from(u32::MAX).unwrap();
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn raised_limit_admits_the_frame_it_held_up() {
+    fn raising_limit_accepts_previously_rejected_frame() {
         let mut decoder = FrameDecoder::new(10);
         feed(&mut decoder, &frame(&[7; 10]));
         assert!(decoder.next_frame().is_err());
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn announced_length_alone_reserves_nothing() {
+    fn declared_length_does_not_grow_buffer() {
         let mut decoder = FrameDecoder::default();
         assert_eq!(decoder.capacity(), 0);
         let announced = u32::try_from(DEFAULT_LIMIT).unwrap().to_be_bytes();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn announced_length_behind_a_full_read_reserves_nothing() {
+    fn declared_length_after_full_read_does_not_grow_buffer() {
         let mut decoder = FrameDecoder::default();
         for _ in 0..7 {
             read_one_filling_frame(&mut decoder);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_never_above_twice_what_arrived() {
+    fn capacity_is_at_most_twice_bytes_received() {
         let bytes = frame(&vec![3; 3_000_000]);
         let mut decoder = FrameDecoder::default();
         let mut arrived = 0;
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn small_limit_keeps_the_buffer_small() {
+    fn small_limit_keeps_buffer_small() {
         let limit = 16 * 1024;
         let mut decoder = FrameDecoder::new(limit);
         let sizes = [(); 5].map(|()| read_one_filling_frame(&mut decoder));
@@ -411,14 +411,14 @@ mod tests {
     }
 
     #[test]
-    fn full_reads_double_the_space_up_to_the_read_ahead() {
+    fn full_reads_double_space_up_to_read_ahead() {
         let mut decoder = FrameDecoder::default();
         let sizes = [(); 6].map(|()| read_one_filling_frame(&mut decoder) / 1024);
         assert_eq!(sizes, [4, 8, 16, 32, 63, 63]);
     }
 
     #[test]
-    fn frames_in_a_large_buffer_do_not_begin_where_allocations_do() {
+    fn frames_in_large_buffer_start_after_front_gap() {
         let mut decoder = FrameDecoder::default();
         let offsets = [(); 3].map(|()| {
             feed(&mut decoder, &frame(&[0; READ_AHEAD]));
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_reads_reuse_the_first_buffer_for_ever() {
+    fn partial_reads_never_grow_initial_buffer() {
         let mut decoder = FrameDecoder::default();
         let stream = frame(&[5; 95]).repeat(1000);
         let mut taken = 0;
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn more_filled_than_there_was_space_counts_as_all_of_it() {
+    fn filled_is_clamped_to_available_space() {
         let mut decoder = FrameDecoder::default();
         decoder.filled(usize::MAX);
         assert_eq!(decoder.buffered(), 0);
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_that_stops_inside_a_frame_is_seen() {
+    fn incomplete_frame_is_detected() {
         let mut decoder = FrameDecoder::default();
         feed(&mut decoder, &[&frame(&[1, 2])[..], &[0, 0]].concat());
         assert_eq!(lengths_of_all_frames(&mut decoder), [2]);
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_gives_memory_back_only_when_empty() {
+    fn shrink_frees_memory_only_when_empty() {
         let mut decoder = FrameDecoder::default();
         let bytes = frame(&vec![3; 1_000_000]);
         feed(&mut decoder, &bytes);

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_beyond_the_entries_stay_literal() {
+    fn texts_beyond_entry_limit_stay_literal() {
         let mut definitions = Definitions::new();
         for n in 1..=DICTIONARY_ENTRIES {
             assert_eq!(definitions.intern(&n.to_string()), Some(id(n)));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_beyond_the_bytes_stay_literal_while_shorter_ones_still_fit() {
+    fn text_beyond_byte_limit_stays_literal_but_shorter_text_fits() {
         let mut definitions = Definitions::new();
         let texts = DICTIONARY_BYTES / TEXT_LIMIT - 1;
         for n in 0..texts {
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn writer_gets_what_its_link_has_not_seen() {
+    fn since_returns_unsent_definitions() {
         let mut definitions = Definitions::new();
         definitions.intern("a");
         definitions.intern("b");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn cleared_definitions_begin_again() {
+    fn clear_restarts_ids_at_one() {
         let mut definitions = Definitions::new();
         for n in 0..DICTIONARY_BYTES / TEXT_LIMIT {
             assert!(definitions.intern(&format!("{n:0>512}")).is_some());
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn second_text_for_an_id_is_refused_and_the_same_text_is_not() {
+    fn redefining_id_is_allowed_only_with_same_text() {
         let mut dictionary = Dictionary::new();
         dictionary.define(id(1), "a").unwrap();
         assert_eq!(dictionary.define(id(1), "a"), Ok(()));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn dictionary_takes_no_more_than_its_bytes() {
+    fn dictionary_enforces_byte_limit() {
         let mut dictionary = Dictionary::new();
         let text = "x".repeat(TEXT_LIMIT);
         let fitting = u16::try_from(DICTIONARY_BYTES / TEXT_LIMIT).unwrap();
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn dictionary_refuses_empty_and_overlong_texts() {
+    fn dictionary_rejects_empty_and_overlong_texts() {
         let mut dictionary = Dictionary::new();
         let long = "x".repeat(TEXT_LIMIT + 1);
         assert_eq!(dictionary.define(id(1), ""), Err(FrameError::TextLength { len: 0 }));

@@ -60,7 +60,7 @@ mod tests {
     use super::{FrameError, FrameKind, abandon, begin, finish};
 
     #[test]
-    fn frame_at_the_limit_is_finished_in_place() {
+    fn frame_at_limit_is_finished_in_place() {
         let mut out = vec![0xaa];
         let mark = begin(&mut out, FrameKind::GOSSIP);
         out.extend_from_slice(b"xy");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_above_the_limit_leaves_no_trace() {
+    fn oversized_frame_is_removed_from_buffer() {
         let mut out = vec![0xaa];
         let mark = begin(&mut out, FrameKind::GOSSIP);
         out.extend_from_slice(b"xyz");
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_frame_leaves_no_trace() {
+    fn abandoned_frame_is_removed_from_buffer() {
         let mut out = vec![0xaa];
         let mark = begin(&mut out, FrameKind::TELL);
         out.extend_from_slice(b"half a head");
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_that_no_longer_fits_the_buffer_is_an_error() {
+    fn mark_beyond_end_of_buffer_is_error() {
         let mut out = vec![0xaa];
         let mark = begin(&mut out, FrameKind::TELL);
         out.clear();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn warm_buffer_is_not_allocated_again() {
+    fn reused_buffer_is_not_reallocated() {
         let mut out = Vec::with_capacity(64);
         let before = out.as_ptr();
         for _ in 0..1000 {

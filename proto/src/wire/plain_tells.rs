@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_come_together_as_long_as_they_are_alike() {
+    fn tells_with_same_header_are_batched() {
         let mut bytes = Vec::new();
         for payload in [&b"a"[..], b"", b"ccc"] {
             tell(7, payload, &mut bytes);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_plain_tell_or_too_much_is_left_for_the_next_call() {
+    fn batch_ends_at_limits_and_at_other_frames() {
         let mut bytes = Vec::new();
         (0..3).for_each(|_| tell(7, b"four", &mut bytes));
         let tells_len = bytes.len();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_cannot_be_is_left_to_who_refuses_it() {
+    fn invalid_length_yields_no_batch() {
         let mut bytes = Vec::new();
         tell(7, b"", &mut bytes);
         for length in [0, 1, 5, u32::MAX] {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nameless_frame_is_read_by_its_place() {
+    fn frame_with_zeroed_header_is_read_by_offset() {
         let mut frames = Vec::new();
         PlainTells::append_nameless(b"one", &mut frames);
         PlainTells::append_nameless(b"", &mut frames);

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_run_says_how_an_actor_has_ended() {
+    async fn stop_reason_comes_from_last_run() {
         // The supervisor restarts the actor exactly once, regardless of the stop reason.
         for panics in [[true, false], [false, true], [true, true], [false, false]] {
             let supervisor = TestActor::spawn(TestActor);

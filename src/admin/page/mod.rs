@@ -288,7 +288,7 @@ mod tests {
     use super::{HttpClient, is_allowed_host};
 
     #[test]
-    fn browsers_on_this_machine_are_known_wherever_the_page_listens() {
+    fn local_clients_are_recognized_on_any_listen_address() {
         let is_local = |from: &str, to: &str| {
             let listen_address = "0.0.0.0:8558".parse().unwrap();
             HttpClient::new(from.parse().unwrap(), to.parse().ok(), listen_address).is_local
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_leads_to_where_the_page_listens() {
+    fn port_forward_hint_targets_listen_address() {
         for (listen_address, expected) in [
             (
                 "127.0.0.1:8558",
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_other_sites_are_refused() {
+    fn host_header_must_be_localhost_or_ip_address() {
         for host in ["localhost", "LocalHost:8558", "127.0.0.1:8558", "[::1]:8558", "10.0.0.7"] {
             assert!(is_allowed_host(host), "{host}");
         }

@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_miss_each_other_are_not_said_to_be_down() {
+    fn mutually_unreachable_members_are_partial_partition() {
         let is_partial = |observers: [&[&str]; 4]| {
             let member = |(node, observers)| serde_json::json!({ "node": node, "unreachable_by": observers });
             let members =
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_gone_in_order_need_not_be_reached() {
+    fn unreachable_exiting_member_is_not_reported() {
         let problems = |status: &str| {
             let member = format!(r#"{{"node": "b", "status": "{status}", "is_reachable": false}}"#);
             local_problems(

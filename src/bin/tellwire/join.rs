@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_has_formed_its_cluster_also_if_others_have_joined_since() {
+    fn oldest_member_is_founder_after_others_have_joined() {
         let report = |node: &str| {
             let members = r#"[{"node": "a"}, {"node": "b", "is_oldest": true}]"#;
             serde_json::from_str(&format!(r#"{{"node": "{node}", "members": {members}}}"#)).unwrap()

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_over_once_the_link_is_up() {
+    fn failure_is_marked_resolved_once_link_is_up() {
         let describe = |state: &str| {
             let link = serde_json::json!({ "state": state, "last_failure": "refused" });
             last_failure(&serde_json::from_value(link).unwrap())

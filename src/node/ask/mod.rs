@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn only_asks_that_were_written_fail_with_their_link() {
+    fn only_written_asks_fail_when_link_is_lost() {
         let asks = Asks::new(8, u64::MAX);
         let (tx, rx) = mpsc::channel();
         let open = |name: &'static str| {
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ask_whose_frame_ended_before_its_place_was_noted_fails_too() {
+    fn ask_fails_if_frame_was_lost_before_position_was_recorded() {
         let asks = Asks::new(8, 0);
         let (tx, rx) = mpsc::channel();
         let late = asks.open_unwatched(Arc::new(move |answer: Answer<'_>| {
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_asks_are_refused_and_a_forgotten_one_leaves_nothing() {
+    fn asks_over_limit_are_refused_and_cancelled_ask_is_freed() {
         let asks = Asks::new(1, 0);
         let held = Arc::new(());
         let inside = Arc::clone(&held);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_watch_ends_each_ask_at_its_deadline() {
+    async fn single_deadline_task_times_out_each_ask() {
         let asks = Arc::new(Asks::new(8, 0));
         let (long, opened) = open(&asks, 10 * WAIT);
         assert!(opened.is_unwatched);
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn asks_end_with_a_watch_that_ends_early() {
+    async fn pending_asks_fail_when_deadline_task_is_dropped() {
         let asks = Arc::new(Asks::new(8, 0));
         let (waiting, _) = open(&asks, WAIT);
         let watching = tokio::spawn(watch(&asks));
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_ends_with_what_it_looks_after() {
+    async fn deadline_task_ends_when_table_is_dropped() {
         let asks = Arc::new(Asks::new(8, 0));
         let (_rx, _) = open(&asks, WAIT);
         let watching = tokio::spawn(watch(&asks));
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ask_whose_reply_has_come_no_longer_fails_with_its_link() {
+    fn replied_ask_does_not_fail_when_link_is_lost() {
         let asks = Asks::new(8, 0);
         let (rx, Opened { correlation, .. }) = open(&asks, WAIT);
         asks.mark_sent(correlation, Position::Ordinary(1));
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_of_ended_asks_are_forgotten() {
+    fn deadlines_of_completed_asks_are_pruned() {
         let asks = Asks::new(8, 0);
         let (_rx, first) = open(&asks, WAIT);
         for _ in 0..10_000 {

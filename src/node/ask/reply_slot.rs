@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_wakes_who_waited_last_and_is_taken_once() {
+    fn outcome_wakes_latest_waker_and_is_taken_once() {
         let (first, last) = (Arc::<CountingWaker>::default(), Arc::default());
         let slot = ReplySlot::new(TIMEOUT);
         assert!(slot.poll_with(&first).is_pending() && slot.poll_with(&last).is_pending());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_answer_is_told_apart() {
+    fn each_answer_maps_to_distinct_result() {
         assert_eq!(recv(reply(&[7])), Ok(Item(7)));
         assert_eq!(recv(Answer::TimedOut), Err(AskError::Timeout(TIMEOUT)));
         let failed = Answer::Failed(Reason::LinkLost);

@@ -132,7 +132,7 @@ mod tests {
     const REPLY: Answer<'static> = Answer::Reply { wire_name: "x", codec: None, payload: &[] };
 
     #[test]
-    fn an_actor_is_silent_from_a_late_ask_to_its_next_reply() {
+    fn actor_is_unresponsive_from_timeout_until_next_reply() {
         let (mut asks, till) = (Unanswered::default(), Arc::from("/user/till"));
         for _ in 0..3 {
             asks.record(&till, Answer::TimedOut);

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn three_variables_are_all_that_a_node_needs_to_encrypt() {
+    async fn tls_variables_enable_encryption_and_errors_name_variable() {
         let folder = tempfile::tempdir().unwrap();
         let [cert, key, ca] = files(folder.path());
         let all = [("TLS_CERT", &*cert), ("TLS_KEY", &key), ("TLS_CA", &ca)];

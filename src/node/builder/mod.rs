@@ -618,7 +618,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preset_sets_links_and_cluster_and_what_follows_it_wins() {
+    fn preset_sets_all_settings_and_later_calls_override() {
         let node = NodeBuilder::new("Test".to_owned()).preset(Preset::Local);
         assert_eq!(node.settings, Settings::local());
         assert_eq!(node.cluster.settings, ClusterSettings::local());

@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_set_place_and_settings_after_the_preset() {
+    fn variables_set_endpoints_and_settings_after_preset() {
         let node = builder(&[
             ("SHOP_LISTEN", " tcp://0.0.0.0:2551\r\n"),
             ("SHOP_ADVERTISE", "tcp://shop-1:2551"),
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_is_changed_by_its_path() {
+    fn setting_is_changed_by_path() {
         let builder = || NodeBuilder::new("Shop".to_owned());
         let node = builder().setting("outbox.max_bytes", "2MiB").unwrap();
         let node = node.setting("downing.stable_after", "20s").unwrap();
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_is_of_no_use_is_named_with_what_it_lacks() {
+    fn invalid_variable_error_gives_name_and_remedy() {
         for (name, value, expected) in [
             ("SHOP_SEED", "a:1", "SHOP_SEED: there is none of that name: one that ends with SEEDS"),
             ("SHOP_OUTBOX_MAX_BYTE", "1", "OUTBOX_MAX_BYTES may be meant"),
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn two_variables_in_one_line_are_refused_and_not_shown() {
+    fn two_variables_on_one_line_are_rejected_without_leaking_value() {
         let first = [
             ("SHOP_OUTBOX_MAX_BYTES", "32MiB"),
             ("SHOP_SEEDS", "a:2551"),
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_holds_the_place_of_a_secret_is_noticed_and_still_taken() {
+    fn placeholder_secret_is_detected_but_accepted() {
         use super::super::variable::is_placeholder;
 
         let name = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_small_letters_are_known_as_those_that_were_meant() {
+    fn lowercase_names_are_matched_to_intended_variables() {
         for name in ["secret", "Secret_File", "outbox_max_bytes"] {
             assert_eq!(find_ignoring_case(name), Some(name.to_ascii_uppercase()));
             assert_eq!(reject_misspelt(name), Ok(()));
@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_and_the_path_of_its_file_are_not_taken_for_each_other() {
+    fn value_meant_for_other_variable_is_rejected_with_hint() {
         let folder = tempfile::tempdir().unwrap();
         let (existing, secret) = (folder.path().join("secret"), "6f1ed002ab5595859014ebf0951522d9");
         std::fs::write(&existing, secret).unwrap();
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_has_all_variables_and_no_other() {
+    fn manual_lists_all_variables_and_no_others() {
         let manual = include_str!("../../../docs/reference/settings.md");
         let letters = |letter: char| letter.is_ascii_uppercase() || letter == '_';
         let named: Vec<_> = manual
@@ -709,7 +709,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_secret_and_a_file_with_one_the_file_counts() {
+    fn secret_file_takes_precedence_over_secret() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("secret");
         std::fs::write(&file, "6f1ed002ab5595859014ebf0951522d9").unwrap();
@@ -720,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_can_be_changed_from_outside() {
+    fn variables_configure_secret_rotation() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("next");
         std::fs::write(&file, "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5\n").unwrap();
@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn the_downing_strategy_is_known_by_its_name() {
+    fn downing_strategy_is_parsed_by_name() {
         let size = NonZeroUsize::new(3).unwrap();
         for (text, strategy) in [
             ("keep-majority", &KeepMajority::new() as &dyn DowningStrategy),
@@ -756,7 +756,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn the_programs_own_variables_may_be_in_any_encoding() {
+    fn application_variables_may_be_non_utf8() {
         use std::os::unix::ffi::OsStringExt;
 
         let apply = |name: &str| {

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn known_nodes_come_first_and_strangers_take_turns() {
+    fn known_nodes_sort_first_and_unknown_origins_interleave() {
         let member = node("10.0.0.8");
         let sorted = vec![
             HandshakeFailure::of_peer(&member, Some(Uid::new(1)), error("secret")),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_that_has_not_recurred_is_replaced_by_a_later_one_of_the_same_node() {
+    fn stale_failure_is_superseded_by_later_failure_of_same_node() {
         let failure = |host| HandshakeFailure::of_peer(&node(host), None, error(""));
         let is_old = |(host, seconds)| {
             supersedes(&failure(host), &failure("a"), Duration::from_secs(seconds))

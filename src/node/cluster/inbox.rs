@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pdus_come_out_in_the_order_they_came_in() {
+    async fn pdus_are_returned_in_arrival_order() {
         let inbox = inbox(|_| {});
         for (uid, pdu) in [(1, b"a"), (2, b"b"), (1, b"c")] {
             inbox.receive(&peer(uid), pdu);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_leaves_room_for_the_others() {
+    fn single_peer_cannot_fill_inbox() {
         let inbox = inbox(|settings| settings.max_pdus_of_peer = 2);
         (0..5).for_each(|_| inbox.receive(&peer(1), b"flood"));
         inbox.receive(&peer(2), b"honest");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_says_at_once_has_room_and_no_more() {
+    fn limits_below_two_pdus_are_raised_to_two() {
         let inbox = inbox(|settings| (settings.max_pdus, settings.max_pdus_of_peer) = (1, 1));
         (0..4).for_each(|_| inbox.receive(&peer(1), b"x"));
         assert_eq!(inbox.dropped(), 2);

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_is_reported_less_and_less_often_and_anew_after_a_success() {
+    fn reports_back_off_and_reset_after_success() {
         let (start, mut schedule) = (Instant::now(), ReportSchedule::default());
         let mut is_due_at = |second, is_searching| {
             schedule.is_due(start + Duration::from_secs(second), is_searching)

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn record_round_trips_and_oversized_roles_are_dropped() {
         let file = file("again");
         assert_eq!(file.read(), Ok(None));
         let members = ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
@@ -406,7 +406,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn it_is_its_owners_alone_unless_its_owner_says_otherwise() {
+    fn new_file_is_private_and_rewrite_preserves_mode() {
         use std::os::unix::fs::PermissionsExt;
 
         let file = file("mode");
@@ -431,7 +431,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn it_keeps_its_owner_and_its_group() {
+    fn rewrite_preserves_owner_and_group() {
         use std::os::unix::fs::{MetadataExt, chown};
 
         let file = file("group");
@@ -456,7 +456,7 @@ mod tests {
 
     #[cfg(feature = "testkit")]
     #[test]
-    fn who_goes_is_remembered_until_it_is_removed() {
+    fn exiting_or_downed_member_is_recorded_until_removed() {
         use crate::testkit::cluster::{SimCluster, SimSettings};
 
         let minute = Duration::from_secs(60);
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_replaced_is_written_in_its_place() {
+    fn file_is_overwritten_in_place_if_it_cannot_be_replaced() {
         let file = file("place");
         // Block the temporary file, so that the file cannot be replaced, as with a bind mount.
         let temp = temp_path(&file.path);
@@ -516,7 +516,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_link_stays_and_the_file_is_written_where_it_leads() {
+    fn write_follows_and_preserves_symlink() {
         let (link, target) = (file("link"), file("linked"));
         std::os::unix::fs::symlink(target.path.file_name().unwrap(), &link.path).unwrap();
         for members in [vec![], vec!["tcp://Shop@a:1".parse().unwrap()]] {
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_version_of_the_format_is_read() {
+    fn format_version_1_is_readable() {
         let mut file = file("golden");
         file.path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/members-1.txt").into();
         let record = file.read().unwrap().unwrap();
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_refused() {
+    fn file_without_header_is_rejected() {
         let file = file("other");
         std::fs::write(&file.path, "tcp://a:1\n").unwrap();
         let error = file.read().unwrap_err().to_string();

@@ -86,7 +86,7 @@ mod tests {
     use crate::address::Uid;
 
     #[test]
-    fn the_dead_are_fenced_at_once_and_who_has_left_after_a_grace() {
+    fn quarantine_is_immediate_after_downing_and_delayed_after_leaving() {
         let node = |uid| UniqueAddress::new("mem://Test@peer:1".parse().unwrap(), Uid::new(uid));
         let (now, grace) = (Instant::now(), Duration::from_secs(5));
         let mut quarantines = PendingQuarantines::new(grace);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn another_spelling_is_replaced_by_the_answer_and_asked_on() {
+    fn alias_resolves_to_answering_node_and_is_still_queried() {
         let mut seeds = resolver_with("c", &["localhost", "b"]);
         assert_eq!(
             seeds.resolved(),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_many_has_all_its_places_in_one_order() {
+    fn name_with_several_addresses_resolves_in_sorted_order() {
         let mut seeds = resolver_with("b", &["shop"]);
         seeds.record_answer(&address("shop"), address("c"));
         seeds.set_addresses(address("shop"), address_list(&["10.0.0.3", "10.0.0.2", "10.0.0.1"]));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_that_leads_to_several_nodes_makes_none_of_them_the_first() {
+    fn own_node_is_ordered_last_behind_load_balancer() {
         let mut seeds = resolver_with("a", &["balancer"]);
         seeds.record_answer(&address("balancer"), address("a"));
         assert_eq!(seeds.resolved().nodes, address_list(&["a"]));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn another_list_keeps_what_is_known_of_the_same_seeds() {
+    fn new_seed_list_keeps_results_of_unchanged_seeds() {
         let mut seeds = resolver_with("c", &["x", "y"]);
         seeds.record_answer(&address("x"), address("a"));
         seeds.record_answer(&address("y"), address("b"));

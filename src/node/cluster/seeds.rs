@@ -128,19 +128,19 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_of_the_own_system_and_the_order_is_kept() {
+    fn endpoints_get_local_system_name_and_keep_their_order() {
         let seeds = ["tcp://b:2", "tcp://Shop@a:1", "tcp://B:2"];
         assert_eq!(parse(&seeds), Ok(vec!["tcp://Shop@b:2".into(), "tcp://Shop@a:1".into()]));
     }
 
     #[test]
-    fn a_node_knows_its_place_in_the_list_by_its_former_scheme_too() {
+    fn own_address_is_recognized_under_another_scheme() {
         let seeds = ["tcp://own:1", "tls://own:1", "tcp://own:2"];
         assert_eq!(parse(&seeds), Ok(vec!["tls://Shop@own:1".into(), "tcp://Shop@own:2".into()]));
     }
 
     #[test]
-    fn one_text_may_hold_a_list_as_people_type_it() {
+    fn seed_list_is_split_and_normalized() {
         let seeds =
             ["\u{feff}TCP://A:1/, tcp://b.:2 ;", "c:4", " \"tcp://[0:0::1]:3,tcp://a:1\"\r\n"];
         let normalized =
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_text_and_the_cause() {
+    fn error_names_input_and_cause() {
         let error = parse(&["tcp://a:1, web-1"]).unwrap_err().to_string();
         assert_eq!(error, "a seed is no address: \"web-1\" has no `scheme://`");
     }
 
     #[test]
-    fn what_nobody_could_join_through_is_refused() {
+    fn unusable_seeds_are_rejected() {
         assert!(matches!(parse(&["nonsense"]), Err(SeedError::Address(_))));
         assert!(matches!(parse(&["tcp://a:0"]), Err(SeedError::Address(_))));
         assert!(matches!(parse(&["tcp://Other@a:1"]), Err(SeedError::OtherSystem { .. })));

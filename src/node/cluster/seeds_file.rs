@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_comments_and_lists_are_read_in_any_encoding_that_editors_write() {
+    fn comments_and_lists_are_parsed_in_common_encodings() {
         let text = "# the shop\r\ntcp://a:1 # first\r\n\r\n TCP://B:2/, tcp://Shop@a:1\r\n";
         let seeds = Ok(vec!["tcp://Shop@a:1".to_owned(), "tcp://Shop@b:2".to_owned()]);
         assert_eq!(read("plain", text.as_bytes()), seeds);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_file_line_and_cause() {
+    fn error_names_file_line_and_cause() {
         let error = read("odd", b"tcp://a:1\ntcp://b\n").unwrap_err();
         assert!(error.contains("tellwire-seeds") && error.contains("line 2: "), "{error}");
         assert!(error.contains("\"b\" has no `:port`"), "{error}");

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_event_that_the_snapshot_shows_is_not_told_again() {
+    async fn event_included_in_snapshot_is_skipped() {
         let (cluster, channels) = handle();
         channels.view.send_modify(|view| view.last_sequence = 1);
         let mut updates = cluster.subscribe();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_lags_goes_on_behind_the_new_snapshot() {
+    async fn lagging_subscriber_resumes_after_new_snapshot() {
         let (cluster, channels) = handle();
         let mut updates = cluster.subscribe();
         drop(updates.next().await);

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reminders_come_at_doubling_intervals_and_a_new_message_at_once() {
+    async fn reminders_back_off_and_new_message_is_logged_immediately() {
         let registry = Registry::new(100);
         let is_logged = |message: &str| {
             let problem = Diagnostic::new(Code::NodeCertificate, Subject::cluster(), message);

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn askers_are_woken_together_and_when_dispatching_ends_at_the_latest() {
+    fn callers_are_woken_together_or_on_drop() {
         let peer = Peer::new("mem://a@b:1".parse().unwrap(), &Settings::default(), None, 0);
         let (mut completed, counter) = (CompletedAsks::default(), Arc::<WakeCounter>::default());
         let answer_two = |completed: &mut CompletedAsks| {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_codec_of_a_name_is_looked_up_once_for_each_row_of_an_id() {
+    fn codec_lookup_is_cached_for_consecutive_replies_with_same_id() {
         let mut completed = CompletedAsks::default();
         let mut lookups = 0;
         let [one, two] = [1, 2].map(|id| TextRef::Id(TextId::new(id).unwrap()));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_make_the_frame_that_was_cut() {
+    fn chunks_are_reassembled_into_original_frame() {
         let mut reassembly = Reassembly::new(10);
         assert_eq!(reassembly.add(first(7, 10), b"0123"), Ok(None));
         assert_eq!(reassembly.add(next(7, false), b"456"), Ok(None));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_what_arrived_and_not_what_was_announced() {
+    fn buffer_grows_with_received_bytes_not_announced_size() {
         let mut reassembly = Reassembly::new(1 << 30);
         reassembly.add(first(1, 1 << 30), &[0; 1000]).unwrap();
         for _ in 0..99 {

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_go_out_in_the_order_in_which_they_began() {
+    fn batches_are_flushed_in_order_of_first_message() {
         let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 9), "first", &seen);
         insert(&mut routes, (1000, 9), "second", &seen);
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn another_type_for_the_same_actor_waits_for_a_flush() {
+    fn other_type_for_same_actor_requires_flush() {
         let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 8), "one type", &seen);
         insert(&mut routes, (1, 9), "other type", &seen);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_resolved_anew_when_its_registration_has_ended() {
+    fn route_is_resolved_again_after_registration_ends() {
         let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
         insert(&mut routes, (3, 4), "ended", &seen);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_not_all_may_send_is_looked_at_again() {
+    fn only_restricted_routes_are_evicted() {
         let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
         insert(&mut routes, (1, 8), "open", &seen);
         assert!(!routes.has_restricted());

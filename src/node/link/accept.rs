@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_accepts_no_links_says_why_for_as_long_as_that_lasts() {
+    async fn accept_failure_is_reported_until_listener_recovers() {
         let node = Node::builder("Test").listen("mem://ada:1").seeds(["mem://ada:1"]);
         let node = node.transport(InProcessNetwork::new()).start().await.unwrap();
         node.cluster().when_up().await.unwrap();

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn both_sides_say_that_a_link_has_ended_at_its_age() {
+    async fn both_sides_report_max_age_as_close_reason() {
         let net = InProcessNetwork::new();
         let (server, _) = start(&net).await;
         let mut settings = Settings::local();
@@ -275,8 +275,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_link_of_a_client_stays_until_its_certificate_ends_and_another_one_makes_a_new_link()
-     {
+    async fn client_link_lasts_until_certificate_expires_then_reconnects() {
         let net = InProcessNetwork::new();
         let (server, expired) = start(&net).await;
         let client = Node::builder("Test").client().settings(Settings::local()).transport(net);
@@ -304,7 +303,7 @@ mod tests {
 
     #[cfg(feature = "testkit")]
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_leave_when_its_certificate_has_ended_is_put_out() {
+    async fn peer_with_expired_certificate_is_disconnected_by_force() {
         use crate::testkit::raw::RawPeer;
 
         let net = InProcessNetwork::new();
@@ -329,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_links_of_nodes_end_within_seconds_of_each_other_whenever_they_were_made() {
+    async fn node_links_close_within_seconds_of_certificate_expiry() {
         let net = InProcessNetwork::new();
         let (server, expired) = start(&net).await;
         let mut nodes = Vec::new();
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_reply_that_has_woken_an_old_link_is_written_before_it_ends() {
+    async fn expired_link_writes_pending_reply_before_closing() {
         let net = InProcessNetwork::new();
         let (server, _) = start(&net).await;
         let node =

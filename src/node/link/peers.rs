@@ -105,7 +105,7 @@ mod tests {
     use crate::{Node, Settings};
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_take_all_places_leave_half_as_many_to_nodes() {
+    async fn nodes_get_extra_half_of_max_peers_when_clients_fill_table() {
         let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
         let switch = Arc::clone(&is_client);
         let certificate =
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_is_in_use_before_its_driver_has_run() {
+    async fn peer_counts_as_in_use_before_its_driver_runs() {
         let node = node_with_max_peers(1).await;
         let _first = node.resolve("mem://Test@first:1/user/a").unwrap();
         let second = node.resolve("mem://Test@second:1/user/a");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn many_that_come_at_once_get_the_places_of_those_that_are_gone() {
+    async fn concurrent_new_peers_replace_unused_peers() {
         let node = node_with_max_peers(64).await;
         let mut callers = tokio::task::JoinSet::new();
         for caller in 0..4 {

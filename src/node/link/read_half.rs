@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_does_not_keep_what_one_long_frame_needed() {
+    fn buffer_shrinks_after_large_frame_is_consumed() {
         let mut decoder = FrameDecoder::new(1 << 20);
         let mut frame = [&600_001_u32.to_be_bytes()[..], &[0; 600_001]].concat();
         while !frame.is_empty() {

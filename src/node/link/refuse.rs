@@ -208,7 +208,7 @@ mod tests {
     use super::host_of;
 
     #[test]
-    fn the_processes_at_a_unix_socket_are_one_caller_as_the_ports_of_a_host_are() {
+    fn host_of_strips_port_and_process_id() {
         assert_eq!(host_of("process 359"), host_of("process 366"));
         assert_eq!(["10.0.0.1:7", "[::1]:7"].map(host_of), ["10.0.0.1", "[::1]"]);
     }

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_come_out_in_order_until_the_senders_are_gone() {
+    async fn messages_are_received_in_order_until_senders_are_dropped() {
         let (sender, mut inbox) = bounded(8);
         let mut batch: VecDeque<_> = (0..3).map(delivery).collect();
         let mut refused = Vec::new();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_mailbox_gives_back_the_newest() {
+    fn full_mailbox_refuses_newest_messages() {
         let (sender, _inbox) = bounded(2);
         sender.try_deliver(delivery(0)).unwrap();
         let mut batch: VecDeque<_> = (1..4).map(delivery).collect();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_mailbox_gives_everything_back() {
+    fn closed_mailbox_refuses_all_messages() {
         let (sender, inbox) = bounded(2);
         drop(inbox);
         assert!(matches!(sender.try_deliver(delivery(0)), Err(Refused::Gone(_))));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_bound_a_mailbox_and_room_is_there_when_they_are_taken_out() {
+    async fn byte_limit_fills_mailbox_until_messages_are_received() {
         let (sender, mut inbox) = bounded_with_bytes(100, 1000);
         let sized = |bytes| {
             let mut delivery = delivery(0);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_room_in_a_closed_mailbox() {
+    async fn closing_mailbox_ends_wait_for_capacity() {
         let (sender, inbox) = bounded(1);
         sender.try_deliver(delivery(0)).unwrap();
         let mut capacity = sender.room().unwrap();

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_are_few_and_leave_nothing_undone() {
+    fn thread_count_is_bounded_and_all_jobs_run() {
         let decoders = Decoders { queue: Mutex::default(), max_threads: 2 };
         let done = Arc::new(Mutex::new(Vec::new()));
         let wanted = (0..5).filter(|number| {

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_keep_their_order_and_their_counts_however_they_are_moved() {
+    async fn moving_messages_between_queues_preserves_order_and_counts() {
         let node = node().await;
         let (one, other) = (decoder(&node, "/user/one"), decoder(&node, "/user/other"));
         for seed in 0..300 {
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_that_cannot_be_decoded_is_a_dead_letter_and_the_others_come_out() {
+    async fn undecodable_message_becomes_dead_letter_and_others_are_delivered() {
         let node = node().await;
         let (mut queue, decoder) = (MessageQueue::new(), decoder(&node, "/user/a"));
         for payload in [encoded(1), b"no".to_vec(), encoded(3)] {
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_burst_s_memory_stays_where_it_was_used_or_is_given_back() {
+    async fn burst_buffer_stays_with_its_queue_or_is_released() {
         let node = node().await;
         let (mut queue, decoder) = (MessageQueue::new(), decoder(&node, "/user/a"));
         let capacity_after = |messages: usize, queue: &mut MessageQueue<Number>| {

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_lagging_subscriber_is_told_and_the_counters_lose_nothing() {
+    async fn lagging_subscriber_gets_missed_count_and_counters_stay_exact() {
         let mut settings = ObserveSettings::default();
         (settings.stream_capacity, settings.log_lines_per_second) = (2, 0);
         let observers = Observers::new("mem://Test@here:1".parse().unwrap(), &settings);

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_what_was_written_before_it_in_either_lane() {
+    fn answer_acknowledges_earlier_frames_in_both_lanes() {
         let mut dequeued = LaneCounts::default();
         let mut acks = AckTracker::default();
         for _ in 0..10 {
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_passed_in_each_lane_is_the_last_that_was_added() {
+    fn lane_counts_advance_to_highest_position() {
         let mut dequeued = LaneCounts::default();
         let added = [Position::Bulk(2), Position::Ordinary(7), Position::Ordinary(3)];
         added.into_iter().for_each(|position| dequeued.advance_to(Some(position)));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_from_long_ago_never_says_too_much() {
+    fn answer_to_old_frame_never_acknowledges_too_many() {
         let mut acks = AckTracker::default();
         let rounds = 2 * MAX_TRACKED_BULK_FRAMES as u64;
         for _ in 0..rounds {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settlement_is_about_the_links_before_and_loses_nothing_twice() {
+    fn reconcile_covers_only_earlier_links_and_reports_loss_once() {
         let mut acks = written(100);
         acks.begin_link();
         acks.write_ordinary(50);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_losses_after_a_give_up_are_announced_exactly() {
+    fn losses_after_giving_up_are_reported_exactly() {
         let mut acks = written(100);
         acks.acknowledge(90);
         assert_eq!(acks.mark_unacked_lost(), 10);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_forgot_this_node_counts_anew_and_so_do_the_books() {
+    fn tracker_follows_peer_count_restart_after_eviction() {
         let mut acks = written(100);
         acks.acknowledge(90);
         acks.begin_link();
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_counts_of_books_that_were_forgotten_hides_no_loss() {
+    fn peer_count_from_before_eviction_hides_no_loss() {
         let mut acks = AckTracker::default();
         acks.begin_link();
         assert_eq!(acks.reconcile(1000), 0);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_cannot_have_received_more_than_was_written() {
+    fn acknowledgement_is_capped_at_written_frames() {
         let mut acks = written(10);
         acks.acknowledge(u64::MAX);
         acks.write_ordinary(10);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_nobody_misses_are_told_apart_from_the_other_lost_ones() {
+    fn handled_losses_are_counted_separately() {
         let mut acks = written(10);
         let dequeued = LaneCounts { ordinary: 15, bulk: 0 };
         [7, 12, 14, 14].into_iter().for_each(|number| {
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goodbye_settles_everything() {
+    fn goodbye_marks_all_frames_received() {
         let mut acks = written(10);
         acks.mark_all_received();
         assert_eq!(acks.mark_unacked_lost(), 0);

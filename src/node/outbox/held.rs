@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn each_account_gives_its_tells_in_order_and_counts_them() {
+    fn each_account_releases_tells_in_order_and_updates_counts() {
         let mut held = HeldTells::default();
         for body in 0..100 {
             push(&mut held, u16::from(body % 2), body);
@@ -285,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_cannot_be_encoded_leaves_nothing() {
+    fn failed_encoding_leaves_table_empty() {
         let mut held = HeldTells::default();
         held.push(id(7), |_| Err(())).unwrap_err();
         assert_eq!((held.frames(), held.bytes(), held.accounts().len()), (0, 0, 0));
     }
 
     #[test]
-    fn what_is_drained_begins_behind_what_was_taken() {
+    fn drain_excludes_released_frames() {
         let mut held = HeldTells::default();
         (0..3).for_each(|body| push(&mut held, 4, body));
         let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else { panic!("three") };

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn slabs_end_with_whole_frames_and_hold_no_more_than_a_quantum() {
+    fn slabs_contain_whole_frames_and_at_most_one_quantum() {
         let mut lane = OrdinaryLane::default();
         for number in 1..=100 {
             assert_eq!(append(&mut lane, 10_000), number);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warm_lane_uses_its_slabs_again_and_an_idle_one_gives_them_back() {
+    fn busy_lane_reuses_slabs_and_idle_lane_releases_them() {
         let mut lane = OrdinaryLane::default();
         let mut slab = Vec::new();
         for _ in 0..1000 {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_failed_leaves_nothing_to_take() {
+    fn failed_append_leaves_lane_empty() {
         let mut lane = OrdinaryLane::default();
         assert_eq!(lane.append(9, |_| Err(OfferError::Unframeable)), Err(OfferError::Unframeable));
         assert!(lane.is_empty());

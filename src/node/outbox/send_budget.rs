@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_has_256_sends_unless_one_was_large() {
+    fn sender_yields_after_256_sends_or_one_large_send() {
         let sends_until_yield = || (1..1000).find(|_| should_yield());
         sends_until_yield();
         assert_eq!((sends_until_yield(), sends_until_yield()), (Some(256), Some(256)));

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_initial_window_is_bounded_in_messages_and_in_bytes() {
+    fn initial_window_limits_messages_and_bytes() {
         let mut credit = SendWindow::default();
         assert_eq!(spend_all(&mut credit, id(0), 10), 256);
         assert_eq!(spend_all(&mut credit, id(1), 32 * 1024), 2);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_or_late_grant_changes_nothing() {
+    fn duplicate_or_late_grant_has_no_effect() {
         let mut credit = SendWindow::default();
         spend_all(&mut credit, id(3), 0);
         let granted = Amount { messages: 300, bytes: 70_000 };
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_passes_tells_that_wait() {
+    fn new_tells_do_not_overtake_held_tells() {
         let mut credit = SendWindow::default();
         credit.set_held(id(0), true);
         assert!(!credit.spend(id(0), 1));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_link_gives_back_what_the_old_one_swallowed() {
+    fn new_link_restores_credit_of_lost_tells() {
         let mut credit = SendWindow::default();
         assert_eq!(spend_all(&mut credit, id(0), 1), 256);
         assert_eq!(spend_all(&mut credit, id(1), 1), 256);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_spent_on_a_link_before_the_receivers_word_is_counted_once() {
+    fn credit_spent_before_receiver_totals_is_counted_once() {
         let mut credit = SendWindow::default();
         (0..100).for_each(|_| assert!(credit.spend(id(0), 1)));
         credit.begin_link(std::iter::empty());
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_incarnation_begins_from_the_initial_window() {
+    fn new_incarnation_starts_with_initial_window() {
         let mut credit = SendWindow::default();
         credit.grant(id(0), Amount { messages: 10_000, bytes: 1 << 30 });
         (0..300).for_each(|_| assert!(credit.spend(id(0), 1)));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_written_is_refunded() {
+    fn unwritten_tell_is_refunded() {
         let mut credit = SendWindow::default();
         assert_eq!(spend_all(&mut credit, id(0), 1), 256);
         credit.refund(id(0), 1);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_share_accounts_of_their_own() {
+    fn literal_targets_hash_to_separate_account_range() {
         let accounts = (0..5000).map(|n| AccountId::of(TextRef::Literal(&format!("/user/a{n}"))));
         let mut accounts: Vec<_> = accounts.map(AccountId::index).collect();
         assert!(accounts.iter().all(|index| (1024..MAX_ACCOUNTS).contains(index)));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_beyond_the_accounts_is_refused() {
+    fn out_of_range_account_number_is_rejected() {
         assert_eq!(AccountId::new(2047).map(AccountId::get), Some(2047));
         assert_eq!(AccountId::new(2048), None);
         let mut credit = SendWindow::default();

@@ -83,7 +83,7 @@ fn take(outbox: &Outbox, defined: &mut usize) -> Batch {
 }
 
 #[test]
-fn an_answer_shows_that_everything_up_to_its_ask_has_arrived() {
+fn answer_acknowledges_all_frames_up_to_its_ask() {
     let outbox = outbox();
     assert_eq!([(); 4].map(|()| offer(&outbox)), [1, 2, 3, 4].map(Position::Ordinary));
     write(&outbox);
@@ -92,7 +92,7 @@ fn an_answer_shows_that_everything_up_to_its_ask_has_arrived() {
 }
 
 #[test]
-fn an_answer_says_nothing_of_what_a_former_incarnation_had() {
+fn answer_ignores_frames_written_to_previous_incarnation() {
     let outbox = outbox();
     offer(&outbox);
     write(&outbox);
@@ -123,7 +123,7 @@ fn offer_service_message(outbox: &Outbox, size: usize) -> Option<Position> {
 }
 
 #[test]
-fn nothing_of_a_service_is_lost_whichever_way_it_has_taken_and_all_of_users_is() {
+fn only_user_messages_are_reported_as_lost() {
     let interruptions: [fn(&Outbox); 3] = [
         |_| {},
         |outbox| assert_eq!(outbox.new_incarnation().lost, 0),
@@ -148,7 +148,7 @@ fn nothing_of_a_service_is_lost_whichever_way_it_has_taken_and_all_of_users_is()
 }
 
 #[test]
-fn control_frames_for_a_former_incarnation_are_not_sent_to_the_next() {
+fn new_incarnation_discards_queued_control_frames() {
     let outbox = outbox();
     outbox.offer_control(&ControlPdu::Received { received: 4096 }).unwrap();
     outbox.new_incarnation();
@@ -156,7 +156,7 @@ fn control_frames_for_a_former_incarnation_are_not_sent_to_the_next() {
 }
 
 #[test]
-fn no_write_brings_more_user_frames_than_a_quantum_and_lanes_take_turns() {
+fn writes_are_limited_to_one_quantum_and_lanes_alternate() {
     let outbox = outbox();
     for _ in 0..100 {
         offer_sized(&outbox, 10_000).unwrap();
@@ -171,7 +171,7 @@ fn no_write_brings_more_user_frames_than_a_quantum_and_lanes_take_turns() {
 }
 
 #[test]
-fn control_frames_go_out_with_the_next_quantum_whatever_waits() {
+fn control_frames_are_sent_in_next_write_despite_backlog() {
     let outbox = outbox();
     tell(&outbox, "/a", 10_000_000).unwrap();
     tell(&outbox, "/b", 60_000).unwrap();
@@ -186,7 +186,7 @@ fn control_frames_go_out_with_the_next_quantum_whatever_waits() {
 }
 
 #[test]
-fn a_large_tell_is_complete_after_the_earlier_and_before_the_later_ones() {
+fn large_tell_completes_in_order_with_small_tells() {
     let outbox = outbox();
     for _ in 0..10 {
         tell(&outbox, "/a", 60_000).unwrap();
@@ -206,7 +206,7 @@ fn a_large_tell_is_complete_after_the_earlier_and_before_the_later_ones() {
 }
 
 #[test]
-fn a_large_message_whose_link_broke_begins_anew_and_is_counted_once() {
+fn interrupted_large_message_restarts_and_is_counted_once() {
     let outbox = outbox();
     offer_sized(&outbox, 200_000).unwrap();
     let total_bytes: usize = outbox.metrics().bulk.bytes;
@@ -221,7 +221,7 @@ fn a_large_message_whose_link_broke_begins_anew_and_is_counted_once() {
 }
 
 #[test]
-fn a_large_message_that_breaks_link_after_link_is_given_up_and_holds_nothing_up() {
+fn large_message_is_dropped_after_max_attempts_and_unblocks_lane() {
     let outbox = outbox();
     tell(&outbox, "/a", 60_000).unwrap();
     tell(&outbox, "/a", 200_000).unwrap();
@@ -244,7 +244,7 @@ fn a_large_message_that_breaks_link_after_link_is_given_up_and_holds_nothing_up(
 }
 
 #[test]
-fn what_was_told_behind_a_message_that_is_dropped_still_comes_after_what_was_told_before() {
+fn dropping_large_message_preserves_order_of_other_tells() {
     let outbox = outbox();
     for _ in 0..3 {
         tell(&outbox, "/a", 60_000).unwrap();
@@ -259,7 +259,7 @@ fn what_was_told_behind_a_message_that_is_dropped_still_comes_after_what_was_tol
 }
 
 #[test]
-fn each_lane_has_bounds_of_its_own() {
+fn each_lane_has_separate_limits() {
     let outbox = outbox();
     while tell(&outbox, "/large", 1 << 20).is_ok() {}
     assert_eq!(tell(&outbox, "/large", 1), Err(OfferError::Full));
@@ -270,7 +270,7 @@ fn each_lane_has_bounds_of_its_own() {
 }
 
 #[test]
-fn reply_overflow_does_not_keep_tells_out() {
+fn reply_overflow_does_not_block_tells() {
     for size in [50_000, 1 << 20] {
         let outbox = outbox();
         while tell(&outbox, "/a", size).is_ok() {}
@@ -293,7 +293,7 @@ fn reply_overflow_does_not_keep_tells_out() {
 }
 
 #[tokio::test]
-async fn whoever_waits_for_room_in_a_lane_gets_it() {
+async fn waiting_sender_is_woken_when_lane_drains() {
     for size in [50_000, 1 << 20] {
         let outbox = outbox();
         while tell(&outbox, "/a", size).is_ok() {}
@@ -306,7 +306,7 @@ async fn whoever_waits_for_room_in_a_lane_gets_it() {
 }
 
 #[test]
-fn whatever_waits_becomes_one_dead_letter_each() {
+fn discard_reports_one_dead_letter_per_queued_message() {
     let outbox = outbox();
     tell(&outbox, "/large", 1 << 20).unwrap();
     tell(&outbox, "/large", 1).unwrap();
@@ -328,7 +328,7 @@ fn whatever_waits_becomes_one_dead_letter_each() {
 }
 
 #[test]
-fn tells_without_credit_are_held_and_others_go_on() {
+fn tells_without_credit_are_held_without_blocking_other_targets() {
     let outbox = Outbox::new(Settings::default().outbox);
     let offers = (0..1000).map(|_| offer_tell(&outbox, "/slow", 1).unwrap().is_some());
     assert_eq!(offers.filter(|is_in_lane| *is_in_lane).count(), 256);
@@ -352,7 +352,7 @@ fn tells_without_credit_are_held_and_others_go_on() {
 }
 
 #[test]
-fn a_full_hold_refuses_the_starved_target_alone_and_wakes_its_senders_by_credit() {
+fn full_held_table_refuses_only_starved_target_until_grant() {
     let mut settings = Settings::default().outbox;
     settings.max_held_frames = 10;
     let outbox = Outbox::new(settings);
@@ -363,7 +363,7 @@ fn a_full_hold_refuses_the_starved_target_alone_and_wakes_its_senders_by_credit(
 }
 
 #[test]
-fn what_its_sender_would_rather_wait_with_is_not_held_while_a_link_may_bring_credit() {
+fn tell_of_waiting_sender_is_not_held_while_link_is_active() {
     for size in [1, 100_000] {
         let outbox = Outbox::new(Settings::default().outbox);
         activate_first(&outbox);
@@ -402,7 +402,7 @@ fn wakes(outbox: &Outbox, run: impl FnOnce()) -> bool {
 }
 
 #[test]
-fn what_is_held_keeps_its_order_across_the_lanes() {
+fn held_tells_keep_order_across_lanes() {
     let outbox = Outbox::new(Settings::default().outbox);
     // The first tell uses up the byte credit of the initial window.
     for size in [70_000, 1, 80_000, 2, 3, 90_000, 4] {
@@ -416,7 +416,7 @@ fn what_is_held_keeps_its_order_across_the_lanes() {
 }
 
 #[test]
-fn what_waits_in_the_lanes_waits_for_the_credit_of_another_incarnation_in_its_order() {
+fn queued_tells_wait_in_order_for_credit_from_new_incarnation() {
     let outbox = Outbox::new(Settings::default().outbox);
     activate_first(&outbox);
     grant(&outbox, 0, 99);
@@ -457,7 +457,7 @@ fn activate_first(outbox: &Outbox) {
 }
 
 #[test]
-fn what_is_held_is_discarded_with_the_rest_and_its_credit_comes_back() {
+fn discard_drops_held_tells_and_refunds_credit() {
     let outbox = Outbox::new(Settings::default().outbox);
     assert!((0..300).all(|_| offer_tell(&outbox, "/a", 1).is_ok()));
     let mut dead = 0;
@@ -504,7 +504,7 @@ fn discard_manifests(outbox: &Outbox) -> Vec<String> {
 }
 
 #[test]
-fn a_message_keeps_its_place_until_its_form_is_decided() {
+fn undecided_message_keeps_its_position_until_form_is_chosen() {
     for (accepted, form) in [("second", "c:second"), ("fourth", "c:third")] {
         let outbox = outbox();
         tell(&outbox, "/a", 1).unwrap();
@@ -522,7 +522,7 @@ fn a_message_keeps_its_place_until_its_form_is_decided() {
 }
 
 #[test]
-fn a_form_that_is_too_large_for_the_peer_is_left_out() {
+fn form_exceeding_peer_size_limit_is_removed() {
     let outbox = outbox();
     offer_forms(&outbox, &[10, 100_000, 200_000]).unwrap();
     offer_forms(&outbox, &[100_000, 200_000]).unwrap();

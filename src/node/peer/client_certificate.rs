@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_stays_one_on_links_without_certificates_until_it_shows_that_of_a_node() {
+    fn peer_stays_client_only_until_it_presents_node_certificate() {
         let (client_names, node_names) = (PeerNames::default(), PeerNames::default());
         client_names.record(mock_certificates::client_certificate());
         node_names.prove(Vec::new(), MayBe::Named);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_shows_the_certificate_of_a_client_is_heard_by_nobody_and_removed() {
+    async fn member_presenting_client_certificate_is_ignored_and_removed() {
         let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
         let switch = Arc::clone(&is_client);
         let certificate =

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receipt_is_due_when_it_tells_much_or_is_late() {
+    fn ack_is_due_after_threshold_or_max_delay() {
         let (acks, max_delay) =
             (DelayedAck::default(), u64::try_from(MAX_ACK_DELAY.as_nanos()).unwrap());
         let due = |now| [false, true].map(|is_standalone| acks.is_due(now, is_standalone));

@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_sent_the_first_encoding_that_it_accepts() {
+    fn first_encoding_accepted_by_peer_is_chosen() {
         for (lines, expected) in [
             ("bincode:x.v1.Item\nbincode:x.v2.Item\n", "bincode:x.v2.Item"),
             ("bincode:x.v2.Item 0000000000000002\n", "bincode:x.v2.Item"),
@@ -593,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_that_the_peer_does_not_accept_is_refused_by_name() {
+    fn unknown_or_mismatched_type_fails_with_its_manifest() {
         let unknown = TellError::UnknownToPeer { manifest: "x.v2.Item" };
         assert_eq!(chosen(&known("other:x.v3.Item\n", false)), Err(unknown));
         let mismatch = TellError::SchemaMismatch { manifest: "x.v2.Item", here: 2, there: 3 };
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_that_the_peer_accepts_in_other_formats_is_refused_with_their_names() {
+    fn format_mismatch_error_lists_accepted_formats() {
         let formats = vec!["json".to_owned(), "messagepack".to_owned()];
         let (manifest, codec) = ("x.v2.Item", "bincode".to_owned());
         let other = TellError::OtherFormats { manifest, codec, formats };
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_goes_with_its_link() {
+    fn long_list_is_discarded_when_link_closes() {
         for (names, is_kept) in [(100, true), (19_000, false)] {
             let lines: Vec<_> =
                 (0..names).map(|index| format!("json:x.v1.N{index:05}\n")).collect();
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn while_nothing_is_known_the_oldest_version_is_sent() {
+    fn oldest_version_is_sent_while_registry_is_unknown() {
         let negotiation = known("bincode:x.v2.Item\n", false);
         negotiation.reset();
         assert_eq!(chosen(&negotiation).as_deref(), Ok("bincode:x.v1.Item"));
@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_fingerprints_need_no_list_and_silent_peers_have_none() {
+    fn equal_or_missing_fingerprints_skip_list_exchange() {
         let negotiation = Negotiation::default();
         assert!(!negotiation.compare_fingerprints(7, 7));
         assert_eq!(chosen(&negotiation).as_deref(), Ok("bincode:x.v2.Item"));
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn a_choice_is_a_guess_until_a_link_has_shown_what_the_peer_accepts() {
+    fn choice_is_provisional_until_link_reveals_peer_registry() {
         fn is_provisional<M: RemoteMessage>(negotiation: &Negotiation) -> Option<bool> {
             negotiation.choose::<M>().ok().map(|chosen| chosen.is_provisional)
         }

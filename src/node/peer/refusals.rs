@@ -116,7 +116,7 @@ mod tests {
     use crate::{Node, Settings};
 
     #[test]
-    fn refusals_are_summed_per_target_and_told_at_most_ten_times_a_second() {
+    fn refusals_are_aggregated_per_target_and_rate_limited() {
         let now = Instant::now();
         let mut refusals = Refusals::default();
         for target in ["/user/a", "/user/b", "/user/a"] {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_for_ever_new_targets_are_few_sums_that_leave_nothing_out() {
+    fn many_targets_produce_bounded_entries_with_exact_total() {
         let mut refusals = Refusals::default();
         for number in 0..1_000 {
             refusals.add(Reason::UnknownPath, &format!("/user/{number}"), "bincode:x.v1.A");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_dead_letter_of_a_sender_names_a_path_for_tells_to_others() {
+    async fn aggregated_dead_letter_names_no_target() {
         let net = InProcessNetwork::new();
         let ada = builder(&net, "ada").start().await.unwrap();
         let bob = builder(&net, "bob").start().await.unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_refused_just_before_one_of_the_two_begins_anew_is_told_all_the_same() {
+    async fn pending_refusals_are_reported_after_either_node_rejoins() {
         for rejoining in [0, 1] {
             let nodes = start_with_unreported_refusals(&InProcessNetwork::new()).await;
             assert_eq!(refusals(&nodes[1]), 1, "it is told later");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_is_started_again_does_not_hear_what_was_refused_to_the_former_one() {
+    async fn restarted_process_ignores_refusals_for_previous_process() {
         let net = InProcessNetwork::new();
         let [ada, bob] = start_with_unreported_refusals(&net).await;
         // Cancel the node's tasks, so that the node sends no goodbye.

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn senders_share_a_window_and_silent_ones_leave_something() {
+    fn idle_senders_leave_credit_for_later_senders() {
         let window = TargetWindow::new(amount(1024));
         let mut shares = Vec::new();
         let first = WindowShare::new(&window, Amount::default());
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_leaves_gives_everything_back() {
+    fn dropped_share_releases_all_its_credit() {
         let window = TargetWindow::new(amount(1024));
         let mut greedy = WindowShare::new(&window, amount(700));
         greedy.set(amount(900));

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn cancellation_wakes_the_task_that_polled_last() {
+    async fn cancellation_wakes_task_that_polled_last() {
         let token = CancellationToken::new();
         let task_token = token.clone();
         let mut waiting = Box::pin(async move { cancelled(&task_token).await });

@@ -91,13 +91,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_is_not_waited_for() {
+    async fn track_pending_reports_whether_future_was_pending() {
         assert_eq!(track_pending(async { 1 }).await, (false, 1));
         assert_eq!(track_pending(tokio::task::yield_now()).await, (true, ()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_turn_ends_with_many_messages_or_after_a_while() {
+    async fn budget_ends_at_message_limit_or_time_limit() {
         assert_eq!(remaining(CoopBudget::default()), Some(4096));
         let mut budget = CoopBudget::default();
         assert!(!budget.consume());

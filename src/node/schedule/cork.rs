@@ -120,7 +120,7 @@ mod tests {
     const BATCH_BYTES: usize = 100;
 
     #[tokio::test]
-    async fn a_writer_follows_its_reader_without_being_woken() {
+    async fn writer_runs_after_reader_without_wakeup() {
         let (cork, steps) = (Cork::default(), Cell::new(0));
         let reader = async {
             tokio::task::yield_now().await;
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_woken_writer_lets_others_send_while_that_brings_something() {
+    async fn writer_keeps_yielding_while_yields_add_frames() {
         let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
         let queued = Arc::<AtomicUsize>::default();
         for sent in 1..4 {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lonely_sender_is_rarely_kept_waiting_unless_asks_are_expected() {
+    async fn writer_rarely_yields_for_single_sender_unless_asks_are_expected() {
         let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
         let mut yields = 0;
         for _ in 0..320 {

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_between_two_steps_comes_with_the_later_one() {
+    fn deadline_between_steps_rounds_up() {
         let origin = Instant::now();
         let at = |millis| origin + Duration::from_millis(millis);
         let slack = TimerSlack::new(origin, Duration::from_millis(800));
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_too_short_to_part_delays_nothing() {
+    fn interval_too_short_to_divide_adds_no_delay() {
         let origin = Instant::now();
         let slack = TimerSlack::new(origin, Duration::from_nanos(7));
         let due = origin + Duration::from_nanos(7);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_before_the_first_step_is_due() {
+    fn deadline_before_origin_is_unchanged() {
         let origin = Instant::now() + Duration::from_secs(1);
         let slack = TimerSlack::new(origin, Duration::from_secs(3));
         let due = origin - Duration::from_millis(999);

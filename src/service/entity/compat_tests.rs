@@ -58,7 +58,7 @@ fn host(node: &Node) -> Entities {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_of_a_release_without_entities_has_none_and_holds_up_nobody() {
+async fn member_without_entity_support_does_not_delay_shard_moves() {
     let network = InProcessNetwork::new();
     let old_node = start(&network, 1).await;
     let nodes = [start(&network, 2).await, start(&network, 3).await];
@@ -89,7 +89,7 @@ async fn a_member_of_a_release_without_entities_has_none_and_holds_up_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_is_drained_for_a_next_owner_that_does_not_accept_queues() {
+async fn queue_is_drained_if_next_owner_does_not_accept_queues() {
     let network = InProcessNetwork::new();
     let builder = Node::builder("Shop").transport(network.clone()).seeds(["mem://Shop@shop:1"]);
     let old_node = builder.listen("mem://shop:1").start_with(WITHOUT_QUEUES).await.unwrap();

@@ -163,7 +163,7 @@ mod tests {
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
-    async fn a_wrong_key_of_a_client_is_refused_to_it_and_by_the_host_if_it_comes_all_the_same() {
+    async fn invalid_key_is_rejected_by_both_client_and_host() {
         let net = InProcessNetwork::new();
         let host = Node::builder("Test").listen("mem://host:1").seeds(["mem://host:1"]);
         let host = host.transport(net.clone()).start().await.unwrap();

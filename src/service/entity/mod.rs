@@ -627,7 +627,7 @@ mod tests {
 
     /// All releases must map a key to the same shard.
     #[test]
-    fn the_shard_of_a_key_stays_the_same_and_halves() {
+    fn key_to_shard_mapping_is_stable_and_splits_when_count_doubles() {
         let keys = ["ada", "bob", "cart 7", "ключ", ""];
         let shards_for = |shards| keys.map(|key| shard_of(key, shards));
         for (coarse, fine) in shards_for(64).into_iter().zip(shards_for(128)) {

@@ -417,7 +417,7 @@ mod tests {
     type Shards = Vec<(u64, Vec<u16>)>;
 
     #[test]
-    fn what_hosts_say_is_known_to_earlier_versions_unless_another_cluster_has_their_store() {
+    fn host_status_keeps_released_format_unless_shards_are_overtaken() {
         let status =
             HostStatus::new(7, Offer { of: 16, store: 3 }, false).with_shards([(2, 9)].into_iter());
         let Content::Value { by: wire_name, bytes } = status.content() else {

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_stood_still_waits_until_it_is_known_again() {
+    async fn pause_suspends_entities_until_membership_is_confirmed() {
         let guard = MembershipGuard::new(Duration::from_secs(5));
         guard.wait_until_confirmed().await;
         advance(Duration::from_secs(5)).await;
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_suspends_entities_until_the_next_beat() {
+    fn suspend_lasts_until_next_confirmation() {
         let guard = MembershipGuard::new(Duration::from_secs(600));
         guard.suspend();
         assert!(!guard.is_confirmed());

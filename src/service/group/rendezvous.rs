@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_was_used_is_found_again_without_a_look_at_the_members() {
+    fn used_key_is_resolved_from_cache() {
         for count in [1, 2, 100, 1_000_u64] {
             let keys = KeyMap::new((0..count).map(spread));
             let used = || (0..count).map(|key| spread(key ^ 0xabcd));

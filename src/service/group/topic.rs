@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_members_are_asked_in_turn_and_busy_ones_are_passed_over() {
+    fn round_robin_skips_busy_members() {
         let view = view(3);
         let next = |cursor| view.next(cursor).unwrap();
         assert_eq!([next(0), next(1), next(2), next(3)], [0, 1, 2, 0]);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_spread_evenly_and_only_those_of_who_goes_move() {
+    fn keys_spread_evenly_and_move_only_from_removed_member() {
         let view = view(10);
         let keys: Vec<String> = (0..10_000).map(|number| format!("customer-{number}")).collect();
         let owners = |view: &View| -> Vec<ActorPath> {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_other_versions_find_the_same_member_for_a_key() {
+    fn key_to_member_mapping_is_stable_across_versions() {
         let keys = ["", "a", "customer-1", "customer-2", "customer-77", "Zoë"];
         for (count, ports) in [
             (3, [2, 2, 2, 1, 1, 2]),
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn another_life_at_a_path_has_a_new_seat_and_gone_ones_are_forgotten() {
+    fn restarted_member_gets_new_state_and_stale_members_are_evicted() {
         let topic = Topic::new("t");
         let path: ActorPath = "tcp://Test@127.0.0.1:1/user/a".parse().unwrap();
         let first = topic.members(vec![(path.clone(), (Uid::new(1), 1))]);

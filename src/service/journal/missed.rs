@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_record_that_is_gone_counts_once_unless_it_was_handled() {
+    fn deleted_record_counts_once_unless_already_handled() {
         let (mut missed, mut now) = (MissedRecords::default(), Instant::now());
         let mut take = |missed: &mut MissedRecords| {
             now += LOG_INTERVAL;

@@ -179,7 +179,7 @@ mod tests {
     use crate::codec::encode;
 
     #[test]
-    fn what_nodes_of_other_versions_say_about_journals_stays_the_same() {
+    fn journal_wire_format_is_stable() {
         let record = Record { number: 3, time: 4, format: 0, message: Bytes(vec![5, 6]) };
         let (journal, follower) = ("j".to_owned(), "/a".to_owned());
         let (formats, records) = (vec!["b:m".to_owned()], vec![record]);

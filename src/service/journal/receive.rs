@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_journal_that_an_actor_takes_leaves_something_here_and_as_long_as_that_lives() {
+    async fn subscription_exists_only_for_accepted_batch_until_actor_stops() {
         let node = || Node::builder("Test").listen("tcp://127.0.0.1:0").start();
         let (receiving_node, sending_node) = (node().await.unwrap(), node().await.unwrap());
         let handler = async |_: u64, _: &mut Context| {};
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_restored_journal_appends_is_new_also_if_a_clock_was_ahead_before() {
+    async fn records_of_restored_journal_are_new_despite_earlier_clock_skew() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let handled = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&handled);
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_journal_learns_where_a_record_cannot_be_read() {
+    async fn undecodable_record_is_reported_with_details() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         node.spawn("/user/open", async |_: String, _: &mut Context| {}).unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
@@ -447,7 +447,7 @@ mod tests {
     /// A batch that does not start at record 1 is either left over from a stopped follower, or
     /// legitimately resumes delivery to an actor without a position store.
     #[tokio::test]
-    async fn an_actor_that_knows_no_record_begins_behind_the_first_one_only_if_that_comes_again() {
+    async fn new_actor_starts_after_first_record_only_if_batch_is_resent() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
         let batch_from = |journal: &str, first: u64| {
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn positions_that_the_store_has_forgotten_go_from_memory_too() {
+    async fn positions_trimmed_from_store_are_evicted_from_cache() {
         let builder = Node::builder("Test").listen("tcp://127.0.0.1:0");
         let node = builder.positions(&Store::in_memory()).start().await.unwrap();
         let receiver: Arc<JournalReceiver> = node.core().slots.get().unwrap();
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_peers_without_a_link_have_brought_is_forgotten_once_it_is_much() {
+    async fn subscriptions_of_disconnected_peers_are_evicted_over_limit() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
         let (core, mut counts) = (node.core(), Vec::new());

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_does_not_go_back_has_its_way_after_some_answers() {
+    fn gap_check_passes_after_max_reports_if_journal_does_not_rewind() {
         let mut ignoring = stored_positions();
         for _ in 0..MAX_GAP_REPORTS {
             assert_eq!(check(&mut ignoring, (1, 1), 9).unwrap_err().through, 5);

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_takes_a_bounded_part_and_the_newest_of_its_journals_are_served() {
+    fn peer_over_its_limit_keeps_only_newest_entries() {
         let mut subscriptions = Subscriptions::default();
         assert!(add(&mut subscriptions, 2, subscription_id(1, 0)));
         for journal in 1..=3 * MAX_ENTRIES_PER_PEER {
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn journals_are_forgotten_with_their_actor_and_with_their_peer() {
+    fn entries_are_removed_with_their_actor_or_peer() {
         let mut subscriptions = Subscriptions::default();
         for journal in 0..10 {
             for actor in [1, 2] {
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_without_a_link_keep_their_journals_until_these_are_many() {
+    fn entries_of_disconnected_peers_are_kept_up_to_limit() {
         let mut subscriptions = Subscriptions::default();
         let mut fill_from = |from: usize| {
             for journal in 0..MAX_ENTRIES_PER_PEER {
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_outlive_their_entries_where_a_store_keeps_them() {
+    fn positions_outlive_entries_only_if_persisted() {
         let mut subscriptions = Subscriptions::default();
         assert!(add(&mut subscriptions, 1, subscription_id(1, 3)));
         subscriptions.remove_actor(1);

@@ -45,7 +45,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_success_ends_the_pauses_that_failures_have_made_long() {
+async fn success_resets_backoff() {
     let (node, _store, numbers) = start().await;
     let fail_once = async |failed: &mut u64, number: u64, _: &mut Context| {
         let is_new = number % 50 == 0 && std::mem::replace(failed, number) != number;
@@ -60,7 +60,7 @@ async fn a_success_ends_the_pauses_that_failures_have_made_long() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
+async fn short_lived_journals_leave_bounded_number_of_positions() {
     let positions = Store::in_memory();
     let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").positions(&positions);
     let node = builder.start().await.unwrap();
@@ -102,7 +102,7 @@ impl Visit for MissedCounts {
 }
 
 #[tokio::test]
-async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_not_wait() {
+async fn missed_records_are_logged_once_and_excluded_from_lag() {
     for is_group in [false, true] {
         let missed = MissedCounts::default();
         let subscriber = tracing_subscriber::registry().with(missed.clone());
@@ -140,7 +140,7 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
 }
 
 #[tokio::test]
-async fn a_member_that_is_still_at_work_with_a_record_is_said_to_be_so() {
+async fn busy_member_is_reported_as_still_processing_record() {
     let (node, _store, numbers) = start().await;
     let (mailbox, mut deliveries) = mpsc::channel::<Delivery<u64>>(8);
     let workers = node.group("workers");
@@ -158,7 +158,7 @@ async fn a_member_that_is_still_at_work_with_a_record_is_said_to_be_so() {
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn the_node_of_an_actor_names_it_as_the_journal_does_when_others_wait_for_one_record() {
+async fn receiving_node_reports_stalled_actor_by_follower_name() {
     let (node, _store, numbers) = start().await;
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     node.spawn("/user/printer", hang).unwrap();
@@ -176,7 +176,7 @@ async fn the_node_of_an_actor_names_it_as_the_journal_does_when_others_wait_for_
 }
 
 #[tokio::test]
-async fn a_record_that_makes_its_actor_panic_is_set_aside_with_these_words() {
+async fn record_that_causes_panic_is_parked_with_reason() {
     let (node, _store, numbers) = start().await;
     let fail = async |number: u64, _: &mut Context| assert_eq!(number, 0, "too much");
     node.spawn("/user/weak", fail).unwrap();

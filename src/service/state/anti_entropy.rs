@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_owed_no_more_than_a_table_may_have() {
+    fn pending_entries_per_member_are_limited_to_max_entries() {
         let mut settings = StateSettings::default();
         settings.max_entries = 3;
         let (mut replicator, mut steps) = (Replicator::new(settings), Vec::new());
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn no_member_makes_others_forget_removals() {
+    fn peer_cannot_force_tombstone_expiry() {
         let (mut replicator, mut steps) = (Replicator::new(StateSettings::default()), Vec::new());
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
         let tombstone = replicator.write(now, ("s", "k"), Content::TOMBSTONE, None).unwrap();

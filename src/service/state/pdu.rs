@@ -135,7 +135,7 @@ mod tests {
     use crate::codec::encode;
 
     #[test]
-    fn what_nodes_of_other_versions_say_about_states_stays_the_same() {
+    fn wire_format_is_stable() {
         let entry = |content| {
             let (state, key) = ("s".to_owned(), "k".to_owned());
             SharedEntry(Arc::new(Entry { state, key, version: 7, content }))

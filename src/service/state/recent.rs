@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_told_when_it_is_new_and_again_when_it_or_this_node_comes_up() {
+    fn resends_to_new_member_and_again_when_either_node_is_up() {
         let node = |port: u16| {
             let address = format!("mem://Shop@a:{port}").parse().unwrap();
             UniqueAddress::new(address, crate::Uid::new(1))

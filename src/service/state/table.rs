@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_become_alike_whatever_the_order_and_move_only_what_differs() {
+    fn tables_converge_in_any_order_and_transfer_only_differences() {
         let (mut one, mut other) = (table(), table());
         let mut rng = fastrand::Rng::with_seed(7);
         for number in 0..5_000_u64 {
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_all_versions_compute_the_same_hashes() {
+    fn entry_hashes_are_stable() {
         let entry = |content| {
             let (state, key) = ("s".to_owned(), "k".to_owned());
             Entry { state, key, version: 7, content }.hash()
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_later_than_all_that_was_seen() {
+    fn write_version_exceeds_all_seen_versions() {
         let (mut one, mut other) = (table(), table());
         // The clock of `one` is an hour ahead, and the second entry has a version in the far
         // future.
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_versions_end_alike_and_only_later_ones_of_the_caller_count() {
+    fn equal_versions_converge_and_explicit_versions_must_increase() {
         let (mut one, mut other) = (table(), table());
         let write_at = |table: &mut Table, version, text| {
             table.write(at(0), ("s", "k"), value(text), Some(version)).map(|entry| entry.version)
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_stays_away_until_that_is_forgotten_everywhere() {
+    fn removed_key_stays_removed_until_expired_tombstone_is_pruned() {
         let (mut one, mut other, mut disconnected) = (table(), table(), table());
         let entry = write(&mut one, 0, "k", value("v"));
         for table in [&mut other, &mut disconnected] {
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_from_the_far_future_is_forgotten_without_harm_to_what_was_written_since() {
+    fn far_future_tombstone_expires_without_removing_later_writes() {
         let (mut one, mut other, mut new) = (table(), table(), table());
         write(&mut one, 0, "k", value("v"));
         let tombstone = write(&mut one, 3_650 * DAY, "k", Content::TOMBSTONE);
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_forgets_removals_first_and_then_refuses() {
+    fn full_table_evicts_tombstones_before_rejecting_writes() {
         let mut limits = StateSettings::default();
         (limits.max_entries, limits.max_value) = (2, 100);
         let mut table = Table::new(limits);

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_end_leaves_nothing_behind() {
+    fn removing_watches_leaves_no_entries() {
         let mut incoming = IncomingWatches::default();
         for number in 0..10 {
             for port in [1, 2] {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_asks_and_does_not_read_has_as_many_answers_wait_as_it_may_have_watches() {
+    fn pending_replies_are_limited_per_node() {
         let mut incoming = IncomingWatches::default();
         let accepted = (0..5).filter(|_| incoming.begin_pending_reply(&node(1), 3)).count();
         assert_eq!(accepted, 3);

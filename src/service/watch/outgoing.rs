@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_is_told_on_each_link_with_what_is_known_by_then() {
+    fn watch_is_resent_on_each_link_with_known_registration() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.advance(0), ["call"]);
         assert_eq!(fixture.link_up(1, 7), ["watch None"]);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_away_is_given_up_by_time_or_by_the_cluster() {
+    fn watch_on_unreachable_node_ends_by_timeout_or_member_removal() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         assert_eq!(fixture.link_down(), ["call"]);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_last_link_brings_comes_before_the_end_of_its_node() {
+    fn watch_on_downed_node_ends_only_after_link_closes() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn another_incarnation_and_a_node_that_tells_nobody_end_a_watch() {
+    fn restart_quarantine_or_missing_support_ends_watch() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         assert_eq!(fixture.link_up(2, 8), ["NodeRestarted"]);
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn an_actor_that_ends_watches_nothing_any_more() {
+    fn terminated_watcher_cancels_its_watches() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         let mut steps = Vec::new();

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_of_other_versions_say_about_watches_stays_the_same() {
+    fn wire_format_is_stable() {
         let watch =
             |registration| WatchPdu::Watch { number: 7, path: "/a".to_owned(), registration };
         assert_eq!(bytes(&watch(None)), b"\x00\x07\x02/a\x00");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_entity_has_its_key() {
+    fn terminated_round_trips_entity_key() {
         for key in [None, Some("ada"), Some(""), Some("#a/#b")] {
             let key = key.map(Arc::from);
             let terminated =

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn closed_journals_take_turns_and_open_ones_are_always_checked() {
+    fn round_checks_all_open_journals_and_rotates_closed_ones() {
         let mut policies = Policies::default();
         let names: Vec<Arc<str>> = (0..100).map(|key| format!("order-{key}").into()).collect();
         for name in &names {

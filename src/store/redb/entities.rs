@@ -149,7 +149,7 @@ mod tests {
     use crate::store::Store;
 
     #[test]
-    fn states_of_the_first_version_are_there_by_their_slots() {
+    fn legacy_entity_states_are_migrated_to_slots() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
         let golden = fs::read("tests/golden/store-2.lz4").unwrap();

@@ -113,7 +113,7 @@ mod tests {
     use crate::store::{Write, WriteOp};
 
     #[test]
-    fn a_position_is_exact_as_long_as_all_are_noted_by_transactions() {
+    fn position_is_exact_only_while_all_updates_are_transactional() {
         let (tables, mut writer) = (RedbBackend::in_memory(), Writer::default());
         let mut save_position = |term: u8, number: u64, is_first: bool| {
             let key = format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into();

@@ -93,7 +93,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none() {
+    fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
         let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
         let (ops, surplus) = excess_positions("");
         let count = ops.len();

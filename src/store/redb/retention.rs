@@ -197,7 +197,7 @@ mod tests {
     use crate::store::backend::LogStorage;
 
     #[test]
-    fn a_quiet_journal_loses_what_is_no_longer_kept() {
+    fn timed_check_deletes_expired_records_of_idle_journal() {
         let journal: Arc<str> = "numbers".into();
         for policy in [Keep::For(Duration::ZERO), Keep::Bytes(1), Keep::UntilConfirmed] {
             let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_time_neither_removes_a_young_record_nor_keeps_an_old_one() {
+    fn temporary_clock_jump_does_not_affect_record_expiry() {
         for (direction, wrong_for) in [(1, 0), (-1, 0), (1, 3), (-1, 3), (1, 300)] {
             for restarts in [false, true] {
                 let mut journal = HourJournal::new();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_ahead_when_a_program_starts_makes_nothing_old() {
+    fn clock_ahead_at_startup_expires_no_records() {
         for is_new_boot in [false, true] {
             let mut journal = HourJournal::new();
             journal.advance(Duration::from_secs(60));

@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_can_be_cut_behind_any_record() {
+    fn run_can_be_split_after_any_record() {
         let whole = Run { first: 3, last: 5, position: 10, time: 9 };
         let split = |number| (whole.up_to(RecordId { number, time: 7 }), whole.after(number));
         let prefix = Run { first: 3, last: 4, position: 10, time: 7 };

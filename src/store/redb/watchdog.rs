@@ -70,7 +70,7 @@ mod tests {
     use crate::store::clock::testing::advance;
 
     #[test]
-    fn a_disk_that_does_not_answer_is_the_trouble_of_its_store_until_it_does() {
+    fn stalled_disk_is_reported_until_operation_completes() {
         let (health, error) = (Health::default(), StoreError::Full { path: "a".into() });
         StallWatchdog::watch(&health, error.clone(), |watchdog| {
             watchdog.monitor(|| {

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_spelled_is_read_again() {
+    fn requests_and_replies_round_trip() {
         for body in replies() {
             let line = NumberedLine { number: 7, body: body.clone() }.to_string();
             let line = line.strip_suffix('\n').unwrap();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_of_the_grammar_are_frozen() {
+    fn reply_formats_are_stable() {
         let formatted: Vec<String> = replies().iter().map(ToString::to_string).collect();
         assert_eq!(
             formatted,
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_the_grammar_is_refused() {
+    fn malformed_lines_are_rejected() {
         for line in [
             "",
             " ",

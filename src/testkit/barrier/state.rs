@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_opens_when_all_are_there_and_begins_anew() {
+    fn barrier_opens_when_all_arrive_and_starts_next_round() {
         let mut state = three_joined_nodes();
         for round in 0..3 {
             for name in ["a", "b", "b", "a", "b"] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_count_no_more_and_are_waited_for() {
+    fn disconnected_node_loses_arrival_and_is_still_expected() {
         let mut state = three_joined_nodes();
         state.arrive("x", "a").unwrap();
         state.arrive("x", "b").unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_not_waited_for() {
+    fn node_that_left_is_not_expected() {
         let mut state = three_joined_nodes();
         state.arrive("x", "a").unwrap();
         state.arrive("x", "c").unwrap();
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_label_stays_failed_for_late_comers() {
+    fn failed_barrier_stays_failed_for_late_arrivals() {
         let mut state = three_joined_nodes();
         state.arrive("x", "a").unwrap();
         state.fail("x", 0);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn the_driver_sees_what_opened_before_it_looked() {
+    fn controller_observes_rounds_completed_before_waiting() {
         let mut state = three_joined_nodes();
         assert_eq!(state.first_unobserved_round("x"), Ok(0));
         for name in ["a", "b", "c", "a", "b", "c"] {

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_on_one_way() {
+    fn pdus_in_one_direction_arrive_in_order() {
         let millis = Duration::from_millis;
         let mut network =
             SimNetwork::new(NetworkSettings::default().with_delay(millis(1), millis(200)));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_of_lost_and_doubled_pdus_are_kept() {
+    fn loss_and_duplication_match_configured_probabilities() {
         let settings = NetworkSettings::default().with_loss(0.25).with_duplication(0.5);
         let mut network = SimNetwork::new(settings);
         let (mut rng, now) = (Rng::with_seed(3), Instant::now());
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_cuts_and_isolation_add_up_and_recover_at_once() {
+    fn partitions_cuts_and_isolation_combine_and_heal_together() {
         let mut network = network();
         network.split(&[&[1, 2], &[3]]);
         network.isolate(4);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mended_link_carries_both_ways() {
+    fn restored_link_works_in_both_directions() {
         let mut network = network();
         network.cut_one_way(1, 2);
         network.cut_one_way(2, 1);

@@ -86,14 +86,14 @@ mod tests {
     use super::{Seeds, parse_range};
 
     #[test]
-    fn one_seed_goes_before_many_and_many_before_the_default() {
+    fn single_seed_overrides_range_and_range_overrides_default() {
         assert_eq!(Seeds::select(3, None, None), Seeds(0..3));
         assert_eq!(Seeds::select(3, Some(0..9), None), Seeds(0..9));
         assert_eq!(Seeds::select(3, Some(0..9), Some(7)), Seeds(7..8));
     }
 
     #[test]
-    fn many_seeds_are_a_number_or_a_range() {
+    fn seeds_variable_accepts_count_or_range() {
         assert_eq!(["9", "5..9"].map(|text| parse_range("", text)), [0..9, 5..9]);
     }
 }

@@ -67,7 +67,7 @@ mod tests {
     use super::Timeline;
 
     #[test]
-    fn what_is_due_comes_by_time_and_then_in_the_order_of_planning() {
+    fn due_items_are_ordered_by_time_then_insertion() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut queue = Timeline::new();

@@ -51,7 +51,7 @@ mod tests {
     use super::Trace;
 
     #[test]
-    fn the_digest_knows_lines_that_gave_way() {
+    fn digest_covers_evicted_lines() {
         let digests = [["a", "c"], ["b", "c"]].map(|lines| {
             let mut trace = Trace::new(1);
             lines.iter().for_each(|line| trace.record(Duration::ZERO, format_args!("{line}")));

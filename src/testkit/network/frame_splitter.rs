@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_found_however_the_stream_is_chunked() {
+    fn finds_frames_for_every_chunk_size() {
         let stream = [&[0, 0, 0, 3, 4, 7, 7][..], &[0, 0, 0, 1, 2], &[0, 0, 0, 2, 3, 9]].concat();
         for size in 1..=stream.len() {
             let (opened, closed, out) = split_in_chunks(&stream, size);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_passes_as_it_is() {
+    fn invalid_frames_pass_through_unchanged() {
         let stream = [&[0, 0, 0, 1, 2][..], &[0, 0, 0, 0, 5, 1, 2, 3], b"garbage"].concat();
         for size in 1..=stream.len() {
             let (opened, closed, out) = split_in_chunks(&stream, size);

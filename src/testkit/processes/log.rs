@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_lines_are_kept_under_their_numbers() {
+    async fn retains_latest_lines_with_original_numbers() {
         let log = Arc::new(OutputLog::new(10));
         log.open();
         Arc::clone(&log).read(&b"first\nsecond\nthird\nend"[..]).await;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_without_end_is_cut() {
+    async fn overlong_line_is_truncated() {
         let log = Arc::new(OutputLog::new(1 << 20));
         log.open();
         Arc::clone(&log).read(&vec![b'x'; 100_000][..]).await;

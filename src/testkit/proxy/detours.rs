@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn detours_round_trip_through_text() {
         let text = "127.0.0.1:1=127.0.0.1:2 [::1]:3=127.0.0.1:4 ";
         let detours: Detours = text.parse().unwrap();
         assert_eq!(detours.to_string(), text);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_detour_is_named() {
+    fn parse_error_names_invalid_entry() {
         for invalid in ["1", "127.0.0.1:1=", "127.0.0.1:1=ada"] {
             let error = Detours::from_str(invalid).unwrap_err();
             assert_eq!(error.text, invalid);

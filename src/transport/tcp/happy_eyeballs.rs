@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_and_no_address_comes_twice() {
+    fn families_alternate_and_duplicates_are_removed() {
         let found = addresses(&["[::1]:1", "[::2]:1", "[::1]:1", "[::3]:1", "10.0.0.1:1"]);
         let ordered = addresses(&["[::1]:1", "10.0.0.1:1", "[::2]:1", "[::3]:1"]);
         assert_eq!(UnresponsiveAddresses::default().order(&found), ordered);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_did_not_answer_comes_last_the_next_time() {
+    async fn unresponsive_address_is_tried_last() {
         let (unresponsive, all) =
             (UnresponsiveAddresses::default(), addresses(&["10.0.0.1:1", "10.0.0.2:1"]));
         unresponsive.record_attempt(all[0]);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn few_silent_addresses_are_remembered() {
+    fn unresponsive_address_set_is_bounded() {
         let unresponsive = UnresponsiveAddresses::default();
         for port in 0..=1024 {
             unresponsive.record_attempt(([10, 0, 0, 1], port).into());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_address_holds_the_next_up_for_a_moment_and_a_dead_one_not_at_all() {
+    async fn next_attempt_is_delayed_by_silent_address_but_not_by_refusal() {
         let all = addresses(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]);
         let [silent, dead, alive] = all[..] else { panic!() };
         let connect = |address| async move {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_answers_late_still_wins_over_none() {
+    async fn slow_address_wins_when_others_fail() {
         let all = addresses(&["10.0.0.1:1", "10.0.0.2:1"]);
         let late = all[0];
         let connect = |address| async move {

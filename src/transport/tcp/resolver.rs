@@ -164,7 +164,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_stays_open_for_the_next_who_asks() {
+    async fn cancelled_lookup_is_resumed_by_next_caller() {
         let (resolver, lookups) = slow_resolver();
         let timeout = Duration::from_secs(5);
         assert!(tokio::time::timeout(timeout, resolver.resolve("web", 7)).await.is_err());
@@ -178,7 +178,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_old_question_and_that_of_another_host_are_of_no_use() {
+    async fn stale_lookup_or_lookup_of_other_host_is_not_resumed() {
         let (resolver, lookups) = slow_resolver();
         let timeout = Duration::from_secs(1);
         assert!(tokio::time::timeout(timeout, resolver.resolve("web", 7)).await.is_err());
@@ -190,7 +190,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_without_addresses_is_an_error() {
+    async fn name_without_addresses_is_error() {
         let resolver = Resolver::new(MockLookup::default());
         assert_eq!(resolver.resolve("web", 7).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_one_kind_does_not_pass_for_one_of_another() {
+    fn dns_names_and_uris_are_not_interchangeable() {
         let kinds = [GeneralName::DnsName, GeneralName::UniformResourceIdentifier];
         let accepted = |text| {
             kinds.map(|kind| alt_name_to_string(&kind(Ia5String::new(text).unwrap())).is_some())

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_has_waited_speaks_tls_and_has_heard_nothing() {
+    fn early_close_suggests_plaintext_and_late_close_suggests_mtu() {
         let message = |elapsed| closed_by_server(elapsed).to_string();
         assert!(message(Duration::from_millis(50)).ends_with("it may speak plain text"));
         assert!(message(Duration::from_secs(5)).ends_with("lost on the way (MTU)"));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_out_of_turn_are_one_cause_whatever_their_kinds() {
+    fn out_of_order_messages_share_one_description() {
         let (dir, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
         let authority = rcgen::CertificateParams::default().self_signed(&key).unwrap();
         std::fs::write(dir.path().join("ca.pem"), authority.pem()).unwrap();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dialler_that_has_hung_up_is_refused_only_if_it_has_waited() {
+    fn client_close_is_handshake_error_only_after_delay() {
         let kind = |elapsed| closed_by_client(elapsed).kind();
         assert_eq!(kind(Duration::from_millis(50)), io::ErrorKind::ConnectionReset);
         assert_eq!(kind(Duration::from_secs(5)), io::ErrorKind::PermissionDenied);

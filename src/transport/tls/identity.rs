@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_an_authority_of_its_own_hears_of_the_age_of_its_certificate_alone() {
+    fn client_with_separate_ca_is_warned_only_about_expiry() {
         let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
             ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_at_fault_once_its_certificate_has_ended_or_its_authority_is_gone() {
+    fn revalidation_fails_after_expiry_or_ca_removal() {
         let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
             ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_were_put_together_are_all_read() {
+    fn concatenated_files_are_fully_parsed() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         for file in [key.trim_end().to_owned(), format!("\u{feff}{key}")] {
             assert_eq!(read(&file.repeat(3)), Ok(3));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_has_lost_its_line_ends_is_taken_and_no_error_shows_a_part_of_one() {
+    fn single_line_key_is_accepted_and_errors_do_not_leak_key() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         let key_prefix = &key.lines().nth(1).unwrap()[..12];
         for separator in [" ", ""] {

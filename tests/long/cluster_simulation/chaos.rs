@@ -8,8 +8,8 @@ use crate::{
 };
 
 #[test]
-fn whatever_happens_those_that_are_left_agree_in_the_end() {
-    check("whatever_happens_those_that_are_left_agree_in_the_end", |cluster| {
+fn survivors_agree_after_random_faults() {
+    check("survivors_agree_after_random_faults", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         for _ in 0..random(cluster, 3..=15) {
@@ -23,7 +23,7 @@ fn whatever_happens_those_that_are_left_agree_in_the_end() {
 }
 
 #[test]
-fn nothing_is_forgotten_when_the_seed_is_the_same() {
+fn same_seed_produces_same_trace() {
     let run = |seed| -> Result<_, tellwire::testkit::cluster::Failure> {
         let mut cluster = SimCluster::new(settings(seed).with_trace_lines(1_000_000));
         form_cluster(&mut cluster, 5)?;

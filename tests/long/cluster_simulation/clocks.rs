@@ -8,9 +8,9 @@ use crate::{
 };
 
 #[test]
-fn nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses() {
+fn no_member_is_removed_in_hour_of_loss_jitter_and_pauses() {
     Seeds::from_environment(HOUR_TEST_SEEDS).run(
-        "nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses",
+        "no_member_is_removed_in_hour_of_loss_jitter_and_pauses",
         |seed| {
             let network = NetworkSettings::default().with_delay(millis(20), millis(200));
             let settings = SimSettings::seeded(seed).with_network(network.with_loss(0.05));
@@ -32,8 +32,8 @@ fn nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses() {
 }
 
 #[test]
-fn a_member_paused_until_it_was_removed_stops_when_it_goes_on() {
-    check("a_member_paused_until_it_was_removed_stops_when_it_goes_on", |cluster| {
+fn member_removed_during_pause_stops_on_resume() {
+    check("member_removed_during_pause_stops_on_resume", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         let paused = random(cluster, 1..=nodes);
@@ -50,28 +50,25 @@ fn a_member_paused_until_it_was_removed_stops_when_it_goes_on() {
 }
 
 #[test]
-fn who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again() {
-    check(
-        "who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again",
-        |cluster| {
-            form_cluster(cluster, 3)?;
-            cluster.pause(1);
-            // Isolate the node, so that no PDU about its removal is queued for delivery after the
-            // pause.
-            cluster.isolate(1);
-            cluster.run_for(secs(90))?;
-            cluster.crash(3);
-            cluster.restart(2, Start::default(), &[1, 2]);
-            cluster.recover();
-            cluster.resume(1);
-            cluster.run_until("it stops", secs(60), |cluster| cluster.stop_cause(1).is_some())
-        },
-    );
+fn member_removed_during_pause_does_not_take_over_from_restarted_node() {
+    check("member_removed_during_pause_does_not_take_over_from_restarted_node", |cluster| {
+        form_cluster(cluster, 3)?;
+        cluster.pause(1);
+        // Isolate the node, so that no PDU about its removal is queued for delivery after the
+        // pause.
+        cluster.isolate(1);
+        cluster.run_for(secs(90))?;
+        cluster.crash(3);
+        cluster.restart(2, Start::default(), &[1, 2]);
+        cluster.recover();
+        cluster.resume(1);
+        cluster.run_until("it stops", secs(60), |cluster| cluster.stop_cause(1).is_some())
+    });
 }
 
 #[test]
-fn wall_clocks_that_are_years_apart_do_no_harm() {
-    check("wall_clocks_that_are_years_apart_do_no_harm", |cluster| {
+fn wall_clock_skew_of_years_is_harmless() {
+    check("wall_clock_skew_of_years_is_harmless", |cluster| {
         for node in 1..=5 {
             let start = with_random_wall_clock(cluster);
             cluster.start(node, start);

@@ -15,8 +15,8 @@ use crate::partitions::random_partition;
 use crate::{TestResult, form_cluster, random, run_for_random, running, secs, status, wait_agreed};
 
 #[test]
-fn whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides() {
-    check("whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides", |cluster| {
+fn only_majority_survives_partition_despite_leaves_and_restarts() {
+    check("only_majority_survives_partition_despite_leaves_and_restarts", |cluster| {
         let mut operators = Operators::with_cluster(cluster)?;
         operators.leave_and_restart(cluster, 3_000)?;
         let partition = PartitionSnapshot::split(cluster, &operators);
@@ -38,8 +38,8 @@ fn whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides() {
 }
 
 #[test]
-fn who_leaves_in_a_partition_ends_the_membership_of_nobody_else() {
-    check("who_leaves_in_a_partition_ends_the_membership_of_nobody_else", |cluster| {
+fn leaving_during_partition_downs_no_other_majority_member() {
+    check("leaving_during_partition_downs_no_other_majority_member", |cluster| {
         form_cluster(cluster, 5)?;
         let before = incarnations(cluster);
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
@@ -53,8 +53,8 @@ fn who_leaves_in_a_partition_ends_the_membership_of_nobody_else() {
 }
 
 #[test]
-fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
-    check("who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone", |cluster| {
+fn exited_member_does_not_block_cluster_after_leader_crashes() {
+    check("exited_member_does_not_block_cluster_after_leader_crashes", |cluster| {
         form_cluster(cluster, 5)?;
         let leaver = random(cluster, 2..=5);
         cluster.leave(leaver, leaver);
@@ -72,8 +72,8 @@ fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
 }
 
 #[test]
-fn those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver() {
-    check("those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver", |cluster| {
+fn rejoining_nodes_report_no_stale_leader_or_missing_leaver() {
+    check("rejoining_nodes_report_no_stale_leader_or_missing_leaver", |cluster| {
         form_cluster(cluster, 5)?;
         run_for_random(cluster, 3_000..=10_000)?;
         cluster.pause(5);
@@ -99,8 +99,8 @@ fn those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver() {
 }
 
 #[test]
-fn downing_each_other_by_hand_costs_the_smaller_side_only() {
-    check("downing_each_other_by_hand_costs_the_smaller_side_only", |cluster| {
+fn mutual_manual_downing_affects_only_smaller_side() {
+    check("mutual_manual_downing_affects_only_smaller_side", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         let before = incarnations(cluster);
@@ -119,8 +119,8 @@ fn downing_each_other_by_hand_costs_the_smaller_side_only() {
 }
 
 #[test]
-fn a_majority_that_is_downed_by_hand_joins_those_that_are_left() {
-    check("a_majority_that_is_downed_by_hand_joins_those_that_are_left", |cluster| {
+fn manually_downed_majority_rejoins_remaining_members() {
+    check("manually_downed_majority_rejoins_remaining_members", |cluster| {
         form_cluster(cluster, 5)?;
         let before = incarnations(cluster);
         let operator_node = random(cluster, 1..=2);
@@ -133,8 +133,8 @@ fn a_majority_that_is_downed_by_hand_joins_those_that_are_left() {
 }
 
 #[test]
-fn more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed() {
-    check("more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed", |cluster| {
+fn majority_stays_cluster_despite_restart_or_downing_of_member() {
+    check("majority_stays_cluster_despite_restart_or_downing_of_member", |cluster| {
         let nodes = 2 * random(cluster, 1..=3) + 1;
         form_cluster(cluster, nodes)?;
         run_for_random(cluster, 3_000..=10_000)?;
@@ -172,8 +172,8 @@ fn more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed() {
 }
 
 #[test]
-fn after_a_total_loss_one_node_can_be_told_to_go_on() {
-    check("after_a_total_loss_one_node_can_be_told_to_go_on", |cluster| {
+fn node_can_be_commanded_to_form_cluster_after_majority_loss() {
+    check("node_can_be_commanded_to_form_cluster_after_majority_loss", |cluster| {
         form_cluster(cluster, 5)?;
         (1..=3).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(60))?;
@@ -184,8 +184,8 @@ fn after_a_total_loss_one_node_can_be_told_to_go_on() {
 }
 
 #[test]
-fn whatever_people_order_those_that_stay_become_one_cluster() {
-    check("whatever_people_order_those_that_stay_become_one_cluster", |cluster| {
+fn remaining_nodes_form_single_cluster_after_random_commands() {
+    check("remaining_nodes_form_single_cluster_after_random_commands", |cluster| {
         let mut operators = Operators::with_cluster(cluster)?;
         for _ in 0..random(cluster, 3..=12) {
             match random(cluster, 0..=5) {
@@ -200,8 +200,8 @@ fn whatever_people_order_those_that_stay_become_one_cluster() {
 }
 
 #[test]
-fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
-    check("whoever_is_told_to_form_a_cluster_while_others_do_they_become_one", |cluster| {
+fn concurrent_form_and_join_commands_end_in_single_cluster() {
+    check("concurrent_form_and_join_commands_end_in_single_cluster", |cluster| {
         let nodes = random(cluster, 3..=7);
         // The first seed may be permanently absent.
         let first = random(cluster, 1..=2);
@@ -230,8 +230,8 @@ fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
 }
 
 #[test]
-fn who_is_told_to_join_stays_out_until_it_reaches_all_members_and_ends_nobody() {
-    let name = "who_is_told_to_join_stays_out_until_it_reaches_all_members_and_ends_nobody";
+fn commanded_joiner_waits_until_it_reaches_all_members() {
+    let name = "commanded_joiner_waits_until_it_reaches_all_members";
     check(name, |cluster| {
         let nodes = random(cluster, 2..=6);
         form_cluster(cluster, nodes)?;

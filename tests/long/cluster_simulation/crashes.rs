@@ -8,8 +8,8 @@ use tellwire::testkit::cluster::{SimCluster, Start};
 use crate::{check, form_cluster, none_downed, random, run_for_random, running, secs, wait_agreed};
 
 #[test]
-fn a_crashed_member_is_unreachable_then_downed_then_removed() {
-    check("a_crashed_member_is_unreachable_then_downed_then_removed", |cluster| {
+fn crashed_member_is_unreachable_then_downed_then_removed() {
+    check("crashed_member_is_unreachable_then_downed_then_removed", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         let crashed = random(cluster, 1..=nodes);
@@ -25,8 +25,8 @@ fn a_crashed_member_is_unreachable_then_downed_then_removed() {
 }
 
 #[test]
-fn several_crash_one_after_the_other_and_come_back() {
-    check("several_crash_one_after_the_other_and_come_back", |cluster| {
+fn members_crash_in_sequence_and_rejoin() {
+    check("members_crash_in_sequence_and_rejoin", |cluster| {
         form_cluster(cluster, 5)?;
         for _ in 0..3 {
             let node = random(cluster, 1..=5);
@@ -41,8 +41,8 @@ fn several_crash_one_after_the_other_and_come_back() {
 }
 
 #[test]
-fn when_five_of_six_crash_the_strategy_decides_about_the_sixth() {
-    check("when_five_of_six_crash_the_strategy_decides_about_the_sixth", |cluster| {
+fn strategy_decides_whether_last_of_six_members_survives() {
+    check("strategy_decides_whether_last_of_six_members_survives", |cluster| {
         let keeps_oldest = cluster.rng().bool();
         for node in 1..=6 {
             let start = Start::default();
@@ -69,8 +69,8 @@ fn when_five_of_six_crash_the_strategy_decides_about_the_sixth() {
 }
 
 #[test]
-fn short_pauses_cost_nobody_the_membership() {
-    check("short_pauses_cost_nobody_the_membership", |cluster| {
+fn short_pauses_down_no_member() {
+    check("short_pauses_down_no_member", |cluster| {
         form_cluster(cluster, 5)?;
         for _ in 0..6 {
             let node = random(cluster, 1..=5);
@@ -85,8 +85,8 @@ fn short_pauses_cost_nobody_the_membership() {
 }
 
 #[test]
-fn a_pause_of_all_costs_nobody_the_membership() {
-    check("a_pause_of_all_costs_nobody_the_membership", |cluster| {
+fn pause_of_all_nodes_downs_no_member() {
+    check("pause_of_all_nodes_downs_no_member", |cluster| {
         form_cluster(cluster, 5)?;
         (1..=5).for_each(|node| cluster.pause(node));
         run_for_random(cluster, 1_000..=600_000)?;
@@ -120,8 +120,8 @@ fn oldest(cluster: &SimCluster) -> u16 {
 }
 
 #[test]
-fn two_crashes_however_far_apart_leave_the_others_in_their_cluster() {
-    check("two_crashes_however_far_apart_leave_the_others_in_their_cluster", |cluster| {
+fn majority_survives_two_crashes_at_any_interval() {
+    check("majority_survives_two_crashes_at_any_interval", |cluster| {
         form_cluster(cluster, 5)?;
         cluster.crash(4);
         run_for_random(cluster, 0..=20_000)?;

@@ -12,8 +12,8 @@ use crate::{
 };
 
 #[test]
-fn members_of_several_data_centres_agree_and_raise_no_alarm() {
-    check("members_of_several_data_centres_agree_and_raise_no_alarm", |cluster| {
+fn healthy_data_centres_agree_and_are_not_reported_unreachable() {
+    check("healthy_data_centres_agree_and_are_not_reported_unreachable", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=7)?;
         cluster.run_for(secs(60))?;
         let [first, ..] = centres.as_slice() else { return Ok(()) };
@@ -25,8 +25,8 @@ fn members_of_several_data_centres_agree_and_raise_no_alarm() {
 }
 
 #[test]
-fn a_lost_data_centre_is_reported_and_kept_until_it_returns() {
-    check("a_lost_data_centre_is_reported_and_kept_until_it_returns", |cluster| {
+fn unreachable_data_centre_is_reported_and_kept_until_it_returns() {
+    check("unreachable_data_centre_is_reported_and_kept_until_it_returns", |cluster| {
         let centres = form_data_centres(cluster, 2, 1..=7)?;
         let [local, remote] = centres.as_slice() else { return Ok(()) };
         cluster.split(&[&local.nodes, &remote.nodes]);
@@ -55,8 +55,8 @@ fn a_lost_data_centre_is_reported_and_kept_until_it_returns() {
 }
 
 #[test]
-fn one_of_three_data_centres_is_lost_and_downed_by_hand() {
-    check("one_of_three_data_centres_is_lost_and_downed_by_hand", |cluster| {
+fn crashed_data_centre_is_removed_by_manual_downing() {
+    check("crashed_data_centre_is_removed_by_manual_downing", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=4)?;
         let [lost, survivors @ ..] = centres.as_slice() else { return Ok(()) };
         lost.nodes.iter().for_each(|node| cluster.crash(*node));
@@ -75,8 +75,8 @@ fn one_of_three_data_centres_is_lost_and_downed_by_hand() {
 }
 
 #[test]
-fn a_break_between_two_data_centres_does_not_matter_to_a_third() {
-    check("a_break_between_two_data_centres_does_not_matter_to_a_third", |cluster| {
+fn partition_between_two_data_centres_does_not_affect_third() {
+    check("partition_between_two_data_centres_does_not_affect_third", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=4)?;
         let [left, right, third] = centres.as_slice() else { return Ok(()) };
         let pairs = left.nodes.iter().flat_map(|a| right.nodes.iter().map(move |b| (*a, *b)));
@@ -115,8 +115,8 @@ fn a_break_between_two_data_centres_does_not_matter_to_a_third() {
 }
 
 #[test]
-fn a_data_centre_that_leaves_raises_no_alarm() {
-    check("a_data_centre_that_leaves_raises_no_alarm", |cluster| {
+fn leaving_data_centre_is_not_reported_unreachable() {
+    check("leaving_data_centre_is_not_reported_unreachable", |cluster| {
         let centres = form_data_centres(cluster, 2, 1..=4)?;
         let [staying, leaving] = centres.as_slice() else { return Ok(()) };
         for node in &leaving.nodes {
@@ -130,8 +130,8 @@ fn a_data_centre_that_leaves_raises_no_alarm() {
 }
 
 #[test]
-fn a_crash_elsewhere_is_reported_and_left_to_its_data_centre() {
-    check("a_crash_elsewhere_is_reported_and_left_to_its_data_centre", |cluster| {
+fn remote_crash_is_reported_and_handled_by_its_data_centre() {
+    check("remote_crash_is_reported_and_handled_by_its_data_centre", |cluster| {
         let centres = form_data_centres(cluster, 2, 3..=7)?;
         let [local, remote] = centres.as_slice() else { return Ok(()) };
         let index = usize::from(random(cluster, 1..=3)) - 1;
@@ -145,8 +145,8 @@ fn a_crash_elsewhere_is_reported_and_left_to_its_data_centre() {
 }
 
 #[test]
-fn whatever_happens_in_several_data_centres_those_that_are_left_agree() {
-    check("whatever_happens_in_several_data_centres_those_that_are_left_agree", |cluster| {
+fn survivors_in_several_data_centres_agree_after_random_faults() {
+    check("survivors_in_several_data_centres_agree_after_random_faults", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=3)?;
         for _ in 0..random(cluster, 3..=12) {
             random_action(cluster, &centres);

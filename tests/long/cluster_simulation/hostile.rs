@@ -19,8 +19,8 @@ use crate::{
 };
 
 #[test]
-fn gossip_of_a_stranger_is_ignored() {
-    check("gossip_of_a_stranger_is_ignored", |cluster| {
+fn gossip_from_non_member_is_ignored() {
+    check("gossip_from_non_member_is_ignored", |cluster| {
         let non_member = UniqueAddress::new(address(99), Uid::new(99));
         let mut state = gossip_of(cluster, 1);
         state.add(Member::joining(non_member.clone(), Profile::default())).unwrap_or_default();
@@ -32,8 +32,8 @@ fn gossip_of_a_stranger_is_ignored() {
 }
 
 #[test]
-fn gossip_of_an_earlier_incarnation_is_ignored() {
-    check("gossip_of_an_earlier_incarnation_is_ignored", |cluster| {
+fn gossip_from_previous_incarnation_is_ignored() {
+    check("gossip_from_previous_incarnation_is_ignored", |cluster| {
         let old = unique_address(cluster, 3);
         let mut state = gossip_of(cluster, 3);
         cluster.restart(3, Start::default(), &[1, 2]);
@@ -54,8 +54,8 @@ fn gossip_of_an_earlier_incarnation_is_ignored() {
 }
 
 #[test]
-fn gossip_of_another_cluster_is_ignored() {
-    check("gossip_of_another_cluster_is_ignored", |cluster| {
+fn gossip_for_another_cluster_is_ignored() {
+    check("gossip_for_another_cluster_is_ignored", |cluster| {
         let attacker = UniqueAddress::new(address(99), Uid::new(99));
         let mut state = gossip_of(cluster, 4);
         state.add(Member::joining(attacker.clone(), Profile::default())).unwrap_or_default();
@@ -115,8 +115,8 @@ fn statuses_that_go_backwards_are_corrected() {
 }
 
 #[test]
-fn a_tombstone_of_the_receiver_is_refused() {
-    check("a_tombstone_of_the_receiver_is_refused", |cluster| {
+fn tombstone_for_receiver_is_refused() {
+    check("tombstone_for_receiver_is_refused", |cluster| {
         let attacker = unique_address(cluster, 4);
         for node in 1..=3 {
             let mut state = gossip_of(cluster, 4);
@@ -132,8 +132,8 @@ fn a_tombstone_of_the_receiver_is_refused() {
 }
 
 #[test]
-fn pdus_cut_short_or_too_long_are_ignored() {
-    check("pdus_cut_short_or_too_long_are_ignored", |cluster| {
+fn truncated_or_oversized_pdus_are_ignored() {
+    check("truncated_or_oversized_pdus_are_ignored", |cluster| {
         let attacker = unique_address(cluster, 4);
         let state = gossip_of(cluster, 4);
         for node in 1..=3 {
@@ -154,8 +154,8 @@ fn pdus_cut_short_or_too_long_are_ignored() {
 }
 
 #[test]
-fn a_pdu_in_the_name_of_another_is_ignored() {
-    check("a_pdu_in_the_name_of_another_is_ignored", |cluster| {
+fn pdu_with_spoofed_sender_is_ignored() {
+    check("pdu_with_spoofed_sender_is_ignored", |cluster| {
         let (attacker, spoofed) = (unique_address(cluster, 4), unique_address(cluster, 2));
         let mut state = gossip_of(cluster, 2);
         down_all_but(&mut state, &spoofed);
@@ -175,8 +175,8 @@ fn a_pdu_in_the_name_of_another_is_ignored() {
 }
 
 #[test]
-fn a_member_that_accuses_all_others_goes_alone() {
-    check("a_member_that_accuses_all_others_goes_alone", |cluster| {
+fn member_reporting_all_others_unreachable_is_downed_alone() {
+    check("member_reporting_all_others_unreachable_is_downed_alone", |cluster| {
         let attacker = unique_address(cluster, 4);
         let is_downed = |cluster: &SimCluster| {
             let down = |observer| status(cluster, observer, 4) == Some(MemberStatus::Down);

@@ -11,8 +11,8 @@ use crate::{
 };
 
 #[test]
-fn a_seed_that_restarts_cut_off_makes_an_island_that_is_reported() {
-    check("a_seed_that_restarts_cut_off_makes_an_island_that_is_reported", |cluster| {
+fn seed_restarted_in_isolation_forms_island_that_is_reported() {
+    check("seed_restarted_in_isolation_forms_island_that_is_reported", |cluster| {
         boot(cluster, 1..=5, &[1, 2]);
         wait_agreed(cluster, secs(60))?;
         cluster.split(&[&[1], &[2, 3, 4, 5]]);
@@ -32,8 +32,8 @@ fn a_seed_that_restarts_cut_off_makes_an_island_that_is_reported() {
 }
 
 #[test]
-fn two_clusters_told_to_join_each_other_stay_two() {
-    check("two_clusters_told_to_join_each_other_stay_two", |cluster| {
+fn two_clusters_commanded_to_join_each_other_stay_separate() {
+    check("two_clusters_commanded_to_join_each_other_stay_separate", |cluster| {
         cluster.split(&[&[1, 2, 3], &[4, 5, 6]]);
         boot(cluster, 1..=3, &[1, 4]);
         boot(cluster, 4..=6, &[4, 1]);

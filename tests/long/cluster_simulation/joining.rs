@@ -41,8 +41,8 @@ fn nodes_join_all_at_once() {
 }
 
 #[test]
-fn the_first_seed_comes_late() {
-    check("the_first_seed_comes_late", |cluster| {
+fn cluster_forms_only_after_late_first_seed_starts() {
+    check("cluster_forms_only_after_late_first_seed_starts", |cluster| {
         cluster.boot(2..=5, &[1, 2, 3]);
         run_for_random(cluster, 6_000..=30_000)?;
         let is_joining = |node| {
@@ -55,8 +55,8 @@ fn the_first_seed_comes_late() {
 }
 
 #[test]
-fn the_first_seed_restarts_into_what_is_there() {
-    check("the_first_seed_restarts_into_what_is_there", |cluster| {
+fn restarted_first_seed_joins_existing_cluster() {
+    check("restarted_first_seed_joins_existing_cluster", |cluster| {
         form_cluster(cluster, 4)?;
         let before = cluster.membership(2).and_then(|membership| membership.cluster());
         cluster.crash(1);
@@ -93,8 +93,8 @@ fn quick_restarts_change_roles() {
 }
 
 #[test]
-fn a_joiner_is_weakly_up_while_a_member_is_unreachable() {
-    check("a_joiner_is_weakly_up_while_a_member_is_unreachable", |cluster| {
+fn joiner_is_weakly_up_while_member_is_unreachable() {
+    check("joiner_is_weakly_up_while_member_is_unreachable", |cluster| {
         for node in 1..=4 {
             start_with_slow_downing(cluster, node);
         }

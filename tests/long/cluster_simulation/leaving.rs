@@ -10,8 +10,8 @@ use crate::{
 };
 
 #[test]
-fn the_leader_leaves_and_another_takes_over() {
-    check("the_leader_leaves_and_another_takes_over", |cluster| {
+fn new_leader_takes_over_after_leader_leaves() {
+    check("new_leader_takes_over_after_leader_leaves", |cluster| {
         let nodes = random(cluster, 2..=6);
         form_cluster(cluster, nodes)?;
         let requester = random(cluster, 1..=nodes);
@@ -27,8 +27,8 @@ fn the_leader_leaves_and_another_takes_over() {
 }
 
 #[test]
-fn the_leader_leaves_although_another_has_crashed() {
-    check("the_leader_leaves_although_another_has_crashed", |cluster| {
+fn leader_leaves_despite_crashed_member() {
+    check("leader_leaves_despite_crashed_member", |cluster| {
         let nodes = random(cluster, 4..=7);
         form_cluster(cluster, nodes)?;
         cluster.crash(nodes);
@@ -43,8 +43,8 @@ fn the_leader_leaves_although_another_has_crashed() {
 }
 
 #[test]
-fn several_leave_at_once() {
-    check("several_leave_at_once", |cluster| {
+fn several_members_leave_concurrently() {
+    check("several_members_leave_concurrently", |cluster| {
         form_cluster(cluster, 6)?;
         let mut nodes: Vec<u16> = (1..=6).collect();
         cluster.rng().shuffle(&mut nodes);
@@ -63,8 +63,8 @@ fn several_leave_at_once() {
 }
 
 #[test]
-fn the_last_one_leaves() {
-    check("the_last_one_leaves", |cluster| {
+fn last_member_leaves() {
+    check("last_member_leaves", |cluster| {
         form_cluster(cluster, 1)?;
         cluster.leave(1, 1);
         let has_left = |cluster: &SimCluster| cluster.stop_cause(1) == Some(StopCause::Left);
@@ -73,8 +73,8 @@ fn the_last_one_leaves() {
 }
 
 #[test]
-fn a_member_leaves_while_the_cluster_is_parted() {
-    check("a_member_leaves_while_the_cluster_is_parted", |cluster| {
+fn member_leaves_during_partition() {
+    check("member_leaves_during_partition", |cluster| {
         form_cluster(cluster, 7)?;
         cluster.split(&[&[1, 2], &[3, 4, 5, 6, 7]]);
         run_for_random(cluster, 0..=8_000)?;

@@ -54,8 +54,8 @@ fn rejoin_count(cluster: &SimCluster) -> usize {
 }
 
 #[test]
-fn the_smaller_side_of_a_partition_comes_back() {
-    check("the_smaller_side_of_a_partition_comes_back", |cluster| {
+fn minority_rejoins_after_partition_heals() {
+    check("minority_rejoins_after_partition_heals", |cluster| {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         run_for_random(cluster, 20_000..=60_000)?;
@@ -66,8 +66,8 @@ fn the_smaller_side_of_a_partition_comes_back() {
 }
 
 #[test]
-fn a_first_seed_that_restarts_cut_off_comes_back_from_its_own_cluster() {
-    check("a_first_seed_that_restarts_cut_off_comes_back_from_its_own_cluster", |cluster| {
+fn first_seed_restarted_in_isolation_merges_back() {
+    check("first_seed_restarted_in_isolation_merges_back", |cluster| {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1], &[2, 3, 4, 5]]);
         cluster.restart(1, Start::default(), &[1, 2]);
@@ -77,8 +77,8 @@ fn a_first_seed_that_restarts_cut_off_comes_back_from_its_own_cluster() {
 }
 
 #[test]
-fn a_smaller_side_that_a_supervisor_restarts_comes_back() {
-    check("a_smaller_side_that_a_supervisor_restarts_comes_back", |cluster| {
+fn minority_restarted_during_partition_rejoins() {
+    check("minority_restarted_during_partition_rejoins", |cluster| {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         run_for_random(cluster, 10_000..=40_000)?;
@@ -91,8 +91,8 @@ fn a_smaller_side_that_a_supervisor_restarts_comes_back() {
 }
 
 #[test]
-fn any_number_of_islands_becomes_one() {
-    check("any_number_of_islands_becomes_one", |cluster| {
+fn any_number_of_islands_merge_into_one_cluster() {
+    check("any_number_of_islands_merge_into_one_cluster", |cluster| {
         let (nodes, islands) = (random(cluster, 2..=9), random(cluster, 2..=4));
         let island_nodes = |island: u16| (1..=nodes).filter(move |node| node % islands == island);
         let groups: Vec<Vec<u16>> =
@@ -114,8 +114,8 @@ fn any_number_of_islands_becomes_one() {
 }
 
 #[test]
-fn when_more_than_half_crash_the_rest_goes_on_with_who_comes_back() {
-    check("when_more_than_half_crash_the_rest_goes_on_with_who_comes_back", |cluster| {
+fn cluster_reforms_after_majority_crash_once_node_returns() {
+    check("cluster_reforms_after_majority_crash_once_node_returns", |cluster| {
         form_cluster(cluster, 5)?;
         (1..=3).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(60))?;
@@ -132,8 +132,8 @@ fn when_more_than_half_crash_the_rest_goes_on_with_who_comes_back() {
 }
 
 #[test]
-fn whatever_happens_all_that_run_are_one_cluster_in_the_end() {
-    check("whatever_happens_all_that_run_are_one_cluster_in_the_end", |cluster| {
+fn running_nodes_form_single_cluster_after_random_faults() {
+    check("running_nodes_form_single_cluster_after_random_faults", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         for _ in 0..random(cluster, 3..=15) {
@@ -153,8 +153,8 @@ fn whatever_happens_all_that_run_are_one_cluster_in_the_end() {
 }
 
 #[test]
-fn two_sides_that_have_removed_each_other_become_one_again() {
-    check("two_sides_that_have_removed_each_other_become_one_again", |cluster| {
+fn sides_that_removed_each_other_merge_again() {
+    check("sides_that_removed_each_other_merge_again", |cluster| {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         // Each side manually downs the other side.
@@ -168,8 +168,8 @@ fn two_sides_that_have_removed_each_other_become_one_again() {
 }
 
 #[test]
-fn of_two_nodes_that_are_cut_off_from_each_other_one_goes_on_whichever_is_older() {
-    let name = "of_two_nodes_that_are_cut_off_from_each_other_one_goes_on_whichever_is_older";
+fn one_of_two_partitioned_nodes_survives_regardless_of_age() {
+    let name = "one_of_two_partitioned_nodes_survives_regardless_of_age";
     check(name, |cluster| {
         let seeds = if random(cluster, 0..=1) == 0 { [1, 2] } else { [2, 1] };
         cluster.boot(1..=2, &seeds);

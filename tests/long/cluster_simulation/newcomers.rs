@@ -12,8 +12,8 @@ use crate::partitions::random_partition;
 use crate::{TestResult, form_cluster, random, run_for_random, running, secs, status};
 
 #[test]
-fn newcomers_in_a_partition_neither_save_the_smaller_side_nor_end_the_larger() {
-    check("newcomers_in_a_partition_neither_save_the_smaller_side_nor_end_the_larger", |cluster| {
+fn newcomers_do_not_change_which_partition_side_survives() {
+    check("newcomers_do_not_change_which_partition_side_survives", |cluster| {
         let mut newcomers = Newcomers::form_initial_cluster(cluster)?;
         let mut founders: Vec<u16> = (1..=FOUNDERS).collect();
         cluster.rng().shuffle(&mut founders);
@@ -41,8 +41,8 @@ fn newcomers_in_a_partition_neither_save_the_smaller_side_nor_end_the_larger() {
 }
 
 #[test]
-fn newcomers_among_cut_links_hold_nobody_up() {
-    check("newcomers_among_cut_links_hold_nobody_up", |cluster| {
+fn newcomers_during_partial_partition_do_not_block_cluster() {
+    check("newcomers_during_partial_partition_do_not_block_cluster", |cluster| {
         let mut newcomers = Newcomers::form_initial_cluster(cluster)?;
         for _ in 0..random(cluster, 1..=3) {
             let [node, other] = [FOUNDERS, LAST_NODE].map(|last| random(cluster, 1..=last));
@@ -60,8 +60,8 @@ fn newcomers_among_cut_links_hold_nobody_up() {
 }
 
 #[test]
-fn newcomers_while_cuts_come_and_go_become_one_cluster_with_the_rest() {
-    check("newcomers_while_cuts_come_and_go_become_one_cluster_with_the_rest", |cluster| {
+fn newcomers_during_changing_partitions_end_in_single_cluster() {
+    check("newcomers_during_changing_partitions_end_in_single_cluster", |cluster| {
         let mut newcomers = Newcomers::form_initial_cluster(cluster)?;
         for _ in 0..random(cluster, 2..=6) {
             let [node, other] = [(); 2].map(|()| random(cluster, 1..=LAST_NODE));
@@ -82,8 +82,8 @@ fn newcomers_while_cuts_come_and_go_become_one_cluster_with_the_rest() {
 }
 
 #[test]
-fn newcomers_that_reach_both_sides_of_a_partition_hold_nobody_up() {
-    check("newcomers_that_reach_both_sides_of_a_partition_hold_nobody_up", |cluster| {
+fn newcomers_reaching_both_partition_sides_do_not_block_cluster() {
+    check("newcomers_reaching_both_partition_sides_do_not_block_cluster", |cluster| {
         let mut newcomers = Newcomers::form_initial_cluster(cluster)?;
         random_partition(cluster, FOUNDERS);
         run_for_random(cluster, 0..=3_000)?;
@@ -104,8 +104,8 @@ fn newcomers_that_reach_both_sides_of_a_partition_hold_nobody_up() {
 }
 
 #[test]
-fn a_newcomer_of_which_nobody_has_heard_joins_those_that_stay() {
-    check("a_newcomer_of_which_nobody_has_heard_joins_those_that_stay", |cluster| {
+fn newcomer_unknown_to_survivors_joins_them() {
+    check("newcomer_unknown_to_survivors_joins_them", |cluster| {
         form_cluster(cluster, 2)?;
         cluster.cut(1, 2);
         cluster.boot([3], &[2]);
@@ -130,8 +130,8 @@ fn a_newcomer_of_which_nobody_has_heard_joins_those_that_stay() {
 }
 
 #[test]
-fn whoever_comes_goes_or_crashes_within_seconds_nobody_waits_for_good() {
-    check("whoever_comes_goes_or_crashes_within_seconds_nobody_waits_for_good", |cluster| {
+fn rapid_joins_leaves_and_crashes_never_block_cluster() {
+    check("rapid_joins_leaves_and_crashes_never_block_cluster", |cluster| {
         let mut newcomers = Newcomers::form_initial_cluster(cluster)?;
         for _ in 0..random(cluster, 4..=14) {
             let [node, other] = [FOUNDERS, LAST_NODE].map(|last| random(cluster, 1..=last));

@@ -15,29 +15,32 @@ use crate::sample_pdus::SamplePdus;
 use crate::{form_cluster, random, run_for_random, running, secs, settings, wait_agreed};
 
 #[test]
-fn strangers_end_no_membership_and_do_not_get_in() {
-    Seeds::from_environment(SEEDS).run("strangers_end_no_membership_and_do_not_get_in", |seed| {
-        let mut cluster = SimCluster::new(settings(seed));
-        let non_members = NonMembers::set_up(&mut cluster)?;
-        let members = incarnations(&cluster);
-        for round in 0..ROUNDS {
-            if round == ROUNDS / 2 {
-                // Also expose a joining node to the PDUs.
-                cluster.boot([6], &[1, 2]);
+fn non_members_end_no_membership_and_are_not_admitted() {
+    Seeds::from_environment(SEEDS).run(
+        "non_members_end_no_membership_and_are_not_admitted",
+        |seed| {
+            let mut cluster = SimCluster::new(settings(seed));
+            let non_members = NonMembers::set_up(&mut cluster)?;
+            let members = incarnations(&cluster);
+            for round in 0..ROUNDS {
+                if round == ROUNDS / 2 {
+                    // Also expose a joining node to the PDUs.
+                    cluster.boot([6], &[1, 2]);
+                }
+                non_members.send_random_pdus(&mut cluster);
+                run_for_random(&mut cluster, 0..=600)?;
             }
-            non_members.send_random_pdus(&mut cluster);
-            run_for_random(&mut cluster, 0..=600)?;
-        }
-        wait_agreed(&mut cluster, secs(60))?;
-        let is_unchanged = |member: &UniqueAddress| incarnations(&cluster).contains(member);
-        let are_unchanged = members.iter().all(is_unchanged);
-        cluster.require("all go on as they were", are_unchanged)?;
-        cluster.require("nobody else got in", running(&cluster) == [1, 2, 3, 6])
-    });
+            wait_agreed(&mut cluster, secs(60))?;
+            let is_unchanged = |member: &UniqueAddress| incarnations(&cluster).contains(member);
+            let are_unchanged = members.iter().all(is_unchanged);
+            cluster.require("all go on as they were", are_unchanged)?;
+            cluster.require("nobody else got in", running(&cluster) == [1, 2, 3, 6])
+        },
+    );
 }
 
 #[test]
-fn what_strangers_say_takes_no_more_room_the_more_they_are() {
+fn memory_use_does_not_grow_with_number_of_non_members() {
     let mut cluster = SimCluster::new(settings(0));
     let mut sizes = Vec::new();
     let non_members =

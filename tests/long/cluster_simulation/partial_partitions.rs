@@ -12,16 +12,16 @@ use crate::partitions::random_partition;
 use crate::{TestResult, form_cluster, random, run_for_random, secs, status};
 
 #[test]
-fn who_goes_forms_no_cluster_beside_the_one_that_goes_on() {
-    check("who_goes_forms_no_cluster_beside_the_one_that_goes_on", |cluster| {
+fn downed_nodes_form_no_cluster_beside_surviving_one() {
+    check("downed_nodes_form_no_cluster_beside_surviving_one", |cluster| {
         let cuts = if random(cluster, 0..=1) == 0 { &RING[..] } else { &ALL_BUT_CHAIN };
         check_single_survivor(cluster, cuts)
     });
 }
 
 #[test]
-fn who_went_forms_a_cluster_when_the_one_that_went_on_has_ended() {
-    check("who_went_forms_a_cluster_when_the_one_that_went_on_has_ended", |cluster| {
+fn downed_nodes_form_cluster_after_surviving_one_crashes() {
+    check("downed_nodes_form_cluster_after_surviving_one_crashes", |cluster| {
         form_cluster(cluster, 5)?;
         RING.iter().for_each(|(left, right)| cluster.cut(*left, *right));
         cluster.run_for(secs(60))?;
@@ -35,17 +35,17 @@ fn who_went_forms_a_cluster_when_the_one_that_went_on_has_ended() {
 }
 
 #[test]
-fn whichever_pairs_are_cut_one_cluster_goes_on() {
-    check("whichever_pairs_are_cut_one_cluster_goes_on", |cluster| {
+fn single_cluster_survives_random_link_cuts() {
+    check("single_cluster_survives_random_link_cuts", |cluster| {
         let cuts = random_cuts(cluster);
         check_single_survivor(cluster, &cuts)
     });
 }
 
 #[test]
-fn a_partition_that_moves_leaves_one_cluster_at_most() {
+fn shifting_partition_leaves_at_most_one_cluster() {
     check_with_seeds(
-        "a_partition_that_moves_leaves_one_cluster_at_most",
+        "shifting_partition_leaves_at_most_one_cluster",
         &[404, 563, 1007],
         |cluster| {
             let size = random(cluster, 3..=7);
@@ -66,8 +66,8 @@ fn a_partition_that_moves_leaves_one_cluster_at_most() {
 }
 
 #[test]
-fn who_is_started_again_meanwhile_makes_no_second_cluster() {
-    check("who_is_started_again_meanwhile_makes_no_second_cluster", |cluster| {
+fn restart_during_partial_partition_forms_no_second_cluster() {
+    check("restart_during_partial_partition_forms_no_second_cluster", |cluster| {
         let cuts = random_cuts(cluster);
         form_cluster(cluster, 5)?;
         cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));

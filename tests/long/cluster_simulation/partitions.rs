@@ -10,8 +10,8 @@ use crate::{
 };
 
 #[test]
-fn a_partition_that_heals_costs_nobody_the_membership() {
-    check("a_partition_that_heals_costs_nobody_the_membership", |cluster| {
+fn partition_that_heals_downs_no_member() {
+    check("partition_that_heals_downs_no_member", |cluster| {
         let nodes = random(cluster, 2..=7);
         form_cluster(cluster, nodes)?;
         for _ in 0..2 {
@@ -26,8 +26,8 @@ fn a_partition_that_heals_costs_nobody_the_membership() {
 }
 
 #[test]
-fn of_two_sides_exactly_one_survives() {
-    check("of_two_sides_exactly_one_survives", |cluster| {
+fn exactly_one_of_two_sides_survives() {
+    check("exactly_one_of_two_sides_survives", |cluster| {
         let nodes = random(cluster, 2..=8);
         form_cluster(cluster, nodes)?;
         let sides = random_partition(cluster, nodes);
@@ -42,8 +42,8 @@ fn of_two_sides_exactly_one_survives() {
 }
 
 #[test]
-fn a_cluster_that_has_just_formed_outlives_a_partition() {
-    check("a_cluster_that_has_just_formed_outlives_a_partition", |cluster| {
+fn newly_formed_cluster_survives_partition() {
+    check("newly_formed_cluster_survives_partition", |cluster| {
         let nodes = random(cluster, 3..=8);
         cluster.boot(1..=nodes, &[1, 2]);
         let all_up = |cluster: &SimCluster| {
@@ -69,8 +69,8 @@ fn a_cluster_that_has_just_formed_outlives_a_partition() {
 }
 
 #[test]
-fn of_three_sides_the_majority_survives_or_none() {
-    check("of_three_sides_the_majority_survives_or_none", |cluster| {
+fn only_majority_survives_three_way_partition() {
+    check("only_majority_survives_three_way_partition", |cluster| {
         form_cluster(cluster, 7)?;
         let mut nodes: Vec<u16> = (1..=7).collect();
         cluster.rng().shuffle(&mut nodes);
@@ -87,8 +87,8 @@ fn of_three_sides_the_majority_survives_or_none() {
 }
 
 #[test]
-fn of_two_nodes_that_cannot_reach_each_other_one_goes() {
-    check("of_two_nodes_that_cannot_reach_each_other_one_goes", |cluster| {
+fn single_cut_link_downs_one_of_its_ends() {
+    check("single_cut_link_downs_one_of_its_ends", |cluster| {
         let nodes = random(cluster, 3..=8);
         form_cluster(cluster, nodes)?;
         let [left, right] = cut_random_link(cluster, nodes);
@@ -100,8 +100,8 @@ fn of_two_nodes_that_cannot_reach_each_other_one_goes() {
 }
 
 #[test]
-fn beside_a_node_that_does_not_know_the_rule_both_go() {
-    check("beside_a_node_that_does_not_know_the_rule_both_go", |cluster| {
+fn cut_link_downs_both_ends_if_member_lacks_partial_partition_rule() {
+    check("cut_link_downs_both_ends_if_member_lacks_partial_partition_rule", |cluster| {
         let nodes = random(cluster, 5..=8);
         // With 32 roles, the profile has no space for the role that announces support for the
         // partial partition rule.
@@ -121,8 +121,8 @@ fn beside_a_node_that_does_not_know_the_rule_both_go() {
 }
 
 #[test]
-fn between_two_and_two_one_that_reaches_all_keeps_one_side() {
-    check("between_two_and_two_one_that_reaches_all_keeps_one_side", |cluster| {
+fn bridging_node_survives_with_one_of_two_separated_pairs() {
+    check("bridging_node_survives_with_one_of_two_separated_pairs", |cluster| {
         form_cluster(cluster, 5)?;
         for (left, right) in [(1, 4), (1, 5), (2, 4), (2, 5)] {
             cluster.cut(left, right);
@@ -135,8 +135,8 @@ fn between_two_and_two_one_that_reaches_all_keeps_one_side() {
 }
 
 #[test]
-fn a_partial_partition_costs_as_few_as_its_holes_demand() {
-    check("a_partial_partition_costs_as_few_as_its_holes_demand", |cluster| {
+fn partial_partition_downs_minimum_number_of_members() {
+    check("partial_partition_downs_minimum_number_of_members", |cluster| {
         let nodes = random(cluster, 4..=8);
         form_cluster(cluster, nodes)?;
         // Keep the links between neighbours in a ring, so that the cluster stays connected.
@@ -156,8 +156,8 @@ fn a_partial_partition_costs_as_few_as_its_holes_demand() {
 }
 
 #[test]
-fn a_joining_node_on_the_smaller_side_ends_nobody_on_the_other() {
-    check("a_joining_node_on_the_smaller_side_ends_nobody_on_the_other", |cluster| {
+fn joining_node_on_minority_side_does_not_down_majority() {
+    check("joining_node_on_minority_side_does_not_down_majority", |cluster| {
         cluster.boot(2..=4, &[2, 3]);
         wait_agreed(cluster, secs(60))?;
         cluster.boot([1], &[4]);
@@ -173,8 +173,8 @@ fn a_joining_node_on_the_smaller_side_ends_nobody_on_the_other() {
 }
 
 #[test]
-fn a_node_that_does_not_hear_another_goes_alone() {
-    check("a_node_that_does_not_hear_another_goes_alone", |cluster| {
+fn only_node_with_inbound_link_failures_is_downed() {
+    check("only_node_with_inbound_link_failures_is_downed", |cluster| {
         let nodes = random(cluster, 4..=8);
         form_cluster(cluster, nodes)?;
         let deaf = random(cluster, 1..=nodes);
@@ -188,8 +188,8 @@ fn a_node_that_does_not_hear_another_goes_alone() {
 }
 
 #[test]
-fn a_node_that_nobody_hears_goes_alone() {
-    check("a_node_that_nobody_hears_goes_alone", |cluster| {
+fn only_node_with_outbound_link_failures_is_downed() {
+    check("only_node_with_outbound_link_failures_is_downed", |cluster| {
         let nodes = random(cluster, 3..=8);
         form_cluster(cluster, nodes)?;
         let mute = random(cluster, 1..=nodes);

@@ -11,8 +11,8 @@ use crate::merging::{check, heal_and_converge};
 use crate::{TestResult, form_cluster, millis, random, run_for_random, secs, status};
 
 #[test]
-fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
-    check("those_that_were_removed_in_their_sleep_never_go_on_by_themselves", |cluster| {
+fn members_removed_during_pause_never_act_as_cluster() {
+    check("members_removed_during_pause_never_act_as_cluster", |cluster| {
         let nodes = random(cluster, 3..=9);
         form_cluster(cluster, nodes)?;
         let mut active: Vec<u16> = (1..=nodes).collect();
@@ -52,8 +52,8 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
 }
 
 #[test]
-fn sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile() {
-    check("sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile", |cluster| {
+fn resumed_members_down_no_member_of_cluster_formed_meanwhile() {
+    check("resumed_members_down_no_member_of_cluster_formed_meanwhile", |cluster| {
         let nodes = random(cluster, 3..=7);
         form_cluster(cluster, nodes)?;
         let mut active: Vec<u16> = (1..=nodes).collect();

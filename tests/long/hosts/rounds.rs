@@ -24,7 +24,7 @@ struct Round {
 /// Runs `TELLWIRE_ROUNDS` rounds with consecutive seeds starting at `TELLWIRE_SEED`. Up to
 /// `TELLWIRE_NETWORKS` rounds run concurrently.
 #[tokio::test]
-async fn after_random_faults_all_are_one_cluster() {
+async fn hosts_form_single_cluster_after_random_faults() {
     let (count, seed) = (env_number("TELLWIRE_ROUNDS", 5), env_number("TELLWIRE_SEED", 1));
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let networks = env_number("TELLWIRE_NETWORKS", 8 * cores as u64);

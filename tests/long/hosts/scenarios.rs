@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::namespaces::isolated_hosts;
 
 #[tokio::test]
-async fn a_cut_is_seen_from_both_sides_and_a_short_one_costs_nobody() {
-    let name = "scenarios::a_cut_is_seen_from_both_sides_and_a_short_one_costs_nobody";
+async fn short_partition_is_detected_by_both_sides_and_downs_no_member() {
+    let name = "scenarios::short_partition_is_detected_by_both_sides_and_downs_no_member";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     let before = hosts.incarnations(&ALL).await;
@@ -18,8 +18,8 @@ async fn a_cut_is_seen_from_both_sides_and_a_short_one_costs_nobody() {
 }
 
 #[tokio::test]
-async fn the_first_of_two_is_killed_and_started_again() {
-    let name = "scenarios::the_first_of_two_is_killed_and_started_again";
+async fn seedless_first_node_rejoins_after_restart() {
+    let name = "scenarios::seedless_first_node_rejoins_after_restart";
     let Some(hosts) = isolated_hosts(name, 2).await else { return };
     let mut hosts = hosts.seedless(1);
     hosts.recover_and_converge().await;
@@ -29,8 +29,8 @@ async fn the_first_of_two_is_killed_and_started_again() {
 }
 
 #[tokio::test]
-async fn the_first_seed_reboots_and_its_network_comes_late() {
-    let name = "scenarios::the_first_seed_reboots_and_its_network_comes_late";
+async fn first_seed_rejoins_after_reboot_with_late_network() {
+    let name = "scenarios::first_seed_rejoins_after_reboot_with_late_network";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     hosts.crash(1).await;
@@ -41,8 +41,8 @@ async fn the_first_seed_reboots_and_its_network_comes_late() {
 }
 
 #[tokio::test]
-async fn a_downed_minority_is_restarted_before_the_partition_heals() {
-    let name = "scenarios::a_downed_minority_is_restarted_before_the_partition_heals";
+async fn downed_minority_restarted_during_partition_rejoins() {
+    let name = "scenarios::downed_minority_restarted_during_partition_rejoins";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     hosts.partition(&[1, 2], &[3, 4, 5]);
@@ -57,8 +57,8 @@ async fn a_downed_minority_is_restarted_before_the_partition_heals() {
 }
 
 #[tokio::test]
-async fn of_a_partial_partition_at_most_two_go_and_come_back() {
-    let name = "scenarios::of_a_partial_partition_at_most_two_go_and_come_back";
+async fn partial_partition_downs_at_most_two_members_which_rejoin() {
+    let name = "scenarios::partial_partition_downs_at_most_two_members_which_rejoin";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     let before = hosts.incarnations(&ALL).await;
@@ -72,8 +72,8 @@ async fn of_a_partial_partition_at_most_two_go_and_come_back() {
 }
 
 #[tokio::test]
-async fn three_of_five_go_on_through_two_crashes() {
-    let name = "scenarios::three_of_five_go_on_through_two_crashes";
+async fn three_of_five_members_survive_two_crashes() {
+    let name = "scenarios::three_of_five_members_survive_two_crashes";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     let before = hosts.incarnations(&[1, 2, 3]).await;
@@ -85,8 +85,8 @@ async fn three_of_five_go_on_through_two_crashes() {
 }
 
 #[tokio::test]
-async fn a_lasting_partition_heals_into_one_cluster() {
-    let name = "scenarios::a_lasting_partition_heals_into_one_cluster";
+async fn lasting_partition_heals_into_one_cluster() {
+    let name = "scenarios::lasting_partition_heals_into_one_cluster";
     let Some(mut hosts) = isolated_hosts(name, 5).await else { return };
     hosts.recover_and_converge().await;
     hosts.partition(&[1, 2], &[3, 4, 5]);
@@ -96,8 +96,8 @@ async fn a_lasting_partition_heals_into_one_cluster() {
 }
 
 #[tokio::test]
-async fn two_data_centres_that_lose_each_other_report_it_and_both_go_on() {
-    let name = "scenarios::two_data_centres_that_lose_each_other_report_it_and_both_go_on";
+async fn partitioned_data_centres_report_each_other_and_both_survive() {
+    let name = "scenarios::partitioned_data_centres_report_each_other_and_both_survive";
     let Some(hosts) = isolated_hosts(name, 5).await else { return };
     let mut hosts = hosts.data_centre("north", &[1, 2, 3]).data_centre("south", &[4, 5]);
     hosts.recover_and_converge().await;
@@ -112,8 +112,8 @@ async fn two_data_centres_that_lose_each_other_report_it_and_both_go_on() {
 }
 
 #[tokio::test]
-async fn a_node_answers_programs_on_its_own_host_at_any_of_its_addresses() {
-    let name = "scenarios::a_node_answers_programs_on_its_own_host_at_any_of_its_addresses";
+async fn admin_queries_are_accepted_only_from_same_host() {
+    let name = "scenarios::admin_queries_are_accepted_only_from_same_host";
     let Some(mut hosts) = isolated_hosts(name, 2).await else { return };
     hosts.start(1);
     assert!(!hosts.accepts_admin(1, 2).await, "another host");

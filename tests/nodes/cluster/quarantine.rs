@@ -68,7 +68,7 @@ pub(crate) async fn member_that_left_is_quarantined_after_grace_period(net: Net)
 /// The remaining members keep dialling the seed, because a new incarnation may appear at its
 /// address.
 #[tokio::test(start_paused = true)]
-async fn a_seed_that_has_left_and_runs_on_fills_no_log() {
+async fn running_seed_that_has_left_causes_no_log_spam() {
     let net = Net::Mem(InProcessNetwork::new());
     let nodes = idle_nodes(&net, 3).await;
     for node in &nodes {

@@ -105,7 +105,7 @@ async fn add_to_all(node: &Node) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn states_go_on_wherever_their_entities_run() {
+async fn entity_states_survive_handoff_and_cluster_restart() {
     let Some(url) = database() else { return };
     let (first, entities) = start(None, &url).await;
     assert_eq!(add_to_all(&first).await, [1; 40]);
@@ -124,7 +124,7 @@ async fn states_go_on_wherever_their_entities_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_answered_outlives_the_process_that_has_answered() {
+async fn acknowledged_state_survives_host_crash() {
     let Some(url) = database() else { return };
     let (here, mut process, key) = start_three(&url).await;
     let entity = here[0].0.entity("sum", &key);
@@ -136,7 +136,7 @@ async fn what_was_answered_outlives_the_process_that_has_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_paused_for_long_overwrites_nothing_and_begins_nothing_more() {
+async fn paused_host_overwrites_no_state_and_handles_no_more_messages() {
     let Some(url) = database() else { return };
     let (here, mut process, key) = start_three(&url).await;
     let entity = here[0].0.entity("sum", &key).repeat_lost_asks();
@@ -191,7 +191,7 @@ async fn host_that_loses_its_connection_hands_off_its_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_home_that_a_failover_has_forgotten_is_noted_again_with_the_next_state() {
+async fn shard_owner_lost_in_failover_is_recorded_with_next_write() {
     let Some(url) = database() else { return };
     let (node, _entities) = start(None, &url).await;
     let ask = async || node.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await;
@@ -264,12 +264,12 @@ async fn check_outage(duration: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asks_wait_for_a_database_that_is_away() {
+async fn asks_wait_during_short_database_outage() {
     check_outage(Duration::from_secs(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asks_fail_with_a_database_that_is_away_for_long_and_lose_nothing() {
+async fn asks_fail_during_long_database_outage_without_losing_state() {
     check_outage(Duration::from_secs(40)).await;
 }
 

@@ -47,7 +47,7 @@ async fn wait_for_blocked_query(url: &str) {
 }
 
 #[tokio::test]
-async fn an_append_whose_answer_is_lost_is_done_once_and_has_its_number() {
+async fn append_with_lost_response_commits_once_and_returns_number() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let relay = Relay::start(server.socket(), &url).await;
@@ -95,7 +95,7 @@ async fn append_is_retried_when_the_session_ends_with_an_error_after_the_commit(
 /// An operating system may transmit the buffered data of a closed connection once the network
 /// recovers. Such a late write of an entity state would overwrite a newer state.
 #[tokio::test]
-async fn a_write_that_was_given_up_is_never_done_behind_a_later_one() {
+async fn abandoned_write_never_commits_after_later_write() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let relay = Relay::start(server.socket(), &url).await;
@@ -111,7 +111,7 @@ async fn a_write_that_was_given_up_is_never_done_behind_a_later_one() {
 }
 
 #[tokio::test]
-async fn who_is_cut_off_without_a_word_holds_up_nobody() {
+async fn silently_disconnected_writer_does_not_block_others() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let relay = Relay::start(server.socket(), &url).await;
@@ -132,7 +132,7 @@ async fn who_is_cut_off_without_a_word_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn a_locked_journal_waits_and_another_one_goes_on() {
+async fn locked_journal_does_not_block_other_journals() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (first, second) = (numbers(&url).await, numbers(&url).await);
@@ -151,7 +151,7 @@ async fn a_locked_journal_waits_and_another_one_goes_on() {
 }
 
 #[tokio::test]
-async fn two_orders_of_the_same_journals_do_not_wait_for_each_other() {
+async fn transactions_in_opposite_journal_order_do_not_deadlock() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let mut writers = tokio::task::JoinSet::new();
@@ -174,7 +174,7 @@ async fn two_orders_of_the_same_journals_do_not_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn many_nodes_can_be_the_first_at_once() {
+async fn concurrent_schema_creation_succeeds() {
     let Some(server) = server() else { return };
     for _ in 0..rounds(10) {
         let url = server.database().unwrap();
@@ -188,7 +188,7 @@ async fn many_nodes_can_be_the_first_at_once() {
 }
 
 #[tokio::test]
-async fn a_follower_is_known_though_another_node_makes_its_journal_at_that_moment() {
+async fn follower_registers_during_concurrent_journal_creation() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (node, journal) = numbers(&url).await;
@@ -210,7 +210,7 @@ async fn a_follower_is_known_though_another_node_makes_its_journal_at_that_momen
 }
 
 #[tokio::test]
-async fn one_of_many_has_a_lease_and_its_numbers_grow() {
+async fn contended_lease_has_one_holder_and_increasing_tokens() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let mut leases = Vec::new();
@@ -235,7 +235,7 @@ async fn one_of_many_has_a_lease_and_its_numbers_grow() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_outlives_crashes_of_the_server() {
+async fn acknowledged_writes_survive_server_crashes() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
@@ -274,7 +274,7 @@ async fn what_was_acknowledged_outlives_crashes_of_the_server() {
 }
 
 #[tokio::test]
-async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost() {
+async fn follower_receives_records_that_replace_those_lost_in_failover() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (node, journal) = numbers(&url).await;
@@ -311,7 +311,7 @@ async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost(
 }
 
 #[tokio::test]
-async fn formats_that_a_failover_has_lost_are_taken_for_no_others() {
+async fn format_ids_reused_after_failover_are_not_confused() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
@@ -327,7 +327,7 @@ async fn formats_that_a_failover_has_lost_are_taken_for_no_others() {
 }
 
 #[tokio::test]
-async fn a_write_ends_after_half_a_minute_without_an_answer() {
+async fn write_times_out_after_30_seconds() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let (_node, journal) = numbers(&url).await;
@@ -345,7 +345,7 @@ async fn a_write_ends_after_half_a_minute_without_an_answer() {
 }
 
 #[tokio::test]
-async fn queries_that_are_given_up_do_not_stay_on_the_server() {
+async fn abandoned_queries_are_cancelled_on_server() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let leases = Store::connect(&url).await.unwrap().leases();

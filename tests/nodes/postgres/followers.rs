@@ -59,7 +59,7 @@ async fn ledger(url: &str, port: u16, sender: &mpsc::UnboundedSender<Committed>)
 }
 
 #[tokio::test]
-async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
+async fn effects_happen_once_per_node_despite_repeated_crashes() {
     let Some(url) = database() else { return };
     let rounds = rounds(6);
     let last = 70 * u64::from(rounds);
@@ -103,7 +103,7 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
 
 /// Set `TELLWIRE_ROUNDS=100` to kill the server 100 times.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_again_and_again() {
+async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
     let (server, (sender, mut inbox)) = (Arc::new(server), mpsc::unbounded_channel());
     let url = server.database().unwrap();
@@ -153,7 +153,7 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
 
 /// The failover preserves the records, but loses the ledger's transactions for the latest records.
 #[tokio::test]
-async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
+async fn transactions_lost_in_failover_are_redone_with_or_without_restart() {
     for (surviving, is_restarted) in [(15, false), (15, true), (0, false)] {
         let Some(url) = database() else { return };
         let (sender, _inbox) = mpsc::unbounded_channel();
@@ -205,7 +205,7 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
 }
 
 #[tokio::test]
-async fn a_group_gets_what_takes_the_place_of_records_that_a_failover_has_lost() {
+async fn group_receives_records_that_replace_those_lost_in_failover() {
     let Some(url) = database() else { return };
     let (node, journal) = numbers(&url).await;
     let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -229,7 +229,7 @@ async fn a_group_gets_what_takes_the_place_of_records_that_a_failover_has_lost()
 }
 
 #[tokio::test]
-async fn a_node_that_stands_by_knows_how_far_the_follower_is_and_counts_nothing_as_waiting() {
+async fn standby_node_tracks_offset_and_reports_no_backlog() {
     let Some(url) = database() else { return };
     let (first, second) = (numbers(&url).await, numbers(&url).await);
     let actor = first.0.spawn("/user/reader", async |_: u64, _: &mut Context| {}).unwrap();
@@ -275,7 +275,7 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
 }
 
 #[tokio::test]
-async fn a_state_is_folded_on_and_forgotten_followers_stop_on_all_nodes() {
+async fn fold_and_forget_work_across_nodes() {
     let Some(url) = database() else { return };
     let (first, second) = (numbers(&url).await, numbers(&url).await);
     first.1.append_all(&(1..=1_000).collect::<Vec<_>>()).await.unwrap();
@@ -290,7 +290,7 @@ async fn a_state_is_folded_on_and_forgotten_followers_stop_on_all_nodes() {
 }
 
 #[tokio::test]
-async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
+async fn standby_takes_over_follower_when_active_node_dies() {
     let Some(url) = database() else { return };
     let there = node().await;
     let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -322,7 +322,7 @@ async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_with_nothing_to_do_has_given_back_its_turn() {
+async fn idle_node_releases_follower_lease_on_shutdown() {
     let Some(url) = database() else { return };
     let (node, journal) = numbers(&url).await;
     node.spawn("/user/listener", async |_: u64, _: &mut Context| {}).unwrap();
@@ -336,7 +336,7 @@ async fn a_node_that_shuts_down_with_nothing_to_do_has_given_back_its_turn() {
 }
 
 #[tokio::test]
-async fn a_member_goes_on_when_the_one_that_feeds_a_group_has_left_and_runs_on() {
+async fn standby_takes_over_group_when_active_node_leaves_cluster() {
     let Some(url) = database() else { return };
     let ((first, journal), (second, second_journal)) = (numbers(&url).await, numbers(&url).await);
     for node in [&first, &second] {

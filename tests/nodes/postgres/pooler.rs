@@ -62,7 +62,7 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
 }
 
 #[tokio::test]
-async fn a_pooler_may_stand_in_between() {
+async fn store_works_through_transaction_pooler() {
     for _ in 0..rounds(1) {
         check_through_pooler().await;
     }

@@ -64,7 +64,7 @@ async fn send_command(process: &mut Process, command: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_node_whose_clock_is_an_hour_ahead_has_leases_for_as_long_as_others() {
+async fn lease_duration_is_unaffected_by_clock_skew() {
     let (Some(url), Some(library)) = (database(), faketime_library()) else { return };
     let leases = Store::connect(&url).await.unwrap().leases();
     let ahead = Process::this_test("postgres::processes::holder_main", "ahead").env(URL, &url);
@@ -170,7 +170,7 @@ mod paused {
     }
 
     #[tokio::test]
-    async fn who_stood_still_has_lost_its_lease_and_writes_no_state() {
+    async fn paused_process_loses_lease_and_persists_no_stale_state() {
         let Some(url) = database() else { return };
         let start = |name: &str, seed: &str| {
             let process = Process::this_test("postgres::processes::paused::member_main", name);

@@ -36,7 +36,7 @@ async fn wait_for_statistics(server: &Postgres, url: &str) {
 }
 
 #[tokio::test]
-async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_at_most() {
+async fn catching_up_reads_each_row_at_most_four_times() {
     const RECORDS: u64 = 4_000;
     let Some(server) = server() else { return };
     let (node, url) = (node().await, server.database().unwrap());
@@ -56,7 +56,7 @@ async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_
 }
 
 #[tokio::test]
-async fn appends_cost_the_same_while_an_old_transaction_is_open() {
+async fn append_cost_stays_constant_while_old_transaction_is_open() {
     const RECORDS_PER_ROUND: u64 = 500;
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
@@ -71,7 +71,7 @@ async fn appends_cost_the_same_while_an_old_transaction_is_open() {
 }
 
 #[tokio::test]
-async fn two_large_records_are_in_memory_at_most() {
+async fn reader_buffers_at_most_two_large_records() {
     const SIZE: usize = 8 << 20;
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
@@ -94,7 +94,7 @@ async fn two_large_records_are_in_memory_at_most() {
 }
 
 #[tokio::test]
-async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_may() {
+async fn follower_reads_large_record_that_outlasts_response_timeout() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
     let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
@@ -107,7 +107,7 @@ async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_
 }
 
 #[tokio::test]
-async fn a_record_is_written_that_takes_longer_to_send_than_small_ones_may_wait() {
+async fn large_record_is_written_although_upload_outlasts_write_timeout() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
     let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());

@@ -18,7 +18,7 @@ fn write(server: &Postgres, url: &str, file: &str, text: &str) {
 }
 
 #[tokio::test]
-async fn a_server_has_to_show_a_certificate_for_its_name_if_the_url_says_so() {
+async fn verify_full_requires_trusted_certificate_for_host_name() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let settings = ["listen_addresses=127.0.0.1", &format!("port={port}")];
     let Some(server) = Postgres::start_with(&settings).unwrap() else { return };

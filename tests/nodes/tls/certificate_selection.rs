@@ -49,7 +49,7 @@ fn concerns(tls: &Tls) -> String {
 }
 
 #[test]
-fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
+fn future_certificate_is_presented_once_valid() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     let twice = |subject: &Subject, issuer| {
         subject.signed(issuer, EXPIRING) + &subject.signed(issuer, [2, 90 * DAY_SECS])
@@ -63,7 +63,7 @@ fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
 }
 
 #[test]
-fn a_certificate_with_a_short_life_expires_soon_in_its_last_quarter() {
+fn short_lived_certificate_warns_in_last_quarter_of_lifetime() {
     let (node, root) = (Subject::node(), Subject::authority("root"));
     let is_soon = |days: [i64; 2]| {
         let certificate = node.signed(&root, days.map(|days| days * DAY_SECS));
@@ -74,7 +74,7 @@ fn a_certificate_with_a_short_life_expires_soon_in_its_last_quarter() {
 }
 
 #[test]
-fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
+fn copy_from_unknown_root_does_not_hide_expiry_of_trusted_one() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     for unknown in ["root", "other"].map(Subject::authority) {
         let untrusted_chain = node.signed(&mid, LONG_LIVED) + &mid.signed(&unknown, LONG_LIVED);
@@ -90,7 +90,7 @@ fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
 }
 
 #[test]
-fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
+fn unusable_renewed_intermediate_does_not_clear_warning() {
     let (node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     let former = node.signed(&mid, LONG_LIVED) + &mid.signed(&root, EXPIRING);
     mid.0.is_ca = IsCa::ExplicitNoCa;
@@ -99,7 +99,7 @@ fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
 }
 
 #[test]
-fn what_is_wrong_with_an_intermediate_is_said_of_that() {
+fn warning_distinguishes_intermediate_from_node_certificate() {
     let (mut node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     let mut unknown = CustomExtension::from_oid_content(&[1, 3, 9999, 1], vec![5, 0]);
     unknown.set_criticality(true);
@@ -121,7 +121,7 @@ fn what_is_wrong_with_an_intermediate_is_said_of_that() {
 }
 
 #[test]
-fn a_renewed_certificate_that_is_passed_over_is_named() {
+fn skipped_renewed_certificate_is_reported() {
     let (mut node, root) = (Subject::node(), Subject::authority("root"));
     let former = node.signed(&root, EXPIRING);
     node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();

@@ -28,7 +28,7 @@ use crate::common::sample_pdus::SamplePdus;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, long_link_timeouts, until, within};
 
 #[tokio::test]
-async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
+async fn forged_gossip_from_client_does_not_affect_membership() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let seeds = [&ada];
@@ -100,7 +100,7 @@ async fn client_link_does_not_resolve_a_refusal_of_its_host() {
 }
 
 #[tokio::test]
-async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_away() {
+async fn client_certificate_cannot_replace_unreachable_member() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let bob = member(&authority, &[&ada]).await;
@@ -126,7 +126,7 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
 }
 
 #[tokio::test]
-async fn a_client_that_wants_in_under_another_address_is_named_by_where_it_calls_from() {
+async fn refusal_of_client_with_other_address_names_its_source_ip() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let issued = authority.issue_with(&["127.0.0.2"], |params| {
@@ -168,7 +168,7 @@ async fn downed_member_is_reported_although_a_client_uses_its_address() {
 }
 
 #[tokio::test]
-async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_claims() {
+async fn client_claiming_seed_address_does_not_block_join() {
     let authority = Authority::new("the shop");
     let seed = member(&authority, &[]).await;
     let issued = client_certificate(&authority);
@@ -197,7 +197,7 @@ async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
+async fn joining_node_refuses_client_that_claims_seed_address() {
     let authority = Authority::new("the shop");
     let gone = member(&authority, &[]).await;
     let seed = gone.listens_on().to_string();
@@ -217,7 +217,7 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
 }
 
 #[tokio::test]
-async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away_or_gone() {
+async fn anonymous_peer_cannot_replace_unreachable_or_removed_member() {
     // With a zero deadline the node does not leave, and so remains a member for a few seconds.
     for deadline in [Duration::ZERO, LONG] {
         assert!(!is_admitted_in_place_of_stopped_member(deadline).await, "{deadline:?}");
@@ -283,7 +283,7 @@ async fn unauthenticated_first_seed_forms_no_second_cluster() {
 }
 
 #[tokio::test]
-async fn a_first_seed_with_the_certificate_of_a_client_forms_no_cluster_until_that_is_mended() {
+async fn first_seed_forms_no_cluster_until_client_certificate_is_replaced() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let [certificate, key, ca] = ["pem", "key", "ca"].map(|name| folder.path().join(name));
     let write = |usages| {
@@ -340,7 +340,7 @@ async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
 }
 
 #[tokio::test]
-async fn who_does_not_answer_at_its_own_address_is_no_member() {
+async fn node_unreachable_at_its_advertised_address_cannot_join() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let elsewhere = builder(authority.identity(&["127.0.0.1"])).start().await.unwrap();
@@ -377,7 +377,7 @@ impl Transport for FakeTls {
 }
 
 #[tokio::test]
-async fn who_has_no_certificate_is_no_member_by_way_of_the_plain_port_either() {
+async fn node_without_certificate_cannot_join_through_plaintext_port() {
     let authority = Authority::new("the shop");
     let ada = builder(authority.identity(&["127.0.0.1"])).also_listen("tcp://127.0.0.1:0");
     let ada = ada.start().await.unwrap();
@@ -415,7 +415,7 @@ async fn assert_not_admitted(ada: &Node, bob: &Node) {
 }
 
 #[tokio::test]
-async fn to_be_dialled_before_it_is_let_in_disturbs_no_node() {
+async fn address_verification_dial_raises_no_extra_events() {
     let authority = Authority::new("the shop");
     let node = || {
         let builder = builder(authority.identity(&["127.0.0.1"]));
@@ -475,7 +475,7 @@ fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
 }
 
 #[tokio::test]
-async fn nobody_takes_the_place_of_a_client() {
+async fn peer_cannot_take_over_client_address() {
     let authority = Authority::new("the shop");
     let ada = node(authority.identity(&["127.0.0.1"])).await;
     let path = double(&ada);

@@ -82,7 +82,7 @@ fn utf_16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn files_are_read_as_editors_and_shells_save_them() {
+fn pem_files_load_despite_encoding_and_whitespace_variations() {
     let (folder, _) = folder();
     for name in ["node.pem", "node.key", "ca.pem"] {
         let text = fs::read_to_string(folder.0.join(name)).unwrap();
@@ -102,7 +102,7 @@ fn files_are_read_as_editors_and_shells_save_them() {
 }
 
 #[test]
-fn keys_of_openssl_are_read_in_each_of_its_forms() {
+fn openssl_keys_load_in_all_formats() {
     let folder = TempDir::new();
     for (generate, convert) in [
         (
@@ -135,7 +135,7 @@ fn keys_of_openssl_are_read_in_each_of_its_forms() {
 }
 
 #[test]
-fn a_key_that_is_given_in_place_of_its_path_is_not_shown() {
+fn key_passed_as_path_is_not_leaked_in_error() {
     let (folder, authority) = folder();
     let key = authority.issue(&["127.0.0.1"]).key;
     let [certificate, authorities] = ["node.pem", "ca.pem"].map(|name| folder.0.join(name));
@@ -154,7 +154,7 @@ fn a_key_that_is_given_in_place_of_its_path_is_not_shown() {
 }
 
 #[tokio::test]
-async fn the_commands_of_the_manual_make_an_identity() {
+async fn documented_commands_create_working_identity() {
     let manual = include_str!("../../../docs/guides/security.md");
     let commands = manual.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let folder = TempDir::new();
@@ -190,7 +190,7 @@ fn certificate_and_key_may_be_swapped_or_together() {
 }
 
 #[tokio::test]
-async fn the_way_to_the_authority_may_be_in_any_file_and_order() {
+async fn certificate_chain_may_be_in_any_file_and_order() {
     let root = Authority::new("the shop");
     let (folder, intermediate) = (TempDir::new(), root.intermediate("its nodes"));
     let host = node(root.identity(&["127.0.0.1"])).await;
@@ -209,7 +209,7 @@ async fn the_way_to_the_authority_may_be_in_any_file_and_order() {
 }
 
 #[test]
-fn a_file_of_no_use_is_named_with_what_is_wrong() {
+fn unusable_file_error_names_file_and_cause() {
     let (folder, authority) = folder();
     let read = |name: &str| fs::read(folder.0.join(name)).unwrap();
     let (certificate, key, authorities) = (read("node.pem"), read("node.key"), read("ca.pem"));
@@ -250,7 +250,7 @@ fn a_file_of_no_use_is_named_with_what_is_wrong() {
 }
 
 #[test]
-fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
+fn reload_rejects_certificate_that_peers_would_refuse() {
     let (folder, authority) = folder();
     let identity = folder.identity().unwrap();
     let yesterday = SystemTime::now() - Duration::from_secs(24 * 60 * 60);
@@ -284,7 +284,7 @@ fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
 }
 
 #[test]
-fn a_certificate_that_has_expired_gives_way_to_none_that_takes_its_use_away() {
+fn expired_certificate_is_not_replaced_by_unusable_one() {
     let authority = Authority::new("the shop");
     let yesterday = SystemTime::now() - Duration::from_secs(24 * 60 * 60);
     let issue = |issuer: &Authority, name: &str, usages: &[Usage], is_expired: bool| {
@@ -382,7 +382,7 @@ async fn expiring_certificate_is_reported_once_for_all_transports() {
 }
 
 #[test]
-fn a_client_may_renew_a_certificate_that_is_for_clients_only() {
+fn client_can_renew_client_only_certificate() {
     let (folder, authority) = folder();
     let write = |name: &str| {
         let issued = authority.issue_with(&[name], |params| {
@@ -443,7 +443,7 @@ fn weak_ca_is_logged_when_the_identity_is_loaded() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
+async fn unacceptable_certificate_is_reported_at_startup() {
     let root = Authority::new("the shop");
     let identity_from = |authority: &Authority, issued: &Issued| {
         let chain = authority.pem();
@@ -509,7 +509,7 @@ async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
 }
 
 #[tokio::test]
-async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_both_sides() {
+async fn intermediate_ca_expiry_is_warned_of_and_named_in_refusals() {
     let (root, now) = (Authority::new("the shop"), SystemTime::now());
     let day = Duration::from_secs(super::DAY_SECS);
     let valid_until = |end: SystemTime| {
@@ -573,7 +573,7 @@ async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_bot
 }
 
 #[tokio::test]
-async fn the_certificate_of_a_client_among_the_authorities_signs_nothing() {
+async fn client_certificate_in_ca_file_is_not_trusted_as_issuer() {
     let root = Authority::new("the shop");
     let client = root.intermediate_with("a client", |params| params.is_ca = IsCa::ExplicitNoCa);
     let identity = |issuer: &Authority, trusted: String| {
@@ -592,7 +592,7 @@ async fn the_certificate_of_a_client_among_the_authorities_signs_nothing() {
 }
 
 #[test]
-fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
+fn reload_accepts_future_certificate_once_valid() {
     let (folder, authority) = folder();
     let identity = folder.identity().unwrap();
     let soon = SystemTime::now() + Duration::from_secs(3);
@@ -619,7 +619,7 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
 }
 
 #[tokio::test]
-async fn a_running_client_takes_a_certificate_for_clients_of_an_authority_of_their_own() {
+async fn running_client_reloads_certificate_from_separate_client_ca() {
     let (folder, _) = folder();
     let identity = folder.identity().unwrap();
     let client = tellwire::Node::builder("Shop").client().transport(Tls::new(identity.clone()));
@@ -635,7 +635,7 @@ async fn a_running_client_takes_a_certificate_for_clients_of_an_authority_of_the
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_fault_of_one() {
+async fn certificate_without_ca_flag_and_short_key_get_distinct_refusals() {
     let folder = TempDir::new();
     folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
     folder.write("names", "subjectAltName=IP:127.0.0.1");
@@ -677,7 +677,7 @@ async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_f
 
 #[cfg(unix)]
 #[test]
-fn an_old_authority_that_has_signed_for_itself_need_not_say_that_it_is_one() {
+fn self_signed_legacy_ca_needs_no_ca_flag() {
     let (folder, _) = folder();
     let curve = "ec -pkeyopt ec_paramgen_curve:P-384";
     for (key, hash) in [("rsa:2048", "-sha1"), ("rsa:2048", "-sha256"), (curve, "-sha256")] {
@@ -689,7 +689,7 @@ fn an_old_authority_that_has_signed_for_itself_need_not_say_that_it_is_one() {
 
 #[cfg(unix)]
 #[test]
-fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so() {
+fn self_issued_certificate_is_ca_only_with_ca_flag() {
     let folder = TempDir::new();
     folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
     let read = |name| fs::read(folder.0.join(name)).unwrap();
@@ -715,7 +715,7 @@ fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so
 
 #[cfg(unix)]
 #[test]
-fn the_order_of_certificates_with_one_name_does_not_matter() {
+fn order_of_certificates_with_same_name_is_irrelevant() {
     let folder = TempDir::new();
     let new = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     for root in ["ca", "unknown"] {
@@ -751,7 +751,7 @@ fn the_order_of_certificates_with_one_name_does_not_matter() {
 
 #[cfg(unix)]
 #[test]
-fn a_file_that_does_not_answer_is_named_and_holds_up_nothing() {
+fn hanging_file_read_is_reported_without_blocking() {
     let (folder, _) = folder();
     let (tls, key) = (Tls::new(folder.identity().unwrap()), folder.0.join("node.key"));
     fs::remove_file(&key).unwrap();

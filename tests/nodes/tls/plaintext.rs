@@ -58,7 +58,7 @@ fn tls(authority: &Authority) -> (NodeBuilder, DialRecorder) {
 const REMOTE_ACTOR: &str = "tcp://Test@till.shop:2551/user/till";
 
 #[tokio::test]
-async fn another_machine_is_not_told_in_the_clear_and_the_reason_names_the_setting() {
+async fn plaintext_dial_to_remote_host_is_refused_and_names_setting() {
     let (ada, dials) = tls(&Authority::new("the shop"));
     let ada = ada.start().await.unwrap();
     let mut events = ada.events();
@@ -83,7 +83,7 @@ async fn another_machine_is_not_told_in_the_clear_and_the_reason_names_the_setti
 }
 
 #[tokio::test]
-async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
+async fn encrypted_only_forbids_plaintext_even_on_loopback() {
     let authority = Authority::new("the shop");
     let (ada, dials) = tls(&authority);
     let refused = ada.encrypted_only().also_listen("tcp://127.0.0.1:0").start().await.unwrap_err();
@@ -138,7 +138,7 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
 }
 
 #[tokio::test]
-async fn who_would_have_to_be_dialled_in_the_clear_on_another_machine_is_no_member() {
+async fn node_with_remote_plaintext_address_cannot_join() {
     let authority = Authority::new("the shop");
     let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
@@ -168,7 +168,7 @@ async fn who_would_have_to_be_dialled_in_the_clear_on_another_machine_is_no_memb
 }
 
 #[tokio::test]
-async fn a_seed_on_another_machine_is_not_asked_in_the_clear() {
+async fn remote_seed_is_not_dialled_in_plaintext() {
     let (ada, dials) = tls(&Authority::new("the shop"));
     let ada = ada.seeds(["tcp://till.shop:2551"]).start().await.unwrap();
     let error = within("the reason", ada.cluster().when_up()).await.unwrap_err().to_string();
@@ -200,7 +200,7 @@ async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request(
 }
 
 #[tokio::test]
-async fn what_a_peer_has_passed_on_is_not_told_in_the_clear() {
+async fn path_supplied_by_peer_is_not_dialled_in_plaintext() {
     let authority = Authority::new("the shop");
     let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
@@ -222,7 +222,7 @@ async fn what_a_peer_has_passed_on_is_not_told_in_the_clear() {
 }
 
 #[tokio::test]
-async fn who_claims_the_uid_of_another_is_not_called_back_in_the_clear() {
+async fn peer_with_duplicate_uid_is_not_dialled_back_in_plaintext() {
     let authority = Authority::new("the shop");
     let (ada, dials) = tls(&authority);
     let ada = ada.start().await.unwrap();
@@ -255,7 +255,7 @@ async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
 }
 
 #[tokio::test]
-async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
+async fn plaintext_is_used_if_allowed_or_without_encrypted_transport() {
     let (ada, ada_dials) = tls(&Authority::new("the shop"));
     let ada = ada.allow_plaintext().start().await.unwrap();
     let client_dials = DialRecorder::default();
@@ -269,7 +269,7 @@ async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
 }
 
 #[tokio::test]
-async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
+async fn local_peer_dialled_in_plaintext_is_not_trusted() {
     // Add an endpoint that is unencrypted, but not open to everyone.
     let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"]));
     let ada = ada.transport(InProcessNetwork::new()).also_listen("mem://ada:1");

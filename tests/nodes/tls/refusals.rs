@@ -56,7 +56,7 @@ fn valid_between(authority: &Authority, from: i64, until: i64) -> Issued {
 }
 
 #[tokio::test]
-async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
+async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
     let (ours, theirs) = (Authority::new("the shop"), Authority::new("another shop"));
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
@@ -107,7 +107,7 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
 
 #[cfg(feature = "quic")]
 #[tokio::test]
-async fn a_weak_signature_is_called_so_by_both_sides() {
+async fn weak_signature_is_reported_by_both_sides() {
     let tls = |identity| builder(identity);
     let quic = |identity| {
         let builder = Node::builder(SYSTEM).listen("quic://127.0.0.1:0");
@@ -138,7 +138,7 @@ async fn a_weak_signature_is_called_so_by_both_sides() {
 }
 
 #[tokio::test]
-async fn a_certificate_without_names_counts_as_one() {
+async fn certificate_without_names_counts_as_authenticated() {
     let authority = Authority::new("the shop");
     let host = node(authority.identity(&["127.0.0.1"])).await;
     let actor = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
@@ -151,7 +151,7 @@ async fn a_certificate_without_names_counts_as_one() {
 }
 
 #[tokio::test]
-async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
+async fn server_with_wrong_certificate_name_receives_no_messages() {
     let authority = Authority::new("the shop");
     let impostor = node(authority.identity(&["db.shop"])).await;
     let path = double(&impostor);
@@ -165,7 +165,7 @@ async fn who_answers_under_the_name_of_another_gets_nothing_but_a_greeting() {
 }
 
 #[tokio::test]
-async fn a_peer_that_shows_no_certificate_is_refused() {
+async fn peer_without_certificate_is_refused() {
     let authority = Authority::new("the shop");
     let host = node(authority.identity(&["127.0.0.1"])).await;
     let path = double(&host);
@@ -179,7 +179,7 @@ async fn a_peer_that_shows_no_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn plain_text_and_tls_tell_each_other_apart() {
+async fn plaintext_and_tls_mismatch_is_reported_by_both_sides() {
     let authority = Authority::new("the shop");
     let tls = node(authority.identity(&["127.0.0.1"])).await;
     let tcp = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").start().await.unwrap();
@@ -195,7 +195,7 @@ async fn plain_text_and_tls_tell_each_other_apart() {
 }
 
 #[tokio::test]
-async fn who_ends_one_handshake_in_the_middle_may_be_stopping_and_is_not_refused() {
+async fn single_aborted_handshake_is_not_reported_as_refusal() {
     let guest = node(Authority::new("the shop").identity(&["127.0.0.1"])).await;
     let mut events = guest.events();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -235,7 +235,7 @@ async fn who_ends_one_handshake_in_the_middle_may_be_stopping_and_is_not_refused
 }
 
 #[tokio::test]
-async fn a_thousand_handshakes_that_stop_half_way_keep_nobody_out() {
+async fn stalled_handshakes_do_not_block_other_peers() {
     let authority = Authority::new("the shop");
     let host = builder(authority.identity(&["127.0.0.1"])).settings(tellwire::Settings::local());
     let host = host.start().await.unwrap();
@@ -256,7 +256,7 @@ async fn a_thousand_handshakes_that_stop_half_way_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn tls_1_2_is_refused_unless_it_is_allowed() {
+async fn tls_1_2_is_refused_unless_allowed() {
     let authority = Authority::new("the shop");
     for is_allowed in [false, true] {
         let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();

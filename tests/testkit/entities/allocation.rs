@@ -14,7 +14,7 @@ use super::{WAIT, add, add_to, host, join, settle, shard_counts, start};
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
-async fn a_node_in_no_cluster_runs_none() {
+async fn node_outside_cluster_runs_no_entities() {
     let network = Network::builder(1).start().await.unwrap();
     let node = network.node(0).unwrap();
     let _host = host(&node);
@@ -27,7 +27,7 @@ async fn a_node_in_no_cluster_runs_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_runs_all() {
+async fn single_node_runs_all_entities() {
     let (network, hosts) = start(1).await;
     assert!(add_to(&network.node(0).unwrap(), 1_000, 1).await.iter().all(|sum| *sum == 1));
     assert_eq!((hosts[0].here(), hosts[0].shards().len()), (1_000, 64));
@@ -43,7 +43,7 @@ async fn hosts_that_start_together_have_even_shares_within_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joins_gets_its_share_and_no_sum_is_lost() {
+async fn joining_node_gets_its_share_without_losing_state() {
     for active in [0, 6_400] {
         let (network, mut hosts) = start(4).await;
         settle(&hosts, &[16; 4]).await;
@@ -62,7 +62,7 @@ async fn a_node_that_joins_gets_its_share_and_no_sum_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_members_with_the_role_run_them_and_all_reach_them() {
+async fn only_members_with_role_host_entities_but_all_reach_them() {
     let roles = |node, builder: NodeBuilder| match node {
         0 | 1 => builder.roles(["backend"]),
         _ => builder,
@@ -97,7 +97,7 @@ async fn host_with_another_shard_count_runs_none_and_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_is_refused() {
+async fn invalid_kinds_shard_counts_and_keys_are_rejected() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let start = |kind: &str, shards| {
@@ -114,7 +114,7 @@ async fn what_cannot_be_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_kind_may_be_started_long_after_its_nodes() {
+async fn first_kind_can_start_long_after_cluster_forms() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;
     sleep(Duration::from_secs(60)).await;
@@ -123,7 +123,7 @@ async fn the_first_kind_may_be_started_long_after_its_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_have_all_stood_still_go_on() {
+async fn entities_resume_after_all_members_pause() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let node = network.node(0).unwrap();
@@ -134,7 +134,7 @@ async fn members_that_have_all_stood_still_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_standstills_do_not_let_entities_go_on_behind_a_cut() {
+async fn short_process_pauses_do_not_keep_isolated_entities_running() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let node = network.node(0).unwrap();
@@ -164,7 +164,7 @@ async fn role_that_no_member_has_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_ends_with_states_that_no_other_host_can_take_reports_that() {
+async fn shutdown_reports_states_that_no_other_host_can_take() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let host =
@@ -179,7 +179,7 @@ async fn who_ends_with_states_that_no_other_host_can_take_reports_that() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_joins_gets_its_share_of_few_entities_too() {
+async fn joining_host_gets_fair_share_of_few_entities() {
     let (network, mut hosts) = start(2).await;
     hosts.pop().unwrap().stop(WAIT).await;
     settle(&hosts, &[64]).await;

@@ -135,7 +135,7 @@ async fn reply_in_a_later_turn_waits_for_the_commit_of_that_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reply_and_forward_of_a_tell_wait_for_the_commit_and_a_plain_tell_does_not() {
+async fn replies_and_forwards_wait_for_commit_but_plain_tells_do_not() {
     let (_network, _host, [host, _]) = start_bank().await;
     assert_eq!(ask(&host, "task", 1).await, Ok(1));
     let (mailbox, mut inbox) = mpsc::channel::<u64>(8);
@@ -157,7 +157,7 @@ async fn reply_and_forward_of_a_tell_wait_for_the_commit_and_a_plain_tell_does_n
 }
 
 #[tokio::test(start_paused = true)]
-async fn tell_whose_commit_fails_is_one_dead_letter_also_at_the_sender() {
+async fn tell_with_failed_commit_is_one_dead_letter_on_host_and_sender() {
     let (_network, _host, [host, caller]) = start_bank().await;
     assert_eq!(ask(&caller, "reply", 1).await, Ok(1));
     for cents in [12_u64, 1, 2] {

@@ -14,7 +14,7 @@ use super::{DELAY_MS, WAIT, add, add_to, host, join, reset_checker, settle, shar
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
-async fn what_a_crashed_node_had_begins_anew_and_all_else_goes_on() {
+async fn entities_of_crashed_node_restart_and_others_keep_running() {
     let (network, mut hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
@@ -44,7 +44,7 @@ async fn what_a_crashed_node_had_begins_anew_and_all_else_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ask_under_way_ends_as_soon_as_its_entity_has_another_home() {
+async fn in_flight_ask_fails_as_soon_as_entity_has_new_owner() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -76,7 +76,7 @@ async fn an_ask_under_way_ends_as_soon_as_its_entity_has_another_home() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_wait_for_a_home_that_their_sender_alone_cannot_reach() {
+async fn tells_are_buffered_while_only_sender_cannot_reach_owner() {
     let (network, hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
@@ -93,7 +93,7 @@ async fn tells_wait_for_a_home_that_their_sender_alone_cannot_reach() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_sides_one_ends_its_entities_before_they_run_on_the_other() {
+async fn minority_stops_entities_before_majority_restarts_them() {
     let (network, hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
@@ -117,7 +117,7 @@ async fn of_two_sides_one_ends_its_entities_before_they_run_on_the_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_that_become_one_run_each_entity_once() {
+async fn merged_clusters_run_each_entity_once() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).latency(Duration::from_millis(1));
     let network = network.each(lan).start().await.unwrap();
@@ -148,7 +148,7 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of_either() {
+async fn epochs_after_merge_exceed_those_of_both_clusters() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).latency(Duration::from_millis(1));
     let network = network.each(lan).start().await.unwrap();
@@ -221,7 +221,7 @@ async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_back_at_its_address_at_once_gets_new_entities() {
+async fn node_restarted_immediately_at_same_address_gets_fresh_entities() {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     add_to(&network.node(0).unwrap(), 300, 1).await;
@@ -238,7 +238,7 @@ async fn a_node_that_comes_back_at_its_address_at_once_gets_new_entities() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asks_an_entity_whose_node_is_lost_is_not_told_that_nobody_runs_its_kind() {
+async fn ask_to_entity_on_lost_node_reports_lost_node_not_missing_host() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -251,7 +251,7 @@ async fn who_asks_an_entity_whose_node_is_lost_is_not_told_that_nobody_runs_its_
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_shards_of_a_node_that_crashes_again_and_again_get_other_homes() {
+async fn shards_of_crash_looping_node_move_to_other_hosts() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let moving = settle(&hosts[..2], &[32, 32]);

@@ -40,7 +40,7 @@ async fn start_unconfirmed_handoff() -> (Network, Vec<Entities>, BTreeMap<u16, u
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_new_home_has_not_confirmed_before_it_crashes_is_there_again() {
+async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
     let (network, mut hosts, before) = start_unconfirmed_handoff().await;
     let (arrived, crashed_at) = (hosts.pop().unwrap().shards(), Instant::now());
     network.crash(2).await.unwrap();
@@ -60,7 +60,7 @@ async fn what_a_new_home_has_not_confirmed_before_it_crashes_is_there_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_breaks_before_a_cargo_is_confirmed_changes_nothing() {
+async fn link_reset_before_transfer_confirmation_loses_no_state() {
     let (network, hosts, before) = start_unconfirmed_handoff().await;
     (0..2).for_each(|old| network.reset(2, old).unwrap());
     settle(&hosts, &[21, 21, 22]).await;
@@ -82,7 +82,7 @@ async fn count(counts: &mut Vec<u64>, _: u64, cx: &mut Context) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
+async fn tell_that_arrives_after_handoff_is_forwarded_to_new_owner() {
     const KEYS: usize = 100;
     // The link must outlast the partition.
     let with_long_timeout = |_, node: NodeBuilder| {
@@ -140,7 +140,7 @@ fn owns_key(node: &tellwire::Node, key: usize) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
+async fn handoff_completes_after_coordinator_crashes() {
     let (network, mut hosts) = start(4).await;
     settle(&hosts, &[16; 4]).await;
     hosts.pop().unwrap().stop(WAIT).await;
@@ -177,7 +177,7 @@ async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
+async fn confirmed_handoffs_survive_crash_of_leaving_node() {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -260,13 +260,13 @@ async fn time_to_leave(isolates_another_node: bool) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_stands_still_hardly_delays_another_one_that_leaves() {
+async fn unreachable_member_barely_delays_handoff_of_leaving_node() {
     let (baseline, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
     assert!(delayed < baseline + Duration::from_secs(2), "{delayed:?} in place of {baseline:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
+async fn shard_recalled_during_transfer_moves_again_without_backoff() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let grow = async |text: &mut String, size: u64, cx: &mut Context| {

@@ -92,7 +92,7 @@ async fn every_tell_arrives_while_a_node_joins_and_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_entity_holds_up_no_other_and_what_it_cannot_take_is_refused() {
+async fn slow_entity_blocks_no_other_and_its_overflow_is_refused() {
     static HANDLED: AtomicU64 = AtomicU64::new(0);
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
@@ -117,7 +117,7 @@ async fn a_slow_entity_holds_up_no_other_and_what_it_cannot_take_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn senders_are_held_back_when_too_much_waits_on_a_node() {
+async fn senders_get_backpressure_when_host_queues_are_full() {
     const MIB: usize = 1 << 20;
     /// The bytes sent so far. `HANDLED` counts the bytes handled.
     static SENT: AtomicUsize = AtomicUsize::new(0);
@@ -159,7 +159,7 @@ fn key_at(node: &tellwire::Node, kind: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_home() {
+async fn client_tells_stay_in_order_when_forwarded_over_slow_link() {
     const CLIENT_TELLS: u64 = 30_000;
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
@@ -183,7 +183,7 @@ async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_of_a_client_stay_in_order_while_their_entity_moves_to_their_host() {
+async fn client_tells_stay_in_order_while_entity_moves_to_forwarding_host() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
@@ -208,7 +208,7 @@ async fn tells_of_a_client_stay_in_order_while_their_entity_moves_to_their_host(
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
+async fn forwarding_buffer_is_bounded_and_does_not_block_local_entities() {
     const TELLS: u64 = 70_000;
     let (network, hosts) = start(4).await;
     // The client takes the network slot of node 3, so that its link is not mistaken for a member's
@@ -236,7 +236,7 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment() {
+async fn leaving_host_waits_for_tells_from_briefly_unreachable_sender() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
     let host =
@@ -258,7 +258,7 @@ async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
+async fn host_that_has_left_refuses_to_forward_client_messages() {
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
     let (left, client) = (network.node(1).unwrap(), client(&network, 0).await);
@@ -273,7 +273,7 @@ async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_reaches_them_through_any_host() {
+async fn client_reaches_entities_through_any_host() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let client = client(&network, 0).await;
@@ -287,7 +287,7 @@ async fn a_client_reaches_them_through_any_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_are_told_and_asked_in_bytes_also_before_they_have_a_home() {
+async fn encoded_tells_and_asks_work_and_wait_for_first_host() {
     const NUMBER: &str = "bincode:tellwire.v1.u64";
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
@@ -310,7 +310,7 @@ async fn they_are_told_and_asked_in_bytes_also_before_they_have_a_home() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_that_ask_each_other_do_not_hold_up_a_move() {
+async fn entities_that_ask_each_other_do_not_block_handoff() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     // The handler asks the entity named in the message, if any.
@@ -353,7 +353,7 @@ thread_local! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_for_a_home_that_has_crashed_wait_for_the_next_one_within_their_bound() {
+async fn tells_to_crashed_owner_are_buffered_up_to_limit_until_failover() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -370,7 +370,7 @@ async fn tells_for_a_home_that_has_crashed_wait_for_the_next_one_within_their_bo
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
+async fn forwarded_client_ask_uses_callers_timeout() {
     // Disable the invariants, which would mistake the client's link for a second link of the node
     // whose network slot the client shares.
     let network = Network::builder(2).seeds(0..1).invariants(Vec::new()).start().await.unwrap();
@@ -386,7 +386,7 @@ async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ask_that_may_be_repeated_ends_with_its_node_and_says_that_it_may_have_run() {
+async fn repeatable_ask_fails_at_sender_shutdown_and_may_have_run() {
     for sender_is_host in [true, false] {
         let (network, mut hosts) = start(2).await;
         settle(&hosts, &[32, 32]).await;

@@ -25,7 +25,7 @@ async fn north_and_south() -> Network {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_one_that_is_left_of_a_data_centre_reaches_the_entities_of_others() {
+async fn last_member_of_data_centre_reaches_entities_in_other_centres() {
     let network = north_and_south().await;
     let hosts = Vec::from_iter(network.nodes()[..3].iter().map(host));
     settle(&hosts, &[21, 21, 22]).await;
@@ -40,7 +40,7 @@ async fn the_only_one_that_is_left_of_a_data_centre_reaches_the_entities_of_othe
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_of_one_data_centre_wait_for_no_other() {
+async fn failover_within_data_centre_does_not_wait_for_other_centres() {
     let network = north_and_south().await;
     let nodes = network.nodes();
     let hosts = nodes[3..].iter().map(|node| {
@@ -54,7 +54,7 @@ async fn those_of_one_data_centre_wait_for_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
+async fn entities_stopped_before_expected_downing_resume_if_member_survives() {
     let (network, hosts) = start(7).await;
     settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
     let before = Vec::from_iter(network.nodes().iter().map(tellwire::Node::unique_address));
@@ -131,7 +131,7 @@ async fn shards_waiting_after_power_cut_are_reported_until_assigned() {
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn a_node_is_not_ready_while_its_shutdown_waits_to_hand_them_over() {
+async fn node_is_not_ready_while_shutdown_waits_for_handoff() {
     let with_admin =
         |_, node: NodeBuilder| node.preset(Preset::Lan).admin(tellwire::node::Peers::Any);
     let network = Network::builder(4).seeds([0]).each(with_admin).start().await.unwrap();

@@ -35,7 +35,7 @@ async fn start_single_node() -> (tellwire::testkit::Network, Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_rests_for_too_long_ends_and_who_is_busy_does_not() {
+async fn idle_entity_is_passivated_but_busy_entity_is_not() {
     let (_network, node) = start_single_node().await;
     let builder = node.entities_with("i", 0_u64, handle).shards(16);
     let host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
@@ -53,7 +53,7 @@ async fn who_rests_for_too_long_ends_and_who_is_busy_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_message_is_handled_once_however_close_to_the_end_it_comes() {
+async fn message_racing_with_passivation_is_handled_once() {
     let (_network, node) = start_single_node().await;
     let builder = node.entities_with("i", 0_u64, add).shards(16);
     let _host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
@@ -74,7 +74,7 @@ async fn each_message_is_handled_once_however_close_to_the_end_it_comes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_too_many_those_end_that_have_rested_for_longest() {
+async fn entity_limit_evicts_least_recently_used() {
     let (_network, node) = start_single_node().await;
     let host = node.entities_with("i", 0_u64, handle).shards(16).at_most(1_000).start().unwrap();
     for key in 0..1_500 {
@@ -87,7 +87,7 @@ async fn of_too_many_those_end_that_have_rested_for_longest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_watches_an_entity_learns_of_its_end() {
+async fn watcher_is_notified_when_entity_stops_or_moves() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let host = nodes[1].entities_with("i", 0_u64, handle).shards(16).start().unwrap();
@@ -115,7 +115,7 @@ async fn who_watches_an_entity_learns_of_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_stops_or_panics_is_followed_by_another_one_that_gets_the_rest() {
+async fn new_instance_receives_queued_messages_after_stop_or_panic() {
     let (_network, node) = start_single_node().await;
     let _host = node.entities_with("i", 0_u64, handle).shards(16).start().unwrap();
     let entity = node.entity("i", "a");

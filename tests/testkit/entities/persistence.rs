@@ -54,7 +54,7 @@ async fn states_outlive_their_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_rests_ends_and_goes_on_from_its_state_and_who_forgets_begins_anew() {
+async fn state_survives_passivation_and_panic_but_not_forget() {
     let (network, _hosts) = start(1).await;
     let (node, store) = (network.node(0).unwrap(), Store::in_memory());
     let host = host(&node, &store);
@@ -83,7 +83,7 @@ async fn host_with_another_store_runs_no_shards_and_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entities_wait_while_the_node_with_their_file_is_away() {
+async fn entities_wait_while_node_with_their_store_file_is_down() {
     let (network, _hosts) = start(2).await;
     let (store, nodes) = (Store::in_memory(), network.nodes());
     let first = host(&nodes[0], &store);
@@ -125,7 +125,7 @@ async fn node_that_restarts_without_its_file_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_has_them_after_a_restart() {
+async fn file_store_restores_states_after_restart() {
     let folder = tempfile::tempdir().unwrap();
     for round in 1..=2 {
         let (network, _hosts) = start(1).await;
@@ -138,7 +138,7 @@ async fn a_file_has_them_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_kept_is_neither_remembered_nor_taken_over() {
+async fn remembering_and_takeover_require_persistence() {
     let (network, _hosts) = start(1).await;
     let entities = || network.node(0).unwrap().entities_with("a", 0_u64, count);
     for refused in [entities().remembered().start(), entities().takes_over_after(WAIT).start()] {
@@ -171,7 +171,7 @@ fn oldest(nodes: &[Node]) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_take_over_from_who_cannot_be_reached_and_what_that_one_still_writes_is_refused() {
+async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
     let store = Store::in_memory();
     let (network, _hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
@@ -202,7 +202,7 @@ async fn others_take_over_from_who_cannot_be_reached_and_what_that_one_still_wri
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_back_soon_gets_even_shares_again() {
+async fn host_that_returns_after_takeover_regains_even_share() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
@@ -223,7 +223,7 @@ async fn who_is_back_soon_gets_even_shares_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_coordinator_that_is_cut_off_alone_takes_nothing_over() {
+async fn isolated_coordinator_takes_over_no_shards() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
@@ -298,7 +298,7 @@ async fn full_restart_keeps_states_and_reports_no_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_remembered_begins_again_without_a_message() {
+async fn remembered_entities_restart_gradually_without_messages() {
     const KEYS: usize = 5_000;
     let ((network, _hosts), store) = (start(1).await, Store::in_memory());
     let host = |node: &Node| {
@@ -335,7 +335,7 @@ async fn who_is_remembered_begins_again_without_a_message() {
 /// For an entity created by a factory, only the key is stored, and the factory is called again
 /// after a restart.
 #[tokio::test(start_paused = true)]
-async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
+async fn factory_entity_is_remembered_until_forgotten() {
     let ((network, _hosts), store) = (start(1).await, Store::in_memory());
     let host = |node: &Node, created: &Arc<Mutex<BTreeSet<String>>>| {
         let created = Arc::clone(created);
@@ -404,7 +404,7 @@ async fn unencodable_state_fails_its_message_and_keeps_the_last_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_before_a_panic_never_leaves() {
+async fn reply_is_discarded_if_turn_panics() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let count = async |sum: &mut u64, number: u64, cx: &mut Context| {
@@ -451,7 +451,7 @@ async fn states_in_an_unused_file_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn owner_that_takes_a_shard_back_keeps_what_the_other_host_has_acknowledged() {
+async fn owner_that_reclaims_shard_keeps_writes_of_other_host() {
     const KEYS: usize = 100;
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();

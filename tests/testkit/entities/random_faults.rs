@@ -112,7 +112,7 @@ impl Scenario {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_key_runs_twice_and_all_answer_in_the_end() {
+async fn no_entity_runs_twice_and_all_recover_after_random_faults() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|text| text.parse().ok());
     let first = std::env::var("TELLWIRE_SEED").ok().and_then(|text| text.parse().ok());
     let (first, count) = (first.unwrap_or(0), seeds.unwrap_or(3_u64));

@@ -14,7 +14,7 @@ use super::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_hands_all_over_at_once() {
+async fn shutdown_hands_off_all_shards_promptly() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -31,7 +31,7 @@ async fn a_node_that_shuts_down_hands_all_over_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_key_waits_for_long_while_its_shard_moves() {
+async fn ask_latency_stays_low_while_shards_move() {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -61,7 +61,7 @@ async fn no_key_waits_for_long_while_its_shard_moves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_host_waits_for_nobody() {
+async fn only_host_shuts_down_without_waiting() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     add_to(&node, 100, 1).await;
@@ -71,7 +71,7 @@ async fn the_only_host_waits_for_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_takes_long_keeps_its_shard_and_no_other() {
+async fn slow_message_delays_only_its_own_shard() {
     let (network, mut hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
     hosts.pop().unwrap().stop(WAIT).await;
@@ -99,7 +99,7 @@ async fn a_message_that_takes_long_keeps_its_shard_and_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() {
+async fn stuck_handler_blocks_neither_shutdown_nor_other_shards() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
@@ -119,7 +119,7 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ask_that_is_broken_off_is_left_undone_and_not_asked_again() {
+async fn ask_aborted_by_shutdown_counts_as_unhandled_and_is_not_retried() {
     for asks_entity in [true, false] {
         let (network, hosts) = start(3).await;
         settle(&hosts, &[21, 21, 22]).await;
@@ -147,7 +147,7 @@ async fn an_ask_that_is_broken_off_is_left_undone_and_not_asked_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_shards_that_travel_at_the_same_time_arrive_whole() {
+async fn concurrent_large_shard_transfers_arrive_intact() {
     const KEYS: u64 = 96;
     const SIZE: u64 = 600_000;
     let (network, _hosts) = start(2).await;
@@ -178,7 +178,7 @@ async fn large_shards_that_travel_at_the_same_time_arrive_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_fits_into_no_message_keeps_its_shard() {
+async fn shard_with_oversized_state_does_not_move() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let grow = async |text: &mut String, size: u64, cx: &mut Context| {
@@ -208,7 +208,7 @@ async fn a_state_that_fits_into_no_message_keeps_its_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_hands_all_over_though_that_of_the_coordinator_has_just_crashed() {
+async fn shutdown_hands_off_all_shards_just_after_coordinator_crash() {
     let (network, hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
@@ -225,7 +225,7 @@ async fn a_node_hands_all_over_though_that_of_the_coordinator_has_just_crashed()
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_deadline() {
+async fn slow_entities_on_leaving_node_use_deadline_without_blocking_others() {
     for (seconds, deadline) in [(7, 20), (25, 120)] {
         reset_checker();
         let (network, _hosts) = start(2).await;
@@ -254,7 +254,7 @@ async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_de
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has_not() {
+async fn partly_connected_node_hands_off_all_shards_or_reports_failure() {
     // Node 0 runs the coordinator. The other hosts still reach the coordinator and follow its
     // commands.
     for lost in [0, 1] {
@@ -277,7 +277,7 @@ async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_without_a_state_to_carry_is_dropped_before_the_next_one_begins() {
+async fn stateless_entity_is_dropped_before_its_successor_starts() {
     let network = Network::builder(2).seeds([0]).latency(Duration::from_millis(50));
     let network = network.start().await.unwrap();
     network.members().all_up(2).await;

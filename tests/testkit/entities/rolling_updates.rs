@@ -8,7 +8,7 @@ use tellwire::testkit::Network;
 use super::{WAIT, add, add_to, dead_letters, host, settle};
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_moves_once_while_all_programs_are_replaced() {
+async fn each_shard_moves_once_during_rolling_update() {
     const OLD: usize = 3;
     let version =
         |node, builder: NodeBuilder| builder.app_version(if node < OLD { "1" } else { "2" });
@@ -33,7 +33,7 @@ async fn a_shard_moves_once_while_all_programs_are_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_update_that_is_taken_back_moves_no_shard_more_than_twice() {
+async fn rollback_moves_no_shard_more_than_twice() {
     let version = |node, builder: NodeBuilder| {
         builder.app_version(if [3, 4].contains(&node) { "2" } else { "1" })
     };
@@ -60,7 +60,7 @@ async fn an_update_that_is_taken_back_moves_no_shard_more_than_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_data_centre_has_its_own_if_one_is_named() {
+async fn kind_restricted_to_data_centre_runs_only_there() {
     let centre =
         |node, builder: NodeBuilder| builder.data_centre(if node < 2 { "north" } else { "south" });
     let network = Network::builder(4).seeds([0, 2]).each(centre).start().await.unwrap();

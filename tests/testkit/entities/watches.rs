@@ -83,7 +83,7 @@ async fn wait_for_entries(node: &Node, key: &str) -> Vec<String> {
 async fn idle((): &mut (), _: u64, _: &mut Context) {}
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_is_told_once_of_the_end_of_an_actor_behind_its_last_word() {
+async fn entity_is_notified_of_termination_once_after_last_message() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let _host = host(&nodes[0]);
@@ -112,7 +112,7 @@ async fn an_entity_is_told_once_of_the_end_of_an_actor_behind_its_last_word() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_watches_of_an_entity_go_along_when_it_moves() {
+async fn entity_keeps_its_watches_after_handoff() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
     let first = host(&nodes[0]);
@@ -142,7 +142,7 @@ async fn the_watches_of_an_entity_go_along_when_it_moves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entities_and_other_actors_are_told_of_the_end_of_an_entity() {
+async fn entities_and_actors_are_notified_when_watched_entity_stops() {
     static NOTIFICATIONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
@@ -174,7 +174,7 @@ async fn entities_and_other_actors_are_told_of_the_end_of_an_entity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_take_the_end_watches_nothing() {
+async fn entity_that_does_not_accept_terminated_cannot_watch() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let refused = Arc::<Mutex<Option<WatchError>>>::default();
@@ -198,7 +198,7 @@ async fn who_does_not_take_the_end_watches_nothing() {
 
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
-async fn one_whose_state_is_kept_does_not_end_because_it_rests() {
+async fn passivation_of_persistent_entity_does_not_notify_watchers() {
     use tellwire::service::journal::Store;
 
     let (network, _hosts) = start(1).await;
@@ -217,7 +217,7 @@ async fn one_whose_state_is_kept_does_not_end_because_it_rests() {
 
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
-async fn one_whose_state_is_kept_is_told_though_it_has_ended() {
+async fn passivated_persistent_watcher_is_still_notified() {
     use tellwire::service::journal::Store;
 
     let (network, _hosts) = start(1).await;

@@ -27,7 +27,7 @@ fn demand_dials_once() {
 }
 
 #[test]
-fn what_was_told_before_the_handshake_flows_in_order_after_it() {
+fn tells_queued_before_handshake_are_delivered_in_order() {
     for dialler in [ADA, BOB] {
         let mut pair = Pair::new(1);
         for _ in 0..100 {
@@ -40,7 +40,7 @@ fn what_was_told_before_the_handshake_flows_in_order_after_it() {
 }
 
 #[test]
-fn the_link_of_the_smaller_address_is_chosen_when_both_dial() {
+fn simultaneous_dials_select_link_of_lower_address() {
     for seed in 0..100 {
         let mut pair = Pair::new(seed);
         pair.latency = 1..400;
@@ -61,7 +61,7 @@ fn the_link_of_the_smaller_address_is_chosen_when_both_dial() {
 }
 
 #[test]
-fn the_peers_link_is_taken_when_the_choosers_dial_fails() {
+fn incoming_link_is_selected_when_choosers_dial_fails() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.latency = 20..21;
@@ -75,7 +75,7 @@ fn the_peers_link_is_taken_when_the_choosers_dial_fails() {
 }
 
 #[test]
-fn a_failed_dial_is_repeated_at_growing_distances() {
+fn failed_dial_is_retried_with_growing_backoff() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
@@ -93,7 +93,7 @@ fn a_failed_dial_is_repeated_at_growing_distances() {
 }
 
 #[test]
-fn the_distances_do_not_grow_from_one_restart_of_the_peer_to_the_next() {
+fn peer_restart_resets_backoff() {
     let mut pair = Pair::up(ADA);
     for uid in 10..20 {
         pair.dial_outcomes[ADA] = DialOutcome::Refused;
@@ -106,7 +106,7 @@ fn the_distances_do_not_grow_from_one_restart_of_the_peer_to_the_next() {
 }
 
 #[test]
-fn demand_does_not_cut_a_back_off_short() {
+fn demand_does_not_shorten_backoff() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
@@ -118,7 +118,7 @@ fn demand_does_not_cut_a_back_off_short() {
 }
 
 #[test]
-fn a_timeout_before_its_time_changes_nothing() {
+fn premature_timeout_has_no_effect() {
     let (mut driver, now, link) = after_hello();
     let assert_early_timeout_ignored = |driver: &mut TestDriver| {
         let due = driver.machine.poll_timeout().unwrap();
@@ -141,7 +141,7 @@ fn a_timeout_before_its_time_changes_nothing() {
 }
 
 #[test]
-fn a_dial_without_an_answer_is_ended_and_repeated() {
+fn unanswered_dial_times_out_and_is_retried() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Blackhole;
     pair.tell(ADA);
@@ -154,7 +154,7 @@ fn a_dial_without_an_answer_is_ended_and_repeated() {
 }
 
 #[test]
-fn giving_up_turns_what_waits_into_dead_letters_and_the_next_demand_starts_over() {
+fn giving_up_dead_letters_queued_messages_and_resets_backoff() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
@@ -173,7 +173,7 @@ fn giving_up_turns_what_waits_into_dead_letters_and_the_next_demand_starts_over(
 }
 
 #[test]
-fn a_final_refusal_gives_up_at_once_and_waits_for_demand() {
+fn final_refusal_gives_up_immediately_and_waits_for_demand() {
     for refusal in refusals() {
         let is_final = !matches!(refusal, Refusal::Stopping | Refusal::TooManyPeers);
         let (mut driver, now, link) = after_hello();
@@ -193,7 +193,7 @@ fn a_final_refusal_gives_up_at_once_and_waits_for_demand() {
 }
 
 #[test]
-fn a_dial_that_succeeds_after_the_choice_is_closed() {
+fn dial_completed_after_link_selection_is_closed() {
     let mut driver = TestDriver::new(Settings::lan().association, unique(BOB, 2), &unique(ADA, 1));
     let now = Instant::now();
     let effects = driver.tell(now);
@@ -209,7 +209,7 @@ fn a_dial_that_succeeds_after_the_choice_is_closed() {
 }
 
 #[test]
-fn the_failed_handshake_of_a_peer_is_no_reason_to_dial() {
+fn failed_incoming_handshake_does_not_trigger_dial() {
     let mut pair = Pair::new(1);
     let hello = pair.drivers[ADA].identity.hello(address(BOB), None);
     let now = pair.now;
@@ -225,14 +225,14 @@ fn the_failed_handshake_of_a_peer_is_no_reason_to_dial() {
 }
 
 #[test]
-fn silence_is_bridged_by_pings() {
+fn pings_keep_idle_link_alive() {
     let mut pair = Pair::up(ADA);
     pair.run_for(Duration::from_secs(60));
     assert_eq!(pair.agreed_wire(), Some(0));
 }
 
 #[test]
-fn waits_without_end_do_not_overflow() {
+fn unlimited_timeouts_do_not_overflow() {
     let mut settings = Settings::lan().association;
     settings.give_up_after = Duration::MAX;
     settings.liveness_timeout = Duration::MAX;

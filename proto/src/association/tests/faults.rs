@@ -14,7 +14,7 @@ use crate::event::Reason;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_lost_link_is_dialled_again_within_one_back_off_step() {
+fn lost_link_is_redialled_within_one_backoff_step() {
     for notified in [[true, true], [true, false], [false, true]] {
         let mut pair = Pair::up(ADA);
         pair.cut(notified);
@@ -25,7 +25,7 @@ fn a_lost_link_is_dialled_again_within_one_back_off_step() {
 }
 
 #[test]
-fn what_a_broken_link_swallowed_is_reported_once_and_exactly() {
+fn frames_lost_on_broken_link_are_reported_exactly_once() {
     for (notified, side) in [([true, true], ADA), ([true, true], BOB), ([false, true], ADA)] {
         let mut pair = Pair::up(ADA);
         let last_number = pair.drivers[side].last_queued;
@@ -46,7 +46,7 @@ fn what_a_broken_link_swallowed_is_reported_once_and_exactly() {
 }
 
 #[test]
-fn a_half_open_link_is_replaced_within_the_liveness_timeout() {
+fn half_open_link_is_replaced_within_liveness_timeout() {
     let mut pair = Pair::up(ADA);
     pair.run_for(Duration::from_secs(5));
     pair.cut([false, false]);
@@ -58,7 +58,7 @@ fn a_half_open_link_is_replaced_within_the_liveness_timeout() {
 }
 
 #[test]
-fn a_choice_that_did_not_arrive_is_repeated_on_another_link() {
+fn lost_activation_is_repeated_on_another_link() {
     let mut pair = Pair::new(1);
     pair.latency = 20..21;
     pair.tell(ADA);
@@ -75,7 +75,7 @@ fn a_choice_that_did_not_arrive_is_repeated_on_another_link() {
 }
 
 #[test]
-fn links_that_break_at_once_are_dialled_at_growing_distances() {
+fn backoff_grows_while_links_are_short_lived() {
     let mut pair = Pair::up(ADA);
     pair.dial_outcomes[BOB] = DialOutcome::Refused;
     for _ in 0..6 {
@@ -97,7 +97,7 @@ fn links_that_break_at_once_are_dialled_at_growing_distances() {
 }
 
 #[test]
-fn an_urge_ends_a_back_off_and_nothing_else() {
+fn reconnect_hint_only_ends_backoff() {
     let mut pair = Pair::up(ADA);
     pair.reconnect_hint(ADA);
     assert_eq!((pair.agreed_wire(), pair.states()[ADA]), (Some(0), AssociationState::Up));
@@ -122,7 +122,7 @@ fn an_urge_ends_a_back_off_and_nothing_else() {
 }
 
 #[test]
-fn a_peer_that_restarts_is_talked_to_as_a_new_incarnation() {
+fn restarted_peer_connects_as_new_incarnation() {
     for side in [ADA, BOB] {
         let mut pair = Pair::up(ADA);
         pair.restart(side, 30);
@@ -138,7 +138,7 @@ fn a_peer_that_restarts_is_talked_to_as_a_new_incarnation() {
 }
 
 #[test]
-fn a_peer_that_lost_its_power_is_replaced_when_it_is_back() {
+fn restarted_peer_replaces_half_open_link() {
     for side in [ADA, BOB] {
         let mut pair = Pair::up(ADA);
         pair.cut([false, false]);
@@ -151,7 +151,7 @@ fn a_peer_that_lost_its_power_is_replaced_when_it_is_back() {
 }
 
 #[test]
-fn a_replaced_incarnation_is_refused_and_may_not_answer() {
+fn replaced_incarnation_is_refused_in_both_directions() {
     let mut pair = Pair::up(ADA);
     let old = pair.drivers[ADA].identity.clone();
     pair.restart(ADA, 30);
@@ -170,7 +170,7 @@ fn a_replaced_incarnation_is_refused_and_may_not_answer() {
 }
 
 #[test]
-fn a_late_hello_of_a_dead_incarnation_does_not_fence_the_living() {
+fn late_hello_from_dead_incarnation_does_not_quarantine_live_one() {
     for side in [ADA, BOB] {
         let mut pair = Pair::up(ADA);
         let other = 1 - side;
@@ -188,7 +188,7 @@ fn a_late_hello_of_a_dead_incarnation_does_not_fence_the_living() {
 }
 
 #[test]
-fn a_late_welcome_of_a_dead_incarnation_does_not_fence_the_living() {
+fn late_welcome_from_dead_incarnation_does_not_quarantine_live_one() {
     let mut pair = Pair::new(1);
     pair.tell(BOB);
     pair.run_until(SECOND, |pair| pair.states()[BOB] == HANDSHAKING);
@@ -203,7 +203,7 @@ fn a_late_welcome_of_a_dead_incarnation_does_not_fence_the_living() {
 }
 
 #[test]
-fn a_late_activate_of_a_dead_incarnation_is_not_taken_for_the_livings() {
+fn late_activate_from_dead_incarnation_is_ignored() {
     let mut pair = Pair::up(ADA);
     let dead = pair.drivers[ADA].identity.hello(address(BOB), None);
     pair.restart(ADA, 30);
@@ -224,7 +224,7 @@ fn a_late_activate_of_a_dead_incarnation_is_not_taken_for_the_livings() {
 }
 
 #[test]
-fn a_hello_from_before_the_choice_does_not_replace_the_chosen_link() {
+fn hello_sent_before_selection_does_not_replace_active_link() {
     for side in [ADA, BOB] {
         let mut pair = Pair::up(ADA);
         let uid = pair.drivers[side].uid();
@@ -245,7 +245,7 @@ fn a_hello_from_before_the_choice_does_not_replace_the_chosen_link() {
 }
 
 #[test]
-fn giving_up_on_a_lost_peer_closes_what_is_pending() {
+fn giving_up_on_unreachable_peer_closes_pending_links() {
     let mut pair = Pair::up(ADA);
     pair.dial_outcomes = [DialOutcome::Blackhole; 2];
     pair.cut([true, true]);

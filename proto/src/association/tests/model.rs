@@ -86,40 +86,40 @@ fn explore(min_states: usize, bounds: Bounds) {
 }
 
 #[test]
-fn one_dial_in_every_order() {
+fn single_dial_preserves_invariants() {
     explore(19, Bounds { tells: [2, 0], ..BOUNDS });
     explore(16, Bounds { tells: [0, 2], ..BOUNDS });
 }
 
 #[test]
-fn both_dial_in_every_order() {
+fn simultaneous_dials_preserve_invariants() {
     explore(500, Bounds { tells: [2, 2], ..BOUNDS });
 }
 
 #[test]
-fn both_dial_and_a_dial_fails_or_is_late_in_every_order() {
+fn dial_failures_and_timeouts_preserve_invariants() {
     explore(20_000, Bounds { failed_dials: 1, timeouts: 1, ..BOUNDS });
 }
 
 #[test]
-fn both_dial_and_a_link_breaks_in_every_order() {
+fn broken_link_preserves_invariants() {
     explore(40_000, Bounds { tells: [2, 2], breaks: 1, ..BOUNDS });
     explore(20_000, Bounds { breaks: 1, timeouts: 1, retries: 1, ..BOUNDS });
 }
 
 #[test]
-fn both_dial_and_one_restarts_in_every_order() {
+fn restart_preserves_invariants() {
     explore(50_000, Bounds { tells: [2, 2], restarts: 1, ..BOUNDS });
     explore(20_000, Bounds { restarts: 1, timeouts: 1, retries: 1, ..BOUNDS });
 }
 
 #[test]
-fn both_dial_a_link_breaks_and_one_restarts_in_every_order() {
+fn broken_link_and_restart_preserve_invariants() {
     explore(100_000, Bounds { breaks: 1, restarts: 1, ..BOUNDS });
 }
 
 #[test]
-fn both_dial_and_both_stop_in_every_order() {
+fn concurrent_stops_preserve_invariants() {
     explore(1_500, Bounds { stops: 2, retries: 1, ..BOUNDS });
 }
 

@@ -20,7 +20,7 @@ fn quarantined_by(side: Side) -> Pair {
 }
 
 #[test]
-fn a_quarantined_peer_is_cut_off_and_neither_side_gets_through() {
+fn quarantine_blocks_messages_in_both_directions() {
     for side in [ADA, BOB] {
         let mut pair = quarantined_by(side);
         let before = [ADA, BOB].map(|side| pair.drivers[side].inbox.len());
@@ -37,7 +37,7 @@ fn a_quarantined_peer_is_cut_off_and_neither_side_gets_through() {
 }
 
 #[test]
-fn what_waits_for_a_peer_that_is_quarantined_during_a_dial_ends_with_that_dial() {
+fn quarantine_during_dial_gives_up_when_dial_fails() {
     let mut pair = Pair::up(ADA);
     pair.dial_outcomes = [DialOutcome::Blackhole; 2];
     pair.cut([true, true]);
@@ -50,7 +50,7 @@ fn what_waits_for_a_peer_that_is_quarantined_during_a_dial_ends_with_that_dial()
 }
 
 #[test]
-fn the_incarnation_after_a_quarantined_one_is_talked_to() {
+fn successor_of_quarantined_incarnation_is_accepted() {
     for (side, sender) in [(ADA, ADA), (ADA, BOB), (BOB, ADA), (BOB, BOB)] {
         let mut pair = quarantined_by(side);
         pair.restart(1 - side, 9);
@@ -65,7 +65,7 @@ fn the_incarnation_after_a_quarantined_one_is_talked_to() {
 }
 
 #[test]
-fn a_node_that_begins_anew_talks_to_all_again_and_what_waited_goes_out() {
+fn rejoined_node_reconnects_and_sends_queued_messages() {
     for (side, was_quarantined) in [(ADA, false), (BOB, false), (ADA, true), (BOB, true)] {
         // The scenario also covers a side that has quarantined the other side as removed.
         let mut pair = if was_quarantined { quarantined_by(side) } else { Pair::up(ADA) };
@@ -84,7 +84,7 @@ fn a_node_that_begins_anew_talks_to_all_again_and_what_waited_goes_out() {
 
 /// The apparent replacement was not a restart, but a different node with a duplicate address.
 #[test]
-fn a_node_that_begins_anew_talks_again_to_one_that_it_took_for_replaced() {
+fn rejoin_lifts_quarantine_of_replaced_incarnation() {
     let mut pair = Pair::up(ADA);
     let first = pair.drivers[BOB].uid().get();
     pair.rejoin(BOB, 9);
@@ -98,7 +98,7 @@ fn a_node_that_begins_anew_talks_again_to_one_that_it_took_for_replaced() {
 }
 
 #[test]
-fn a_stranger_is_quarantined_before_it_is_met() {
+fn unknown_peer_can_be_quarantined_before_first_contact() {
     let mut pair = Pair::new(1);
     pair.quarantine(BOB, Uid::new(1));
     pair.tell(ADA);
@@ -108,7 +108,7 @@ fn a_stranger_is_quarantined_before_it_is_met() {
 }
 
 #[test]
-fn another_incarnation_is_quarantined_without_harm_to_the_present_one() {
+fn quarantining_other_incarnation_does_not_affect_current_one() {
     let mut pair = Pair::up(ADA);
     pair.quarantine(ADA, Uid::new(77));
     pair.tell(ADA);
@@ -118,7 +118,7 @@ fn another_incarnation_is_quarantined_without_harm_to_the_present_one() {
 }
 
 #[test]
-fn links_of_the_peer_that_come_to_nothing_neither_put_the_own_dial_off_nor_hide_its_refusal() {
+fn failed_incoming_links_neither_delay_dial_nor_hide_refusal() {
     let mut pair = quarantined_by(ADA);
     for _ in 0..100 {
         pair.tell(ADA);
@@ -131,7 +131,7 @@ fn links_of_the_peer_that_come_to_nothing_neither_put_the_own_dial_off_nor_hide_
 }
 
 #[test]
-fn a_chooser_gives_up_though_the_peer_that_has_fenced_it_dials_it_again_and_again() {
+fn quarantined_chooser_gives_up_despite_repeated_incoming_dials() {
     for dial_outcome in [DialOutcome::Connected, DialOutcome::Blackhole] {
         let mut pair = Pair::up(ADA);
         pair.dial_outcomes = [DialOutcome::Blackhole; 2];

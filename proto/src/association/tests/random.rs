@@ -110,7 +110,7 @@ proptest! {
 
     /// The shells and the pair check the invariants after each step; see `TestDriver::violation`.
     #[test]
-    fn after_any_faults_both_are_up_and_every_frame_is_accounted_for(
+    fn pair_recovers_from_any_faults_and_accounts_for_every_frame(
         seed in any::<u64>(),
         faults in collection::vec(fault(), 0..40),
     ) {
@@ -215,7 +215,7 @@ proptest! {
 
     /// `ADA` has a lower address than the peer and is the chooser; `PEER + 1` is not.
     #[test]
-    fn nonsense_in_any_state_breaks_no_rule(
+    fn arbitrary_input_preserves_invariants(
         is_chooser in any::<bool>(),
         inputs in collection::vec(input(), 0..60),
     ) {

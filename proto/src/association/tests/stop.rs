@@ -18,7 +18,7 @@ fn is_graceful_close(action: &Action) -> bool {
 }
 
 #[test]
-fn a_stop_delivers_what_waits_and_says_goodbye() {
+fn stop_delivers_queued_messages_and_sends_goodbye() {
     for side in [ADA, BOB] {
         let mut pair = Pair::up(ADA);
         for _ in 0..10 {
@@ -40,7 +40,7 @@ fn a_stop_delivers_what_waits_and_says_goodbye() {
 }
 
 #[test]
-fn both_may_stop_at_once() {
+fn both_sides_can_stop_simultaneously() {
     let mut pair = Pair::up(ADA);
     for side in [ADA, BOB] {
         pair.tell(side);
@@ -55,7 +55,7 @@ fn both_may_stop_at_once() {
 }
 
 #[test]
-fn a_stop_right_after_the_choice_loses_nothing() {
+fn stop_right_after_link_selection_loses_nothing() {
     for stopper in [ADA, BOB] {
         let mut pair = Pair::new(1);
         pair.latency = 20..21;
@@ -74,7 +74,7 @@ fn a_stop_right_after_the_choice_loses_nothing() {
 }
 
 #[test]
-fn a_stop_while_frames_wait_for_the_handshake_lets_them_out_first() {
+fn stop_during_handshake_delivers_queued_frames_first() {
     for side in [ADA, BOB] {
         let mut pair = Pair::new(1);
         pair.tell(side);
@@ -87,7 +87,7 @@ fn a_stop_while_frames_wait_for_the_handshake_lets_them_out_first() {
 }
 
 #[test]
-fn a_stop_while_nothing_waits_for_the_handshake_ends_it() {
+fn stop_with_empty_queue_aborts_handshake() {
     let mut pair = Pair::new(1);
     let hello = pair.drivers[ADA].identity.hello(address(BOB), None);
     pair.drivers[BOB].hello(pair.now, &hello);
@@ -97,7 +97,7 @@ fn a_stop_while_nothing_waits_for_the_handshake_ends_it() {
 }
 
 #[test]
-fn a_stop_ends_with_the_dial_that_fails() {
+fn stop_completes_when_dial_fails() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
@@ -109,7 +109,7 @@ fn a_stop_ends_with_the_dial_that_fails() {
 }
 
 #[test]
-fn a_stop_ends_with_the_goodbye_of_the_peer() {
+fn stop_completes_on_goodbye_from_peer() {
     let (mut driver, now, link) = after_hello();
     driver.stop(now);
     driver.packet(now, link, welcome(unique(BOB, 2)));
@@ -121,7 +121,7 @@ fn a_stop_ends_with_the_goodbye_of_the_peer() {
 }
 
 #[test]
-fn a_stop_without_a_link_is_over_at_once() {
+fn stop_without_link_completes_immediately() {
     let mut pair = Pair::new(1);
     pair.dial_outcomes[ADA] = DialOutcome::Refused;
     pair.tell(ADA);
@@ -139,7 +139,7 @@ fn a_stop_without_a_link_is_over_at_once() {
 }
 
 #[test]
-fn a_goodbye_without_an_answer_ends_in_time() {
+fn unanswered_goodbye_times_out() {
     let mut pair = Pair::up(ADA);
     pair.cut([false, false]);
     pair.stop(ADA);
@@ -150,7 +150,7 @@ fn a_goodbye_without_an_answer_ends_in_time() {
 }
 
 #[test]
-fn a_link_that_breaks_while_it_drains_ends_the_stop() {
+fn stop_completes_when_draining_link_breaks() {
     let mut pair = Pair::up(ADA);
     pair.stop(ADA);
     pair.cut([true, true]);
@@ -160,7 +160,7 @@ fn a_link_that_breaks_while_it_drains_ends_the_stop() {
 }
 
 #[test]
-fn a_stopping_node_refuses_new_links() {
+fn stopping_node_refuses_new_links() {
     let mut pair = Pair::up(ADA);
     pair.stop(ADA);
     let hello = pair.drivers[BOB].identity.hello(address(ADA), None);
@@ -171,7 +171,7 @@ fn a_stopping_node_refuses_new_links() {
 }
 
 #[test]
-fn a_stop_closes_the_link_that_is_parked() {
+fn stop_closes_pending_incoming_link() {
     let mut pair = Pair::up(ADA);
     let hello = pair.drivers[BOB].identity.hello(address(ADA), None);
     let (link, _) = pair.drivers[ADA].hello(pair.now, &hello);
@@ -181,7 +181,7 @@ fn a_stop_closes_the_link_that_is_parked() {
 }
 
 #[test]
-fn demand_after_the_peers_goodbye_dials_again() {
+fn demand_after_goodbye_from_peer_dials_again() {
     let mut pair = Pair::up(ADA);
     pair.stop(BOB);
     pair.run_for(SECOND);

@@ -14,7 +14,7 @@ use crate::settings::Settings;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_node_that_answers_at_a_wrong_address_is_not_talked_to() {
+fn welcome_from_wrong_address_closes_link() {
     let (mut driver, now, link) = after_hello();
     let other = UniqueAddress::new(address(7), unique(BOB, 2).uid());
     let effects = driver.packet(now, link, welcome(other));
@@ -23,7 +23,7 @@ fn a_node_that_answers_at_a_wrong_address_is_not_talked_to() {
 }
 
 #[test]
-fn a_second_welcome_ends_the_link() {
+fn second_welcome_closes_link() {
     let mut pair = Pair::up(ADA);
     pair.inject(0, ADA, welcome(unique(BOB, 2)));
     assert_eq!(pair.states()[ADA], AssociationState::Backoff);
@@ -31,7 +31,7 @@ fn a_second_welcome_ends_the_link() {
 }
 
 #[test]
-fn a_pdu_out_of_turn_ends_only_the_link_that_brought_it() {
+fn unexpected_pdu_closes_only_its_own_link() {
     let pdus = [
         welcome(unique(ADA, 1)),
         welcome(unique(BOB, 2)),
@@ -51,7 +51,7 @@ fn a_pdu_out_of_turn_ends_only_the_link_that_brought_it() {
 }
 
 #[test]
-fn an_activate_that_repeats_or_precedes_the_present_ends_the_link() {
+fn unexpected_activate_on_active_link_closes_link() {
     for (side, generation) in [(ADA, 0), (ADA, 2), (BOB, 0), (BOB, 1)] {
         let mut pair = Pair::up(ADA);
         pair.inject(0, side, activate(generation));
@@ -61,7 +61,7 @@ fn an_activate_that_repeats_or_precedes_the_present_ends_the_link() {
 }
 
 #[test]
-fn a_link_that_is_never_chosen_is_closed_in_time() {
+fn unselected_link_is_closed_after_handshake_timeout() {
     for side in [ADA, BOB] {
         let (mut pair, _) = pair_with_pending_link(side);
         pair.run_for(Duration::from_millis(4_900));
@@ -73,7 +73,7 @@ fn a_link_that_is_never_chosen_is_closed_in_time() {
 }
 
 #[test]
-fn a_later_choice_moves_the_frames_to_another_link() {
+fn later_selection_switches_active_link() {
     let (mut pair, wire) = pair_with_pending_link(BOB);
     pair.inject(wire, BOB, activate(2));
     assert_eq!(pair.active_wire(BOB), Some(wire));
@@ -81,7 +81,7 @@ fn a_later_choice_moves_the_frames_to_another_link() {
 }
 
 #[test]
-fn a_follower_that_believed_a_garbled_number_follows_the_next_choice() {
+fn non_chooser_accepts_selection_after_corrupted_generation() {
     let now = Instant::now();
     let mut bob = TestDriver::new(Settings::lan().association, unique(BOB, 2), &unique(ADA, 1));
     let hello = Pair::new(1).drivers[ADA].identity.hello(address(BOB), None);
@@ -94,7 +94,7 @@ fn a_follower_that_believed_a_garbled_number_follows_the_next_choice() {
 }
 
 #[test]
-fn a_follower_obeys_a_chooser_that_counts_anew() {
+fn non_chooser_accepts_selection_after_generation_reset() {
     let mut pair = Pair::up(ADA);
     for _ in 0..3 {
         pair.cut([true, true]);

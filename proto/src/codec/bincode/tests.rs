@@ -86,7 +86,7 @@ fn encode(value: &Value) -> Vec<u8> {
 }
 
 #[test]
-fn values_of_all_kinds_are_the_same_bytes() {
+fn encoding_matches_bincode_crate() {
     for seed in 0..20_000 {
         let value = value(&mut Rng::with_seed(seed), 4);
         let bytes = encode(&value);
@@ -96,7 +96,7 @@ fn values_of_all_kinds_are_the_same_bytes() {
 }
 
 #[test]
-fn other_bytes_are_the_same_value_or_none() {
+fn decoding_of_corrupted_input_matches_bincode_crate() {
     let (mut decoded, mut rejected) = (0, 0);
     for seed in 0..100_000 {
         let rng = &mut Rng::with_seed(seed);
@@ -127,7 +127,7 @@ fn other_bytes_are_the_same_value_or_none() {
 }
 
 #[test]
-fn a_fault_says_where_and_how_much_is_missing() {
+fn fault_reports_missing_and_trailing_bytes() {
     let fault = |bytes| <Bincode as Codec<(u8, String)>>::decode(bytes).unwrap_err().to_string();
     assert!(
         fault(&[1, 5, b'a']).contains("4 more bytes were expected"),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_innermost_value_is_named_with_the_next_struct_around_it() {
+    fn location_names_innermost_type_and_enclosing_struct() {
         let location = ErrorLocation::of::<u64>().within(ErrorLocation::of::<Vec<u64>>());
         let location = location
             .within(ErrorLocation::named("Pay", &["card"]))

@@ -155,7 +155,7 @@ impl Cluster {
 }
 
 #[test]
-fn hosts_that_start_together_have_even_shares_and_a_new_one_gets_its_own() {
+fn initial_and_new_hosts_get_even_shares() {
     let mut cluster = Cluster::new(3);
     cluster.run_for(2_000);
     assert_eq!(cluster.counts(), [22, 21, 21]);
@@ -165,7 +165,7 @@ fn hosts_that_start_together_have_even_shares_and_a_new_one_gets_its_own() {
 }
 
 #[test]
-fn of_shards_with_active_entities_a_tenth_moves_in_a_round() {
+fn rebalancing_moves_one_tenth_of_active_shards_per_round() {
     let mut cluster = Cluster::new(3);
     cluster.active = 100;
     cluster.run_for(2_000);
@@ -178,7 +178,7 @@ fn of_shards_with_active_entities_a_tenth_moves_in_a_round() {
 }
 
 #[test]
-fn who_is_no_host_or_counts_shards_otherwise_gets_none() {
+fn non_host_or_host_with_other_shard_count_gets_no_shards() {
     for shard_count in [None, Some(128)] {
         let mut cluster = Cluster::new(2);
         cluster.join(2, "1", shard_count);
@@ -188,7 +188,7 @@ fn who_is_no_host_or_counts_shards_otherwise_gets_none() {
 }
 
 #[test]
-fn a_leaving_host_gives_all_away_though_another_one_does_not_answer() {
+fn leaving_host_drains_while_another_host_is_unreachable() {
     let mut cluster = Cluster::new(4);
     cluster.run_for(2_000);
     cluster.unresponsive.insert(name(2));
@@ -199,7 +199,7 @@ fn a_leaving_host_gives_all_away_though_another_one_does_not_answer() {
 }
 
 #[test]
-fn host_that_answered_while_it_stood_by_gets_shards_although_its_duty_never_changed() {
+fn standby_host_gets_shards_after_new_offer_without_status_change() {
     let mut cluster = Cluster::new(2);
     cluster.hosts.get_mut(&name(1)).unwrap().leave();
     cluster.run_for(2_000);
@@ -210,7 +210,7 @@ fn host_that_answered_while_it_stood_by_gets_shards_although_its_duty_never_chan
 }
 
 #[test]
-fn the_only_host_keeps_its_shards_when_it_leaves() {
+fn only_host_keeps_its_shards_when_leaving() {
     let mut cluster = Cluster::new(1);
     cluster.run_for(2_000);
     cluster.leave(0);
@@ -219,7 +219,7 @@ fn the_only_host_keeps_its_shards_when_it_leaves() {
 }
 
 #[test]
-fn an_entity_that_does_not_finish_keeps_only_its_own_shard() {
+fn stuck_entity_blocks_only_its_own_shard() {
     let mut cluster = Cluster::new(1);
     cluster.run_for(2_000);
     cluster.stuck.insert(0);
@@ -233,7 +233,7 @@ fn an_entity_that_does_not_finish_keeps_only_its_own_shard() {
 }
 
 #[test]
-fn a_shard_that_cannot_go_stays_where_it_is_and_is_left_alone() {
+fn aborted_handoff_reopens_and_pins_shard() {
     let ((mut host, now), mut steps) = (host(), Vec::new());
     host.receive(Some(&name(1)), &[(1, 5), (2, 5)], &mut steps);
     host.ordered(now, (&name(1), 1), &Order::Report { number: 6 }, &mut steps);
@@ -251,7 +251,7 @@ fn a_shard_that_cannot_go_stays_where_it_is_and_is_left_alone() {
 }
 
 #[test]
-fn what_a_lost_host_had_opens_elsewhere_once_it_must_have_noticed() {
+fn shards_of_removed_host_are_reassigned_after_margin() {
     let mut cluster = Cluster::new(3);
     cluster.run_for(2_000);
     cluster.remove(2);
@@ -262,7 +262,7 @@ fn what_a_lost_host_had_opens_elsewhere_once_it_must_have_noticed() {
 }
 
 #[test]
-fn with_a_store_the_larger_side_takes_over_from_who_cannot_be_reached() {
+fn only_majority_takes_over_shards_of_unreachable_hosts() {
     for (lost, has_taken_over) in [(1, true), (2, false)] {
         let mut cluster = Cluster::new(4);
         let coordinator = Coordinator::new(cluster.now, MARGIN);
@@ -281,7 +281,7 @@ fn with_a_store_the_larger_side_takes_over_from_who_cannot_be_reached() {
 }
 
 #[test]
-fn what_another_cluster_takes_is_left_to_it_for_longer_each_time() {
+fn shard_taken_by_other_cluster_is_reopened_with_growing_backoff() {
     let mut cluster = Cluster::new(2);
     cluster.run_for(2_000);
     for seconds in [10, 20, 40] {
@@ -321,19 +321,19 @@ fn assert_crash_recovery_cost(hosts: u32, shard_count: u16) {
 }
 
 #[test]
-fn a_crash_costs_one_question_to_each_and_one_order_to_each_new_home() {
+fn crash_costs_one_query_per_host_and_one_command_per_new_owner() {
     assert_crash_recovery_cost(10, 1_024);
     assert_crash_recovery_cost(200, 4_096);
 }
 
 #[test]
 #[ignore = "takes a minute"]
-fn a_crash_among_a_thousand_hosts_costs_the_same() {
+fn crash_recovery_cost_holds_for_thousand_hosts() {
     assert_crash_recovery_cost(1_000, 16_384);
 }
 
 #[test]
-fn a_hand_off_to_a_host_that_crashes_ends_where_it_began() {
+fn handoff_to_crashed_host_returns_shards_to_old_owner() {
     let mut cluster = Cluster::new(1);
     cluster.run_for(2_000);
     cluster.join(1, "1", Some(64));
@@ -350,7 +350,7 @@ fn a_hand_off_to_a_host_that_crashes_ends_where_it_began() {
 }
 
 #[test]
-fn a_shard_moves_once_while_all_programs_are_replaced() {
+fn each_shard_moves_once_during_rolling_update() {
     let mut cluster = Cluster::new(5);
     cluster.run_for(2_000);
     for old in 0..5 {
@@ -385,7 +385,7 @@ fn pausing_host() -> (Host, Instant) {
 }
 
 #[test]
-fn shard_is_not_sent_to_a_host_that_became_unreachable_during_the_pause() {
+fn shard_is_not_sent_to_host_that_became_unreachable_during_pause() {
     let (mut host, now) = pausing_host();
     let mut view = Cluster::new(2).view;
     view.members.get_mut(&name(1)).unwrap().is_reachable = false;
@@ -396,7 +396,7 @@ fn shard_is_not_sent_to_a_host_that_became_unreachable_during_the_pause() {
 }
 
 #[test]
-fn order_to_take_a_shard_back_waits_a_while_for_the_answer_to_its_cargo() {
+fn take_command_waits_for_cargo_answer_until_timeout() {
     let (mut host, now) = pausing_host();
     let steps = &mut Vec::new();
     host.paused(now, &[1], steps);
@@ -412,7 +412,7 @@ fn order_to_take_a_shard_back_waits_a_while_for_the_answer_to_its_cargo() {
 }
 
 #[test]
-fn orders_of_an_earlier_run_of_strangers_and_from_before_a_question_are_refused() {
+fn stale_commands_and_commands_from_non_members_are_refused() {
     let (take, report) =
         (|number| Order::Take { shards: vec![(1, number)] }, |number| Order::Report { number });
     // Each row has the sender, the coordinator's fencing token, the command, and whether the host
@@ -436,7 +436,7 @@ fn orders_of_an_earlier_run_of_strangers_and_from_before_a_question_are_refused(
 }
 
 #[test]
-fn cargo_that_comes_again_is_taken_once_and_what_was_refused_never() {
+fn duplicate_cargo_opens_once_and_refused_cargo_stays_refused() {
     let ((mut host, now), mut steps) = (host(), Vec::new());
     let opened = |steps: &[HostStep]| steps.iter().any(|step| matches!(step, HostStep::Open(_)));
     assert_eq!(host.receive(Some(&name(1)), &[(1, 5)], &mut steps), EntityAnswer::Done);
@@ -454,7 +454,7 @@ fn cargo_that_comes_again_is_taken_once_and_what_was_refused_never() {
 }
 
 #[test]
-fn a_host_that_is_no_member_any_more_or_hears_of_a_later_stay_ends_its_shards() {
+fn host_closes_shards_on_removal_or_higher_epoch() {
     let ((mut host, now), mut steps) = (host(), Vec::new());
     host.receive(Some(&name(1)), &[(1, 5), (2, 5)], &mut steps);
     steps.clear();
@@ -465,7 +465,7 @@ fn a_host_that_is_no_member_any_more_or_hears_of_a_later_stay_ends_its_shards() 
 }
 
 #[test]
-fn what_nodes_of_other_versions_say_about_entities_stays_the_same() {
+fn entity_wire_format_is_stable() {
     fn bytes<M: crate::codec::RemoteMessage>(message: &M) -> Vec<u8> {
         let mut bytes = Vec::new();
         crate::codec::encode(message, &mut bytes).unwrap();

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn phi_is_that_of_the_tables() {
+fn phi_matches_reference_values() {
     let table = [
         (0.0, 0.0, 10.0, 2f64.log10()),
         (6.0, 0.0, 10.0, 0.562054),
@@ -27,20 +27,20 @@ fn phi_is_that_of_the_tables() {
 }
 
 #[test]
-fn phi_past_all_measure_is_infinite_or_zero_and_never_nan() {
+fn extreme_phi_is_infinite_or_zero_and_never_nan() {
     assert_eq!(phi(22.0, 0.0, 1.0), f64::INFINITY);
     assert_eq!(phi(1e18, 0.0, 1.0), f64::INFINITY);
     assert_eq!(phi(-1e18, 0.0, 1.0), 0.0);
 }
 
 #[test]
-fn phi_grows_with_the_silence() {
+fn phi_grows_with_silence() {
     let phis = (-300..=300).map(|y| phi(f64::from(y) / 15.0, 0.0, 1.0));
     assert!(phis.is_sorted());
 }
 
 #[test]
-fn a_threshold_is_met_so_many_deviations_late() {
+fn deviations_at_threshold_match_reference_values() {
     for (threshold, golden) in [(3.0, 3.0589), (8.0, 5.2260), (10.0, 5.7990), (12.0, 6.2921)] {
         let y = deviations_at_threshold(threshold);
         assert!((y - golden).abs() < 6e-5, "{y} for {threshold}");
@@ -49,7 +49,7 @@ fn a_threshold_is_met_so_many_deviations_late() {
 }
 
 #[test]
-fn detection_times_are_those_of_the_tables() {
+fn detection_times_match_reference_values() {
     let members = PhiSettings::default();
     assert_eq!(members.detection_time().as_millis(), 4_522);
     assert_eq!(members.first_detection_time().as_millis(), 5_306);
@@ -60,7 +60,7 @@ fn detection_times_are_those_of_the_tables() {
 }
 
 #[test]
-fn a_history_gives_mean_and_deviation_of_the_population() {
+fn history_computes_population_mean_and_deviation() {
     let mut history = History::new(size(1_000));
     for interval in [100, 200, 125, 340, 130] {
         history.push(Duration::from_millis(interval));
@@ -70,7 +70,7 @@ fn a_history_gives_mean_and_deviation_of_the_population() {
 }
 
 #[test]
-fn a_full_history_forgets_its_oldest_interval() {
+fn full_history_evicts_oldest_interval() {
     let mut history = History::new(size(3));
     let golden = [(90, 100.0, 66.6667), (140, 113.3333, 422.2222), (80, 103.3333, 688.8889)];
     history.push(Duration::from_millis(100));
@@ -83,7 +83,7 @@ fn a_full_history_forgets_its_oldest_interval() {
 }
 
 #[test]
-fn a_recorded_even_rhythm_is_suspected_at_the_predicted_time() {
+fn peer_with_regular_heartbeats_is_suspected_at_predicted_time() {
     let (mut detector, start) = (phi_detector(), Instant::now());
     let last = replay_heartbeats(&mut detector, start, (0..=300).map(|beat| beat * 1_000));
     let silence = first_suspicion(&detector, last);
@@ -92,14 +92,14 @@ fn a_recorded_even_rhythm_is_suspected_at_the_predicted_time() {
 }
 
 #[test]
-fn a_peer_heard_once_is_suspected_at_the_predicted_time() {
+fn peer_with_single_heartbeat_is_suspected_at_predicted_time() {
     let (mut detector, start) = (phi_detector(), Instant::now());
     let last = replay_heartbeats(&mut detector, start, [0]);
     assert_eq!(first_suspicion(&detector, last), Duration::from_millis(5_307));
 }
 
 #[test]
-fn a_recorded_uneven_rhythm_with_pauses_is_not_suspected() {
+fn peer_with_irregular_heartbeats_is_not_suspected() {
     let recorded = [
         0, 1_003, 1_998, 3_010, 4_001, 5_250, 6_020, 7_004, 9_950, 9_951, 10_420, 11_003, 12_010,
         14_300, 14_301, 15_002, 16_011, 19_600, 19_601, 19_602, 20_010, 21_005,
@@ -117,7 +117,7 @@ fn a_recorded_uneven_rhythm_with_pauses_is_not_suspected() {
 }
 
 #[test]
-fn an_outage_does_not_make_the_next_one_look_ordinary() {
+fn outage_does_not_delay_next_detection() {
     let (mut detector, start) = (phi_detector(), Instant::now());
     let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let before = first_suspicion(&detector, last);
@@ -129,7 +129,7 @@ fn an_outage_does_not_make_the_next_one_look_ordinary() {
 }
 
 #[test]
-fn traffic_ends_a_silence_and_leaves_the_rhythm_alone() {
+fn traffic_ends_silence_without_changing_interval_history() {
     let (mut detector, start) = (phi_detector(), Instant::now());
     let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let usual = first_suspicion(&detector, last);
@@ -144,7 +144,7 @@ fn traffic_ends_a_silence_and_leaves_the_rhythm_alone() {
 }
 
 #[test]
-fn traffic_before_any_heartbeat_begins_nothing() {
+fn traffic_before_first_heartbeat_does_not_start_monitoring() {
     let now = Instant::now();
     let much_later = now + Duration::from_secs(1_000_000);
     for mut detector in all_detectors() {
@@ -156,7 +156,7 @@ fn traffic_before_any_heartbeat_begins_nothing() {
 }
 
 #[test]
-fn a_deadline_is_strict() {
+fn deadline_detector_suspects_exactly_at_limit() {
     let start = Instant::now();
     let mut detector = Deadline::new(Duration::from_secs(3), Duration::from_secs(10));
     detector.heartbeat(start);
@@ -168,7 +168,7 @@ fn a_deadline_is_strict() {
 }
 
 #[test]
-fn times_out_of_order_change_nothing() {
+fn out_of_order_times_are_ignored() {
     let start = Instant::now();
     let (later, latest) = (start + Duration::from_secs(60), start + Duration::from_secs(61));
     for mut detector in all_detectors() {
@@ -184,7 +184,7 @@ fn times_out_of_order_change_nothing() {
 }
 
 #[test]
-fn a_fresh_detector_has_the_settings_and_no_history() {
+fn fresh_detector_keeps_settings_without_history() {
     let start = Instant::now();
     for mut detector in all_detectors() {
         let untouched = format!("{detector:?}");

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_goes_whoever_is_unreachable() {
+    fn any_unreachable_member_downs_all_members() {
         let table = [
             ("a b c | d", "", Decision::DownAll, "bcda"),
             ("a | b", "", Decision::DownAll, "ba"),

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_larger_side_stays() {
+    fn larger_side_survives() {
         let table = [
             ("a b c | d e", "", DownUnreachable, "de"),
             ("d e | a b c", "", DownReachable, "ed"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_sides_that_of_the_lowest_address_stays() {
+    fn side_with_lowest_address_wins_tie() {
         let table = [
             ("a d | b c", "", DownUnreachable, "bc"),
             ("b c | a d", "", DownReachable, "cb"),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_address_has_to_count() {
+    fn tie_break_considers_only_counted_members() {
         let table = [
             ("b e | a:exiting c d", "", DownUnreachable, "cd"),
             ("c d | a:exiting b e", "", DownReachable, "dc"),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn arriving_and_going_members_do_not_make_a_majority_but_go_with_their_side() {
+    fn joining_and_exiting_members_do_not_count_toward_majority() {
         let table = [
             ("a b c | d e:joining", "", DownUnreachable, "de"),
             ("a b:joining e:weakly | c d", "", DownReachable, "bea"),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_the_other_side_may_not_know_is_not_enough() {
+    fn unconfirmed_majority_downs_all_members() {
         let table = [
             // The other side may see both `Leaving` members as `Exiting`.
             ("a b:leaving c:leaving | d e", "", DownAll, "bcdea"),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_with_the_role_make_a_majority_and_all_of_a_side_go() {
+    fn only_members_with_role_count_but_whole_side_is_downed() {
         let table = [
             ("a/x b/x c | d/x e f g", "", DownUnreachable, "defg"),
             ("d/x e f g | a/x b/x c", "", DownReachable, "efgd"),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn indirectly_connected_nodes_go_and_the_rest_needs_the_majority() {
+    fn indirectly_connected_members_are_downed_and_rest_needs_majority() {
         let table = [
             ("a b c d", "b>c c>b", DownIndirectlyConnected, "bc"),
             ("a b c d", "a>b b>a", DownIndirectlyConnected, "ba"),

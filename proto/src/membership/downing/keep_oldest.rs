@@ -136,7 +136,7 @@ mod tests {
     const KEEP_IF_ALONE: KeepOldest = KeepOldest::new(Alone::Keep);
 
     #[test]
-    fn the_side_of_the_oldest_stays_however_small() {
+    fn side_with_oldest_survives_regardless_of_size() {
         let table = [
             ("a b | c d e", "", DownUnreachable, "cde"),
             ("c d e | a b", "", DownReachable, "dec"),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_ages_the_lowest_address_is_the_oldest() {
+    fn lowest_address_breaks_tie_between_equal_ages() {
         let table = [
             ("a#1 c | b#1 d", "", DownUnreachable, "bd"),
             ("b#1 d | a#1 c", "", DownReachable, "db"),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oldest_alone_is_given_up_for_two_others_and_not_for_one() {
+    fn lone_oldest_is_downed_only_against_two_or_more_members() {
         let table = [
             ("a | b c", "", DownReachable, "a"),
             ("b c | a", "", DownUnreachable, "a"),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oldest_alone_that_is_kept_takes_all_others_with_it() {
+    fn keeping_lone_oldest_downs_all_other_members() {
         let table = [
             ("a | b c", "", DownUnreachable, "bc"),
             ("b c | a", "", DownReachable, "cb"),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oldest_that_may_be_alone_over_there_makes_nobody_sure() {
+    fn all_are_downed_if_sides_may_disagree_whether_oldest_is_alone() {
         let table = [
             // The other side may see b as `Exiting`, which leaves a alone.
             ("a b:leaving | c d", "", DownAll, "bcda"),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oldest_that_may_be_exiting_over_there_makes_nobody_sure() {
+    fn all_are_downed_if_other_side_may_see_oldest_as_exiting() {
         let table = [
             ("a:leaving c | b d", "", DownAll, "bcda"),
             ("a:leaving b | c d e:joining", "", DownAll, "bcdea"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_up_or_leaving_can_be_the_oldest() {
+    fn only_up_or_leaving_member_can_be_oldest() {
         let table = [
             ("b e | a:exiting c d", "", DownUnreachable, "cd"),
             ("b e | a:joining c d", "", DownUnreachable, "acd"),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_that_of_the_role_and_all_of_a_side_go() {
+    fn oldest_is_chosen_within_role_but_whole_side_is_downed() {
         let table = [
             ("b/x c/x | a d/x e", "", DownUnreachable, "ade"),
             ("a d/x e | b/x c/x", "", DownReachable, "dea"),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn indirectly_connected_nodes_go_and_the_rest_needs_the_oldest() {
+    fn indirectly_connected_members_are_downed_and_rest_needs_oldest() {
         let table = [
             ("a b c", "b>c c>b", DownIndirectlyConnected, "bc"),
             ("a b c", "a>b b>a", DownIndirectlyConnected, "ba"),

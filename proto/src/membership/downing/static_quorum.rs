@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_side_with_the_quorum_stays() {
+    fn side_with_quorum_survives() {
         let table = [
             ("a b c | d e", "", DownUnreachable, "de"),
             ("d e | a b c", "", DownReachable, "ed"),
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn more_members_than_the_quorum_is_for_all_go_also_if_indirectly_connected() {
+    fn cluster_too_large_for_quorum_downs_all_members() {
         let table = [
             ("a b c d e | f", "", DownAll, "bcdefa"),
             ("a b c d e f", "b>c c>b", DownAll, "bcdefa"),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_up_or_leaving_make_the_quorum() {
+    fn only_up_or_leaving_members_count_toward_quorum() {
         let table = [
             ("a b c:leaving | d", "", DownUnreachable, "d"),
             ("a b c:joining | d", "", DownReachable, "bca"),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_with_the_role_make_the_quorum_and_all_of_a_side_go() {
+    fn only_members_with_role_count_but_whole_side_is_downed() {
         let table = [
             ("a/x b/x c | d/x e f g", "", DownUnreachable, "defg"),
             ("d/x e f g | a/x b/x c", "", DownReachable, "efgd"),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn indirectly_connected_nodes_go_and_the_rest_needs_the_quorum() {
+    fn indirectly_connected_members_are_downed_and_rest_needs_quorum() {
         let table = [
             ("a b c d e", "b>c c>b", DownIndirectlyConnected, "bc"),
             ("a b c d | e", "b>c c>b", DownIndirectlyConnected, "bce"),

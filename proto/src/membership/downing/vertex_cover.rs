@@ -186,7 +186,7 @@ mod tests {
     type CoverCase = (&'static [(usize, usize)], &'static [usize]);
 
     #[test]
-    fn the_fewest_go_and_the_first_stay() {
+    fn cover_is_minimal_and_keeps_highest_priority_members() {
         let table: [CoverCase; 9] = [
             (&[], &[]),
             // A single broken link, reported by both ends.
@@ -210,13 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn two_halves_of_a_hundred_lose_one_half() {
+    fn even_split_of_hundred_members_downs_one_half() {
         let rows = (0..50).flat_map(|a| (50..100).flat_map(move |b| [(a, b), (b, a)]));
         assert_eq!(minimum_cover(&rows.collect::<Vec<_>>()), Vec::from_iter(50..100));
     }
 
     #[test]
-    fn more_holes_than_can_be_searched_are_covered_all_the_same() {
+    fn graph_beyond_search_limit_is_still_covered() {
         let mut rng = fastrand::Rng::with_seed(7);
         for members in [100, 2_000] {
             let row = |_| (rng.usize(..members), rng.usize(..members));
@@ -228,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_cover_is_the_best_of_all_sets(rows in any_rows()) {
+        fn cover_matches_exhaustive_search(rows in any_rows()) {
             let chosen: BTreeSet<_> = minimum_cover(&rows).into_iter().collect();
             assert_covers(&chosen, &rows);
             let observers: BTreeSet<_> = lone_observers(&rows).keys().copied().collect();

@@ -584,7 +584,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_members_are_told_apart_by_their_status() {
+    fn status_determines_counted_and_downable_members() {
         let view = view("a b:joining c:weakly d:leaving e:exiting f:down", "");
         let counted: Vec<_> = view.counted(None).map(|member| member.address.clone()).collect();
         assert_eq!(names(&counted), "ad");
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn clean_partitions_and_crashes_leave_nobody_indirectly_connected() {
+    fn clean_partitions_and_crashes_have_no_indirectly_connected_members() {
         let table = [
             ("a b c | d e", ""),
             ("a | b c d e", ""),
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_accuse_each_other_are_indirectly_connected() {
+    fn nodes_that_report_each_other_are_indirectly_connected() {
         let table = [("b>c c>b", "bc"), ("b>c c>d d>b", "bcd"), ("b>c c>b c>d d>c", "bcd")];
         for (rows, golden) in table {
             let silent = unseen("a | b c d e", rows);
@@ -616,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_that_has_seen_the_gossip_is_indirectly_connected_with_its_observer() {
+    fn subject_that_saw_gossip_and_its_observer_are_indirectly_connected() {
         let two_observers = view("a b c d", "a>c b>c");
         assert_eq!(names(two_observers.indirectly_connected()), "abc");
         let no_majority = view("a b", "a>b");
@@ -625,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_that_stands_alone_against_the_majority_is_indirectly_connected_alone() {
+    fn only_lone_observer_against_majority_is_indirectly_connected() {
         let table =
             [("a b c", "b>c", "b"), ("a b c d", "b>a b>c b>d", "b"), ("a b c d | e", "b>c", "b")];
         for (sides, rows, golden) in table {
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn further_complaints_of_one_that_stands_alone_are_no_further_trouble() {
+    fn further_reports_of_lone_observer_do_not_change_affected_members() {
         for rows in ["b>a", "b>c", "b>c b>d", "b>a b>c b>d"] {
             assert_eq!(names(view("a b c d", rows).troubled()), "b", "{rows}");
         }
@@ -645,14 +645,14 @@ mod tests {
     }
 
     #[test]
-    fn without_the_rows_of_one_that_stands_alone_crashes_remain() {
+    fn crashes_remain_without_rows_of_lone_observer() {
         let view = view("a b c d | e", "b>c").without_indirect_rows();
         assert_eq!(names(view.unreachable()), "e");
         assert_eq!(names(view.indirectly_connected()), "");
     }
 
     #[test]
-    fn the_own_node_is_never_unreachable_but_may_be_indirectly_connected() {
+    fn local_node_is_never_unreachable_but_may_be_indirectly_connected() {
         let view = view("a b", "b>a");
         assert_eq!(names(view.unreachable()), "");
         assert_eq!(names(view.indirectly_connected()), "ab");
@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_strangers_and_downed_members_do_not_count() {
+    fn rows_of_non_members_and_downed_members_are_ignored() {
         for rows in ["z>b", "b>z", "d>b", "b>d", "d>b b>d"] {
             let view = view("a b c d:down", rows);
             assert_eq!(names(view.unreachable()), "", "{rows}");
@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn without_indirect_rows_crashes_remain() {
+    fn crashes_remain_without_indirect_rows() {
         let view = view("a b c d | e", "b>c c>b").without_indirect_rows();
         assert_eq!(names(view.unreachable()), "e");
         assert_eq!(names(view.indirectly_connected()), "");

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_still_leaving_elsewhere_does_not_come_back() {
+    fn merge_does_not_restore_removed_member() {
         let base = gossip(&[1, 2]);
         let mut removed = base.clone();
         removed.remove(&unique(2), at(1)).unwrap();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_further_along_wins() {
+    fn more_advanced_status_wins() {
         let base = gossip(&[1, 2]);
         let mut down = base.clone();
         down.advance(&unique(2), MemberStatus::Down).unwrap();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_one_side_has_is_kept_even_if_it_is_down() {
+    fn member_in_only_one_state_is_kept_even_if_down() {
         let mut with = gossip(&[1, 2, 3]);
         with.advance(&unique(3), MemberStatus::Down).unwrap();
         let without = gossip(&[1, 2]);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn complaints_about_and_by_removed_members_go() {
+    fn reports_about_and_by_removed_members_are_dropped() {
         let mut left = gossip(&[1, 2, 3]);
         left.observe(&unique(1), &unique(2), ReachabilityStatus::Unreachable).unwrap();
         left.observe(&unique(2), &unique(3), ReachabilityStatus::Unreachable).unwrap();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_has_seen_a_merged_state() {
+    fn merged_state_has_empty_seen_set() {
         let mut left = gossip(&[1, 2]);
         left.mark_seen(&unique(1), OwnMark::Give);
         assert_eq!(left.merge(&left).seen().count(), 0);
@@ -149,7 +149,7 @@ mod tests {
         }
 
         #[test]
-        fn no_status_goes_backwards_and_no_removed_member_comes_back(
+        fn merge_never_reverts_status_or_restores_removed_member(
             a in any_gossip(), b in any_gossip(),
         ) {
             let merged = a.merge(&b);

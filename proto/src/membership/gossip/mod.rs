@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tombstones_of_another_cluster_push_out_none_of_the_own() {
+    fn imported_tombstones_do_not_evict_existing_tombstones() {
         let now = RemovalTime::since_1970(Duration::from_secs(100));
         let mut state = gossip(&[1, 2, 3]);
         state.remove(&unique(3), now.minus(Duration::from_secs(99))).unwrap();
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_makes_a_later_version_that_only_its_node_has_seen() {
+    fn stamp_creates_newer_version_seen_only_by_stamping_node() {
         let mut state = gossip(&[1, 2]);
         state.stamp(&unique(1), OwnMark::Give);
         state.mark_seen(&unique(2), OwnMark::Give);
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_member_neither_stamps_nor_marks() {
+    fn non_member_cannot_stamp_or_mark_seen() {
         let mut state = gossip(&[1]);
         let before = state.clone();
         state.stamp(&unique(2), OwnMark::Give);
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_leaves_nothing_but_a_tombstone() {
+    fn removed_member_leaves_only_tombstone() {
         let mut state = gossip(&[1, 2, 3]);
         state.observe(&unique(2), &unique(3), ReachabilityStatus::Unreachable).unwrap();
         state.observe(&unique(1), &unique(2), ReachabilityStatus::Unreachable).unwrap();
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_and_one_uid_belong_to_one_member() {
+    fn member_with_duplicate_address_or_uid_is_refused() {
         let mut state = gossip(&[1]);
         assert_eq!(state.add(joining(1)), Err(AddError::Taken { by: unique(1) }));
         let restarted = UniqueAddress::new(unique(1).address().clone(), unique(7).uid());
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cluster_takes_no_more() {
+    fn full_cluster_refuses_new_members() {
         let mut state = Gossip::default();
         for n in 1..=MAX_MEMBERS {
             let node = unique(u16::try_from(n).unwrap());
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downed_member_has_not_seen_it() {
+    fn downed_member_is_removed_from_seen_set() {
         let mut state = gossip(&[1, 2]);
         state.mark_seen(&unique(2), OwnMark::Give);
         state.advance(&unique(2), MemberStatus::Down).unwrap();
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_strangers_are_refused() {
+    fn changes_to_non_members_are_refused() {
         let mut state = gossip(&[1]);
         let before = state.clone();
         let refused = ChangeError::NotAMember { node: unique(2) };
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstones_are_forgotten_by_age() {
+    fn tombstones_are_pruned_by_age() {
         let mut state = gossip(&[1, 2, 3]);
         state.remove(&unique(2), at(10)).unwrap();
         state.remove(&unique(3), at(20)).unwrap();
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_tombstones_give_way() {
+    fn oldest_tombstones_are_evicted_at_limit() {
         let mut state = gossip(&[1]);
         for n in 2..MAX_TOMBSTONES + 2 {
             let node = unique(u16::try_from(n).unwrap());
@@ -603,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_tells_sets_of_marks_apart() {
+    fn digest_distinguishes_seen_sets() {
         let marked = |by: &[u16]| {
             let mut state = gossip(&[1, 2, 3]);
             by.iter().for_each(|n| state.mark_seen(&unique(*n), OwnMark::Give));

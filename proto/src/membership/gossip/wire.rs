@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_out_of_order_are_refused() {
+    fn unsorted_lists_are_refused() {
         let refused = |list| Err(FormError::NotAscending { what: list });
         assert_eq!(decode(|form| form.members.swap(0, 1)), refused("members"));
         assert_eq!(decode(|form| form.seen = vec![1, 1]), refused("marks"));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn places_beyond_the_end_are_refused() {
+    fn out_of_bounds_indices_are_refused() {
         let refused = |index, length| Err(FormError::NoSuchPlace { place: index, length });
         assert_eq!(decode(|form| form.seen = vec![3]), refused(3, 3));
         assert_eq!(decode(|form| form.members[2].profile = 1), refused(1, 1));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_cannot_be_are_refused() {
+    fn inconsistent_members_are_refused() {
         let status = MemberStatus::Removed;
         let impossible = MemberError::Inconsistent { status, up_number: None };
         let result =
@@ -368,14 +368,14 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_counts_strangers_is_refused() {
+    fn clock_entry_of_non_member_is_refused() {
         let key = NodeKey::of(&unique(9));
         let result = decode(|form| form.clock = clock(&[(1, 1), (9, 1)]));
         assert_eq!(result, Err(FormError::VersionOfStranger { key }));
     }
 
     #[test]
-    fn counts_that_no_changes_lead_to_are_refused() {
+    fn out_of_range_row_versions_are_refused() {
         let refused = |version, limit| Err(FormError::RowVersion { version, limit });
         let observer = |version| decode(|form| form.observers[0].version = version);
         assert_eq!(observer(0), refused(0, MAX_ROW_VERSION));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_are_too_long_are_refused() {
+    fn oversized_lists_are_refused() {
         let profiles = decode(|form| form.profiles = vec![Profile::default(); 4]);
         assert_eq!(profiles, Err(FormError::TooMany { what: "profiles", count: 4, limit: 3 }));
         let row = RowForm { subject: 0, status: ReachabilityStatus::Reachable, version: 1 };
@@ -400,7 +400,7 @@ mod tests {
         #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn a_state_survives_its_spelling(state in any_gossip()) {
+        fn state_round_trips_through_wire_form(state in any_gossip()) {
             prop_assert_eq!(Gossip::try_from(GossipForm::from(&state)), Ok(state));
         }
     }

@@ -4,7 +4,7 @@ use crate::membership::detector::{Deadline, PhiAccrual, PhiSettings};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn every_round_sends_a_beat_to_each_peer_also_when_answers_are_lost() {
+fn each_round_sends_heartbeats_even_without_replies() {
     let mut fixture = Fixture::new(3);
     for sequence in 1..=3 {
         let sent: Vec<_> = fixture.round().into_iter().map(|(_, sequence)| sequence).collect();
@@ -13,7 +13,7 @@ fn every_round_sends_a_beat_to_each_peer_also_when_answers_are_lost() {
 }
 
 #[test]
-fn a_peer_that_falls_silent_is_accused_once_and_cleared_once() {
+fn silent_peer_is_reported_once_and_cleared_once() {
     let mut fixture = Fixture::new(3);
     fixture.run(20, |_| true);
     assert_eq!(fixture.findings(), []);
@@ -24,7 +24,7 @@ fn a_peer_that_falls_silent_is_accused_once_and_cleared_once() {
 }
 
 #[test]
-fn an_accused_peer_is_cleared_by_its_answer_and_not_only_by_the_next_round() {
+fn reply_clears_unreachable_peer_immediately() {
     let mut fixture = Fixture::new(2);
     fixture.run(20, |_| true);
     fixture.run(8, |_| false);
@@ -40,7 +40,7 @@ fn an_accused_peer_is_cleared_by_its_answer_and_not_only_by_the_next_round() {
 }
 
 #[test]
-fn an_accusation_comes_within_the_detection_time_and_a_round() {
+fn failure_is_reported_within_detection_time_plus_one_round() {
     let mut fixture = Fixture::new(2);
     fixture.run(20, |_| true);
     let silent_from = fixture.now;
@@ -53,7 +53,7 @@ fn an_accusation_comes_within_the_detection_time_and_a_round() {
 }
 
 #[test]
-fn a_peer_that_never_answers_is_accused() {
+fn peer_that_never_replies_becomes_unreachable() {
     let mut fixture = Fixture::new(2);
     fixture.run(6, |_| false);
     assert_eq!(fixture.findings(), []);
@@ -62,7 +62,7 @@ fn a_peer_that_never_answers_is_accused() {
 }
 
 #[test]
-fn who_has_answered_is_heard_until_it_falls_silent() {
+fn peer_is_responsive_from_first_reply_until_silent() {
     let mut fixture = Fixture::new(3);
     let responsive =
         |fixture: &Fixture| fixture.machine.heard(fixture.now).cloned().collect::<Vec<_>>();
@@ -75,7 +75,7 @@ fn who_has_answered_is_heard_until_it_falls_silent() {
 }
 
 #[test]
-fn any_traffic_puts_the_accusation_off() {
+fn any_traffic_postpones_unreachability() {
     let mut fixture = Fixture::new(2);
     fixture.run(10, |_| true);
     for _ in 0..30 {
@@ -89,7 +89,7 @@ fn any_traffic_puts_the_accusation_off() {
 }
 
 #[test]
-fn an_answer_counts_once_and_only_to_a_beat_that_was_sent() {
+fn duplicate_and_unsolicited_replies_are_ignored() {
     let second = Duration::from_secs(1);
     let mut machine = with_detector(Box::new(Deadline::new(second, second)), 2);
     let start = Instant::now();
@@ -105,7 +105,7 @@ fn an_answer_counts_once_and_only_to_a_beat_that_was_sent() {
 }
 
 #[test]
-fn a_late_round_accuses_nobody_until_a_full_round_has_passed() {
+fn late_round_reports_pause_instead_of_unreachable_peers() {
     let mut fixture = Fixture::new(3);
     fixture.run(20, |_| true);
     fixture.now += Duration::from_secs(120);
@@ -117,7 +117,7 @@ fn a_late_round_accuses_nobody_until_a_full_round_has_passed() {
 }
 
 #[test]
-fn a_silent_peer_has_as_many_rounds_however_late_they_are() {
+fn detection_takes_same_number_of_rounds_when_rounds_are_late() {
     let rounds = |late_by: Duration| {
         let mut fixture = Fixture::new(3);
         fixture.run(20, |_| true);
@@ -135,7 +135,7 @@ fn a_silent_peer_has_as_many_rounds_however_late_they_are() {
 }
 
 #[test]
-fn a_round_late_by_less_than_an_interval_still_judges() {
+fn slightly_late_round_still_detects_failure() {
     let mut fixture = Fixture::new(2);
     fixture.run(20, |_| true);
     fixture.run(4, |_| false);
@@ -145,7 +145,7 @@ fn a_round_late_by_less_than_an_interval_still_judges() {
 }
 
 #[test]
-fn a_removed_member_is_forgotten_without_a_word() {
+fn removed_member_is_forgotten_without_finding() {
     let mut fixture = Fixture::new(3);
     fixture.run(10, |_| true);
     fixture.run(8, |peer| *peer != node(3));
@@ -155,7 +155,7 @@ fn a_removed_member_is_forgotten_without_a_word() {
 }
 
 #[test]
-fn a_released_peer_that_is_available_is_forgotten() {
+fn unassigned_available_peer_is_forgotten() {
     let mut fixture = Fixture::monitoring(4, 1);
     let [first] = &fixture.monitored()[..] else { panic!("one peer is monitored") };
     let first = first.clone();
@@ -165,7 +165,7 @@ fn a_released_peer_that_is_available_is_forgotten() {
 }
 
 #[test]
-fn a_released_peer_that_is_silent_is_kept_until_it_answers() {
+fn unassigned_silent_peer_is_monitored_until_it_replies() {
     let mut fixture = Fixture::monitoring(4, 1);
     let [first] = &fixture.monitored()[..] else { panic!("one peer is monitored") };
     let first = first.clone();
@@ -182,7 +182,7 @@ fn a_released_peer_that_is_silent_is_kept_until_it_answers() {
 }
 
 #[test]
-fn one_elsewhere_is_monitored_when_told_and_kept_until_it_answers() {
+fn silent_peer_in_other_centre_is_monitored_until_it_replies() {
     let mut fixture = Fixture::new(2);
     let monitor_remote = |fixture: &mut Fixture, monitored: &[u16]| {
         let monitored = monitored.iter().map(|n| node(*n)).collect();
@@ -203,7 +203,7 @@ fn one_elsewhere_is_monitored_when_told_and_kept_until_it_answers() {
 }
 
 #[test]
-fn beats_are_answered_also_of_nodes_not_monitored() {
+fn heartbeats_from_unmonitored_nodes_are_answered() {
     let mut machine = Fixture::new(1).machine;
     machine.handle_beat(Instant::now(), &node(7), 5);
     machine.handle_beat(Instant::now(), &node(7), 6);
@@ -212,7 +212,7 @@ fn beats_are_answered_also_of_nodes_not_monitored() {
 }
 
 #[test]
-fn a_flood_of_beats_is_bounded() {
+fn pending_replies_are_bounded_under_heartbeat_flood() {
     let mut machine = Fixture::new(1).machine;
     let now = Instant::now();
     for uid in 0..3 * MAX_PENDING_REPLIES as u64 {
@@ -223,7 +223,7 @@ fn a_flood_of_beats_is_bounded() {
 }
 
 #[test]
-fn a_node_alone_has_no_rounds_and_its_first_one_is_never_late() {
+fn lone_node_runs_no_rounds_and_first_round_is_never_late() {
     let mut fixture = Fixture::new(1);
     assert_eq!(fixture.machine.poll_timeout(), None);
     fixture.now += Duration::from_secs(3_600);
@@ -238,7 +238,7 @@ fn a_node_alone_has_no_rounds_and_its_first_one_is_never_late() {
 }
 
 #[test]
-fn many_silent_peers_are_asked_in_turn() {
+fn many_silent_peers_receive_heartbeats_in_rotation() {
     let (all, mut unreachable) = (nodes(60), BTreeSet::new());
     let mut fixture = Fixture::monitoring(60, 2);
     // Each unreachable peer causes the next peer on the ring to be monitored.

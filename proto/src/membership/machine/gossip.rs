@@ -272,7 +272,7 @@ mod tests {
     use super::unseen_preference;
 
     #[test]
-    fn the_preference_falls_from_400_members_to_1_200() {
+    fn unseen_preference_falls_between_400_and_1200_members() {
         let table = [(2, 0.8), (400, 0.8), (800, 0.44), (1_200, 0.08), (5_000, 0.08)];
         for (members, expected) in table {
             assert!((unseen_preference(members) - expected).abs() < 1e-9, "{members}");

@@ -137,7 +137,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn no_credit_is_lost_or_made_up_whatever_happens(
+    fn credit_is_conserved_under_arbitrary_steps(
         steps in steps(), capacity in 1..300_usize, max_window in 0..2000_usize,
         mailbox_bytes in 1024..1_000_000_usize,
     ) {
@@ -176,7 +176,7 @@ proptest! {
 }
 
 #[test]
-fn a_target_in_use_gets_a_larger_window_and_word_of_it_each_half() {
+fn active_target_gets_larger_window_and_grant_every_half_window() {
     let mut receiver = RecvWindow::new(&modified(settings(1000), |inbound| inbound.max_window = 0));
     let target_window = TargetWindow::new(window(&settings(1000)));
     receiver.free(id(7), Amount::one(1), Some(&target_window));
@@ -203,7 +203,7 @@ fn next_window(receiver: &mut RecvWindow, number: u16, target_window: &Arc<Targe
 }
 
 #[test]
-fn a_window_doubles_until_something_has_to_wait() {
+fn window_doubles_until_message_enters_backlog() {
     let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
     let mut receiver = RecvWindow::new(&settings);
     let target_window = TargetWindow::new(window(&settings));
@@ -219,7 +219,7 @@ fn a_window_doubles_until_something_has_to_wait() {
 }
 
 #[test]
-fn windows_share_what_they_may_have_beyond_their_budgets() {
+fn windows_draw_extra_credit_from_shared_pool() {
     let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
     let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
@@ -236,7 +236,7 @@ fn windows_share_what_they_may_have_beyond_their_budgets() {
 }
 
 #[test]
-fn what_is_granted_beyond_a_share_is_nobody_else_s_until_it_is_used_up() {
+fn extra_credit_stays_reserved_until_used() {
     let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
     let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
@@ -255,7 +255,7 @@ fn what_is_granted_beyond_a_share_is_nobody_else_s_until_it_is_used_up() {
 }
 
 #[test]
-fn what_a_target_is_about_to_be_granted_is_kept_for_nobody() {
+fn ungranted_extra_credit_is_not_reserved() {
     let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
     let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 9].map(|()| TargetWindow::new(window(&settings)));
@@ -268,7 +268,7 @@ fn what_a_target_is_about_to_be_granted_is_kept_for_nobody() {
 }
 
 #[test]
-fn another_registration_of_a_target_starts_with_its_own_share() {
+fn new_registration_of_target_restarts_from_its_share() {
     let settings = modified(settings(1000), |inbound| inbound.max_window = 5000);
     let mut receiver = RecvWindow::new(&settings);
     let target_windows = [(); 2].map(|()| TargetWindow::new(window(&settings)));
@@ -295,7 +295,7 @@ fn senders_to_one_target_share_its_window() {
 }
 
 #[test]
-fn a_peer_without_credit_is_refused_and_so_is_one_that_holds_too_much() {
+fn backlog_refuses_peer_beyond_credit_or_held_bytes_limit() {
     let mut receiver = RecvWindow::new(&settings(1));
     let tickets: Vec<_> = (0..1000).map_while(|_| receiver.enter_backlog(id(0), 0)).collect();
     assert_eq!(tickets.len(), 256);
@@ -306,7 +306,7 @@ fn a_peer_without_credit_is_refused_and_so_is_one_that_holds_too_much() {
 }
 
 #[test]
-fn what_is_not_decoded_yet_leaves_room_for_full_mailboxes() {
+fn deferred_decoding_leaves_capacity_for_full_mailboxes() {
     let settings = modified(settings(1), |inbound| inbound.max_held_bytes = 100_000);
     let mut receiver = RecvWindow::new(&settings);
     assert!(receiver.may_defer(id(0), 70_000));
@@ -320,7 +320,7 @@ fn what_is_not_decoded_yet_leaves_room_for_full_mailboxes() {
 }
 
 #[test]
-fn a_new_incarnation_inherits_no_account_but_what_still_waits_is_counted() {
+fn new_incarnation_resets_accounts_but_keeps_held_bytes() {
     let mut receiver = RecvWindow::new(&settings(1));
     let old = receiver.enter_backlog(id(0), 500).unwrap();
     receiver.restart();

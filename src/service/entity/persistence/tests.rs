@@ -53,7 +53,7 @@ async fn check_stale_writes(first: &Store, second: &Store) {
 }
 
 #[tokio::test]
-async fn file_refuses_writes_based_on_a_stale_read() {
+async fn file_refuses_writes_based_on_stale_read() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(folder.path().join("store")).unwrap();
     check_stale_writes(&store, &store).await;
@@ -71,7 +71,7 @@ mod postgres {
     use crate::testkit::Postgres;
 
     #[tokio::test]
-    async fn database_refuses_writes_based_on_a_stale_read() {
+    async fn database_refuses_writes_based_on_stale_read() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
         let (first, second) = (Store::connect(&url).await, Store::connect(&url).await);
@@ -79,7 +79,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn change_by_a_released_node_is_not_overwritten_after_the_epoch_was_lost() {
+    async fn change_by_released_node_is_not_overwritten_after_epoch_is_lost() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
         let carts = entity_store(&Store::connect(&url).await.unwrap());

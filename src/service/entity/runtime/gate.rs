@@ -192,7 +192,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn slow_turn_ends_the_pause_and_the_next_pause_is_longer() {
+    fn slow_turn_ends_pause_and_next_pause_is_longer() {
         let start = Instant::now();
         let mut gate = Gate::default();
         gate.turn_began();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_handoff_cancels_turns_after_a_grace_period() {
+    fn urgent_handoff_cancels_turns_after_grace_period() {
         let start = Instant::now();
         let mut gate = Gate::default();
         gate.turn_began();

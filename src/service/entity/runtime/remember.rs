@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slots_of_a_shard_are_those_of_its_keys() {
+    fn slot_range_of_shard_contains_its_keys() {
         for shard_count in [16, 1_024, 16_384] {
             for key in (0..2_000).map(|key| key.to_string()) {
                 assert!(slots(shard_of(&key, shard_count), shard_count).contains(&slot_of(&key)));

@@ -14,7 +14,7 @@ fn delivery(bytes: usize) -> Queued<u64> {
 }
 
 #[tokio::test]
-async fn what_waits_has_a_bound_for_each_entity_and_one_for_all() {
+async fn queued_messages_are_limited_per_entity_and_per_node() {
     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
     let node = builder.listen("mem://shop:1").start().await.unwrap();
     let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wire_format_of_a_queued_tell_is_stable() {
+    fn queued_tell_wire_format_is_stable() {
         let tell = QueuedTell {
             origin: Some("mem://S@a:1".parse().unwrap()),
             sender: Some("/user/x".to_owned()),

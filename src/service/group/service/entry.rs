@@ -53,7 +53,7 @@ mod tests {
     use crate::service::state::pdu::Content;
 
     #[test]
-    fn what_nodes_of_other_versions_say_about_groups_stays_the_same() {
+    fn group_entry_wire_format_is_stable() {
         let entry = |key: &str, bytes: &[u8]| {
             let content = Content::Value { by: GROUP_ENTRY.to_owned(), bytes: bytes.to_vec() };
             Entry { state: "\0group/a".to_owned(), key: key.to_owned(), version: 1, content }

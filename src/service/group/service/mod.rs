@@ -365,7 +365,7 @@ mod tests {
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_handle_for_each_message_does_not_look_up_the_members_each_time() {
+    async fn new_handles_share_cached_member_list() {
         let builder = Node::builder("Shop").transport(InProcessNetwork::new());
         let node = builder.listen("mem://shop:1").start().await.unwrap();
         node.spawn("/user/a", async |_: u32, _: &mut Context| {}).unwrap();

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_was_split_from_another_one_lacks_nothing_before_its_first_record() {
+    fn split_part_has_no_missing_records_before_its_first() {
         let (random, split) = (u128::MAX / 3, fork_part_id(4, 7));
         assert_eq!([count_between(random, 0, 3), count_between(random, 2, 5)], [3, 3]);
         assert_eq!(

@@ -73,7 +73,7 @@ mod postgres {
     use crate::service::journal::tests::server;
 
     #[tokio::test]
-    async fn cache_forgets_closed_journals_and_keeps_open_ones() {
+    async fn cache_evicts_closed_journals_and_keeps_open_ones() {
         let Some(server) = server() else { return };
         let store = Store::connect(&server.database().unwrap()).await.unwrap();
         let (node, ..) = start().await;

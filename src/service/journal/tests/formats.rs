@@ -66,7 +66,7 @@ async fn golden_file_keeps_its_schema_hashes_also_in_a_backup() {
 }
 
 #[tokio::test]
-async fn compaction_carries_the_schema_hashes() {
+async fn compaction_preserves_schema_hashes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     let store = Store::open(&path).unwrap();

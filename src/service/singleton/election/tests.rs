@@ -347,7 +347,7 @@ impl World {
 }
 
 #[test]
-fn what_nodes_of_other_versions_say_about_singletons_stays_the_same() {
+fn singleton_wire_format_is_stable() {
     let age = Age { up_number: 2, address: "mem://T@n:1".parse().unwrap() };
     let mut bytes = Vec::new();
     encode(&Claim { name: "a".to_owned(), number: 5, age }, &mut bytes).unwrap();
@@ -362,7 +362,7 @@ fn what_nodes_of_other_versions_say_about_singletons_stays_the_same() {
 }
 
 #[test]
-fn what_others_have_granted_is_void_once_an_older_one_claims() {
+fn claim_from_older_node_invalidates_received_grants() {
     let (now, age) =
         (Instant::now(), |up_number| Age { up_number, address: node_address(0).address().clone() });
     let others = [node_address(1), node_address(2)].into();
@@ -401,7 +401,7 @@ fn what_others_have_granted_is_void_once_an_older_one_claims() {
 }
 
 #[test]
-fn a_run_gives_way_to_a_higher_one_when_another_cluster_had_a_later_one() {
+fn run_restarts_with_higher_number_after_later_run_elsewhere() {
     let (now, age) =
         (Instant::now(), Age { up_number: 1, address: node_address(0).address().clone() });
     let mut facts = ClusterFacts {
@@ -424,7 +424,7 @@ fn a_run_gives_way_to_a_higher_one_when_another_cluster_had_a_later_one() {
 }
 
 #[test]
-fn never_do_two_run_at_once_and_in_the_end_the_oldest_does() {
+fn runs_never_overlap_and_oldest_node_eventually_runs() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     for seed in 0..seeds.unwrap_or(40) {
         eprintln!("seed {seed}");
@@ -459,7 +459,7 @@ fn never_do_two_run_at_once_and_in_the_end_the_oldest_does() {
 }
 
 #[test]
-fn all_are_asked_anew_when_a_member_has_gone_without_an_answer() {
+fn claim_restarts_when_member_is_removed_without_answering() {
     let (mut candidate, now, mut actions) =
         (candidate(RunNumbers::default()), Instant::now(), Vec::new());
     let facts = |others: &[usize]| ClusterFacts {

@@ -26,7 +26,7 @@ fn remote_servers_require_tls_by_default() {
 }
 
 #[test]
-fn spellings_beyond_libpq_are_accepted() {
+fn syntax_beyond_libpq_is_accepted() {
     for (string, servers, password) in [
         (" \"postgres://shop:a@b@db-1:5433,db-2/shop\"\n", "db-1:5433,db-2", &b"a@b"[..]),
         ("postgres://shop:password=a&b@db/shop", "db", b"password=a&b"),
@@ -45,7 +45,7 @@ fn spellings_beyond_libpq_are_accepted() {
 }
 
 #[test]
-fn timeouts_have_the_units_of_libpq() {
+fn timeouts_use_libpq_units() {
     let timeouts = |options: &str| {
         let settings = parse(&format!("host=db user=shop {options}")).unwrap().settings;
         (settings.connect_timeout, settings.config.get_tcp_user_timeout().copied())
@@ -57,7 +57,7 @@ fn timeouts_have_the_units_of_libpq() {
 }
 
 #[test]
-fn errors_name_the_option_and_never_the_password() {
+fn errors_name_option_and_never_contain_password() {
     for (string, expected) in [
         ("postgres://shop:secret@db/shop?sslmode=verify-full", "sslrootcert"),
         ("postgres://shop:secret@db/shop?sslmode=verify", "sslmode"),
@@ -98,7 +98,7 @@ fn errors_name_the_option_and_never_the_password() {
 
 #[cfg(all(feature = "testkit", unix))]
 #[tokio::test]
-async fn next_address_is_tried_after_a_timeout_and_then_tried_first() {
+async fn connect_falls_back_after_timeout_and_prefers_working_address() {
     use std::net::TcpListener;
 
     use super::connect::Address;

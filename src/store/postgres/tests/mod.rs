@@ -21,7 +21,7 @@ fn append(journal: &str) -> WriteOp {
 }
 
 #[tokio::test]
-async fn no_state_of_an_earlier_stay_is_written_once_the_next_one_has_begun() {
+async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let (old, new) = (Store::connect(&url).await.unwrap(), Store::connect(&url).await.unwrap());
@@ -56,7 +56,7 @@ async fn no_state_of_an_earlier_stay_is_written_once_the_next_one_has_begun() {
 }
 
 #[tokio::test]
-async fn nothing_is_noted_of_a_record_that_a_failover_has_lost() {
+async fn confirm_is_ignored_for_record_lost_in_failover() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let store = Store::connect(&url).await.unwrap();
@@ -89,7 +89,7 @@ async fn nothing_is_noted_of_a_record_that_a_failover_has_lost() {
 }
 
 #[tokio::test]
-async fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none() {
+async fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let store = Store::connect(&url).await.unwrap();
@@ -138,7 +138,7 @@ async fn merge(store: &Store, part: u128, ids: &[(u64, u64)]) -> Outcome {
 }
 
 #[tokio::test]
-async fn a_sync_takes_what_follows_and_no_record_in_two_parts() {
+async fn merge_accepts_only_successors_and_keeps_each_record_in_one_part() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let shared = Store::connect(&server.database().unwrap()).await.unwrap();
     let (old, new) = (7 << 100, fork_part_id(3, 30));
@@ -201,7 +201,7 @@ async fn a_sync_takes_what_follows_and_no_record_in_two_parts() {
 }
 
 #[tokio::test]
-async fn a_database_of_the_first_version_goes_on_with_all_that_it_has() {
+async fn upgrade_from_v1_preserves_all_data() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     server.run(&url, "CREATE SCHEMA tellwire").unwrap();

@@ -12,7 +12,7 @@ use crate::store::{Outcome, Store};
 use crate::testkit::Postgres;
 
 #[tokio::test]
-async fn read_is_retried_until_its_deadline_however_many_wait() {
+async fn concurrent_reads_are_each_retried_until_deadline() {
     let folder = tempfile::tempdir().unwrap();
     let host = folder.path().to_str().unwrap().replace('/', "%2F");
     let target = Target::parse(&format!("postgres://postgres@{host}/absent")).unwrap();

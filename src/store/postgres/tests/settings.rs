@@ -41,7 +41,7 @@ async fn synchronous_commit_is_raised_to_on_and_never_lowered() {
 }
 
 #[tokio::test]
-async fn writes_use_indexes_although_the_tables_were_small_at_the_last_vacuum() {
+async fn writes_use_indexes_despite_stale_statistics() {
     const ROWS: u64 = 2_000;
     let Some(server) = Postgres::start_with(&["autovacuum=off"]).unwrap() else { return };
     let url = server.database().unwrap();
@@ -97,7 +97,7 @@ async fn writes_use_indexes_although_the_tables_were_small_at_the_last_vacuum() 
 }
 
 #[tokio::test]
-async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
+async fn migration_requires_owner_once_and_preserves_grants() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let run = |sql: &str| server.run(&server.url("postgres", "postgres"), sql).unwrap();
     run("CREATE ROLE keeper LOGIN; CREATE ROLE app LOGIN; \
@@ -135,7 +135,7 @@ async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
 }
 
 #[tokio::test]
-async fn migration_that_a_failover_lost_is_applied_again() {
+async fn migration_lost_in_failover_is_reapplied() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.url("postgres", "postgres");
     restore_released(&server, "postgres", "postgres");
@@ -148,7 +148,7 @@ async fn migration_that_a_failover_lost_is_applied_again() {
 }
 
 #[tokio::test]
-async fn journals_are_created_although_logical_replication_left_the_sequence_behind() {
+async fn journals_are_created_despite_lagging_id_sequence() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let store = Store::connect(&url).await.unwrap();
@@ -172,7 +172,7 @@ async fn store_works_without_md5() {
 }
 
 #[tokio::test]
-async fn new_store_needs_an_encoding_for_every_key_and_an_existing_one_stays_usable() {
+async fn limited_encoding_rejects_new_store_but_not_existing_one() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let create = |name: &str, encoding: &str| {
         let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING '{encoding}'");

@@ -155,11 +155,11 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
 }
 
 #[tokio::test]
-async fn retry_of_a_terminated_commit_waits_for_the_standby() {
+async fn retry_of_terminated_commit_waits_for_standby() {
     assert_calls_wait_for_standby("pg_terminate_backend").await;
 }
 
 #[tokio::test]
-async fn commit_whose_wait_was_cancelled_is_retried_until_the_standby_has_it() {
+async fn commit_with_cancelled_wait_is_retried_until_replicated() {
     assert_calls_wait_for_standby("pg_cancel_backend").await;
 }

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_surely_another_mount_ends_one() {
+    fn remount_is_reported_only_if_known_ids_differ() {
         let mount = |boot, number| Mount { boot, number };
         let cases = [
             (mount(1, 1), mount(1, 1), false),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_says_since_when_and_leaves_the_other_mark_alone() {
+    fn unsynced_marker_records_mount_and_preserves_first_write_marker() {
         let file = InMemoryBackend::new();
         file.set_len(PAGE_SIZE as u64).unwrap();
         file.write(0, b"redb").unwrap();
@@ -196,7 +196,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_file_is_on_the_file_system_that_was_mounted_last_on_its_way() {
+    fn path_resolves_to_innermost_and_latest_mount() {
         let mounts = "28 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
             30 28 0:50 / /data rw shared:1 master:2 - nfs4 host:/data rw\n\
             31 28 8:1 / /data rw - xfs /dev/sda1 rw\n\

@@ -19,7 +19,7 @@ fn back_up(fixture: &Fixture, path: &std::path::Path) -> Result<(), StoreError> 
 }
 
 #[test]
-fn a_backup_is_a_store_of_its_own_while_the_original_goes_on() {
+fn backup_during_appends_is_independent_store() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = Fixture::new(0);
     fixture.append_many(150, 20_000);
@@ -50,7 +50,7 @@ fn a_backup_is_a_store_of_its_own_while_the_original_goes_on() {
 }
 
 #[test]
-fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
+fn failed_backup_reports_reason_and_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let (fixture, existing) = (Fixture::new(0), dir.path().join("there"));
     fixture.append(300).unwrap();
@@ -73,7 +73,7 @@ fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
 
 #[cfg(feature = "entities")]
 #[test]
-fn a_backup_has_the_states_of_entities_and_who_may_write_them() {
+fn backup_contains_entity_states_and_shard_epochs() {
     let (dir, fixture) = (tempfile::tempdir().unwrap(), Fixture::new(0));
     let (kind, key): (Arc<str>, Arc<str>) = ("cart".into(), "ada".into());
     let begin_epoch = |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch };
@@ -99,7 +99,7 @@ fn a_backup_has_the_states_of_entities_and_who_may_write_them() {
 
 /// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
-fn backups_of_earlier_versions_say_how_far_followers_were() {
+fn golden_backup_preserves_follower_positions() {
     let (dir, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-backup.lz4");
     let (path, actor) = (dir.path().join("backup"), "/user/billing");
     if std::env::var_os("WRITE_GOLDEN").is_some() {
@@ -142,7 +142,7 @@ fn backups_of_earlier_versions_say_how_far_followers_were() {
 
 /// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
-fn backups_of_earlier_versions_say_which_records_followers_went_past() {
+fn golden_backup_preserves_position_gaps() {
     let (dir, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-gaps.lz4");
     let (path, gaps) = (dir.path().join("backup"), vec![(2, 2), (4, 7)]);
     let key: Arc<str> = format!("{:032x}\0visits\0/user/billing", 7).into();
@@ -178,7 +178,7 @@ fn replace_file(backend: &RedbBackend, from: &RedbBackend) {
 }
 
 #[test]
-fn a_backup_goes_on_however_often_the_store_moves() {
+fn backup_succeeds_despite_repeated_file_replacement() {
     let dir = tempfile::tempdir().unwrap();
     let (file, journal) = (dir.path().join("store"), "journal".into());
     Fixture { disk: SimDisk::new(0), store: Store::open(&file).unwrap(), journal }
@@ -202,7 +202,7 @@ fn a_backup_goes_on_however_often_the_store_moves() {
 }
 
 #[test]
-fn who_checks_a_store_while_it_moves_finds_no_damage() {
+fn integrity_check_during_file_replacement_reports_no_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let backend = RedbBackend::open(&dir.path().join("store")).unwrap();
     let image = backend.with_file(|_, guard| Ok(FileImage::capture(guard)?)).unwrap();

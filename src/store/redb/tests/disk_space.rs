@@ -18,7 +18,7 @@ fn fill(fixture: &Fixture, size: usize) -> u64 {
 }
 
 #[test]
-fn a_disk_full_of_records_has_room_as_soon_as_all_are_confirmed() {
+fn full_disk_accepts_appends_once_all_records_are_confirmed() {
     for (size, is_restarted) in [(300, false), (300, true), (20_000, false), (20_000, true)] {
         let mut fixture = Fixture::new(0);
         fixture.disk.state().capacity_pages = (4 << 20) / PAGE_SIZE;
@@ -44,7 +44,7 @@ fn a_disk_full_of_records_has_room_as_soon_as_all_are_confirmed() {
 /// Otherwise a single failing record would block its follower until the disk has space for appends
 /// again.
 #[test]
-fn a_full_disk_takes_records_that_are_set_aside() {
+fn records_can_be_parked_on_full_disk() {
     for size in [300, 20_000] {
         let fixture = Fixture::new(0);
         fixture.disk.state().capacity_pages = (4 << 20) / PAGE_SIZE;
@@ -60,7 +60,7 @@ fn a_full_disk_takes_records_that_are_set_aside() {
 }
 
 #[test]
-fn a_full_disk_is_no_reason_to_move() {
+fn full_disk_does_not_trigger_file_replacement() {
     let fixture = Fixture::new(0);
     fixture.append(300).unwrap();
     let file = fixture.disk.state().store_file;
@@ -79,7 +79,7 @@ fn a_full_disk_is_no_reason_to_move() {
 }
 
 #[test]
-fn a_full_disk_and_one_that_is_gone_are_trouble_until_they_are_mended() {
+fn full_or_detached_disk_is_reported_until_resolved() {
     let fixture = Fixture::new(0);
     let health_error = || fixture.store.backend().health().error();
     fixture.append(300).unwrap();
@@ -109,7 +109,7 @@ fn a_full_disk_and_one_that_is_gone_are_trouble_until_they_are_mended() {
 
 /// Such a limit can come from the process's resource limits or from a FAT file system.
 #[test]
-fn a_file_that_may_not_become_larger_is_trouble_also_when_small_writes_succeed() {
+fn file_size_limit_stays_reported_while_small_writes_succeed() {
     let fixture = Fixture::new(0);
     let health_error = || fixture.store.backend().health().error();
     fixture.append(300).unwrap();
@@ -129,7 +129,7 @@ fn a_file_that_may_not_become_larger_is_trouble_also_when_small_writes_succeed()
 }
 
 #[test]
-fn a_refused_record_costs_no_look_at_the_whole_file() {
+fn append_to_full_disk_does_not_rescan_file() {
     let fixture = Fixture::new(0);
     fixture.append_many(500, 20_000);
     let mut state = fixture.disk.state();
@@ -147,7 +147,7 @@ fn a_refused_record_costs_no_look_at_the_whole_file() {
 }
 
 #[test]
-fn a_file_becomes_smaller_when_most_of_it_is_free() {
+fn mostly_empty_file_is_compacted() {
     for (batch_size, size) in [(100, 20_000), (2, 1_000_000)] {
         let mut fixture = Fixture::new(0);
         for _ in 0..20 {

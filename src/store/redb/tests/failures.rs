@@ -10,7 +10,7 @@ use crate::node::{Context, Node, Peers};
 use crate::store::{Keep, Outcome, Store, StoreError, WriteOp};
 
 #[test]
-fn nothing_builds_on_what_a_failed_sync_has_left_out() {
+fn appends_after_failed_fsync_survive_power_cut() {
     for (seed, is_killed) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut fixture = Fixture::new(seed);
         fixture.append_many(50, 300);
@@ -30,7 +30,7 @@ fn nothing_builds_on_what_a_failed_sync_has_left_out() {
 /// Kills the process at successive points during the move into a new file, with and without a power
 /// failure.
 #[test]
-fn a_store_that_is_killed_while_it_moves_is_whole() {
+fn store_killed_during_file_replacement_stays_intact() {
     let mut moves = 0;
     for calls in (0..400).step_by(7) {
         let mut fixture = Fixture::new(calls.into());
@@ -54,7 +54,7 @@ fn a_store_that_is_killed_while_it_moves_is_whole() {
 }
 
 #[test]
-fn a_power_cut_while_the_file_grows_costs_nothing() {
+fn power_cut_during_file_growth_loses_no_records() {
     for calls in (0..2_000).step_by(17) {
         let mut fixture = Fixture::new(calls.into());
         fixture.append_many(10, 300);
@@ -68,7 +68,7 @@ fn a_power_cut_while_the_file_grows_costs_nothing() {
 }
 
 #[test]
-fn a_store_that_cannot_move_for_want_of_room_says_what_that_takes() {
+fn recovery_without_space_reports_required_bytes_and_remedy() {
     let fixture = Fixture::new(0);
     fixture.append_many(50, 20_000);
     fixture.disk.state().fail_sync_after = Some(0);
@@ -90,7 +90,7 @@ fn a_store_that_cannot_move_for_want_of_room_says_what_that_takes() {
 
 /// After a remount, the page cache matches the disk, and the whole file is verified in place.
 #[test]
-fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
+fn recovery_after_remount_needs_no_space_for_copy() {
     for (seed, is_power_cut) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut fixture = Fixture::new(seed);
         fixture.append_many(50, 20_000);
@@ -121,7 +121,7 @@ fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
 
 /// All writes reached the disk except for a single page.
 #[test]
-fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
+fn store_with_lost_page_is_refused_after_remount() {
     let fixture = Fixture::new(0);
     fixture.disk.state().small_file_bytes = 0;
     fixture.append_all(&vec![vec![7; 300]; 50]).unwrap();
@@ -139,7 +139,7 @@ fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
 
 /// The fsync fails, and so does the following write of the unsynced marker.
 #[test]
-fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
+fn failed_fsync_is_remembered_if_marker_write_fails() {
     for writes in 0..60 {
         let mut fixture = Fixture::new(writes.into());
         fixture.append_many(50, 300);
@@ -157,7 +157,7 @@ fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
 
 /// A journal restored from a backup reuses the number of a lost record.
 #[test]
-fn a_transaction_counts_as_done_for_its_very_record() {
+fn transaction_is_deduplicated_by_record_time_and_number() {
     let fixture = Fixture::new(0);
     let handle = |time, number| {
         fixture.write(vec![WriteOp::SetPosition {
@@ -177,7 +177,7 @@ fn a_transaction_counts_as_done_for_its_very_record() {
 
 /// The previous process died during its first write to the file.
 #[test]
-fn a_file_that_somebody_has_died_of_is_checked() {
+fn file_is_verified_after_crash_during_first_write() {
     let mut fixture = Fixture::new(0);
     fixture.disk.state().small_file_bytes = 0;
     fixture.append_all(&vec![vec![7; 300]; 50]).unwrap();
@@ -196,7 +196,7 @@ fn a_file_that_somebody_has_died_of_is_checked() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_written_as_soon_as_it_can_be() {
+fn deferred_write_is_committed_after_disk_returns() {
     let fixture = Fixture::new(0);
     let number = fixture.append_with_retry();
     fixture.disk.state().is_attached = false;
@@ -211,7 +211,7 @@ fn what_nobody_waits_for_is_written_as_soon_as_it_can_be() {
 }
 
 #[tokio::test]
-async fn records_are_kept_for_a_follower_that_starts_while_the_disk_is_gone() {
+async fn records_are_retained_for_follower_started_while_disk_is_detached() {
     for stops in [false, true] {
         let Fixture { disk, store, .. } = Fixture::new(0);
         let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await.unwrap();
@@ -238,7 +238,7 @@ async fn records_are_kept_for_a_follower_that_starts_while_the_disk_is_gone() {
 }
 
 #[test]
-fn a_disk_that_is_gone_gets_no_records_until_it_is_back() {
+fn appends_fail_until_original_file_is_back() {
     let (fixture, other) = (Fixture::new(0), Fixture::new(1));
     let last = fixture.append_with_retry();
     other.append_with_retry();
@@ -262,7 +262,7 @@ fn a_disk_that_is_gone_gets_no_records_until_it_is_back() {
 }
 
 #[test]
-fn a_failed_read_is_no_damage_and_needs_no_write_to_be_over() {
+fn read_failure_is_not_corruption_and_clears_without_write() {
     let mut fixture = Fixture::new(0);
     fixture.append_many(50, 300);
     for reads in 0..100 {
@@ -287,7 +287,7 @@ fn a_failed_read_is_no_damage_and_needs_no_write_to_be_over() {
 
 /// No kind of corruption may cause a panic.
 #[test]
-fn a_damaged_file_is_refused_and_left_as_it_is() {
+fn corrupt_file_is_refused_and_left_unchanged() {
     let mut fixture = Fixture::new(0);
     for size in [300, 5_000] {
         fixture.append_all(&vec![vec![7; size]; 20]).unwrap();
@@ -314,7 +314,7 @@ fn a_damaged_file_is_refused_and_left_as_it_is() {
 
 /// redb verifies no checksums on reads, and computes a new checksum for each page that it rewrites.
 #[test]
-fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
+fn corruption_of_open_file_is_neither_read_nor_rewritten() {
     let read: fn(&Fixture) -> Result<(), StoreError> = |fixture| fixture.records().map(drop);
     for access in [read, |fixture| fixture.set_retention(Keep::Bytes(30_000)).map(drop)] {
         let mut fixture = Fixture::new(0);
@@ -358,7 +358,7 @@ fn is_refused(bytes: Vec<u8>) -> bool {
 
 /// Simulates an interrupted `cp` of a closed store and of an open store.
 #[test]
-fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
+fn truncated_copy_is_reported_as_truncated_without_panic() {
     let panics = count_thread_panics();
     for (is_closed, size) in [(true, 500), (false, 500), (true, 20_000), (false, 20_000)] {
         let mut fixture = Fixture::new(0);
@@ -400,7 +400,7 @@ fn count_thread_panics() -> Arc<AtomicUsize> {
 }
 
 #[tokio::test]
-async fn no_thread_of_the_runtime_waits_for_the_disk() {
+async fn runtime_threads_never_block_on_disk() {
     let Fixture { disk, store, .. } = Fixture::new(0);
     disk.state().nonblocking_thread = Some(thread::current().id());
     let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").positions(&store);

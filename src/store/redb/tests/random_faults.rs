@@ -25,7 +25,7 @@ struct Scenario {
 }
 
 #[test]
-fn what_was_acknowledged_stays_whatever_the_disk_does() {
+fn acknowledged_writes_survive_random_disk_faults() {
     Seeds::from_environment(SEEDS).run("whatever_the_disk_does", |seed| {
         let mut scenario = Scenario::new(seed);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| scenario.run())) {

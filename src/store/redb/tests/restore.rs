@@ -53,7 +53,7 @@ async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, forget_f
 }
 
 #[tokio::test]
-async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what_was_lost() {
+async fn restored_journal_delivers_new_records_despite_earlier_timestamps() {
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
@@ -86,7 +86,7 @@ async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what
 }
 
 #[test]
-fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
+fn clock_set_back_at_runtime_logs_one_warning() {
     let dir = tempfile::tempdir().unwrap();
     let (backend, mut writer) =
         (RedbBackend::open(&dir.path().join("a")).unwrap(), Writer::default());
@@ -103,7 +103,7 @@ fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
 }
 
 #[tokio::test]
-async fn restarts_under_a_clock_that_is_behind_do_not_drive_the_times_far_ahead() {
+async fn restarts_with_lagging_clock_keep_timestamp_drift_small() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("store");
     append(&file, 3_600, 1..=1).await;

@@ -107,7 +107,7 @@ fn status_of(text: &str) -> ViewStatus {
 }
 
 #[test]
-fn a_decision_to_go_downs_the_own_node_last() {
+fn local_node_is_downed_last() {
     #[derive(Debug)]
     struct FixedDecision(Decision);
 
@@ -134,7 +134,7 @@ fn a_decision_to_go_downs_the_own_node_last() {
 }
 
 #[test]
-fn what_is_removed_or_going_is_not_downed_again() {
+fn exiting_and_down_members_are_not_downed() {
     let view = view("a b:exiting | c:exiting d:down e", "");
     let downed: BTreeSet<_> = Decision::DownAll.nodes(&super::DownAll, &view).into_iter().collect();
     assert_eq!(names(downed), "ae");

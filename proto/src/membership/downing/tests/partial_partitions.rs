@@ -14,7 +14,7 @@ use super::super::{
 use super::{DecisionCase, address, names, rows_between, shared_view};
 
 #[test]
-fn the_fewest_go_so_that_all_others_reach_each_other() {
+fn fewest_members_are_downed_to_restore_full_connectivity() {
     let table = [
         // Two pairs cannot reach each other, and c reaches all members. Every member makes the same
         // decision.
@@ -37,7 +37,7 @@ fn the_fewest_go_so_that_all_others_reach_each_other() {
 }
 
 #[test]
-fn of_equal_choices_the_oldest_stays_and_an_up_member_rather_than_a_new_one() {
+fn ties_favor_oldest_and_up_members() {
     let table = [
         ("a b#0 c", "a-b", DownIndirectlyConnected, "a"),
         ("a:joining b c", "a-b", DownIndirectlyConnected, "a"),
@@ -49,7 +49,7 @@ fn of_equal_choices_the_oldest_stays_and_an_up_member_rather_than_a_new_one() {
 }
 
 #[test]
-fn those_that_are_cut_off_are_decided_about_as_ever() {
+fn strategy_still_decides_about_isolated_members() {
     let table = [
         ("a b c | d e", "b-c", DownIndirectlyConnected, "cde"),
         ("d e | a b c", "d-e", DownIndirectlyConnected, "ed"),
@@ -63,7 +63,7 @@ fn those_that_are_cut_off_are_decided_about_as_ever() {
 }
 
 #[test]
-fn whoever_cannot_tell_that_all_have_the_table_downs_both_ends() {
+fn both_ends_are_downed_without_shared_table() {
     let table = [
         // The other members receive the reports of a, but a receives no messages.
         ("a b", "a>b", DownIndirectlyConnected, "ba"),
@@ -84,7 +84,7 @@ fn whoever_cannot_tell_that_all_have_the_table_downs_both_ends() {
 }
 
 #[test]
-fn a_joining_member_with_the_lowest_address_ends_nobody() {
+fn joining_member_with_lowest_address_does_not_down_winning_side() {
     let table = [
         ("b c | d a:joining", "", DownUnreachable, "ad"),
         ("d a:joining | b c", "", DownReachable, "ad"),
@@ -98,7 +98,7 @@ fn a_joining_member_with_the_lowest_address_ends_nobody() {
 }
 
 #[test]
-fn while_a_released_member_comes_or_goes_a_side_has_to_win_by_both_rules() {
+fn tie_requires_both_rules_while_older_release_joins_or_leaves() {
     let decide = |sides| KeepMajority::new().decide(&super::view(sides, "").between_rules());
     assert_eq!(decide("a#1 b | c#2 d"), DownUnreachable);
     assert_eq!(decide("a#2 b | c#1 d"), DownReachable);
@@ -107,7 +107,7 @@ fn while_a_released_member_comes_or_goes_a_side_has_to_win_by_both_rules() {
 
 proptest! {
     #[test]
-    fn all_nodes_choose_the_same_smallest_set(
+    fn all_nodes_choose_same_minimal_set(
         size in 2..8usize,
         links in proptest::collection::vec(proptest::bool::weighted(0.7), 49),
         ages in proptest::collection::vec(0..4_u64, 7),
@@ -140,7 +140,7 @@ proptest! {
     /// The leader makes a change that each side may have missed, and then the network is
     /// partitioned.
     #[test]
-    fn at_most_one_side_stays_whichever_change_of_the_leader_one_has_missed(
+    fn at_most_one_side_survives_despite_missed_leader_change(
         members in proptest::collection::vec((0..3_usize, status_change(), any::<bool>()), 2..9),
         has_seen_change in any::<[bool; 2]>(),
         has_relayed_reports in any::<bool>(),

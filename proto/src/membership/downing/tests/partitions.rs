@@ -15,7 +15,7 @@ use crate::address::UniqueAddress;
 
 proptest! {
     #[test]
-    fn of_two_sides_of_a_full_mesh_exactly_one_stays(
+    fn exactly_one_of_two_sides_survives(
         sides in proptest::collection::vec(any::<bool>(), 2..14),
         ages in ages(),
     ) {
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn of_many_sides_at_most_one_stays(
+    fn at_most_one_of_many_sides_survives(
         sides in proptest::collection::vec(0..4u8, 2..14),
         ages in ages(),
     ) {
@@ -62,14 +62,14 @@ proptest! {
     }
 
     #[test]
-    fn a_majority_stays_once_whichever_changes_either_side_has_missed(
+    fn keep_majority_keeps_at_most_one_side_despite_missed_changes(
         members in proptest::collection::vec((any::<bool>(), adjacent_statuses()), 2..12),
     ) {
         assert_at_most_one_survives(&KeepMajority::new(), &[], &members);
     }
 
     #[test]
-    fn the_oldest_stays_once_whichever_promotions_and_exits_either_side_has_missed(
+    fn keep_oldest_keeps_at_most_one_side_despite_missed_changes(
         full in proptest::collection::vec(any::<bool>(), 1..4),
         members in proptest::collection::vec((any::<bool>(), leader_change()), 1..10),
     ) {
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn broken_links_leave_a_full_mesh_that_everybody_agrees_on(
+    fn all_nodes_agree_on_fully_connected_survivors(
         size in 3..9usize,
         links in proptest::collection::vec(link(), 64),
         crashed in proptest::collection::vec(proptest::bool::weighted(0.15), 8),

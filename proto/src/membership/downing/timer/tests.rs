@@ -3,7 +3,7 @@ use super::super::{DowningStrategy, KeepMajority, Marks};
 use super::*;
 
 #[test]
-fn the_wait_grows_with_the_cluster() {
+fn scaled_wait_grows_with_cluster_size() {
     let table =
         [(0, 5), (2, 5), (5, 9), (10, 11), (50, 17), (100, 20), (1_000, 29), (usize::MAX, 46)];
     for (members, seconds) in table {
@@ -13,7 +13,7 @@ fn the_wait_grows_with_the_cluster() {
 }
 
 #[test]
-fn the_leader_decides_once_all_is_stable_for_long_enough() {
+fn leader_decides_after_stable_period() {
     let mut fixture = Fixture::new("a b c | d");
     assert_eq!(fixture.poll_at(0), None);
     assert_eq!(fixture.machine.poll_timeout(), Some(fixture.start + WAIT));
@@ -26,7 +26,7 @@ fn the_leader_decides_once_all_is_stable_for_long_enough() {
 }
 
 #[test]
-fn a_larger_side_that_goes_says_why() {
+fn description_explains_unconfirmed_majority() {
     for (sides, is_unconfirmed) in [("b c | a d:joining e:joining", true), ("a b | c", false)] {
         let mut fixture = Fixture::new(sides);
         let verdict = fixture.machine.poll_decision(fixture.start + WAIT).unwrap();
@@ -40,7 +40,7 @@ fn a_larger_side_that_goes_says_why() {
 }
 
 #[test]
-fn nobody_decides_while_all_are_reachable_downed_or_going() {
+fn no_decision_while_all_members_are_reachable_down_or_exiting() {
     for sides in ["a b c", "a b | c:down", "a b | c:exiting d:down"] {
         let mut fixture = Fixture::new(sides);
         assert_eq!(fixture.machine.poll_timeout(), None, "{sides}");
@@ -50,7 +50,7 @@ fn nobody_decides_while_all_are_reachable_downed_or_going() {
 }
 
 #[test]
-fn a_node_that_does_not_lead_or_has_not_come_up_leaves_the_decision_to_others() {
+fn only_weakly_up_up_or_leaving_leader_decides() {
     for other in ["b a c | d", "a:joining b c | d", "a:exiting b c | d"] {
         let mut fixture = Fixture::new(other);
         fixture.set_leader("a");
@@ -65,7 +65,7 @@ fn a_node_that_does_not_lead_or_has_not_come_up_leaves_the_decision_to_others() 
 }
 
 #[test]
-fn a_decision_not_followed_is_taken_again_after_the_same_wait() {
+fn unapplied_decision_is_repeated_after_same_wait() {
     let mut fixture = Fixture::new("a b c | d");
     assert!(fixture.poll_at(20_000).is_some());
     fixture.set_view(20_100, "a b c | d");
@@ -74,7 +74,7 @@ fn a_decision_not_followed_is_taken_again_after_the_same_wait() {
 }
 
 #[test]
-fn changes_that_matter_begin_the_wait_anew() {
+fn relevant_changes_restart_wait() {
     let changes = [
         ("a b c:joining | d", "a b c:up | d"),
         ("a b c:leaving | d", "a b c:exiting | d"),
@@ -91,7 +91,7 @@ fn changes_that_matter_begin_the_wait_anew() {
 }
 
 #[test]
-fn a_side_that_goes_gives_way_one_wait_after_its_first_loss() {
+fn losing_side_may_be_downed_one_wait_after_first_loss() {
     let mut fixture = Fixture::new("a b c d e");
     assert_eq!(fixture.machine.gives_way_at(), None);
     fixture.set_view(1_000, "a b | c d e");
@@ -105,7 +105,7 @@ fn a_side_that_goes_gives_way_one_wait_after_its_first_loss() {
 }
 
 #[test]
-fn those_that_join_a_side_that_goes_do_not_put_off_when_it_gives_way() {
+fn joining_members_do_not_extend_deadline_of_losing_side() {
     let start = Instant::now();
     let mut machine = Downing::new(Box::new(KeepMajority::new()), DowningSettings::default());
     for sides in ["a | b c", "a d:joining e:joining f:weakly g:joining | b c"] {
@@ -115,7 +115,7 @@ fn those_that_join_a_side_that_goes_do_not_put_off_when_it_gives_way() {
 }
 
 #[test]
-fn changes_that_do_not_matter_leave_the_wait_alone() {
+fn irrelevant_changes_do_not_restart_wait() {
     let changes = [
         ("a b c | d", "a b c e:joining | d"),
         ("a b c e:joining | d", "a b c e:weakly | d"),
@@ -132,7 +132,7 @@ fn changes_that_do_not_matter_leave_the_wait_alone() {
 }
 
 #[test]
-fn endless_changes_down_all_on_every_node() {
+fn prolonged_instability_downs_all_on_every_node() {
     for members in ["a b c d", "b a c d"] {
         let mut fixture = Fixture::new(members);
         fixture.set_leader("a");
@@ -150,7 +150,7 @@ fn endless_changes_down_all_on_every_node() {
 }
 
 #[test]
-fn endless_changes_end_those_that_they_trouble_where_the_others_are_enough() {
+fn instability_downs_only_affected_members_if_others_suffice() {
     // Members d and f are alternately unreachable, and e is always unreachable.
     let table = [
         ("a b c d e f", Some((Decision::DownUnreachable, "def"))),
@@ -188,7 +188,7 @@ fn endless_changes_end_those_that_they_trouble_where_the_others_are_enough() {
 }
 
 #[test]
-fn a_missing_mark_is_waited_for_but_not_for_ever() {
+fn missing_seen_mark_delays_decision_until_timeout() {
     let (members, rows) = ("a b c d e", "b>c c>b");
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b", "c", "d"].map(address).into();
@@ -206,7 +206,7 @@ fn a_missing_mark_is_waited_for_but_not_for_ever() {
 }
 
 #[test]
-fn the_mark_of_an_accused_member_is_waited_for_while_others_do_not_miss_it() {
+fn decision_awaits_mark_of_member_reported_by_single_observer() {
     let (members, rows) = ("a b c", "a>c");
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b"].map(address).into();
@@ -219,7 +219,7 @@ fn the_mark_of_an_accused_member_is_waited_for_while_others_do_not_miss_it() {
 }
 
 #[test]
-fn members_lost_one_after_the_other_do_not_end_the_rest() {
+fn successive_failures_do_not_down_remaining_members() {
     for second in 0..20 {
         let mut fixture = Fixture::new("a b c e | d");
         fixture.set_view(1_000 * second, "a b c | d e");
@@ -230,7 +230,7 @@ fn members_lost_one_after_the_other_do_not_end_the_rest() {
 }
 
 #[test]
-fn endless_changes_are_waited_out_if_so_set() {
+fn unstable_wait_setting_defers_decision_until_stable() {
     let mut fixture = Fixture::new("a b c d");
     fixture.machine.settings.unstable = Unstable::Wait;
     for second in 1..=200 {
@@ -242,7 +242,7 @@ fn endless_changes_are_waited_out_if_so_set() {
 }
 
 #[test]
-fn instability_is_forgotten_when_all_are_back() {
+fn instability_timer_resets_when_all_members_are_reachable() {
     let mut fixture = Fixture::new("a b c | d");
     fixture.set_view(19_000, "a b c d");
     fixture.set_view(30_000, "a b c | d");
@@ -254,7 +254,7 @@ fn instability_is_forgotten_when_all_are_back() {
 }
 
 #[test]
-fn however_much_one_complains_alone_it_goes_alone_and_after_one_wait() {
+fn flapping_lone_observer_is_downed_alone_after_one_wait() {
     let mut fixture = Fixture::new("a b c d");
     for second in 1..=20 {
         let rows = if second % 2 == 0 { "c>a c>b" } else { "c>b c>d" };
@@ -267,7 +267,7 @@ fn however_much_one_complains_alone_it_goes_alone_and_after_one_wait() {
 }
 
 #[test]
-fn a_side_of_newcomers_goes_by_its_leader_or_else_in_the_end() {
+fn side_of_joining_members_is_downed_by_leader_or_instability_timer() {
     let mut fixture = Fixture::new("b:joining | a c");
     assert_eq!(fixture.poll_at(20_000), Some((Decision::DownReachable, Cause::Stable, "b".into())));
 
@@ -279,7 +279,7 @@ fn a_side_of_newcomers_goes_by_its_leader_or_else_in_the_end() {
 }
 
 #[test]
-fn a_decision_overdue_by_a_whole_wait_is_not_taken_on_stale_knowledge() {
+fn decision_overdue_by_whole_wait_restarts_wait() {
     let mut fixture = Fixture::new("a b c | d");
     assert_eq!(fixture.poll_at(40_000), None);
     assert_eq!(fixture.poll_at(59_999), None);
@@ -287,7 +287,7 @@ fn a_decision_overdue_by_a_whole_wait_is_not_taken_on_stale_knowledge() {
 }
 
 #[test]
-fn a_stall_begins_the_wait_anew() {
+fn process_pause_restarts_wait() {
     let mut fixture = Fixture::new("a b c | d");
     fixture.machine.handle_stall(fixture.start + Duration::from_secs(19));
     assert_eq!(fixture.poll_at(38_999), None);
@@ -298,7 +298,7 @@ fn a_stall_begins_the_wait_anew() {
 }
 
 #[test]
-fn a_node_quarantined_by_a_member_goes_at_once_whoever_leads() {
+fn node_quarantined_by_member_downs_itself_immediately() {
     let mut fixture = Fixture::new("b a c");
     fixture.set_leader("a");
     fixture.machine.handle_quarantined(&address("c"));
@@ -307,7 +307,7 @@ fn a_node_quarantined_by_a_member_goes_at_once_whoever_leads() {
 }
 
 #[test]
-fn a_quarantine_by_a_stranger_is_ignored() {
+fn quarantine_by_non_member_is_ignored() {
     let mut fixture = Fixture::new("b a c");
     fixture.machine.handle_quarantined(&address("z"));
     assert_eq!(fixture.poll_at(0), None);

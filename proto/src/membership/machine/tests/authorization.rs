@@ -24,7 +24,7 @@ fn responses_to(sim: &mut Simulation, to: u16, pdu: MembershipPdu) -> Vec<(u16, 
 }
 
 #[test]
-fn a_cluster_whose_card_is_lost_is_not_taken_for_one_of_the_first_version() {
+fn cluster_with_lost_summary_is_not_mistaken_for_legacy() {
     for is_legacy in [false, true] {
         let mut sim = Simulation::formed(&[1, 2]);
         let (from, cluster) = (unique(9), ClusterId::new(5));
@@ -45,7 +45,7 @@ fn a_cluster_whose_card_is_lost_is_not_taken_for_one_of_the_first_version() {
 }
 
 #[test]
-fn a_cluster_is_believed_once_a_member_has_answered_for_it() {
+fn other_cluster_is_trusted_after_challenge_response() {
     let mut sim = Simulation::formed(&[1, 2]);
     let from = unique(9);
     let pdu = MembershipPdu::Card { from: from.clone(), card: summary(5, &from) };
@@ -63,7 +63,7 @@ fn a_cluster_is_believed_once_a_member_has_answered_for_it() {
 }
 
 #[test]
-fn what_a_member_says_of_another_cluster_is_asked_there() {
+fn forwarded_summary_is_verified_by_probe() {
     let mut sim = Simulation::formed(&[1, 2]);
     let from = sim.nodes[&2].own().clone();
     let pdu = MembershipPdu::Card { from, card: summary(5, &unique(9)) };
@@ -76,7 +76,7 @@ fn what_a_member_says_of_another_cluster_is_asked_there() {
 }
 
 #[test]
-fn no_member_is_asked_about_a_cluster_for_which_its_former_incarnation_has_spoken() {
+fn member_is_not_probed_for_summary_of_its_previous_incarnation() {
     let mut sim = Simulation::formed(&[1, 2]);
     let from = sim.nodes[&2].own().clone();
     let former = UniqueAddress::new(from.address().clone(), Uid::new(99));
@@ -86,7 +86,7 @@ fn no_member_is_asked_about_a_cluster_for_which_its_former_incarnation_has_spoke
 }
 
 #[test]
-fn the_question_of_a_member_that_answers_heartbeats_is_no_sign_of_a_removal() {
+fn probe_from_responsive_member_does_not_imply_removal() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.run(30);
     let prober = &sim.nodes[&2];
@@ -97,7 +97,7 @@ fn the_question_of_a_member_that_answers_heartbeats_is_no_sign_of_a_removal() {
 }
 
 #[test]
-fn only_who_was_told_that_it_may_join_is_let_in() {
+fn join_requires_prior_admission_offer() {
     let mut sim = Simulation::formed(&[1, 2]);
     let (from, cluster) = (unique(9), sim.nodes[&1].cluster().unwrap());
     let join = MembershipPdu::Join { from, cluster, profile: Profile::default() };
@@ -110,7 +110,7 @@ fn only_who_was_told_that_it_may_join_is_let_in() {
 }
 
 #[test]
-fn who_is_not_known_is_invited_once_it_has_answered_for_this_cluster() {
+fn unknown_node_is_invited_after_challenge_response() {
     let mut sim = Simulation::formed(&[1, 2]);
     let (from, cluster) = (unique(9), sim.nodes[&1].cluster().unwrap());
     let version = Version::of(sim.nodes[&1].gossip());
@@ -125,7 +125,7 @@ fn who_is_not_known_is_invited_once_it_has_answered_for_this_cluster() {
 }
 
 #[test]
-fn a_client_is_no_member_whoever_has_let_it_in() {
+fn client_is_refused_and_removed_if_admitted() {
     let mut sim = Simulation::formed(&[1, 2]);
     let client = "mem://Test@client-1.invalid:9".parse().unwrap();
     let client = UniqueAddress::new(client, Uid::new(99));
@@ -144,7 +144,7 @@ fn a_client_is_no_member_whoever_has_let_it_in() {
 }
 
 #[test]
-fn who_looks_for_a_cluster_listens_to_whom_it_has_asked() {
+fn joining_node_accepts_acks_only_from_contacted_nodes() {
     let mut sim = Simulation::new();
     sim.start(3, &[1, 2]);
     let ack = |from: u16| MembershipPdu::InitJoinAck {

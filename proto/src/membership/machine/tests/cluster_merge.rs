@@ -31,7 +31,7 @@ fn send_offer(sim: &mut Simulation, summary: Card, to: ClusterId) -> Vec<Members
 }
 
 #[test]
-fn a_cluster_promises_to_stay_to_who_gives_itself_up_for_it() {
+fn merge_offer_is_answered_with_promise() {
     let (mut sim, summary) = separate_clusters();
     let to = sim.nodes[&1].cluster().unwrap();
     assert_eq!(send_offer(&mut sim, summary.clone(), to), [], "its members have to answer first");
@@ -41,7 +41,7 @@ fn a_cluster_promises_to_stay_to_who_gives_itself_up_for_it() {
 }
 
 #[test]
-fn no_cluster_gives_itself_up_for_one_whose_members_have_crashed_unnoticed() {
+fn cluster_does_not_merge_into_cluster_with_undetected_crashes() {
     for (tenths, has_crashed) in (0..50).flat_map(|tenths| [(tenths, true), (tenths, false)]) {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         sim.start(4, &[4]);
@@ -58,7 +58,7 @@ fn no_cluster_gives_itself_up_for_one_whose_members_have_crashed_unnoticed() {
 }
 
 #[test]
-fn an_offer_to_a_cluster_that_a_node_has_left_is_answered_by_the_card_of_its_own() {
+fn offer_to_wrong_cluster_is_answered_with_summary() {
     let (mut sim, summary) = separate_clusters();
     let to = summary.cluster;
     let replies = send_offer(&mut sim, summary, to);
@@ -73,7 +73,7 @@ fn send_summary(sim: &mut Simulation, stance: Stance) {
 }
 
 #[test]
-fn a_cluster_gives_itself_up_for_one_whose_speaker_was_removed_here() {
+fn cluster_merges_into_cluster_whose_speaker_it_removed() {
     let (mut sim, _) = separate_clusters();
     let removed = (sim.nodes[&1].own().clone(), RemovalTime::since_1970(Duration::ZERO));
     sim.node(2).gossip.add_tombstones(vec![removed], RemovalTime::since_1970(Duration::ZERO));
@@ -82,7 +82,7 @@ fn a_cluster_gives_itself_up_for_one_whose_speaker_was_removed_here() {
 }
 
 #[test]
-fn a_speaker_that_the_other_cluster_never_hears_goes() {
+fn speaker_quarantined_by_merge_target_downs_itself() {
     // The other cluster may have been unsettled for as long as the removal of this node took.
     for stance in [Stance::Ready, Stance::Unsettled] {
         let (mut sim, _) = separate_clusters();
@@ -96,7 +96,7 @@ fn a_speaker_that_the_other_cluster_never_hears_goes() {
 }
 
 #[test]
-fn who_is_unknown_to_a_member_that_goes_on_alone_begins_anew() {
+fn node_unknown_to_sole_surviving_member_rejoins() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     // Simulate that node 2 was partitioned before node 3 joined, and that node 1 has crashed since.
     let node = sim.node(2);
@@ -129,7 +129,7 @@ fn leave_and_form_own_cluster(after: u64) -> Simulation {
 }
 
 #[test]
-fn who_left_in_order_and_forms_its_own_cluster_gives_it_up() {
+fn cluster_formed_by_recent_leaver_merges_back() {
     // An immediate restart replaces a member that is not yet fully removed. After a delay, no
     // member sends traffic to the address.
     for pause in [0, 10] {
@@ -140,7 +140,7 @@ fn who_left_in_order_and_forms_its_own_cluster_gives_it_up() {
 }
 
 #[test]
-fn who_left_long_ago_and_talks_to_a_former_member_gives_its_own_cluster_up() {
+fn cluster_formed_by_old_leaver_merges_back_on_traffic() {
     let mut sim = leave_and_form_own_cluster(300);
     sim.run(60);
     assert_eq!(sim.phase(3), Phase::Member, "nobody goes on looking for it");
@@ -152,7 +152,7 @@ fn who_left_long_ago_and_talks_to_a_former_member_gives_its_own_cluster_up() {
 }
 
 #[test]
-fn members_hear_from_each_other_of_a_cluster_that_is_not_ready_and_looks_for_nobody() {
+fn summary_of_unsettled_cluster_is_forwarded_to_members() {
     let (mut sim, summary) = separate_clusters();
     let (from, summary) = (summary.speaker.clone(), Card { stance: Stance::Unsettled, ..summary });
     sim.cut_links.remove(&(3, 2));
@@ -173,7 +173,7 @@ fn overdue_merge_names_the_two_members_that_cannot_connect() {
 }
 
 #[test]
-fn who_keeps_clusters_apart_does_not_return_to_one_that_has_it_as_a_seed() {
+fn keep_apart_node_does_not_rejoin_cluster_that_lists_it_as_seed() {
     let mut sim = Simulation::formed(&[1, 2]);
     let apart = super::ClusterSettings { islands: Islands::KeepApart, ..super::settings() };
     sim.start_with(3, &[1], apart, super::Profile::default());
@@ -188,7 +188,7 @@ fn who_keeps_clusters_apart_does_not_return_to_one_that_has_it_as_a_seed() {
 }
 
 #[test]
-fn a_node_belongs_to_the_cluster_in_which_it_was_heard_of_last() {
+fn node_is_attributed_to_its_most_recently_seen_cluster() {
     let (mut sim, summary) = separate_clusters();
     let next = ClusterId::formed_at(RemovalTime::since_1970(Duration::from_secs(7)), 7);
     for cluster in [summary.cluster, next] {
@@ -200,7 +200,7 @@ fn a_node_belongs_to_the_cluster_in_which_it_was_heard_of_last() {
 }
 
 #[test]
-fn a_cluster_that_gives_itself_up_says_for_which_one_and_how_large_both_are() {
+fn merge_log_names_target_cluster_and_both_sizes() {
     let (mut sim, _) = separate_clusters();
     send_summary(&mut sim, Stance::Fixed);
     let decision = sim.node(2).poll_decided().unwrap_or_default();

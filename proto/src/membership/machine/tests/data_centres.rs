@@ -85,7 +85,7 @@ fn unreachable_data_centre_is_reported_and_not_downed() {
 }
 
 #[test]
-fn one_that_answers_is_enough_for_a_data_centre_to_be_there() {
+fn one_responsive_member_keeps_data_centre_reachable() {
     let mut sim = formed(&[1, 2, 3], &[11, 12, 13]);
     sim.partition(&[1, 2, 3], &[11, 12]);
     sim.run(20);
@@ -99,7 +99,7 @@ fn one_that_answers_is_enough_for_a_data_centre_to_be_there() {
 }
 
 #[test]
-fn a_newcomer_neither_hides_nor_repeats_an_alarm() {
+fn newcomer_neither_clears_nor_repeats_unreachable_centre_event() {
     let mut sim = formed(&[1, 2, 3], &[11]);
     sim.partition(&[1, 2, 3, 4], &[11]);
     sim.run(8);
@@ -111,7 +111,7 @@ fn a_newcomer_neither_hides_nor_repeats_an_alarm() {
 }
 
 #[test]
-fn a_data_centre_stays_lost_when_those_who_said_so_go_and_is_back_when_it_answers() {
+fn centre_stays_unreachable_after_observers_leave_until_it_replies() {
     for heals_early in [false, true] {
         let mut sim = formed(&[1, 2], &[11, 12]);
         sim.partition(&[1, 2, 3], &[11, 12]);
@@ -147,7 +147,7 @@ fn a_data_centre_stays_lost_when_those_who_said_so_go_and_is_back_when_it_answer
 }
 
 #[test]
-fn a_data_centre_of_one_may_restart_leave_and_be_downed() {
+fn single_member_centre_can_restart_leave_and_be_downed() {
     let mut sim = formed(&[1, 2, 3], &[11]);
     sim.crash(11);
     sim.run(2);
@@ -174,7 +174,7 @@ fn a_data_centre_of_one_may_restart_leave_and_be_downed() {
 }
 
 #[test]
-fn a_few_of_each_data_centre_watch_a_few_of_the_other() {
+fn only_five_members_per_centre_monitor_other_centre() {
     let local: Vec<u16> = (1..=7).collect();
     let moon: Vec<u16> = (11..=17).collect();
     let sim = formed(&local, &moon);
@@ -188,7 +188,7 @@ fn a_few_of_each_data_centre_watch_a_few_of_the_other() {
 }
 
 #[test]
-fn a_member_that_comes_back_to_a_data_centre_of_the_dead_stays_as_a_guest() {
+fn node_rejoining_crashed_centre_stays_weakly_up() {
     let mut sim = formed(&[1, 2], &[11, 12]);
     sim.crash(11);
     sim.run(30);
@@ -211,7 +211,7 @@ fn a_member_that_comes_back_to_a_data_centre_of_the_dead_stays_as_a_guest() {
 }
 
 #[test]
-fn a_cluster_that_has_lost_a_data_centre_takes_an_island_in() {
+fn cluster_with_unreachable_centre_absorbs_other_cluster() {
     let mut sim = formed(&[1, 2, 3], &[11, 12]);
     sim.partition(&[1, 2, 3, 4], &[11, 12]);
     sim.run(20);
@@ -226,7 +226,7 @@ fn a_cluster_that_has_lost_a_data_centre_takes_an_island_in() {
 }
 
 #[test]
-fn a_guest_that_was_sent_away_forms_no_cluster_alone() {
+fn downed_newcomer_does_not_form_cluster_alone() {
     let mut sim = formed(&[1, 2], &[11]);
     sim.crash(2);
     sim.run(6);
@@ -244,7 +244,7 @@ fn a_guest_that_was_sent_away_forms_no_cluster_alone() {
 }
 
 #[test]
-fn a_node_that_another_data_centre_has_removed_goes() {
+fn node_removed_by_other_centre_stops() {
     let mut sim = formed(&[1, 2], &[11, 12]);
     sim.partition(&[1, 2], &[11, 12]);
     sim.run(10);
@@ -261,7 +261,7 @@ fn a_node_that_another_data_centre_has_removed_goes() {
 }
 
 #[test]
-fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
+fn downing_member_of_other_centre_warns_that_it_keeps_running() {
     let mut sim = formed(&[1, 2], &[3]);
     sim.partition(&[1, 2], &[3]);
     let warnings = sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
@@ -283,7 +283,7 @@ fn downed_member_is_not_listed_with_its_unreachable_data_centre() {
 }
 
 #[test]
-fn a_newcomer_whose_own_centre_is_cut_off_hears_that_it_never_gives_up() {
+fn newcomer_downing_its_partitioned_centre_gets_same_warning() {
     let mut sim = formed(&[1, 2], &[11, 12]);
     sim.partition(&[1, 2, 13], &[11, 12]);
     sim.run(10);
@@ -307,7 +307,7 @@ fn members_after(sim: &mut Simulation, seconds: u32) -> usize {
 }
 
 #[test]
-fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
+fn centre_downed_during_partition_waits_for_other_centres() {
     let mut sim = formed(&[1, 2, 3], &[11, 12]);
     sim.partition(&[1, 2, 3], &[11, 12]);
     sim.crash(11);
@@ -329,7 +329,7 @@ fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
 }
 
 #[test]
-fn cut_between_members_of_two_data_centres_is_reported_alike_by_all() {
+fn broken_link_between_centres_is_reported_identically_by_all() {
     let mut sim = formed(&[1, 2, 3], &[11, 12]);
     sim.partition(&[2], &[12]);
     sim.run(30);
@@ -354,7 +354,7 @@ fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
 }
 
 #[test]
-fn the_fewest_go_where_only_another_data_centre_reaches_both_sides() {
+fn partition_bridged_by_other_centre_downs_fewest_members() {
     for (isolated, from) in [(3, &[1, 2][..]), (1, &[2, 3]), (12, &[11]), (1, &[2, 3, 11])] {
         let mut sim = formed(&[1, 2, 3], &[11, 12]);
         let others = |sim: &Simulation| {
@@ -369,7 +369,7 @@ fn the_fewest_go_where_only_another_data_centre_reaches_both_sides() {
 }
 
 #[test]
-fn a_guest_that_is_told_to_leave_is_not_declared_dead() {
+fn leaving_newcomer_in_crashed_centre_is_not_downed() {
     let mut sim = formed(&[1, 2], &[11, 12]);
     [11, 12].into_iter().for_each(|n| sim.crash(n));
     start_on_moon(&mut sim, 11, &[1, 2]);
@@ -381,7 +381,7 @@ fn a_guest_that_is_told_to_leave_is_not_declared_dead() {
 }
 
 #[test]
-fn an_order_spares_no_wait_because_another_data_centre_has_missed_the_member_before() {
+fn manual_down_wait_ignores_earlier_reports_from_other_centre() {
     for by in [2, 11] {
         let mut sim = formed(&[1, 2, 3], &[11, 12]);
         sim.partition(&[1], &[11, 12]);
@@ -396,7 +396,7 @@ fn an_order_spares_no_wait_because_another_data_centre_has_missed_the_member_bef
 }
 
 #[test]
-fn singletons_wait_for_the_successor_of_a_member_only_if_its_data_centre_was_lost() {
+fn singletons_await_restarted_member_only_in_unreachable_centre() {
     for (cut, waits) in [(&[11][..], false), (&[11, 12, 13], true)] {
         let mut sim = formed(&[1, 2], &[11, 12, 13]);
         sim.partition(&[1, 2], cut);
@@ -408,7 +408,7 @@ fn singletons_wait_for_the_successor_of_a_member_only_if_its_data_centre_was_los
 }
 
 #[test]
-fn a_cut_between_two_data_centres_is_said_by_these_alone() {
+fn partition_between_two_centres_is_reported_only_by_them() {
     let mut sim = formed(&[1, 2], &[11]);
     sim.start_with(21, &[1], settings(), Profile::default().with_data_centre(label("mars")));
     sim.run(30);
@@ -431,7 +431,7 @@ fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
 }
 
 #[test]
-fn cut_between_two_newcomers_is_one_diagnostic() {
+fn broken_link_between_newcomers_is_one_diagnostic() {
     let mut sim = formed(&[1, 2], &[11, 12, 13]);
     [11, 12, 13].into_iter().for_each(|n| sim.crash(n));
     [11, 12].into_iter().for_each(|n| start_on_moon(&mut sim, n, &[1, 2]));
@@ -443,7 +443,7 @@ fn cut_between_two_newcomers_is_one_diagnostic() {
 }
 
 #[test]
-fn nobody_is_said_to_be_back_because_who_missed_it_was_declared_dead_as_well() {
+fn downing_observer_does_not_report_its_subject_as_reachable() {
     let mut sim = formed(&[1, 2, 3], &[11, 12]);
     sim.partition(&[2], &[3]);
     sim.run(8);

@@ -25,14 +25,14 @@ fn assert_one_line(sim: &mut Simulation, observers: &[u16], code: Code, subjects
 }
 
 #[test]
-fn cut_between_two_members_is_reported_alike_by_all() {
+fn broken_link_is_reported_identically_by_all_members() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[2], &[4]);
     assert_one_line(&mut sim, &[1, 2, 3, 4, 5], Code::MemberUnreachable, &[2]);
 }
 
 #[test]
-fn member_that_alone_misses_others_is_reported_as_isolated() {
+fn sole_observer_of_failures_is_reported_as_isolated() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.cut_links.extend([1, 2, 5].map(|healthy| (healthy, 4)));
     assert_one_line(&mut sim, &[1, 2, 3, 4, 5], Code::MemberIsolated, &[4]);
@@ -48,7 +48,7 @@ fn members_that_crash_together_share_one_line() {
 }
 
 #[test]
-fn who_does_not_let_a_node_in_is_named_as_long_as_it_is_a_member() {
+fn refusal_names_node_that_is_still_member() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -97,7 +97,7 @@ fn linked_clusters_without_common_seed_report_each_other_and_stay_apart() {
 }
 
 #[test]
-fn a_node_that_talks_to_a_member_and_is_in_no_cluster_is_left_alone() {
+fn traffic_from_idle_node_causes_no_diagnostics() {
     let mut sim = Simulation::formed(&[1, 2]);
     let strategy = Box::new(KeepMajority::default());
     sim.launch(3, settings(), Profile::default(), strategy);
@@ -111,7 +111,7 @@ fn a_node_that_talks_to_a_member_and_is_in_no_cluster_is_left_alone() {
 }
 
 #[test]
-fn who_is_back_at_another_port_after_a_power_cut_is_not_missing() {
+fn member_back_on_other_port_after_outage_is_not_missing() {
     let mut sim = super::joining::restarted_after_outage(&[1, 2, 3, 4, 5], &[1, 2, 3]);
     let missing = |sim: &Simulation| sim.nodes[&1].explain(sim.now).missing.len();
     assert_eq!(missing(&sim), 2);
@@ -123,7 +123,7 @@ fn who_is_back_at_another_port_after_a_power_cut_is_not_missing() {
 }
 
 #[test]
-fn a_cluster_that_is_formed_by_order_misses_the_silent_at_once() {
+fn cluster_formed_by_command_reports_missing_members_immediately() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[1, 2], &[3, 4, 5]);
     run_with_rejoins(&mut sim, &[1, 2], 40);
@@ -150,7 +150,7 @@ pub(super) fn run_with_rejoins(sim: &mut Simulation, nodes: &[u16], seconds: u64
 }
 
 #[test]
-fn who_had_moved_just_before_the_cluster_was_lost_is_not_missing_at_its_old_port() {
+fn member_moved_before_outage_is_not_missing_at_old_port() {
     for (downtime, uptime) in [(0, 1), (1, 5), (3, 1), (8, 1), (8, 5)] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let cluster = sim.nodes[&1].cluster().unwrap();
@@ -225,7 +225,7 @@ fn unreachable_seed_is_reported_unless_it_was_a_member() {
 }
 
 #[test]
-fn a_seed_that_a_mistyped_order_has_named_is_not_missed_once_the_node_is_in() {
+fn mistyped_command_seed_is_not_reported_after_join() {
     let mut sim = Simulation::new();
     sim.start(2, &[1]);
     sim.with(2, |node, now| node.handle_join(now, seeds(&[9]))).unwrap();
@@ -236,7 +236,7 @@ fn a_seed_that_a_mistyped_order_has_named_is_not_missed_once_the_node_is_in() {
 }
 
 #[test]
-fn a_member_that_is_listed_by_another_scheme_too_is_no_seed_elsewhere() {
+fn member_listed_under_two_schemes_is_not_reported_as_absent_seed() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let both_schemes = |n: u16| [address(n), Address::new("tls", "Test", "node", n).unwrap()];
     let listed = [both_schemes(2), both_schemes(4)].concat();
@@ -245,7 +245,7 @@ fn a_member_that_is_listed_by_another_scheme_too_is_no_seed_elsewhere() {
 }
 
 #[test]
-fn who_waits_for_former_members_does_not_miss_the_name_of_all_nodes() {
+fn rejoining_node_does_not_report_seed_name_as_missing() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let name = Address::new("mem", "Test", "everybody", 1).unwrap();
     sim.with(3, |node, now| node.handle_seeds(now, [1, 2, 3].map(address).into(), vec![name]));
@@ -257,7 +257,7 @@ fn who_waits_for_former_members_does_not_miss_the_name_of_all_nodes() {
 }
 
 #[test]
-fn a_seed_that_was_lost_is_named_by_those_that_were_started_again_since() {
+fn lost_seed_is_reported_after_rolling_restart() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4]);
     sim.crash(1);
     sim.run(40);
@@ -303,7 +303,7 @@ fn overdue_merge_is_reported() {
 }
 
 #[test]
-fn a_seed_that_has_left_is_not_missed_by_a_node_that_has_begun_anew_since() {
+fn seed_that_left_is_not_reported_after_rejoin() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4]);
     sim.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
     sim.run(4);
@@ -317,7 +317,7 @@ fn a_seed_that_has_left_is_not_missed_by_a_node_that_has_begun_anew_since() {
 }
 
 #[test]
-fn a_seed_that_has_left_is_not_missed_by_a_node_that_was_started_again_before() {
+fn seed_that_left_is_not_reported_by_previously_restarted_node() {
     let mut sim = super::joining::restarted_after_outage(&[1, 2], &[1, 2]);
     sim.with(2, |node, now| node.handle_leave(now, &address(2))).unwrap();
     sim.run(4);
@@ -340,7 +340,7 @@ fn refused_node_that_forms_its_own_cluster_is_reported_once() {
 }
 
 #[test]
-fn a_refusal_is_over_when_no_member_is_left_to_repeat_it() {
+fn refusal_expires_when_no_member_repeats_it() {
     let mut sim = Simulation::formed(&[1, 2]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -353,7 +353,7 @@ fn a_refusal_is_over_when_no_member_is_left_to_repeat_it() {
 }
 
 #[test]
-fn who_talks_no_more_is_not_greeted_since_that_would_dial_it() {
+fn idle_peer_receives_no_discovery_heartbeat() {
     let mut sim = Simulation::formed(&[1]);
     sim.start(2, &[2]);
     sim.send_other_traffic(2, 1);
@@ -412,7 +412,7 @@ fn refused_node_names_awaited_seeds_once_the_refusal_ends() {
 }
 
 #[test]
-fn a_seed_that_has_refused_most_members_holds_them_up_no_more_once_it_is_in_no_cluster() {
+fn refusing_seed_stops_blocking_majority_once_it_is_non_member() {
     for incompatible in [1, 3] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let (mut other, rest) =
@@ -431,7 +431,7 @@ fn a_seed_that_has_refused_most_members_holds_them_up_no_more_once_it_is_in_no_c
 }
 
 #[test]
-fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
+fn node_waiting_to_form_cluster_reports_remaining_time() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.paused.extend(1..=5);
     for n in [3, 4, 5] {
@@ -444,7 +444,7 @@ fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
 }
 
 #[test]
-fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
+fn responsive_nodes_explain_why_formation_is_delayed() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.paused.extend(1..=5);
     for n in [3, 4, 5] {
@@ -470,7 +470,7 @@ fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
 }
 
 #[test]
-fn another_cluster_is_not_named_again_when_its_member_has_come_and_gone() {
+fn other_cluster_is_not_reported_after_its_member_joins_and_leaves() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let mut other = settings();
     other.heartbeat.interval *= 2;
@@ -492,7 +492,7 @@ fn another_cluster_is_not_named_again_when_its_member_has_come_and_gone() {
 }
 
 #[test]
-fn what_helps_is_not_cut_off_a_line_with_long_addresses() {
+fn remedy_is_not_truncated_from_long_diagnostic() {
     let mut sim = Simulation::new();
     sim.start(2, &[1]);
     let mut explanation = sim.nodes[&2].explain(sim.now);
@@ -503,7 +503,7 @@ fn what_helps_is_not_cut_off_a_line_with_long_addresses() {
 }
 
 #[test]
-fn nodes_that_wait_say_whom_they_do_not_count_since_it_was_declared_dead_before() {
+fn waiting_node_reports_that_downed_member_is_not_counted() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[1, 2, 3, 4], &[5]);
     sim.run(16);
@@ -524,7 +524,7 @@ fn nodes_that_wait_say_whom_they_do_not_count_since_it_was_declared_dead_before(
 }
 
 #[test]
-fn a_node_that_waits_says_so_too_if_it_does_not_count_itself() {
+fn waiting_node_reports_that_it_does_not_count_itself() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[1, 2], &[3, 4, 5]);
     sim.run(7);
@@ -550,7 +550,7 @@ fn a_node_that_waits_says_so_too_if_it_does_not_count_itself() {
 }
 
 #[test]
-fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_dead() {
+fn exiting_member_keeps_own_report_after_other_observers_are_downed() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.with(3, |node, now| node.handle_leave(now, &address(3)).unwrap());
     sim.run(3);
@@ -571,7 +571,7 @@ fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_de
 }
 
 #[test]
-fn a_node_that_is_to_end_an_unrest_by_going_says_that_all_may() {
+fn unstable_self_down_forecast_warns_that_all_may_be_downed() {
     let (decision, cause, due_in) = (Decision::DownSelf, Cause::Unstable, super::SECOND);
     let forecast = Forecast { due_in, decision, cause, nodes: Vec::new(), by: None }.to_string();
     assert!(forecast.contains("will down itself") && forecast.contains("each other"), "{forecast}");

@@ -6,7 +6,7 @@ use super::{
 };
 
 #[test]
-fn a_crashed_member_becomes_unreachable_is_downed_and_removed() {
+fn crashed_member_is_detected_downed_and_removed() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.events.values_mut().for_each(Vec::clear);
     sim.crash(3);
@@ -27,7 +27,7 @@ fn a_crashed_member_becomes_unreachable_is_downed_and_removed() {
 }
 
 #[test]
-fn a_partition_that_heals_in_time_leaves_no_trace() {
+fn short_partition_heals_without_downing() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[1, 2], &[3, 4, 5]);
     sim.run(8);
@@ -38,7 +38,7 @@ fn a_partition_that_heals_in_time_leaves_no_trace() {
 }
 
 #[test]
-fn a_joiner_becomes_weakly_up_while_a_member_is_unreachable() {
+fn node_joins_while_member_is_unreachable() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.crash(3);
     sim.run(7);
@@ -55,7 +55,7 @@ fn a_joiner_becomes_weakly_up_while_a_member_is_unreachable() {
 }
 
 #[test]
-fn a_fenced_incarnation_is_terminated_for_good() {
+fn fenced_incarnation_is_permanently_unreachable() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.events.values_mut().for_each(Vec::clear);
     let fenced = sim.nodes[&3].own().clone();
@@ -67,7 +67,7 @@ fn a_fenced_incarnation_is_terminated_for_good() {
 }
 
 #[test]
-fn a_member_accused_by_one_that_cannot_hear_it_goes_on_until_downing_decides() {
+fn member_survives_short_one_way_link_failure() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.cut_links.insert((5, 4));
     sim.run(12);
@@ -79,7 +79,7 @@ fn a_member_accused_by_one_that_cannot_hear_it_goes_on_until_downing_decides() {
 }
 
 #[test]
-fn a_paused_process_accuses_nobody_when_it_goes_on() {
+fn resumed_node_reports_no_unreachable_members() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.events.values_mut().for_each(Vec::clear);
     sim.paused.insert(1);
@@ -93,7 +93,7 @@ fn a_paused_process_accuses_nobody_when_it_goes_on() {
 }
 
 #[test]
-fn a_leader_held_up_decides_nothing_from_what_it_saw_before() {
+fn paused_leader_does_not_decide_on_stale_view() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.cut_links.insert((3, 1));
     while sim.nodes[&1].explain(sim.now).downing.is_none_or(|forecast| forecast.due_in > SECOND) {
@@ -108,7 +108,7 @@ fn a_leader_held_up_decides_nothing_from_what_it_saw_before() {
 }
 
 #[test]
-fn a_member_of_two_data_centres_hears_of_both() {
+fn members_of_two_data_centres_see_each_other() {
     let mut sim = Simulation::new();
     let moon = Profile::default().with_data_centre(label("moon"));
     for n in [1, 2] {
@@ -125,7 +125,7 @@ fn a_member_of_two_data_centres_hears_of_both() {
 }
 
 #[test]
-fn an_explanation_names_who_blocks_convergence_and_who_waits_for_it() {
+fn explanation_names_blocking_and_waiting_members() {
     use crate::membership::explain::{AccusationEffect, WaitReason};
     let mut sim = Simulation::formed(&[1, 2, 3]);
     assert!(sim.nodes[&1].explain(sim.now).to_string().contains("converged"));
@@ -156,7 +156,7 @@ fn an_explanation_names_who_blocks_convergence_and_who_waits_for_it() {
 }
 
 #[test]
-fn the_detection_time_follows_from_the_settings() {
+fn detection_time_is_derived_from_settings() {
     let mut fast = settings();
     fast.detector = DetectorSettings::Phi(PhiSettings::default());
     let mut sim = Simulation::new();
@@ -169,7 +169,7 @@ fn the_detection_time_follows_from_the_settings() {
 }
 
 #[test]
-fn a_time_before_the_last_one_harms_nobody() {
+fn time_moving_backward_is_harmless() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let earlier = sim.now - 15 * SECOND;
     for (n, peer) in [(1, 2), (2, 3), (3, 1)] {

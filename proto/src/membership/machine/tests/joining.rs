@@ -10,7 +10,7 @@ use crate::diagnostic::Code;
 use crate::link_error::{LinkError, LinkErrorKind};
 
 #[test]
-fn a_single_seed_forms_a_cluster_at_once() {
+fn single_seed_forms_cluster_immediately() {
     let mut sim = Simulation::new();
     sim.start(1, &[1]);
     sim.assert_converged(&[1]);
@@ -34,7 +34,7 @@ fn nodes_join_in_any_order() {
 }
 
 #[test]
-fn many_nodes_join_all_at_once() {
+fn many_nodes_join_concurrently() {
     let mut sim = Simulation::new();
     let all: Vec<u16> = (1..=20).collect();
     all.iter().for_each(|n| sim.start(*n, &[1, 2, 3]));
@@ -44,7 +44,7 @@ fn many_nodes_join_all_at_once() {
 }
 
 #[test]
-fn all_wait_for_a_first_seed_that_is_late() {
+fn nodes_wait_for_late_first_seed() {
     let mut sim = Simulation::new();
     sim.start(2, &[1, 2]);
     sim.start(3, &[1, 2]);
@@ -57,7 +57,7 @@ fn all_wait_for_a_first_seed_that_is_late() {
 }
 
 #[test]
-fn a_first_seed_that_restarts_joins_what_is_there() {
+fn restarted_first_seed_joins_existing_cluster() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let cluster = sim.nodes[&2].cluster();
     sim.crash(1);
@@ -70,7 +70,7 @@ fn a_first_seed_that_restarts_joins_what_is_there() {
 }
 
 #[test]
-fn a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed() {
+fn restarted_node_replaces_previous_incarnation() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.events.values_mut().for_each(Vec::clear);
     sim.crash(3);
@@ -83,7 +83,7 @@ fn a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed() {
 }
 
 #[test]
-fn settings_that_do_not_fit_are_refused_on_both_sides() {
+fn settings_refusal_is_reported_on_both_sides() {
     let mut sim = Simulation::formed(&[1, 2]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -108,7 +108,7 @@ fn settings_that_do_not_fit_are_refused_on_both_sides() {
 }
 
 #[test]
-fn a_first_seed_that_other_settings_keep_out_forms_none_in_silence() {
+fn first_seed_refused_for_settings_does_not_form_on_silence() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -137,7 +137,7 @@ fn a_first_seed_that_other_settings_keep_out_forms_none_in_silence() {
 }
 
 #[test]
-fn a_rolling_restart_may_change_a_setting_that_all_share() {
+fn rolling_restart_can_change_shared_setting() {
     for order in [[1, 2, 3], [3, 2, 1], [2, 1, 3]] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         let mut other = settings();
@@ -155,7 +155,7 @@ fn a_rolling_restart_may_change_a_setting_that_all_share() {
 }
 
 #[test]
-fn a_joiner_waits_for_enough_members() {
+fn joiner_waits_for_minimum_cluster_size() {
     let mut min_settings = settings();
     min_settings.minimum = Minimum { members: 3, ..Minimum::default() };
     let mut sim = Simulation::new();
@@ -194,7 +194,7 @@ fn cluster_below_minimum_is_reported_before_a_restart() {
 }
 
 #[test]
-fn a_joiner_that_leaves_before_its_welcome_has_left() {
+fn joiner_leaving_before_welcome_stops_as_left() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.cut_links.insert((1, 3));
     sim.cut_links.insert((2, 3));
@@ -206,7 +206,7 @@ fn a_joiner_that_leaves_before_its_welcome_has_left() {
 }
 
 #[test]
-fn a_joiner_whose_welcome_was_lost_gets_another() {
+fn lost_welcome_is_resent() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.start(3, &[2]);
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Welcome { .. }));
@@ -219,7 +219,7 @@ fn a_joiner_whose_welcome_was_lost_gets_another() {
 }
 
 #[test]
-fn a_full_cluster_keeps_the_first_seed_from_forming_another() {
+fn full_cluster_prevents_first_seed_from_forming_another() {
     let mut sim = Simulation::new();
     sim.start(1, &[1, 2]);
     let from = unique(2);
@@ -235,7 +235,7 @@ fn a_full_cluster_keeps_the_first_seed_from_forming_another() {
 }
 
 #[test]
-fn a_joiner_outlives_the_only_member_that_knew_it() {
+fn joiner_survives_crash_of_admitting_member() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.start(4, &[1, 2]);
     sim.partition(&[1, 4], &[2, 3]);
@@ -251,7 +251,7 @@ fn a_joiner_outlives_the_only_member_that_knew_it() {
 }
 
 #[test]
-fn who_was_removed_before_it_knew_that_it_was_in_begins_anew() {
+fn node_removed_before_welcome_rejoins() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.partition(&[3], &[1, 2]);
     sim.start(3, &[1]);
@@ -264,7 +264,7 @@ fn who_was_removed_before_it_knew_that_it_was_in_begins_anew() {
 }
 
 #[test]
-fn a_node_that_is_told_to_forms_a_cluster_although_others_wait_for_the_former_one() {
+fn formation_command_overrides_wait_for_former_cluster() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     [3, 4, 5].iter().for_each(|n| sim.crash(*n));
     sim.run(60);
@@ -283,7 +283,7 @@ fn a_node_that_is_told_to_forms_a_cluster_although_others_wait_for_the_former_on
 }
 
 #[test]
-fn a_first_seed_that_comes_new_among_those_that_wait_can_be_told_to_go_on() {
+fn formation_command_unblocks_new_first_seed_among_rejoining_nodes() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     [1, 3, 4, 5].iter().for_each(|n| sim.crash(*n));
     sim.run(60);
@@ -353,7 +353,7 @@ fn undialable_former_member_is_reported_despite_incompatible_cluster() {
 }
 
 #[test]
-fn who_never_comes_back_is_not_missed_for_ever() {
+fn missing_member_report_expires() {
     let mut sim = restarted_after_outage(&[1, 2, 3], &[1, 2]);
     assert_eq!(sim.nodes[&1].explain(sim.now).missing.len(), 1);
     sim.run(15 * 60);
@@ -378,7 +378,7 @@ fn node_refused_for_its_settings_is_reported_while_it_asks() {
 }
 
 #[test]
-fn who_is_told_to_join_waits_until_it_reaches_all_members() {
+fn join_command_waits_until_all_members_are_reachable() {
     // The three commands: join a member, form a cluster unless a listed member admits the node, and
     // form a cluster with no other seed listed.
     for (initial_seeds, command_seeds) in [(&[9][..], &[1][..]), (&[9], &[4, 1]), (&[1, 2], &[4])] {
@@ -402,7 +402,7 @@ fn who_is_told_to_join_waits_until_it_reaches_all_members() {
 }
 
 #[test]
-fn who_is_told_to_form_a_cluster_does_so_once_the_one_that_it_reaches_in_part_is_gone() {
+fn formation_command_succeeds_once_partly_reachable_cluster_is_gone() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.partition(&[4], &[3]);
     sim.start(4, &[9]);
@@ -426,7 +426,7 @@ fn without_first_seed() -> Simulation {
 }
 
 #[test]
-fn who_waits_for_a_first_seed_that_is_gone_can_be_told_to_form_a_cluster() {
+fn formation_command_forms_cluster_without_first_seed() {
     let mut sim = without_first_seed();
     sim.join(2, &[2]).unwrap();
     sim.run(20);
@@ -440,7 +440,7 @@ fn who_waits_for_a_first_seed_that_is_gone_can_be_told_to_form_a_cluster() {
 }
 
 #[test]
-fn who_is_told_to_form_a_cluster_joins_the_one_that_its_seeds_are_in() {
+fn formation_command_joins_existing_cluster_of_seeds() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.partition(&[3], &[1, 2]);
     sim.start(3, &[1, 2]);
@@ -453,7 +453,7 @@ fn who_is_told_to_form_a_cluster_joins_the_one_that_its_seeds_are_in() {
 }
 
 #[test]
-fn a_first_seed_that_has_heard_of_a_cluster_can_be_told_that_it_is_gone() {
+fn formation_command_overrides_recently_seen_cluster() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.crash(1);
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Welcome { .. }));
@@ -467,7 +467,7 @@ fn a_first_seed_that_has_heard_of_a_cluster_can_be_told_that_it_is_gone() {
 }
 
 #[test]
-fn a_mistyped_seed_costs_nothing_and_is_corrected_by_the_next_order() {
+fn mistyped_seed_is_harmless_and_replaced_by_next_command() {
     let mut sim = without_first_seed();
     sim.partition(&[2], &[3, 4]);
     sim.join(3, &[9]).unwrap();
@@ -493,7 +493,7 @@ fn a_mistyped_seed_costs_nothing_and_is_corrected_by_the_next_order() {
 }
 
 #[test]
-fn former_members_that_are_told_of_a_wrong_seed_still_wait_for_each_other() {
+fn former_members_reform_cluster_despite_wrong_seed_command() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let cluster = sim.nodes[&1].cluster().unwrap();
     (1..=5).for_each(|n| sim.crash(n));
@@ -508,7 +508,7 @@ fn former_members_that_are_told_of_a_wrong_seed_still_wait_for_each_other() {
 }
 
 #[test]
-fn who_has_left_and_is_started_again_does_not_count_one_that_was_just_downed() {
+fn restarted_leaver_does_not_count_recently_downed_member() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let cluster = sim.nodes[&1].cluster().unwrap();
     sim.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
@@ -526,7 +526,7 @@ fn who_has_left_and_is_started_again_does_not_count_one_that_was_just_downed() {
 }
 
 #[test]
-fn a_member_that_is_told_of_a_wrong_seed_still_asks_its_own() {
+fn member_keeps_probing_configured_seeds_after_wrong_seed_command() {
     let mut sim = Simulation::new();
     sim.partition(&[1], &[2]);
     sim.start(1, &[1, 2]);
@@ -542,7 +542,7 @@ fn a_member_that_is_told_of_a_wrong_seed_still_asks_its_own() {
 }
 
 #[test]
-fn a_process_that_slept_does_not_end_the_cluster_that_was_formed_in_place_of_its_own() {
+fn resumed_node_does_not_dissolve_replacement_cluster() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.paused.insert(5);
     for n in 1..=4 {
@@ -570,7 +570,7 @@ fn a_process_that_slept_does_not_end_the_cluster_that_was_formed_in_place_of_its
 }
 
 #[test]
-fn who_remembers_an_older_cluster_forms_none_with_those_that_have_lost_in_a_later_one() {
+fn stale_members_file_does_not_count_losers_of_later_partition() {
     for (crashed, losers) in [(&[5][..], &[3, 4][..]), (&[4, 5], &[3])] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let cluster = sim.nodes[&1].cluster().unwrap();
@@ -598,7 +598,7 @@ fn who_remembers_an_older_cluster_forms_none_with_those_that_have_lost_in_a_late
 }
 
 #[test]
-fn an_order_to_form_a_cluster_is_spent_once_a_member_would_let_the_node_in() {
+fn formation_command_is_consumed_by_admission_offer() {
     for was_member in [true, false] {
         let mut sim = Simulation::formed(if was_member { &[1, 2, 3, 4] } else { &[1, 2, 3] });
         sim.partition(&[4], &[1, 2, 3]);
@@ -620,7 +620,7 @@ fn an_order_to_form_a_cluster_is_spent_once_a_member_would_let_the_node_in() {
 }
 
 #[test]
-fn an_order_to_form_a_cluster_ends_with_the_next_order_and_with_the_incarnation() {
+fn formation_command_is_cancelled_by_next_command_or_rejoin() {
     for is_quarantined in [false, true] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         sim.partition(&[1], &[2, 3, 4, 5]);
@@ -636,7 +636,7 @@ fn an_order_to_form_a_cluster_ends_with_the_next_order_and_with_the_incarnation(
 }
 
 #[test]
-fn who_was_declared_dead_does_not_count_one_that_remembers_the_cluster_without_it() {
+fn downed_node_does_not_count_peer_whose_members_file_omits_it() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let cluster = sim.nodes[&1].cluster().unwrap();
     sim.partition(&[1, 2, 3], &[4, 5]);
@@ -656,7 +656,7 @@ fn who_was_declared_dead_does_not_count_one_that_remembers_the_cluster_without_i
 }
 
 #[test]
-fn who_was_stopped_counts_those_that_were_stopped_after_it() {
+fn stopped_node_counts_members_that_stopped_later() {
     let mut sim = Simulation::new();
     for n in [3, 4, 5] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
@@ -669,7 +669,7 @@ fn who_was_stopped_counts_those_that_were_stopped_after_it() {
 }
 
 #[test]
-fn members_that_could_not_finish_leaving_count_for_who_forms_a_cluster_again() {
+fn unfinished_leavers_count_toward_replacement_cluster() {
     for (deadline, pause) in [(2, 0), (2, 1), (7, 0), (7, 2)] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let cluster = sim.nodes[&1].cluster().unwrap();
@@ -703,7 +703,7 @@ fn members_that_could_not_finish_leaving_count_for_who_forms_a_cluster_again() {
 }
 
 #[test]
-fn former_members_wait_a_moment_for_a_seed_that_was_none_of_them() {
+fn former_members_briefly_wait_for_seed_outside_former_cluster() {
     let mut sim = Simulation::formed(&[1, 2]);
     let cluster = sim.nodes[&1].cluster().unwrap();
     (1..=2).for_each(|n| sim.crash(n));
@@ -722,7 +722,7 @@ fn former_members_wait_a_moment_for_a_seed_that_was_none_of_them() {
 }
 
 #[test]
-fn nodes_that_were_stopped_one_after_the_other_form_one_cluster_whoever_answers_first() {
+fn sequentially_stopped_nodes_form_one_cluster_in_any_reply_order() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let cluster = sim.nodes[&1].cluster().unwrap();
     (1..=3).for_each(|n| sim.crash(n));
@@ -740,7 +740,7 @@ fn nodes_that_were_stopped_one_after_the_other_form_one_cluster_whoever_answers_
 }
 
 #[test]
-fn a_first_seed_that_has_stood_still_asks_again_before_it_forms_a_cluster() {
+fn paused_first_seed_retries_seeds_before_forming() {
     let mut sim = Simulation::formed(&[2, 3]);
     sim.partition(&[1], &[2, 3]);
     sim.start(1, &[1, 2]);
@@ -752,7 +752,7 @@ fn a_first_seed_that_has_stood_still_asks_again_before_it_forms_a_cluster() {
 }
 
 #[test]
-fn a_first_seed_whose_time_is_moved_in_one_step_forms_a_cluster() {
+fn first_seed_forms_cluster_when_time_advances_in_one_step() {
     let mut sim = Simulation::formed(&[3]);
     sim.start(1, &[1, 2]);
     let later = sim.now + std::time::Duration::from_secs(60);

@@ -101,7 +101,7 @@ impl FaultInjector {
 }
 
 #[test]
-fn whatever_happens_those_left_agree() {
+fn survivors_converge_after_random_faults() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = number("FIRST_SEED").unwrap_or(0);
     for seed in first..first + number("SEEDS").unwrap_or(30) {

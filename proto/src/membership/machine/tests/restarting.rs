@@ -75,7 +75,7 @@ pub(super) fn rejoin_due_nodes(sim: &mut Simulation, except: u16) {
 }
 
 #[test]
-fn one_node_that_is_started_again_makes_no_second_cluster() {
+fn single_restart_during_partition_creates_no_second_cluster() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     let split_seeds: Vec<_> =
         (0..seeds.unwrap_or(SEEDS)).filter(|seed| run_scenario(*seed).len() > 1).collect();
@@ -116,7 +116,7 @@ fn crash_loop_on_changing_ports_does_not_delay_downing() {
 }
 
 #[test]
-fn who_is_enough_by_its_file_forms_no_cluster_beside_one_that_refuses_it() {
+fn members_file_majority_does_not_override_refusal() {
     for has_auth_failure in [true, false] {
         let mut sim = Simulation::formed(&[2]);
         let (file, cluster) = (seeds(&[1, 2]), sim.nodes[&2].cluster().unwrap());
@@ -158,7 +158,7 @@ fn start_with_members_file(
 }
 
 #[test]
-fn after_a_power_cut_one_node_with_other_settings_keeps_nobody_out() {
+fn one_incompatible_node_does_not_block_formation_after_outage() {
     let (mut sim, all) = (Simulation::new(), &[1, 2, 3][..]);
     start_with_members_file(&mut sim, 1, (all, all), true);
     start_with_members_file(&mut sim, 2, (all, all), false);
@@ -173,7 +173,7 @@ fn after_a_power_cut_one_node_with_other_settings_keeps_nobody_out() {
 }
 
 #[test]
-fn nodes_with_different_strategies_do_not_each_go_by_their_own() {
+fn nodes_with_different_strategies_form_only_one_cluster() {
     let (mut sim, all) = (Simulation::new(), &[1, 2, 3, 4, 5][..]);
     for node in [1, 2] {
         sim.launch(node, settings(), Profile::default(), Box::new(KeepOldest::new(Alone::Keep)));
@@ -190,7 +190,7 @@ fn nodes_with_different_strategies_do_not_each_go_by_their_own() {
 }
 
 #[test]
-fn those_that_a_cluster_has_kept_waiting_take_turns_when_it_has_ended() {
+fn refused_nodes_form_one_cluster_after_refusing_cluster_ends() {
     let (mut sim, all) = (Simulation::formed(&[1]), &[1, 2, 3, 4, 5][..]);
     sim.partition(&[1], &all[1..]);
     (2..=5).for_each(|node| start_with_members_file(&mut sim, node, (&[2], all), true));
@@ -204,7 +204,7 @@ fn those_that_a_cluster_has_kept_waiting_take_turns_when_it_has_ended() {
 }
 
 #[test]
-fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
+fn node_with_newer_members_file_has_time_to_find_cluster() {
     let mut sim = Simulation::formed(&[3]);
     sim.partition(&[3], &[1, 2]);
     start_with_members_file(&mut sim, 2, (&[1, 2], &[2, 3]), false);
@@ -217,7 +217,7 @@ fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
 }
 
 #[test]
-fn who_waits_for_former_members_says_how_many_are_missing() {
+fn rejoining_node_reports_number_of_missing_members() {
     let (mut sim, all) = (Simulation::new(), &[1, 2, 3, 4, 5, 6, 7][..]);
     let mut start_and_explain = |n: u16| {
         start_with_members_file(&mut sim, n, (all, all), false);
@@ -233,7 +233,7 @@ fn who_waits_for_former_members_says_how_many_are_missing() {
 }
 
 #[test]
-fn a_first_seed_names_the_settings_of_a_former_member_that_keeps_it_waiting() {
+fn first_seed_reports_settings_of_blocking_former_member() {
     let (mut sim, all) = (Simulation::new(), &[1, 2][..]);
     start_with_members_file(&mut sim, 2, (all, all), true);
     sim.start(1, all);
@@ -247,7 +247,7 @@ fn a_first_seed_names_the_settings_of_a_former_member_that_keeps_it_waiting() {
 }
 
 #[test]
-fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
+fn incompatible_node_without_members_file_is_not_counted() {
     let (mut sim, all) = (Simulation::new(), &[1, 2, 3][..]);
     start_with_members_file(&mut sim, 1, (all, all), true);
     sim.start(2, all);
@@ -267,7 +267,7 @@ fn awaited(sim: &Simulation, node: u16) -> Option<Address> {
 }
 
 #[test]
-fn singletons_wait_until_those_have_joined_on_whom_a_new_cluster_has_counted() {
+fn singletons_wait_until_counted_nodes_join_replacement_cluster() {
     let (mut sim, all) = (Simulation::new(), &[1, 2][..]);
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Join { .. }));
     [2, 1].into_iter().for_each(|node| start_with_members_file(&mut sim, node, (all, all), false));
@@ -277,7 +277,7 @@ fn singletons_wait_until_those_have_joined_on_whom_a_new_cluster_has_counted() {
 }
 
 #[test]
-fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_it() {
+fn singletons_on_surviving_newcomer_wait_for_other_newcomers() {
     let mut sim = Simulation::formed(&[1]);
     sim.start(2, &[1, 2, 3]);
     let first = sim.nodes[&1].own().clone();
@@ -288,7 +288,7 @@ fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_
 }
 
 #[test]
-fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
+fn resumed_node_logs_self_down_when_peer_was_replaced() {
     let mut sim = Simulation::formed(&[1, 2]);
     let other = sim.nodes[&2].own().clone();
     // Node 1 receives a reply from before its pause only after its first heartbeat round.
@@ -313,7 +313,7 @@ fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
 }
 
 #[test]
-fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since() {
+fn resumed_node_survives_replaced_member_only_after_reply() {
     for is_answered in [false, true] {
         let mut sim = Simulation::formed(&[1, 2]);
         let other = sim.nodes[&2].own().clone();
@@ -352,7 +352,7 @@ fn paused_node_does_not_take_a_newcomer_as_proof_of_membership() {
 }
 
 #[test]
-fn who_has_slept_lets_newcomers_in_once_it_is_answered() {
+fn resumed_node_admits_newcomers_after_heartbeat_reply() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.paused.extend([1, 2]);
     sim.run(40);
@@ -365,7 +365,7 @@ fn who_has_slept_lets_newcomers_in_once_it_is_answered() {
 }
 
 #[test]
-fn two_that_have_slept_together_are_no_proof_to_each_other() {
+fn nodes_paused_together_do_not_confirm_each_others_membership() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let other = sim.nodes[&3].own().clone();
     sim.paused.extend([1, 2]);
@@ -393,7 +393,7 @@ fn pause_then_crash_others(
 }
 
 #[test]
-fn who_has_slept_does_not_go_on_because_another_sleeper_has_found_the_rest_replaced() {
+fn resumed_node_distrusts_replacements_seen_by_other_paused_node() {
     // The first node to resume is either in the same data centre, or alone in its own data centre
     // and therefore never suspects its own removal.
     for (first, gap) in [1, 6].into_iter().flat_map(|n| (0..=8).map(move |gap| (n, gap))) {
@@ -430,7 +430,7 @@ fn who_has_slept_does_not_go_on_because_another_sleeper_has_found_the_rest_repla
 }
 
 #[test]
-fn most_members_go_on_after_their_sleep_though_one_hears_of_a_restart_before_it_is_answered() {
+fn paused_majority_survives_restart_seen_before_heartbeat_replies() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let other = sim.nodes[&5].own().clone();
     sim.paused.extend(1..=4);
@@ -446,7 +446,7 @@ fn most_members_go_on_after_their_sleep_though_one_hears_of_a_restart_before_it_
 }
 
 #[test]
-fn newcomers_that_have_slept_with_a_member_are_no_proof_to_it() {
+fn paused_newcomers_do_not_confirm_membership_of_paused_member() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     (4..=5).for_each(|n| sim.start(n, &[1]));
     assert_eq!(sim.status(5, 1), Some(MemberStatus::Joining));
@@ -458,7 +458,7 @@ fn newcomers_that_have_slept_with_a_member_are_no_proof_to_it() {
 }
 
 #[test]
-fn no_cluster_gives_itself_up_for_what_a_sleeper_remembers() {
+fn cluster_does_not_merge_into_stale_cluster_of_resumed_node() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.paused.insert(1);
     (2..=3).for_each(|n| sim.crash(n));
@@ -471,7 +471,7 @@ fn no_cluster_gives_itself_up_for_what_a_sleeper_remembers() {
 }
 
 #[test]
-fn most_of_a_data_centre_go_on_after_their_sleep_whoever_is_found_first() {
+fn paused_majority_of_centre_survives_in_any_detection_order() {
     for remote in [&[][..], &[4, 5, 6]] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         let moon = Profile::default().with_data_centre("moon".parse().unwrap());
@@ -490,7 +490,7 @@ fn most_of_a_data_centre_go_on_after_their_sleep_whoever_is_found_first() {
 }
 
 #[test]
-fn a_quorum_of_the_former_members_comes_together_although_each_has_declared_itself_dead() {
+fn quorum_of_self_downed_members_forms_replacement_cluster() {
     for (survivors, is_enough) in [(&[1, 2, 3][..], true), (&[1, 2], false)] {
         let mut sim = Simulation::new();
         for n in 1..=5 {
@@ -524,7 +524,7 @@ fn a_quorum_of_the_former_members_comes_together_although_each_has_declared_itse
 }
 
 #[test]
-fn a_restart_late_in_a_partial_partition_only_puts_the_decision_off() {
+fn late_restart_in_partial_partition_only_delays_decision() {
     for after in 3..=13 {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         sim.partition(&[1, 2], &[3, 4]);

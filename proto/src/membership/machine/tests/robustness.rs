@@ -9,7 +9,7 @@ use super::{
 use crate::membership::settings::Islands;
 
 #[test]
-fn quarantine_by_a_stranger_is_ignored() {
+fn quarantine_by_non_member_is_ignored() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.with(2, |node, now| node.handle_quarantined_by(now, &unique(9)));
     sim.run(3);
@@ -17,7 +17,7 @@ fn quarantine_by_a_stranger_is_ignored() {
 }
 
 #[test]
-fn a_node_let_in_here_that_has_formed_a_cluster_elsewhere_is_removed() {
+fn admitted_node_that_formed_another_cluster_is_removed() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Welcome { .. }));
     sim.start(3, &[2]);
@@ -41,7 +41,7 @@ fn a_node_let_in_here_that_has_formed_a_cluster_elsewhere_is_removed() {
 }
 
 #[test]
-fn two_clusters_that_are_kept_apart_report_each_other() {
+fn clusters_kept_apart_report_each_other() {
     let mut sim = Simulation::new();
     sim.partition(&[1], &[2]);
     let apart = ClusterSettings { islands: Islands::KeepApart, ..settings() };
@@ -62,7 +62,7 @@ fn two_clusters_that_are_kept_apart_report_each_other() {
 }
 
 #[test]
-fn two_clusters_with_other_settings_stay_apart_and_say_why() {
+fn incompatible_clusters_stay_apart_and_report_reason() {
     let mut sim = Simulation::new();
     sim.partition(&[1, 3], &[2]);
     let mut other = settings();
@@ -86,7 +86,7 @@ fn two_clusters_with_other_settings_stay_apart_and_say_why() {
 }
 
 #[test]
-fn a_late_question_of_a_joiner_with_other_settings_moves_no_cluster() {
+fn late_init_join_with_incompatible_settings_causes_no_merge() {
     let mut sim = Simulation::new();
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -106,7 +106,7 @@ fn a_late_question_of_a_joiner_with_other_settings_moves_no_cluster() {
 }
 
 #[test]
-fn strangers_are_counted_and_not_believed() {
+fn gossip_from_non_members_is_refused_and_counted() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let other = Simulation::formed(&[4, 5]);
     let non_member = other.nodes[&4].own().clone();
@@ -140,7 +140,7 @@ fn strangers_are_counted_and_not_believed() {
 }
 
 #[test]
-fn news_of_a_machine_without_a_shell_is_bounded() {
+fn output_queues_are_bounded_when_never_polled() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let machine = sim.nodes.get_mut(&1).unwrap();
     let now = sim.now;

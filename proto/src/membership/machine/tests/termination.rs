@@ -8,7 +8,7 @@ use crate::address::{Uid, UniqueAddress};
 use crate::membership::member::Member;
 
 #[test]
-fn a_member_leaves_without_any_downing() {
+fn member_leaves_without_being_downed() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.events.values_mut().for_each(Vec::clear);
     sim.with(2, |node, now| node.handle_leave(now, &address(3))).unwrap();
@@ -24,7 +24,7 @@ fn a_member_leaves_without_any_downing() {
 }
 
 #[test]
-fn who_has_left_cannot_be_declared_dead_and_who_is_held_up_can() {
+fn exiting_member_can_be_downed_only_before_handoff_ends() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4]);
     for n in [3, 4] {
         sim.with(n, |node, now| node.handle_leave(now, &address(n))).unwrap();
@@ -39,7 +39,7 @@ fn who_has_left_cannot_be_declared_dead_and_who_is_held_up_can() {
 }
 
 #[test]
-fn the_leader_leaves_and_the_next_one_takes_over() {
+fn next_leader_takes_over_when_leader_leaves() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
     sim.run(4);
@@ -49,7 +49,7 @@ fn the_leader_leaves_and_the_next_one_takes_over() {
 }
 
 #[test]
-fn who_goes_waits_until_another_has_heard_of_it() {
+fn exiting_node_waits_until_its_exit_is_seen() {
     let mut sim = exiting_leader();
     sim.partition(&[1], &[2, 4]);
     sim.with(1, |node, now| node.handle_exit_done(now));
@@ -63,7 +63,7 @@ fn who_goes_waits_until_another_has_heard_of_it() {
 }
 
 #[test]
-fn who_goes_does_not_wait_for_ever() {
+fn exiting_node_stops_after_timeout_if_exit_is_unseen() {
     let mut sim = exiting_leader();
     sim.partition(&[1], &[2, 4]);
     sim.with(1, |node, now| node.handle_exit_done(now));
@@ -72,7 +72,7 @@ fn who_goes_does_not_wait_for_ever() {
 }
 
 #[test]
-fn who_leads_next_gives_no_place_in_the_order_of_age_a_second_time() {
+fn next_leader_does_not_reuse_up_number() {
     let mut sim = exiting_leader();
     sim.partition(&[1], &[2]);
     sim.gossip_blocked = Some([2, 4]);
@@ -105,7 +105,7 @@ fn exiting_leader() -> Simulation {
 }
 
 #[test]
-fn a_member_that_dies_while_it_leaves_is_removed() {
+fn member_crashing_while_exiting_is_removed_without_downing() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
     sim.run(4);
@@ -117,7 +117,7 @@ fn a_member_that_dies_while_it_leaves_is_removed() {
 }
 
 #[test]
-fn the_last_member_leaves() {
+fn last_member_can_leave() {
     let mut sim = Simulation::formed(&[1]);
     sim.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
     sim.run(3);
@@ -127,7 +127,7 @@ fn the_last_member_leaves() {
 }
 
 #[test]
-fn the_minority_of_a_partition_stops_and_the_majority_goes_on() {
+fn partition_downs_minority_and_keeps_majority() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     sim.partition(&[1, 2], &[3, 4, 5]);
     sim.run(40);
@@ -139,7 +139,7 @@ fn the_minority_of_a_partition_stops_and_the_majority_goes_on() {
 }
 
 #[test]
-fn a_user_downs_a_member_that_lives_and_it_stops() {
+fn manually_downed_member_stops() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.with(2, |node, now| node.handle_down(now, &address(3))).unwrap();
     sim.run(1);
@@ -171,7 +171,7 @@ fn partitioned_exiting_majority() -> Simulation {
 }
 
 #[test]
-fn most_members_that_leave_wait_out_a_short_cut_for_those_that_stay() {
+fn exiting_majority_waits_out_short_partition() {
     let mut sim = partitioned_exiting_majority();
     sim.run(7);
     // The nodes must stay `Exiting`, because their processes would end with their memberships.
@@ -185,14 +185,14 @@ fn most_members_that_leave_wait_out_a_short_cut_for_those_that_stay() {
 }
 
 #[test]
-fn most_members_that_leave_do_not_wait_for_a_long_cut_to_end() {
+fn exiting_majority_stops_during_long_partition() {
     let mut sim = partitioned_exiting_majority();
     sim.run(25);
     assert!([1, 2, 3].iter().all(|n| matches!(sim.phase(*n), Phase::Stopped(_))));
 }
 
 #[test]
-fn a_leaver_that_hears_of_its_removal_by_a_quarantine_was_not_declared_dead() {
+fn quarantined_exiting_node_stops_as_removed() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
     sim.run(4);
@@ -205,7 +205,7 @@ fn a_leaver_that_hears_of_its_removal_by_a_quarantine_was_not_declared_dead() {
 }
 
 #[test]
-fn a_quarantined_node_downs_itself_and_is_down_everywhere() {
+fn quarantined_node_downs_itself_and_informs_members() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let by = sim.nodes[&1].own().clone();
     sim.with(3, |node, now| node.handle_quarantined_by(now, &by));
@@ -216,7 +216,7 @@ fn a_quarantined_node_downs_itself_and_is_down_everywhere() {
 }
 
 #[test]
-fn a_joiner_that_gave_up_unheard_is_removed_although_its_links_are_busy() {
+fn joiner_whose_leave_was_lost_is_removed_despite_other_traffic() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Welcome { .. }));
     sim.start(3, &[1, 2]);
@@ -232,7 +232,7 @@ fn a_joiner_that_gave_up_unheard_is_removed_although_its_links_are_busy() {
 }
 
 #[test]
-fn a_stopped_node_does_not_pass_for_alive_by_other_traffic() {
+fn stopped_node_is_removed_despite_other_traffic() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     // Node 3 downs itself while partitioned, so no other member learns of the downing.
     sim.partition(&[3], &[1, 2]);
@@ -248,7 +248,7 @@ fn a_stopped_node_does_not_pass_for_alive_by_other_traffic() {
 }
 
 #[test]
-fn a_process_paused_until_it_was_removed_stops_when_it_goes_on() {
+fn node_removed_during_pause_stops_on_resume() {
     for others in [&[2_u16, 3][..], &[2, 3, 4, 5]] {
         let mut sim = Simulation::formed(&[&[1][..], others].concat());
         sim.paused.insert(1);
@@ -263,7 +263,7 @@ fn a_process_paused_until_it_was_removed_stops_when_it_goes_on() {
 }
 
 #[test]
-fn who_has_left_and_lives_on_helps_no_minority_to_form_a_cluster() {
+fn node_that_left_does_not_help_minority_form_cluster() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.partition(&[1], &[2, 3]);
     sim.run(60);
@@ -281,7 +281,7 @@ fn who_has_left_and_lives_on_helps_no_minority_to_form_a_cluster() {
 }
 
 #[test]
-fn the_last_of_all_that_leave_waits_for_none_that_said_goodbye() {
+fn last_leaver_does_not_wait_for_members_that_said_goodbye() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     for n in 1..=3 {
         sim.with(n, |node, now| node.handle_leave(now, &address(n))).unwrap();
@@ -309,7 +309,7 @@ fn the_last_of_all_that_leave_waits_for_none_that_said_goodbye() {
 }
 
 #[test]
-fn who_declares_a_member_dead_is_told_if_that_tips_the_sides() {
+fn manual_down_warns_if_it_changes_surviving_side() {
     for (by, dead, changes_outcome) in [(1, 3, true), (3, 1, false)] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         sim.partition(&[1, 2], &[3, 4, 5]);
@@ -334,7 +334,7 @@ fn who_declares_a_member_dead_is_told_if_that_tips_the_sides() {
 }
 
 #[test]
-fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
+fn takeover_does_not_wait_for_member_that_saw_its_downing() {
     for is_partitioned in [false, true] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         if is_partitioned {
@@ -347,7 +347,7 @@ fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
 }
 
 #[test]
-fn each_who_is_told_to_declare_a_member_dead_waits_for_it_and_says_so() {
+fn each_node_given_down_command_waits_and_warns() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     // No member is removed until node 4 has seen the downing.
     sim.partition(&[1, 2, 3], &[4, 5]);
@@ -369,7 +369,7 @@ fn each_who_is_told_to_declare_a_member_dead_waits_for_it_and_says_so() {
 }
 
 #[test]
-fn a_leaver_that_is_removed_since_it_is_cut_off_has_its_time_whether_it_has_led_or_not() {
+fn takeover_waits_for_leaver_removed_during_partition() {
     for (leaver, others) in [(1, [2, 3]), (3, [1, 2])] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         sim.with(leaver, |node, now| node.handle_leave(now, &address(leaver))).unwrap();
@@ -382,7 +382,7 @@ fn a_leaver_that_is_removed_since_it_is_cut_off_has_its_time_whether_it_has_led_
 }
 
 #[test]
-fn nobody_waits_for_a_member_that_has_said_goodbye_or_was_started_again() {
+fn takeover_wait_ends_on_goodbye_or_restart() {
     for sends_goodbye in [true, false] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         let dead = sim.nodes[&3].own().clone();
