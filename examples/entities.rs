@@ -112,7 +112,8 @@ async fn run_game() -> Result<(), Failure> {
 
 /// Waits until the heroes are spread across exactly `processes` processes.
 async fn wait_for_hosts(processes: usize, heroes: &[EntityRef]) {
-    while heroes.iter().filter_map(EntityRef::home).collect::<BTreeSet<_>>().len() != processes {
+    while heroes.iter().filter_map(EntityRef::location).collect::<BTreeSet<_>>().len() != processes
+    {
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -39,6 +39,7 @@ pub trait Lease: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// Returns `LeaseError` if the backend fails or does not answer. The lease may have been
     /// acquired nevertheless.
+    #[doc(alias = "acquire")]
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError>;
 
     /// Releases the lease `name`, if `holder` holds the lease.
@@ -46,6 +47,7 @@ pub trait Lease: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// Returns `LeaseError` if the backend fails or does not answer. The lease may have been
     /// released nevertheless, and otherwise ends at its expiry.
+    #[doc(alias = "release")]
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError>;
 
     /// Returns an identifier of the backend, which must not depend on how the backend is reached.

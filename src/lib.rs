@@ -116,6 +116,7 @@ macro_rules! debug_by {
 pub mod adapter;
 #[cfg(feature = "admin")]
 pub mod admin;
+mod deprecated;
 mod files;
 #[cfg(any(feature = "entities", feature = "store"))]
 mod format;
@@ -143,7 +144,9 @@ pub use tellwire_proto::remote_messages;
 pub use tellwire_proto::{
     address, codec, diagnostic, event, lane, membership, path, settings, wire,
 };
-use tellwire_proto::{association, backoff, compat, frame, hash, knob, link_error, secret, trace};
+use tellwire_proto::{
+    association, backoff, compat, config, frame, hash, link_error, secret, trace,
+};
 
 pub use address::{Address, Endpoint, Uid, UniqueAddress};
 pub use association::AssociationState;

@@ -142,7 +142,7 @@ async fn check_failing_record(ada: &Node, path: &ActorPath) {
     let jobs = ada.journal::<Count>("counts", &Store::in_memory()).unwrap();
     jobs.append(&Count { at_most: 0 }).await.unwrap();
     let follower = jobs.follow(&ada.resolve(path).unwrap()).start().unwrap();
-    wait_until(|| follower.trouble().is_some_and(|error| error.ends_with("20000 are too many")))
+    wait_until(|| follower.last_error().is_some_and(|error| error.ends_with("20000 are too many")))
         .await;
     assert_eq!(follower.confirmed(), 0);
     follower.stop();

@@ -31,7 +31,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("files", 0),
     ("path", 0),
     ("hash", 0),
-    ("knob", 0),
+    ("config", 0),
     ("lane", 0),
     ("link_error", 0),
     ("settings", 0),
@@ -57,6 +57,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("admin", 6),
     ("testkit", 6),
     ("fuzzing", 6),
+    ("deprecated", 7),
     ("bin", 7),
 ];
 

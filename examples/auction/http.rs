@@ -29,7 +29,7 @@ async fn ask(node: &Node, item: &str, command: Command) -> Response {
     let entity = node.entity("auction", item);
     match entity.ask(&command, Duration::from_secs(10)).await {
         Ok(Auction { winner, price }) => {
-            let host = entity.home().map(|address| address.to_string());
+            let host = entity.location().map(|address| address.to_string());
             (StatusCode::OK, Json(json!({ "host": host, "price": price, "winner": winner })))
         }
         Err(error) => {

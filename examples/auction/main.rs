@@ -35,7 +35,7 @@ async fn main() -> Result<ShutdownReport, Box<dyn Error>> {
     let node = Node::builder("Auction").from_env("AUCTION")?.start().await?;
     if let Some(store) = &store {
         node.entities_with("auction", Auction::default(), auction::handle)
-            .kept_in(store)
+            .persist_in(store)
             .start()?;
     }
 

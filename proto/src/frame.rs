@@ -322,7 +322,7 @@ pub fn append_key(key: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
 /// Returns the reply formats that the original caller accepts, separated by spaces.
 pub fn reply_formats(extensions: Extensions<'_>) -> Option<&str> {
     let formats = extensions.get(EXT_REPLY_FORMATS)?;
-    std::str::from_utf8(formats).ok().filter(|text| text.len() <= LONGEST_REPLY_FORMATS)
+    std::str::from_utf8(formats).ok().filter(|text| text.len() <= MAX_REPLY_FORMATS_BYTES)
 }
 
 /// Appends the header extension with the accepted reply formats.
@@ -334,7 +334,11 @@ pub fn append_reply_formats(formats: &str, records: &mut Vec<u8>) -> Result<(), 
 }
 
 /// The maximum length of the list of reply formats, in bytes.
-pub const LONGEST_REPLY_FORMATS: usize = 128;
+pub const MAX_REPLY_FORMATS_BYTES: usize = 128;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `MAX_REPLY_FORMATS_BYTES`")]
+pub const LONGEST_REPLY_FORMATS: usize = MAX_REPLY_FORMATS_BYTES;
 
 /// Header extension of an ask: the remaining timeout in milliseconds, as a big-endian u32.
 const EXT_DEADLINE: u8 = 1;

@@ -44,7 +44,7 @@ pub mod frame;
 pub mod hash;
 #[expect(clippy::missing_errors_doc, reason = "those of the format")]
 #[macro_use]
-pub mod knob;
+pub mod config;
 pub mod lane;
 pub mod link_error;
 pub mod membership;
@@ -57,3 +57,12 @@ pub mod trace;
 pub mod wire;
 
 pub use codec::macros::private as __private;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `config`")]
+pub mod knob {
+    pub use crate::config::{
+        Nested, Plain, Read, SettingsGroup as Knobs, Size, Time, TimeOrNever,
+        ValueFormat as Spelling, Written, distance, time_within, unknown,
+    };
+}

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use pyo3::prelude::*;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
-use tellwire::service::group::{AnyError, AskAnyError, GroupError, NotAllTold};
+use tellwire::service::group::{RouteError, RouteAskError, GroupError, BroadcastError};
 
 /// An error that can be converted to a Python exception.
 #[derive(Debug, Clone)]
@@ -90,26 +90,26 @@ impl From<AskError> for Failure {
     }
 }
 
-impl From<AnyError> for Failure {
-    fn from(why: AnyError) -> Self {
+impl From<RouteError> for Failure {
+    fn from(why: RouteError) -> Self {
         match why {
-            AnyError::Tell(why) => why.into(),
-            AnyError::NoHost { .. } => Self::new("NoHost", why),
-            AnyError::Key { .. } => Self::new("ResolveError", why),
+            RouteError::Tell(why) => why.into(),
+            RouteError::NoHost { .. } => Self::new("NoHost", why),
+            RouteError::Key { .. } => Self::new("ResolveError", why),
             why => Self::new("EmptyGroup", why),
         }
     }
 }
 
-impl From<AskAnyError> for Failure {
-    fn from(why: AskAnyError) -> Self {
+impl From<RouteAskError> for Failure {
+    fn from(why: RouteAskError) -> Self {
         match why {
-            AskAnyError::Ask(why) => why.into(),
-            AskAnyError::NoHost { .. } => Self::new("NoHost", why),
-            AskAnyError::NoHome { .. } => {
+            RouteAskError::Ask(why) => why.into(),
+            RouteAskError::NoHost { .. } => Self::new("NoHost", why),
+            RouteAskError::NoHome { .. } => {
                 Self { reason: "no_home".to_owned(), ..Self::new("Unreached", why) }
             }
-            AskAnyError::Key { .. } => Self::new("ResolveError", why),
+            RouteAskError::Key { .. } => Self::new("ResolveError", why),
             why => Self::new("EmptyGroup", why),
         }
     }
@@ -128,7 +128,7 @@ macro_rules! failures {
 failures! {
     "StartError": StartError;
     "ResolveError": ResolveError, tellwire::path::PathError;
-    "TellError": NotAllTold;
+    "TellError": BroadcastError;
     "Error": RegisterError, GroupError;
 }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::buffer::EntryBuffer;
 use super::query::PATH;
-use super::recording::{MessageKind, RecordedMessage, Way};
+use super::recording::{Direction, MessageKind, RecordedMessage};
 use crate::address::Address;
 use crate::association::control::ControlPdu;
 use crate::frame::ClusterFrame;
@@ -186,7 +186,7 @@ impl Recorder {
         if ask.is_some_and(|ask| self.is_admin_query(ask, message.target.as_deref())) {
             return;
         }
-        message.way = if tapped.is_outbound { Way::Sent } else { Way::Received };
+        message.way = if tapped.is_outbound { Direction::Sent } else { Direction::Received };
         let has_payload = has_payload && message.kind != MessageKind::Failure;
         self.add(message, payload, has_payload);
     }

@@ -8,7 +8,7 @@ use super::compat::{self, AdminErrorKind};
 use super::query::{Cursor, Query, QueryRequest, admin_path, describe_json_error};
 use super::recording::Recording;
 use super::report::{
-    AsideReport, Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, Recent,
+    Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, ParkedReport, Recent,
 };
 use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
@@ -229,7 +229,7 @@ impl Admin {
     /// # Errors
     /// Returns [`AdminError::Refused`] if no node hosts entities of this kind, or another
     /// `AdminError` if the query fails.
-    pub async fn home(&self, kind: &str, key: &str) -> Result<Option<String>, AdminError> {
+    pub async fn location(&self, kind: &str, key: &str) -> Result<Option<String>, AdminError> {
         self.ask(&Query::Home { kind: kind.to_owned(), key: key.to_owned() }).await
     }
 
@@ -288,7 +288,7 @@ impl Admin {
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
-    pub async fn set_aside(&self) -> Result<Vec<AsideReport>, AdminError> {
+    pub async fn parked(&self) -> Result<Vec<ParkedReport>, AdminError> {
         self.ask(&Query::SetAside).await
     }
 
@@ -297,7 +297,7 @@ impl Admin {
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the command fails.
-    pub async fn try_again(&self, journal: &str, number: Option<u64>) -> Result<u64, AdminError> {
+    pub async fn retry(&self, journal: &str, number: Option<u64>) -> Result<u64, AdminError> {
         self.ask(&Query::TryAgain { journal: journal.to_owned(), number }).await
     }
 

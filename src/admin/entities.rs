@@ -4,7 +4,7 @@ use super::report::EntitiesReport;
 use crate::event::OneLine;
 use crate::node::{Node, RemoteRef};
 use crate::service::entity::metrics::{self, KindMetrics};
-use crate::service::group::AnyError;
+use crate::service::group::RouteError;
 
 /// Returns a report for each entity kind that the node hosts or sends to.
 pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
@@ -24,7 +24,7 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
 pub(super) fn location(node: &Node, kind: &str, key: &str) -> Result<Option<String>, String> {
     match metrics::locate(node, kind, key) {
         Ok(owner) => Ok(owner.map(|owner| owner.to_string())),
-        Err(AnyError::NoHost { kind }) => Err(format!(
+        Err(RouteError::NoHost { kind }) => Err(format!(
             "no node runs entities of the kind `{kind}`, as far as this one knows; `tellwire explain` may say why"
         )),
         Err(error) => Err(error.to_string()),
@@ -35,7 +35,7 @@ pub(super) fn location(node: &Node, kind: &str, key: &str) -> Result<Option<Stri
 /// key.
 ///
 /// # Errors
-/// Returns [`AnyError::Key`] if the key is invalid.
-pub fn entity_at(kind: RemoteRef, key: &str) -> Result<RemoteRef, AnyError> {
+/// Returns [`RouteError::Key`] if the key is invalid.
+pub fn entity_at(kind: RemoteRef, key: &str) -> Result<RemoteRef, RouteError> {
     metrics::check_key(key).map(|()| kind.with_key(key.into()))
 }

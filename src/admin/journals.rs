@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::report::{AsideReport, ConsumerReport, JournalReport, StoreReport};
+use super::report::{ConsumerReport, JournalReport, ParkedReport, StoreReport};
 use crate::diagnostic::{Code, Diagnostic};
 use crate::node::Node;
 #[cfg(any(feature = "metrics", feature = "page"))]
@@ -85,11 +85,11 @@ pub(super) fn pending_records(node: &Node) -> Vec<(String, u64)> {
 }
 
 /// Returns the parked records of the followers of this node's journals.
-pub(super) async fn parked(node: &Node) -> Result<Vec<AsideReport>, String> {
+pub(super) async fn parked(node: &Node) -> Result<Vec<ParkedReport>, String> {
     let mut reports = Vec::new();
     for shelf in ParkedRecords::all(node.core()) {
         let records = await_store(node, shelf.records(node.core()), "").await?;
-        reports.extend(records.into_iter().map(|record| AsideReport {
+        reports.extend(records.into_iter().map(|record| ParkedReport {
             journal: shelf.journal.to_string(),
             follower: shelf.follower.to_string(),
             number: record.number,

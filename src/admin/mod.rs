@@ -59,10 +59,12 @@ pub use self::compat::{cause_of, lacks_entity_key, merge_alike, say_once};
 #[doc(hidden)]
 #[cfg(feature = "entities")]
 pub use self::entities::entity_at;
-pub use self::recording::{MessageKind, RecordedMessage, Recording, RecordingHead, Way};
+#[doc(hidden)]
+pub use self::recording::Direction as Way;
+pub use self::recording::{Direction, MessageKind, RecordedMessage, Recording, RecordingHead};
 pub use self::report::{
-    AsideReport, Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport,
-    NodeReport, Recent, RecentEntry,
+    Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport,
+    ParkedReport, Recent, RecentEntry,
 };
 
 use self::forward::forward_query;
@@ -75,6 +77,10 @@ use crate::event::Reason;
 use crate::node::{
     Delivery, Mailbox, Node, NodeBuilder, Peers, Refused, RegisterError, ReplyTo, WeakNode,
 };
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ParkedReport`")]
+pub type AsideReport = ParkedReport;
 
 impl NodeBuilder {
     /// Enables the admin service, which answers operators' queries and accepts a few commands, such

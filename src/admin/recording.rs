@@ -29,7 +29,7 @@ pub struct RecordedMessage {
     /// The time at which the message was sent or received, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The direction of the message, as seen by the recording node.
-    pub way: Way,
+    pub way: Direction,
     /// The kind of the message.
     pub kind: MessageKind,
     /// The correlation number that an ask shares with its reply, in hexadecimal.
@@ -77,7 +77,7 @@ pub struct RecordingHead {
 /// The direction of a recorded message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Way {
+pub enum Direction {
     /// From the peer to the recording node.
     #[default]
     Received,

@@ -212,7 +212,7 @@ pub struct EntitiesReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct AsideReport {
+pub struct ParkedReport {
     /// The name of the journal.
     pub journal: String,
     /// The name of the follower.

@@ -44,7 +44,7 @@ pub(crate) use self::op::{
     Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker, snapshot_follower,
 };
 pub(crate) use self::position::{Gaps, Position, eq_ignoring_term, key_without_term, was_handled};
-pub use self::record::Keep;
+pub use self::record::Retention;
 pub(crate) use self::record::{ParkedEntry, Record, Snapshot, StoredRecord, Term};
 pub(crate) use self::redb::RedbBackend;
 #[cfg(test)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::Gaps;
-use super::Keep;
 use super::PartDelta;
 use super::Record;
+use super::Retention;
 use super::StoreError;
 use super::{EncodedState, Version};
 
@@ -60,7 +60,7 @@ pub(crate) enum WriteOp {
     /// Evicts the [positions](super::position) of actors that exceed their size limit.
     Trim,
     /// Sets the retention policy of a journal.
-    SetRetention { journal: Arc<str>, retention: Keep },
+    SetRetention { journal: Arc<str>, retention: Retention },
     /// Appends records from other stores. Each record refers to its format by an index into
     /// `formats`. This step must be the only step of its write.
     Merge { journal: Arc<str>, formats: Vec<String>, deltas: Vec<PartDelta> },

@@ -9,7 +9,7 @@ use crate::codec::Bytes;
 /// The retention policy of a journal. The last record is always kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub enum Keep {
+pub enum Retention {
     /// Retains all records.
     #[default]
     All,

@@ -23,7 +23,7 @@ use crate::store::{SimulatedLink, Store};
 ///
 /// let database = SimulatedDatabase::new();
 /// let connection = database.connect();
-/// let store = connection.store();         // for `kept_in(&store)` on one node
+/// let store = connection.store();         // for `persist_in(&store)` on one node
 /// connection.cut();
 /// connection.restore();
 /// # drop(store);

@@ -34,7 +34,8 @@ async fn exercise_entities(
     let bob = start(Some(&ada)).await;
     let idle_after = Duration::from_millis(500);
     let first = builder(&ada).shards(16).idle_after(idle_after).start().unwrap();
-    wait_until(|| first.shards().len() == 16 && bob.entity("till", "ada").home().is_some()).await;
+    wait_until(|| first.shards().len() == 16 && bob.entity("till", "ada").location().is_some())
+        .await;
     let till = bob.entity("till", "ada");
     let count = async || {
         let at_most = 1_000;
@@ -106,7 +107,7 @@ async fn remembered_entity_restarts_when_its_idle_actor_dies() {
     };
     let store = tellwire::service::journal::Store::in_memory();
     let tills = adapter::entities(till).accept::<Count>().on(&node, "till");
-    let _tills = tills.shards(16).kept_in(&store).remembered().start().unwrap();
+    let _tills = tills.shards(16).persist_in(&store).remembered().start().unwrap();
     let till = node.entity("till", "ada");
     let count = till.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
     assert_eq!(with_timeout(count).await, Ok(Ok(0)));

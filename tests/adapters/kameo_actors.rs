@@ -260,9 +260,9 @@ async fn record_that_panics_kameo_actor_is_parked_with_reason() {
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
     let closes = ada.journal::<Close>("closes", &Store::in_memory()).unwrap();
     closes.append(&Close { in_panic: true }).await.unwrap();
-    let follower = closes.follow(&ada.resolve(path).unwrap()).tries(2).start().unwrap();
+    let follower = closes.follow(&ada.resolve(path).unwrap()).max_attempts(2).start().unwrap();
     assert!(with_timeout(follower.when_confirmed(1)).await);
-    assert_eq!(closes.set_aside().await.unwrap()[0].why, "the actor panicked");
+    assert_eq!(closes.parked().await.unwrap()[0].why, "the actor panicked");
 }
 
 #[tokio::test]

@@ -121,8 +121,8 @@ async fn failed_start_dead_letters_messages_without_using_retry_attempt() {
         let adds = node.journal::<Add>("adds", &Store::in_memory()).unwrap();
         adds.append(&Add(1)).await.unwrap();
         let actor = register(is_kameo, &format!("/user/follows-{is_kameo}"));
-        let follower = adds.follow(&actor).tries(1).start().unwrap();
-        let is_missing = || follower.trouble().is_some_and(|error| error.contains("no actor"));
+        let follower = adds.follow(&actor).max_attempts(1).start().unwrap();
+        let is_missing = || follower.last_error().is_some_and(|error| error.contains("no actor"));
         wait_until(|| is_missing() || follower.confirmed() > 0).await;
         assert_eq!(follower.confirmed(), 0, "{is_kameo}");
     }

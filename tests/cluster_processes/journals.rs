@@ -109,7 +109,7 @@ async fn run_writer(store: &Store, port: &str) {
     let node = builder.start().await.unwrap();
     let numbers = node.journal::<u64>("numbers", store).unwrap();
     let ledger = node.resolve(format!("tcp://Test@127.0.0.1:{port}/user/ledger")).unwrap();
-    let follower = numbers.follow(&ledger).tries(u32::MAX).start().unwrap();
+    let follower = numbers.follow(&ledger).max_attempts(u32::MAX).start().unwrap();
     let mut commands = processes::orders();
     let mut last = numbers.last().unwrap();
     while commands.try_recv().is_err() {

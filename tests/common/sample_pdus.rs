@@ -1,19 +1,19 @@
 //! Sample membership PDUs, covering every variant.
 
 use tellwire::UniqueAddress;
-use tellwire::membership::card::Card;
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::exchange::{Envelope, Status, Version};
 use tellwire::membership::gossip::{Gossip, GossipForm, RemovalTime};
 use tellwire::membership::pdu::{Admission, Beat, MembershipPdu, SharedSettings};
 use tellwire::membership::profile::Profile;
+use tellwire::membership::summary::ClusterSummary;
 
 /// The values from which the PDUs are built.
 pub(crate) struct SamplePdus {
     pub(crate) from: UniqueAddress,
     pub(crate) to: UniqueAddress,
     pub(crate) cluster: ClusterId,
-    pub(crate) card: Card,
+    pub(crate) card: ClusterSummary,
     pub(crate) state: Gossip,
     pub(crate) number: u64,
 }

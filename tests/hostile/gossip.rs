@@ -1,11 +1,11 @@
 //! Hostile gossip: malformed, spoofed and flooding membership PDUs from a non-member.
 
-use tellwire::membership::card::{Card, Stance};
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::gossip::Gossip;
 use tellwire::membership::pdu::{MembershipPdu, SharedSettings, encode};
 use tellwire::membership::profile::Profile;
 use tellwire::membership::settings::ClusterSettings;
+use tellwire::membership::summary::{ClusterSummary, Stance};
 use tellwire::wire::FrameKind;
 use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
@@ -84,8 +84,13 @@ async fn no_pdu_from_non_member_ends_membership() {
         UniqueAddress::new(raw::address_at(65_535).parse().expect("an address"), Uid::new(7));
     let cluster = ada.cluster().state().cluster().expect("a member");
     let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
-    let card =
-        Card { cluster: ClusterId::new(1), speaker: from.clone(), size: 9, contacts, stance };
+    let card = ClusterSummary {
+        cluster: ClusterId::new(1),
+        speaker: from.clone(),
+        size: 9,
+        contacts,
+        stance,
+    };
     let (to, before) = (ada.unique_address(), ada.stats().gossip_received);
     let mut count = 0;
     for number in [1, u64::MAX] {

@@ -125,7 +125,7 @@ impl Guest {
                 let journal = self.node.journal("doubles", &Store::in_memory()).unwrap();
                 journal.append(&Double(4)).await.unwrap();
                 let follower = journal.follow(&actor).start().unwrap();
-                let is_done = || follower.confirmed() == 1 || follower.trouble().is_some();
+                let is_done = || follower.confirmed() == 1 || follower.last_error().is_some();
                 until("the record to be handled, or not", is_done).await;
                 follower.confirmed() == 1
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tellwire::address::Address;
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::journal::{Follower, Journal, Keep, Store};
+use tellwire::service::journal::{Follower, Journal, Retention, Store};
 use tellwire::{Node, RemoteRef};
 use tokio::sync::mpsc;
 
@@ -101,7 +101,7 @@ impl Fixture {
         let fixture = Self::follow(folder, billing, delivered).await;
         fixture.visit(&[1, 2, 3]).await;
         // This write also flushes the pending offset.
-        run.bills.keep(Keep::All).await.unwrap();
+        run.bills.keep(Retention::All).await.unwrap();
         (fixture, run)
     }
 
@@ -114,7 +114,8 @@ impl Fixture {
             (Net::Tcp.node().await, store::open(folder.path().join("visits")).await);
         let visits = node.journal::<u64>("visits", &store).unwrap();
         let actor = format!("{}/user/billing", billing.address.as_ref().unwrap());
-        let follower = visits.follow(&node.resolve(actor).unwrap()).tries(1).start().unwrap();
+        let follower =
+            visits.follow(&node.resolve(actor).unwrap()).max_attempts(1).start().unwrap();
         Self { folder, node, store, visits, follower, billing, delivered }
     }
 
@@ -275,10 +276,10 @@ async fn records_parked_after_journal_backup_are_redelivered() {
             fixture.back_up_visits("old visits").await;
             let mut fixture = fixture.restart_journal(None).await;
             assert!(within("the bills", fixture.follower.when_confirmed(7)).await);
-            assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 2);
+            assert_eq!(fixture.visits.parked().await.unwrap().len(), 2);
             // One of the two parked records fails again.
             fixture.billing.fails_from = FAILING_VISIT + 1;
-            run.bills.keep(Keep::All).await.unwrap();
+            run.bills.keep(Retention::All).await.unwrap();
             let run = fixture.restart_follower(run, None).await;
             let fixture = fixture.restart_journal(Some("old visits")).await;
             fixture.visit(&[8]).await;
@@ -291,7 +292,7 @@ async fn records_parked_after_journal_backup_are_redelivered() {
             } else {
                 assert_eq!(bills, [1, 2, 3, 5, 7, FAILING_VISIT, 8], "{starts_new_term}");
             }
-            let parked = fixture.visits.set_aside().await.unwrap();
+            let parked = fixture.visits.parked().await.unwrap();
             assert_eq!(parked.iter().map(|record| record.number).collect::<Vec<_>>(), [6]);
         }
     }
@@ -304,16 +305,16 @@ async fn forgotten_follower_receives_unhandled_parked_records() {
         fixture.visit(&[FAILING_VISIT, FAILING_VISIT + 1, 6]).await;
         fixture.billing.fails_from = u64::MAX;
         let mut run = fixture.restart_follower(run, None).await;
-        assert_eq!(fixture.visits.try_again(fixture.follower.name(), 4..=4).await, Ok(1));
+        assert_eq!(fixture.visits.retry(fixture.follower.name(), 4..=4).await, Ok(1));
         let handled = async {
-            while fixture.visits.set_aside().await.unwrap().len() > 1 {
+            while fixture.visits.parked().await.unwrap().len() > 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         within("the second try", handled).await;
         for last in [7, 8] {
             if restarts {
-                run.bills.keep(Keep::All).await.unwrap();
+                run.bills.keep(Retention::All).await.unwrap();
                 run = fixture.restart_follower(run, None).await;
             }
             fixture.visits.forget(fixture.follower.name()).await.unwrap();
@@ -355,7 +356,7 @@ async fn storeless_actor_receives_record_unparked_by_journal_restore() {
     let mut fixture = fixture.restart_journal(Some("old visits")).await;
     fixture.visit(&[4]).await;
     assert_eq!(fixture.delivered(), [1, FAILING_VISIT, 3, FAILING_VISIT, 4]);
-    assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 1);
+    assert_eq!(fixture.visits.parked().await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -407,7 +408,7 @@ async fn follower_with_new_store_receives_all_records_after_forget() {
     drop(run);
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || fixture.follower.trouble().is_some()).await;
+    until("it to be missed", || fixture.follower.last_error().is_some()).await;
     fixture.visits.forget(fixture.follower.name()).await.unwrap();
     fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
     fs::remove_file(fixture.file("bills")).unwrap();
@@ -450,7 +451,7 @@ async fn follower_with_lost_store_catches_up_and_keeps_new_store() {
             let text = log.text();
             assert!(text.contains("tellwire forget") && !text.contains("remove"), "{text}");
             if restarts {
-                run.bills.keep(Keep::All).await.unwrap();
+                run.bills.keep(Retention::All).await.unwrap();
                 run = fixture.restart_follower(run, None).await;
             }
             fixture.visits.forget(fixture.follower.name()).await.unwrap();
@@ -472,14 +473,14 @@ async fn follower_forgotten_while_offline_receives_no_more_records() {
     drop(run);
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || fixture.follower.trouble().is_some()).await;
+    until("it to be missed", || fixture.follower.last_error().is_some()).await;
     fixture.visits.forget(fixture.follower.name()).await.unwrap();
     let _run = fixture.billing.start(fixture.file("bills")).await;
     // This tell is ordered after any messages that are still queued for the actor's node.
     fixture.actor().tell(&7_u64).unwrap();
     until("a word", || fixture.delivered.len() >= 4).await;
     assert_eq!(fixture.delivered(), [1, 2, 3, 7]);
-    assert_eq!(fixture.follower.trouble(), None);
+    assert_eq!(fixture.follower.last_error(), None);
 }
 
 /// The file is moved away briefly. The store still writes to the moved file, although the commit
@@ -490,11 +491,11 @@ async fn store_failure_in_commit_uses_no_attempt_and_is_not_repeated() {
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     fs::rename(fixture.file("bills"), fixture.file("away")).unwrap();
     fixture.visits.append(&4).await.unwrap();
-    let is_done = || fixture.follower.trouble().is_some() || fixture.follower.confirmed() == 4;
+    let is_done = || fixture.follower.last_error().is_some() || fixture.follower.confirmed() == 4;
     until("it to fail", is_done).await;
     fs::rename(fixture.file("away"), fixture.file("bills")).unwrap();
     fixture.visit(&[5]).await;
-    assert_eq!(fixture.visits.set_aside().await, Ok(Vec::new()));
+    assert_eq!(fixture.visits.parked().await, Ok(Vec::new()));
     assert_eq!(run.bills().await, [1, 2, 3, 4, 5]);
 }
 
@@ -503,12 +504,12 @@ async fn record_parked_after_follower_backup_is_redelivered_in_order() {
     let (mut fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     run.store.back_up(fixture.file("backup")).await.unwrap();
     fixture.visit(&[4, FAILING_VISIT, 6]).await;
-    assert_eq!(fixture.visits.set_aside().await.unwrap().len(), 1);
+    assert_eq!(fixture.visits.parked().await.unwrap().len(), 1);
     fixture.billing.fails_from = u64::MAX;
     let run = fixture.restart_follower(run, Some("backup")).await;
     fixture.visit(&[7]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 4, FAILING_VISIT, 6, 7]);
-    assert_eq!(fixture.visits.set_aside().await, Ok(Vec::new()), "it would be done twice");
+    assert_eq!(fixture.visits.parked().await, Ok(Vec::new()), "it would be done twice");
 }
 
 #[tokio::test]
@@ -517,14 +518,14 @@ async fn restored_follower_skips_and_logs_expired_records() {
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     run.store.back_up(fixture.file("backup")).await.unwrap();
     fixture.visit(&[4, 5, 6]).await;
-    fixture.visits.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
+    fixture.visits.keep(Retention::For(Duration::from_millis(1))).await.unwrap();
     let trimmed = async {
         while fixture.visits.records(1).next().await.unwrap().unwrap().number < 6 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     within("the old ones to go", trimmed).await;
-    fixture.visits.keep(Keep::All).await.unwrap();
+    fixture.visits.keep(Retention::All).await.unwrap();
     let run = fixture.restart_follower(run, Some("backup")).await;
     fixture.visit(&[7]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 6, 7]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redb::TableDefinition;
 use tellwire::Node;
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Journal, JournalError, Keep, Store, StoreError};
+use tellwire::service::journal::{Journal, JournalError, Retention, Store, StoreError};
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
@@ -138,7 +138,7 @@ async fn backup_during_continuous_writes_reports_no_corruption() {
     fill(&node, &path, 4).await;
     let store = open(&path).await;
     let busy = node.journal::<String>("busy", &store).unwrap();
-    busy.keep(Keep::Bytes(1)).await.unwrap();
+    busy.keep(Retention::Bytes(1)).await.unwrap();
     let appends = async {
         loop {
             busy.append_all(&vec!["y".repeat(9_000); 30]).await.unwrap();
@@ -163,7 +163,7 @@ async fn compaction_does_not_mask_corruption() {
     flip_bit(&path, "text 50 ");
     let others = node.journal::<String>("others", &store).unwrap();
     others.append(&String::new()).await.unwrap();
-    others.keep(Keep::Bytes(0)).await.unwrap();
+    others.keep(Retention::Bytes(0)).await.unwrap();
     drop((others, store));
     assert!(is_damaged(&Store::open(&path)));
 }
@@ -199,8 +199,10 @@ async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
                     _ => texts.follow(&node.resolve("/user/reader").unwrap()),
                 };
                 let follower = follow.start().unwrap();
-                until(reader, || follower.trouble().is_some_and(|error| error.contains("damaged")))
-                    .await;
+                until(reader, || {
+                    follower.last_error().is_some_and(|error| error.contains("damaged"))
+                })
+                .await;
             }
         }
     }

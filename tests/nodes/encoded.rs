@@ -9,7 +9,7 @@ use tellwire::event::Reason;
 use tellwire::node::{
     AskError, Context, Delivery, Encoded, Mailbox, Received, Refused, TellError, bounded,
 };
-use tellwire::service::group::AskAnyError;
+use tellwire::service::group::RouteAskError;
 use tellwire::{Node, RemoteRef};
 
 use crate::common::{
@@ -180,7 +180,7 @@ async fn group_supports_encoded_tells_and_asks() {
     assert_eq!(group.tell_all_encoded(DOUBLE, &[4]), Ok(1));
     until("the tells", || nodes[0].stats().delivered >= 4).await;
     let empty = nodes[1].group("nobody").ask_any_encoded(DOUBLE, &[4], LONG).await;
-    assert!(matches!(empty, Err(AskAnyError::Empty { .. })), "{empty:?}");
+    assert!(matches!(empty, Err(RouteAskError::Empty { .. })), "{empty:?}");
 }
 
 /// A mailbox that reports idleness according to a flag, and counts the calls to `is_idle`.

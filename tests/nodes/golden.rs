@@ -24,7 +24,7 @@ async fn host(store: &Store) -> (Node, Entities) {
         *sum += number;
         cx.reply(sum)
     };
-    let entities = node.entities_with("sum", 0_u64, add).shards(16).kept_in(store).remembered();
+    let entities = node.entities_with("sum", 0_u64, add).shards(16).persist_in(store).remembered();
     let entities = entities.start().unwrap();
     (node, entities)
 }
@@ -103,7 +103,7 @@ mod postgres {
         };
         node.spawn("/user/reader", read).unwrap();
         node.group("readers").join("/user/reader").unwrap();
-        let follower = numbers.share(&node.group("readers")).tries(1).start().unwrap();
+        let follower = numbers.share(&node.group("readers")).max_attempts(1).start().unwrap();
         assert!(within("the follower", follower.when_confirmed(5)).await);
         store.leases().take("leader", "ada", CENTURY).await.unwrap();
         node.shutdown(LONG).await;
@@ -146,7 +146,7 @@ mod postgres {
         let mut fold = numbers.fold(0_u64, |sum, _| *sum += 1);
         assert_eq!(fold.state().await, Ok(&151));
 
-        let parked = numbers.set_aside().await.unwrap();
+        let parked = numbers.parked().await.unwrap();
         let parked: Vec<_> =
             parked.iter().map(|record| (&*record.follower, record.message, &*record.why)).collect();
         assert_eq!(parked, [("group readers", Some(30), "unknown")]);

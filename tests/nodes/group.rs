@@ -6,7 +6,9 @@ use std::time::Duration;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, Takes, TellError};
 use tellwire::path::ActorPath;
-use tellwire::service::group::{AnyError, AskAnyError, Group, GroupChange, GroupError, NotAllTold};
+use tellwire::service::group::{
+    BroadcastError, Group, GroupChange, GroupError, RouteAskError, RouteError,
+};
 use tellwire::service::state::Members;
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
@@ -182,7 +184,7 @@ async fn slow_member_is_skipped_and_does_not_block_group() {
         }
         tokio::task::yield_now().await;
     }
-    let NotAllTold { told, refused, .. } = refused.expect("the slow one has no room");
+    let BroadcastError { told, refused, .. } = refused.expect("the slow one has no room");
     assert!(told <= 1 && refused.contains(&(node.path("/user/slow").unwrap(), TellError::Full)));
 }
 
@@ -216,7 +218,7 @@ async fn lost_ask_is_retried_only_with_repeat_lost_asks() {
         node.shutdown(Duration::ZERO).await;
     }
     let error = once.await.unwrap().unwrap_err();
-    assert!(matches!(error, AskAnyError::Ask(AskError::Failed(_))), "{error}");
+    assert!(matches!(error, RouteAskError::Ask(AskError::Failed(_))), "{error}");
     assert_eq!(retried.await.unwrap().unwrap(), helper.to_string());
 }
 
@@ -296,18 +298,18 @@ async fn misuse_returns_specific_errors() {
         assert_eq!(error, GroupError::Name { length });
     }
     let (name, only) = ("g".to_owned(), String::new());
-    let empty = AnyError::Empty { group: name.clone(), only: only.clone() };
+    let empty = RouteError::Empty { group: name.clone(), only: only.clone() };
     assert_eq!(group.tell_any(&1_u32), Err(empty.clone()));
     assert_eq!(group.tell_by("k", &1_u32), Err(empty));
     assert_eq!(group.tell_all(&1_u32), Ok(0));
     let result = group.ask_any::<_, Doubled>(&1_u32, LONG).await;
-    assert_eq!(result, Err(AskAnyError::Empty { group: name, only }));
+    assert_eq!(result, Err(RouteAskError::Empty { group: name, only }));
     let error = nodes[0].group("x").role("gpu").role("new").tell_any(&1_u32).unwrap_err();
     let expected = "nobody is in the group `x` with the role `gpu` and the role `new`";
     assert_eq!(error.to_string(), expected);
     // If every member refuses the ask, the error carries the reason.
     let refused = nodes[0].group("x").ask_any::<_, Doubled>(&Text(String::new()), LONG).await;
-    assert_eq!(refused, Err(AskAnyError::Ask(AskError::Failed(Reason::NotAccepted))));
+    assert_eq!(refused, Err(RouteAskError::Ask(AskError::Failed(Reason::NotAccepted))));
     let write = nodes[0].group("y").join("/user/a").unwrap();
     assert_eq!(write.reached(Members::All, LONG).await.unwrap().members.len(), 2);
     nodes[0].shutdown(LONG).await;

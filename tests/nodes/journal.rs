@@ -9,7 +9,8 @@ use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::node::{Context, Delivery, Observed, Peers, ReplyTo};
 use tellwire::service::journal::{
-    Committed, FollowError, Follower, Journal, JournalError, Keep, SetAside, Store, StoreError,
+    Committed, FollowError, Follower, Journal, JournalError, ParkedRecord, Retention, Store,
+    StoreError,
 };
 use tellwire::{Node, RemoteRef, Terminated};
 use tokio::sync::mpsc;
@@ -86,7 +87,7 @@ async fn remote_follower_receives_each_record_once_in_order() {
         expect_records(&mut inbox, 5_101..=5_101).await;
         assert!(within("it", resumed.when_confirmed(5_101)).await);
         assert!(inbox.try_recv().is_err());
-        assert_eq!((follower.trouble(), resumed.trouble()), (None, None));
+        assert_eq!((follower.last_error(), resumed.last_error()), (None, None));
     })
     .await;
 }
@@ -133,7 +134,7 @@ async fn failing_record_is_retried_then_parked() {
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2, 3]).await.unwrap();
         let mut letters = node.dead_letters();
-        let follower = numbers.follow(&actor).tries(3).start().unwrap();
+        let follower = numbers.follow(&actor).max_attempts(3).start().unwrap();
         for expected in [1, 2, 2, 2, 3] {
             assert_eq!(within("a record", inbox.recv()).await, Some(expected));
         }
@@ -343,9 +344,9 @@ async fn records_are_retained_for_follower_without_confirmations() {
         let absent = numbers.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
         numbers.append(&0).await.unwrap();
-        until("it to be tried", || absent.trouble().is_some()).await;
+        until("it to be tried", || absent.last_error().is_some()).await;
         let follower = numbers.follow(&listener).start().unwrap();
-        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        numbers.keep(Retention::UntilConfirmed).await.unwrap();
         for _ in 0..3 {
             let last = numbers.append_all(&[0; 3_000]).await.unwrap();
             assert!(within("all", follower.when_confirmed(last)).await);
@@ -424,12 +425,12 @@ async fn group_handles_other_records_while_some_keep_failing() {
             workers.join(actor.path().clone()).unwrap();
         }
         numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
-        let follower = numbers.share(&workers).tries(u32::MAX).start().unwrap();
+        let follower = numbers.share(&workers).max_attempts(u32::MAX).start().unwrap();
         let mut handled = BTreeSet::new();
         while handled.len() < 96 {
             assert!(handled.insert(within("a good one", inbox.recv()).await.unwrap()));
         }
-        let error = follower.trouble().unwrap();
+        let error = follower.last_error().unwrap();
         assert!(error.contains(": it is a bad one ("), "{error}");
         assert_eq!(follower.confirmed(), 0);
     })
@@ -450,7 +451,7 @@ async fn single_records_reach_healthy_member_despite_failing_members() {
         slow_worker(&node, "/user/b", &sender);
         workers.join("/user/b").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        let follower = numbers.share(&workers).tries(3).start().unwrap();
+        let follower = numbers.share(&workers).max_attempts(3).start().unwrap();
         for number in 1..=4 {
             numbers.append(&number).await.unwrap();
             assert!(within("it", follower.when_confirmed(number)).await);
@@ -473,7 +474,7 @@ async fn last_attempt_goes_to_healthy_member_when_several_fail() {
             async |_: u64, _: &mut Context| tokio::time::sleep(Duration::from_millis(100)).await;
         workers.join(node.spawn("/user/sound", work).unwrap().path().clone()).unwrap();
         let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-        let follower = numbers.share(&workers).tries(attempts).start().unwrap();
+        let follower = numbers.share(&workers).max_attempts(attempts).start().unwrap();
         for number in 1..=100 {
             numbers.append(&number).await.unwrap();
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -481,7 +482,7 @@ async fn last_attempt_goes_to_healthy_member_when_several_fail() {
         assert!(follower.when_confirmed(100).await);
         // A worker is known to be failing only after its first failure, so the first few records
         // may be parked.
-        let parked = numbers.set_aside().await.unwrap();
+        let parked = numbers.parked().await.unwrap();
         assert!(
             parked.iter().all(|record| record.number < failing),
             "{failing} sick ones: {parked:?}"
@@ -511,7 +512,7 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
         node.group("workers").join("/user/worker").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         // Use a group, whose follower name stays the same after a restart.
-        let follower = numbers.share(&node.group("workers")).tries(2).start().unwrap();
+        let follower = numbers.share(&node.group("workers")).max_attempts(2).start().unwrap();
         (node, numbers, follower)
     };
     let (node, numbers, follower) = start().await;
@@ -521,22 +522,22 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
     drop((node, numbers, follower));
 
     let (_node, numbers, follower) = start().await;
-    let parked = numbers.set_aside().await.unwrap();
-    let summary = |record: &SetAside<u64>| {
+    let parked = numbers.parked().await.unwrap();
+    let summary = |record: &ParkedRecord<u64>| {
         (record.follower.clone(), record.number, record.message, record.why.clone())
     };
     let expected = |number| ("group workers".to_owned(), number, Some(number), "even".to_owned());
     assert_eq!(parked.iter().map(summary).collect::<Vec<_>>(), [expected(2), expected(4)]);
-    assert_eq!(numbers.try_again("nobody", ..).await, Ok(0));
+    assert_eq!(numbers.retry("nobody", ..).await, Ok(0));
     // The retry fails, and the record is parked again.
-    assert_eq!(numbers.try_again(follower.name(), 3..).await, Ok(1));
+    assert_eq!(numbers.retry(follower.name(), 3..).await, Ok(1));
     let time = parked[1].time;
-    until_async(async || numbers.set_aside().await.unwrap()[1].time > time).await;
+    until_async(async || numbers.parked().await.unwrap()[1].time > time).await;
     is_fixed.store(true, Ordering::Relaxed);
-    assert_eq!(numbers.try_again(follower.name(), ..).await, Ok(2));
+    assert_eq!(numbers.retry(follower.name(), ..).await, Ok(2));
     assert_eq!(within("the first", inbox.recv()).await, Some(2));
     assert_eq!(within("the second", inbox.recv()).await, Some(4));
-    until_async(async || numbers.set_aside().await.unwrap().is_empty()).await;
+    until_async(async || numbers.parked().await.unwrap().is_empty()).await;
     assert_eq!(numbers.append(&5).await, Ok(5));
     assert_eq!(within("the next", inbox.recv()).await, Some(5));
     assert!(within("it", follower.when_confirmed(5)).await);
@@ -565,16 +566,16 @@ async fn single_follower_can_retry_and_discard_parked_record() {
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2]).await.unwrap();
         let worker = node.resolve("/user/worker").unwrap();
-        let follower = numbers.follow(&worker).tries(1).start().unwrap();
+        let follower = numbers.follow(&worker).max_attempts(1).start().unwrap();
         assert!(within("both", follower.when_confirmed(2)).await);
         expect_records(&mut inbox, 1..=2).await;
-        let time = numbers.set_aside().await.unwrap()[0].time;
-        assert_eq!(numbers.try_again(follower.name(), 1..=1).await, Ok(1));
+        let time = numbers.parked().await.unwrap()[0].time;
+        assert_eq!(numbers.retry(follower.name(), 1..=1).await, Ok(1));
         expect_records(&mut inbox, 1..=1).await;
         // The retry has failed, so the record is parked again.
-        until_async(async || numbers.set_aside().await.unwrap()[0].time > time).await;
+        until_async(async || numbers.parked().await.unwrap()[0].time > time).await;
         assert_eq!(numbers.discard(follower.name(), ..).await, Ok(1));
-        assert_eq!(numbers.set_aside().await, Ok(Vec::new()));
+        assert_eq!(numbers.parked().await, Ok(Vec::new()));
     })
     .await;
 }
@@ -789,7 +790,7 @@ async fn follower_on_stopped_node_reports_os_error() {
         expect_records(&mut inbox, 1..=1).await;
         there.shutdown(LONG).await;
         numbers.append(&2).await.unwrap();
-        let last_error = || follower.trouble().unwrap_or_default();
+        let last_error = || follower.last_error().unwrap_or_default();
         until("the reason", || last_error().to_lowercase().contains("refused")).await;
         assert!(last_error().starts_with("record 2: cannot reach tcp://"), "{}", last_error());
     }
@@ -829,11 +830,11 @@ async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
     numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
     let follower = numbers.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();
     tokio::time::sleep(Duration::from_secs(240)).await;
-    assert_eq!(follower.trouble(), None);
+    assert_eq!(follower.last_error(), None);
     numbers.append(&101).await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
     let reason = "its actor has had it for more than 10 s";
-    assert_eq!(follower.trouble(), Some(format!("record 100: {reason}")));
+    assert_eq!(follower.last_error(), Some(format!("record 100: {reason}")));
     tokio::time::sleep(Duration::from_secs(30)).await;
     let lines = log.lines_with(Code::JournalFollowerStalled);
     let [line] = &lines[..] else { panic!("{}", log.text()) };
@@ -856,12 +857,12 @@ async fn actor_stuck_on_only_record_is_reported_after_minutes() {
         numbers.share(&node.group("workers")).start().unwrap(),
     ];
     tokio::time::sleep(Duration::from_secs(240)).await;
-    assert!(followers.iter().all(|follower| follower.trouble().is_none()));
+    assert!(followers.iter().all(|follower| follower.last_error().is_none()));
     tokio::time::sleep(Duration::from_secs(120)).await;
     // The error also remains after the journal has repeated its ask.
     for minute in 6..30 {
         for follower in &followers {
-            let error = follower.trouble().unwrap_or_default();
+            let error = follower.last_error().unwrap_or_default();
             assert!(error.starts_with("record 1: "), "minute {minute}: {error}");
         }
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -921,13 +922,13 @@ async fn misuse_returns_specific_errors() {
     let follower = numbers.follow(&reader).start().unwrap();
     let twice = numbers.follow(&reader).start().err();
     assert_eq!(twice, Some(FollowError::Twice { follower: reader.path().to_string() }));
-    until("the reason", || follower.trouble().is_some()).await;
-    assert_eq!(follower.trouble().unwrap(), "record 1: not accepted by the actor");
+    until("the reason", || follower.last_error().is_some()).await;
+    assert_eq!(follower.last_error().unwrap(), "record 1: not accepted by the actor");
 
     let elsewhere = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     let mixed = store.transaction().append(&elsewhere, &1).err().unwrap();
     assert_eq!(mixed, JournalError::OtherStore { name: "numbers".to_owned() });
-    numbers.keep(Keep::UntilConfirmed).await.unwrap();
+    numbers.keep(Retention::UntilConfirmed).await.unwrap();
     assert_eq!(numbers.last(), Ok(1));
 }
 
@@ -949,9 +950,9 @@ async fn members_only_actor_refuses_records_from_former_member() {
         until("the other to know", || there.cluster().members().len() == 1).await;
         // The second record arrived in the same batch as the first, before the node left.
         first.envelope.reply.unwrap().confirm();
-        until("the reason", || follower.trouble().is_some()).await;
+        until("the reason", || follower.last_error().is_some()).await;
         let reason = "record 2: it takes messages of members only";
-        assert_eq!((follower.trouble().as_deref(), follower.confirmed()), (Some(reason), 1));
+        assert_eq!((follower.last_error().as_deref(), follower.confirmed()), (Some(reason), 1));
         assert!(inbox.try_recv().is_err());
     })
     .await;
@@ -972,9 +973,9 @@ async fn remote_journal_cannot_deliver_terminated() {
         let terminations = here.journal::<Terminated>("ends", &store).unwrap();
         terminations.append(&terminated).await.unwrap();
         let follower = terminations.follow(&here.resolve(path).unwrap()).start().unwrap();
-        until("the reason", || follower.trouble().is_some()).await;
+        until("the reason", || follower.last_error().is_some()).await;
         let reason = "record 1: it takes such messages of its own node only";
-        assert_eq!(follower.trouble().as_deref(), Some(reason));
+        assert_eq!(follower.last_error().as_deref(), Some(reason));
         assert!(inbox.try_recv().is_err());
     })
     .await;

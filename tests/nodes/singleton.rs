@@ -8,7 +8,7 @@ use tellwire::diagnostic::{Code, Subject};
 use tellwire::event::Reason;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{Actor, AskError, Context, Peers};
-use tellwire::service::group::{AskAnyError, GroupError};
+use tellwire::service::group::{GroupError, RouteAskError};
 use tellwire::service::singleton::{Run, Singleton, SingletonError};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
@@ -308,7 +308,7 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     assert!(problem.message.contains("backend"), "{problem}");
     assert_eq!(reports.runs_here(), None);
     let result = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
-    assert_eq!(result, Err(AskAnyError::RunsNowhere { name: "reports".into() }));
+    assert_eq!(result, Err(RouteAskError::RunsNowhere { name: "reports".into() }));
     node.spawn("/user/stranger", async |_: u32, _: &mut Context| {}).unwrap();
     let joined = node.group("billing").join("/user/stranger").map(drop);
     assert_eq!(joined, Err(GroupError::Singleton { name: "billing".into() }));

@@ -9,7 +9,7 @@ use tellwire::Node;
 use tellwire::codec::RemoteMessage;
 use tellwire::diagnostic::Code;
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Journal, Keep, Store, StoreError};
+use tellwire::service::journal::{Journal, Retention, Store, StoreError};
 use tracing::Level;
 
 use crate::common::log::Log;
@@ -101,7 +101,7 @@ async fn records_parked_by_earlier_versions_are_found() {
             .unwrap();
         node.group("readers").join("/user/reader").unwrap();
         let texts = node.journal::<String>("texts", &store).unwrap();
-        let follower = texts.share(&node.group("readers")).tries(1).start().unwrap();
+        let follower = texts.share(&node.group("readers")).max_attempts(1).start().unwrap();
         assert!(within("both", follower.when_confirmed(2)).await);
         drop((node, texts, follower, store));
         drop(open(&path).await);
@@ -111,7 +111,7 @@ async fn records_parked_by_earlier_versions_are_found() {
     fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
     let (node, store) = (node().await, Store::open(&path).unwrap());
     let texts = node.journal::<String>("texts", &store).unwrap();
-    let parked = texts.set_aside().await.unwrap();
+    let parked = texts.parked().await.unwrap();
     let summaries: Vec<_> = parked
         .iter()
         .map(|record| (record.number, record.message.as_deref(), &*record.why))
@@ -202,14 +202,14 @@ async fn copy_without_parked_record_is_refused() {
     store.back_up(&copy).await.unwrap();
     let refuse = async |_: u64, _: &mut tellwire::node::Context| Err::<(), _>("no paper");
     node.spawn("/user/printer", refuse).unwrap();
-    let follower = journal.follow(&node.resolve("/user/printer").unwrap()).tries(1).start();
+    let follower = journal.follow(&node.resolve("/user/printer").unwrap()).max_attempts(1).start();
     assert!(within("it", follower.unwrap().when_confirmed(1)).await);
     fs::rename(&path, &away).unwrap();
     fs::rename(&copy, &path).unwrap();
     wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
     fs::rename(&away, &path).unwrap();
     within("the file", async { while journal.append(&2).await.is_err() {} }).await;
-    assert_eq!(journal.set_aside().await.unwrap().len(), 1);
+    assert_eq!(journal.parked().await.unwrap().len(), 1);
 }
 
 /// The very next append fails, regardless of what has replaced the file.
@@ -293,7 +293,7 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
     let is_logged = || log.lines_with(Code::JournalFollowerStalled).concat().contains("/user/late");
     until("a line about the follower that lacks a record", is_logged).await;
     assert!(!log.text().contains("/user/done"), "{}", log.text());
-    assert_eq!(done.trouble(), None);
+    assert_eq!(done.last_error(), None);
 }
 
 /// Simulates a bind-mounted file, whose path still resolves after the file has been unlinked.
@@ -382,14 +382,14 @@ async fn retention_deletes_records_during_appends() {
         let logs = node.journal::<String>("logs", &store).unwrap();
         logs.append_all(&vec!["x".repeat(99); 3_000]).await.unwrap();
         assert_eq!(wait_for_first_record(&logs, 1).await, 1);
-        logs.keep(Keep::Bytes(100_000)).await.unwrap();
+        logs.keep(Retention::Bytes(100_000)).await.unwrap();
         for _ in 0..5 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
         let (first, last) = (wait_for_first_record(&logs, 9_000).await, logs.last().unwrap());
         assert_eq!(last, 10_500);
         assert!(first <= last - 900, "{first} of {last}");
-        logs.keep(Keep::For(Duration::ZERO)).await.unwrap();
+        logs.keep(Retention::For(Duration::ZERO)).await.unwrap();
         for _ in 0..3 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
@@ -403,7 +403,7 @@ async fn retention_deletes_expired_records_without_writes() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        numbers.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
+        numbers.keep(Retention::For(Duration::from_millis(1))).await.unwrap();
         // Append more records than retention deletes in a single commit.
         numbers.append_all(&(1..=12_000).collect::<Vec<_>>()).await.unwrap();
         wait_for_first_record(&numbers, 12_000).await;
@@ -435,10 +435,10 @@ async fn records_are_retained_as_soon_as_follower_starts() {
                 _ => None,
             };
             let follower = follow.map(|follow| follow.start().unwrap());
-            numbers.keep(Keep::UntilConfirmed).await.unwrap();
+            numbers.keep(Retention::UntilConfirmed).await.unwrap();
             // Retention processes the journals in this order, so `numbers` has been checked once
             // `later` has been trimmed.
-            later.keep(Keep::UntilConfirmed).await.unwrap();
+            later.keep(Retention::UntilConfirmed).await.unwrap();
             wait_for_first_record(&later, 5).await;
             assert_eq!(wait_for_first_record(&numbers, 1).await, 1, "{kind}");
             if let Some(sum) = &mut sum {
@@ -447,7 +447,7 @@ async fn records_are_retained_as_soon_as_follower_starts() {
             if let Some(follower) = follower {
                 numbers.forget(follower.name()).await.unwrap();
             }
-            numbers.keep(Keep::UntilConfirmed).await.unwrap();
+            numbers.keep(Retention::UntilConfirmed).await.unwrap();
             wait_for_first_record(&numbers, 5).await;
         }
     })

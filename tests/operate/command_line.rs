@@ -204,29 +204,32 @@ async fn parked_records_are_listed_and_retried() {
     node.spawn_with("/user/printer", sender, print).unwrap();
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
     let printer = node.resolve("/user/printer").unwrap();
-    let follower = bills.follow(&printer).tries(1).start().unwrap();
+    let follower = bills.follow(&printer).max_attempts(1).start().unwrap();
     for bill in ["tea", "milk"] {
         let number = bills.append(&bill.to_owned()).await.unwrap();
         assert!(within("it", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await.as_deref(), Some(bill));
     }
-    let shown = run_ok(&["-n", &address, "set-aside"]).await;
+    let shown = run_ok(&["-n", &address, "parked"]).await;
+    // The released names of the commands remain as aliases.
+    assert_eq!(run_ok(&["-n", &address, "set-aside"]).await.lines().count(), shown.lines().count());
+    assert_eq!(run_ok(&["-n", &address, "try-again", "nothing", "--json"]).await, "0\n");
     assert_eq!(shown.lines().count(), 3, "{shown}");
     for word in ["bills", "/user/printer", "no paper"] {
         assert!(shown.contains(word), "{shown}");
     }
     let parked = problem(Code::JournalRecordsParked).about("bills").mentioning("/user/printer");
-    let parked = parked.mentioning("2 records").mentioning("`tellwire set-aside`");
+    let parked = parked.mentioning("2 records").mentioning("`tellwire parked`");
     parked.assert_among(&["-n", &address, "explain"].current().await);
-    assert!(run_ok(&["-n", &address, "try-again", "bills", "2"]).await.ends_with(": 1\n"));
+    assert!(run_ok(&["-n", &address, "retry", "bills", "2"]).await.ends_with(": 1\n"));
     assert_eq!(within("it", inbox.recv()).await.as_deref(), Some("milk"));
-    assert_eq!(run_ok(&["-n", &address, "try-again", "nothing", "--json"]).await, "0\n");
+    assert_eq!(run_ok(&["-n", &address, "retry", "nothing", "--json"]).await, "0\n");
     for (arguments, expected) in [
         (
-            &["try-again", "nothing"][..],
-            "nothing is set aside in `nothing` on this node; `tellwire set-aside`",
+            &["retry", "nothing"][..],
+            "nothing is set aside in `nothing` on this node; `tellwire parked`",
         ),
-        (&["try-again", "bills", "7"], "record 7 of `bills` is not set aside"),
+        (&["retry", "bills", "7"], "record 7 of `bills` is not set aside"),
     ] {
         let printed = run_ok(&[&["-n", &address], arguments].concat()).await;
         assert!(printed.starts_with(expected), "{printed}");

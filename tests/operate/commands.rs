@@ -74,7 +74,7 @@ async fn flood_of_no_op_commands_does_not_hide_effective_command() {
     bob.cluster().when_up().await.unwrap();
     let admin = Admin::new(&bob, &ada.address()).unwrap();
     for number in 0..300 {
-        admin.try_again(&format!("journal-{number}"), None).await.unwrap();
+        admin.retry(&format!("journal-{number}"), None).await.unwrap();
     }
     for _ in 0..2 {
         admin.messages(&bob.address(), true, None, Duration::ZERO).await.unwrap();

@@ -240,7 +240,7 @@ async fn typical_problems_match_wording_snapshot() {
     node.spawn("/user/printer", async |_: u32, _: &mut Context| Err::<(), _>("no paper")).unwrap();
     let bills = node.journal::<u32>("bills", &Store::in_memory()).unwrap();
     let printer = node.resolve("/user/printer").unwrap();
-    let _follower = bills.follow(&printer).tries(1).start().unwrap();
+    let _follower = bills.follow(&printer).max_attempts(1).start().unwrap();
     bills.append(&1).await.unwrap();
     shop.mesh.split(&[1], Cut::Silent);
     wait_for(node, |all| all.len() == 3).await;
@@ -257,7 +257,7 @@ async fn typical_problems_match_wording_snapshot() {
             "B: unreachable: blocks convergence [member.unreachable]",
             "A/user/cart: panicked, and no other actor has taken its place [actor.panicked]",
             "journal `bills`: A/user/printer has failed with records, which are set aside on A \
-             (1 record; see `tellwire set-aside` on A) [journal.records_parked]",
+             (1 record; see `tellwire parked` on A) [journal.records_parked]",
         ]
     );
 }

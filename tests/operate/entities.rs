@@ -53,7 +53,7 @@ async fn entity_is_reachable_through_any_host_and_counted_by_its_owner() {
         // The first host may not know yet that the second host has opened the shards that were
         // handed off.
         let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
-        let known = async { while admin.home("cart", key).await.unwrap().is_none() {} };
+        let known = async { while admin.location("cart", key).await.unwrap().is_none() {} };
         crate::common::within("a home", known).await;
         let location = run_ok(&["-n", &addresses[0], "where", "cart", "--", key]).await;
         counts[addresses.iter().position(|node| location == format!("{node}\n")).unwrap()] += 1;
@@ -84,7 +84,7 @@ async fn misdirected_entity_request_is_redirected_or_explained() {
     let [owner, other] = [shop.address(0), shop.address(1)];
     // The second node soon learns the entity's location, although its program never uses the kind.
     let admin = Admin::new(&shop.nodes[1], &shop.nodes[1].address()).unwrap();
-    let located = async { while admin.home("cart", "ada").await != Ok(Some(owner.clone())) {} };
+    let located = async { while admin.location("cart", "ada").await != Ok(Some(owner.clone())) {} };
     within("the home", located).await;
     assert_eq!(run_ok(&["-n", &other, "entities"]).await.lines().count(), 2);
 
@@ -107,7 +107,7 @@ async fn misdirected_entity_request_is_redirected_or_explained() {
 async fn moving_shards_and_buffered_tells_are_counted() {
     let (shop, mut hosts) = start().await;
     let [old, new] = [&shop.nodes[0], &shop.nodes[1]];
-    let is_on_old = |key: &String| old.entity("cart", key).home() == Some(old.address());
+    let is_on_old = |key: &String| old.entity("cart", key).location() == Some(old.address());
     let key = (0..).map(|key| key.to_string()).find(is_on_old).unwrap();
     let entity = new.entity("cart", &key);
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
@@ -125,7 +125,7 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     assert!(has_metric("tellwire_all_entity_shards{kind=\"cart\"} 16").await);
     GATE.add_permits(1);
     within("the last one to move", leaving).await.unwrap();
-    until("it to be there", || entity.home() == Some(new.address())).await;
+    until("it to be there", || entity.location() == Some(new.address())).await;
 
     // Senders buffer their tells while the last host works through its queues.
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
@@ -134,7 +134,7 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     // This reply shows that the slow tell has arrived.
     new.entity("cart", &other).ask::<_, Added>(&tea, LONG).await.unwrap();
     let leaving = tokio::spawn(hosts.remove(0).stop(LONG));
-    until("the shards to close", || entity.home().is_none()).await;
+    until("the shards to close", || entity.location().is_none()).await;
     entity.tell(&tea).unwrap();
     assert_eq!(carts(new).await.waiting, 1);
     assert!(has_metric("tellwire_waiting_entity_tells{kind=\"cart\"} 1").await);

@@ -217,7 +217,7 @@ async fn replay_sends_entity_messages_to_recorded_key() {
     for host in [&recorded, &target] {
         host.cluster().join([host.address()]).await.unwrap();
         hosts.push(host.entities::<AddItem, _>("cart", move |_| measure).start().unwrap());
-        within("a home", host.entity("cart", "ada").when_home()).await.unwrap();
+        within("a home", host.entity("cart", "ada").wait_for_location()).await.unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("monday.jsonl");

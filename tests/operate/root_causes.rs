@@ -1260,7 +1260,7 @@ async fn repeated_entity_panics_are_throttled_and_one_line() {
     let fail = async |number: u32, _: &mut Context| assert_eq!(number, u32::MAX);
     let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();
     let ada = node.entity("k", "ada");
-    within("a home", ada.when_home()).await.unwrap();
+    within("a home", ada.wait_for_location()).await.unwrap();
     (0..500).for_each(|number: u32| ada.tell(&number).unwrap());
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
     let lines = log.lines().iter().filter(|line| line.contains("an entity panicked")).count();

@@ -81,7 +81,7 @@ async fn poison_records_block_neither_good_records_nor_each_other() {
     }
     for _ in 0..20 {
         sleep(Duration::from_millis(130)).await;
-        let error = follower.trouble().unwrap();
+        let error = follower.last_error().unwrap();
         assert!(error.contains("panicked"), "{error}");
     }
 }
@@ -100,11 +100,11 @@ async fn failed_record_is_retried_despite_large_backlog() {
 async fn parked_records_are_retried_between_new_records() {
     let (_network, node, jobs) = start().await;
     let attempts = worker(&node, "/user/a");
-    let follower = jobs.share(&node.group("workers")).tries(1).start().unwrap();
+    let follower = jobs.share(&node.group("workers")).max_attempts(1).start().unwrap();
     assert!(follower.when_confirmed(append(&jobs, BAD..BAD + 100).await).await);
     assert!(follower.when_confirmed(append(&jobs, [0]).await).await);
     append(&jobs, SLOW..SLOW + 2).await;
-    jobs.try_again(follower.name(), ..).await.unwrap();
+    jobs.retry(follower.name(), ..).await.unwrap();
     sleep(Duration::from_secs(3)).await;
     assert_eq!(attempts.count(|job| job == SLOW + 1), 1);
     assert_eq!(attempts.count(|job| job >= BAD), 200);
@@ -132,7 +132,7 @@ async fn slow_member_reports_progress_and_returns_remaining_records() {
     let last = append(&jobs, SLOW..SLOW + 100).await;
     sleep(Duration::from_secs(15)).await;
     assert!(follower.confirmed() > 620, "{follower:?}");
-    assert_eq!(follower.trouble(), None);
+    assert_eq!(follower.last_error(), None);
     let second = worker(&node, "/user/b");
     assert!(follower.when_confirmed(last).await);
     assert!(second.count(|_| true) > 20);
@@ -156,9 +156,9 @@ async fn always_failing_member_does_not_exhaust_attempts_of_good_records() {
     worker(&node, "/user/slow");
     node.spawn("/user/sick", async |_: u64, _: &mut Context| Err::<(), _>("no paper")).unwrap();
     node.group("workers").join("/user/sick").unwrap();
-    let follower = jobs.share(&node.group("workers")).tries(2).start().unwrap();
+    let follower = jobs.share(&node.group("workers")).max_attempts(2).start().unwrap();
     assert!(follower.when_confirmed(append(&jobs, SLOW..SLOW + 200).await).await);
-    assert_eq!(jobs.set_aside().await.unwrap().len(), 0);
+    assert_eq!(jobs.parked().await.unwrap().len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,13 +167,13 @@ async fn hanging_member_does_not_block_retries_on_other_members() {
     let hangs = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     node.spawn("/user/stuck", hangs).unwrap();
     node.group("workers").join("/user/stuck").unwrap();
-    let _follower = jobs.share(&node.group("workers")).tries(3).start().unwrap();
+    let _follower = jobs.share(&node.group("workers")).max_attempts(3).start().unwrap();
     append(&jobs, [0]).await;
     sleep(Duration::from_secs(1)).await;
     worker(&node, "/user/a");
     append(&jobs, [BAD]).await;
     sleep(Duration::from_secs(90)).await;
-    assert_eq!(jobs.set_aside().await.unwrap().len(), 1);
+    assert_eq!(jobs.parked().await.unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,7 +184,7 @@ async fn follower_error_names_first_failing_record() {
     append(&jobs, [0, BAD, 2, BAD + 1, BAD + 2]).await;
     for _ in 0..20 {
         sleep(Duration::from_millis(700)).await;
-        let error = follower.trouble().unwrap();
+        let error = follower.last_error().unwrap();
         assert!(error.starts_with("record 2: it is a bad one"), "{error}");
     }
 }
@@ -200,7 +200,7 @@ async fn progressing_group_is_not_reported_as_stuck_at_later_record() {
     node.group("workers").join("/user/sick").unwrap();
     while follower.confirmed() < 100 {
         let next = format!("record {}:", follower.confirmed() + 1);
-        assert!(follower.trouble().is_none_or(|error| error.starts_with(&next)), "{follower:?}");
+        assert!(follower.last_error().is_none_or(|error| error.starts_with(&next)), "{follower:?}");
         sleep(Duration::from_millis(130)).await;
     }
 }
@@ -218,7 +218,7 @@ async fn hang_within_batch_is_not_blamed_on_first_record() {
     append(&jobs, (0..100).chain([SLOW]).chain(0..100)).await;
     let follower = share(&node, &jobs);
     sleep(Duration::from_secs(15)).await;
-    let error = follower.trouble().unwrap();
+    let error = follower.last_error().unwrap();
     assert!(error.contains("10 s, and may hang with it, or with any of the"), "{error}");
 }
 

@@ -44,7 +44,11 @@ impl Shop {
     }
 
     fn follow(&self) -> Follower {
-        self.orders.follow(&self.node.resolve("/user/printer").unwrap()).tries(1).start().unwrap()
+        self.orders
+            .follow(&self.node.resolve("/user/printer").unwrap())
+            .max_attempts(1)
+            .start()
+            .unwrap()
     }
 
     async fn problems_after(&self, seconds: u64) -> Vec<Diagnostic> {
@@ -81,7 +85,7 @@ async fn parked_records_of_inactive_follower_are_listed_and_retried() {
     let shop = Shop::after_first_order(0).await;
     let problems = shop.problems_after(1).await;
     assert_eq!(summary(&problems), [(Code::JournalRecordsParked, "orders")]);
-    let parked = shop.admin.set_aside().await.unwrap();
+    let parked = shop.admin.parked().await.unwrap();
     assert!(matches!(&parked[..], [record] if record.follower == shop.printer), "{parked:?}");
-    assert_eq!(shop.admin.try_again("orders", None).await.unwrap(), 1);
+    assert_eq!(shop.admin.retry("orders", None).await.unwrap(), 1);
 }

@@ -36,7 +36,7 @@ async fn follower_reports_silent_node_before_link_times_out() {
     orders.append(&2).await.unwrap();
     let (started_at, mut errors) = (Instant::now(), Vec::new());
     while started_at.elapsed() < Duration::from_secs(60) {
-        errors.extend(follower.trouble());
+        errors.extend(follower.last_error());
         sleep(Duration::from_millis(50)).await;
     }
     errors.dedup();
@@ -47,7 +47,7 @@ async fn follower_reports_silent_node_before_link_times_out() {
     );
     network.recover();
     assert!(follower.when_confirmed(2).await);
-    assert_eq!(follower.trouble(), None);
+    assert_eq!(follower.last_error(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +79,7 @@ async fn only_record_that_crashes_its_consumer_is_parked() {
             true => orders.share(&local.group("printers")),
             false => orders.follow(&local.resolve(printer).unwrap()),
         };
-        let follower = follow.tries(2).start().unwrap();
+        let follower = follow.max_attempts(2).start().unwrap();
         // The last crash is caused by retrying the parked record.
         for crash in 1..=5 {
             timeout(Duration::from_secs(600), crashes.recv()).await.unwrap();
@@ -87,10 +87,10 @@ async fn only_record_that_crashes_its_consumer_is_parked() {
             spawn_printers(&network.restart(2).await.unwrap());
             if crash >= 4 {
                 sleep(Duration::from_secs(120)).await;
-                let parked = orders.set_aside().await.unwrap();
+                let parked = orders.parked().await.unwrap();
                 let parked: Vec<_> = parked.iter().map(|record| record.number).collect();
                 assert_eq!((follower.confirmed(), parked, crashes.len()), (100, vec![50], 0));
-                orders.try_again(follower.name(), ..).await.unwrap();
+                orders.retry(follower.name(), ..).await.unwrap();
             }
         }
     }
@@ -115,15 +115,15 @@ async fn hanging_retry_is_reported_and_blocks_no_other_record() {
     }
     let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
     orders.append_all(&[1, 2, 3, 4, 5, 6]).await.unwrap();
-    let follower = orders.share(&node.group("printers")).tries(1).start().unwrap();
+    let follower = orders.share(&node.group("printers")).max_attempts(1).start().unwrap();
     assert!(follower.when_confirmed(6).await);
     is_fixed.store(true, Ordering::SeqCst);
-    orders.try_again(follower.name(), ..).await.unwrap();
+    orders.retry(follower.name(), ..).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(orders.set_aside().await.unwrap().len(), 1);
+    assert_eq!(orders.parked().await.unwrap().len(), 1);
     sleep(Duration::from_secs(330)).await;
     assert!(follower.when_confirmed(orders.append(&7).await.unwrap()).await);
-    let error = follower.trouble().unwrap_or_default();
+    let error = follower.last_error().unwrap_or_default();
     assert!(error.starts_with("record 1: ") && error.contains("has had it"), "{error}");
 }
 
@@ -147,16 +147,16 @@ async fn retried_record_waits_for_consumer_and_is_reported_if_it_hangs() {
             true => orders.share(&node.group("printers")),
             false => orders.follow(&node.resolve("/user/printer").unwrap()),
         };
-        let follower = follow.tries(1).start().unwrap();
+        let follower = follow.max_attempts(1).start().unwrap();
         assert!(follower.when_confirmed(orders.append(&1).await.unwrap()).await);
         printer.stop();
         sleep(Duration::from_secs(1)).await;
-        orders.try_again(follower.name(), ..).await.unwrap();
+        orders.retry(follower.name(), ..).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         start(true);
         sleep(Duration::from_secs(330)).await;
         for _ in 0..if is_shared { 1 } else { 20 } {
-            let error = follower.trouble().unwrap_or_default();
+            let error = follower.last_error().unwrap_or_default();
             assert!(error.starts_with("record 1: "), "{is_shared}: {error}");
             orders.append(&2).await.unwrap();
             sleep(Duration::from_secs(60)).await;
@@ -181,7 +181,7 @@ async fn journal_crash_causes_no_dead_letters_at_followers() {
         let (orders, follower) = follow(&local, &remote);
         let last = orders.append(&0).await.unwrap();
         let confirmed = timeout(Duration::from_secs(600), follower.when_confirmed(last)).await;
-        assert_eq!(confirmed, Ok(true), "{:?}", follower.trouble());
+        assert_eq!(confirmed, Ok(true), "{:?}", follower.last_error());
         assert_eq!(remote.stats().dead_letters_total(), 0, "with seed {seed}");
     }
 }
@@ -207,7 +207,7 @@ async fn follower_error_names_unregistered_message_type() {
         [refunds.follow(&local.resolve(printer).unwrap()), refunds.share(&local.group("printers"))];
     for follower in builders.map(|builder| builder.start().unwrap()) {
         sleep(Duration::from_secs(5)).await;
-        let error = follower.trouble().unwrap();
+        let error = follower.last_error().unwrap();
         assert!(error.contains("or this version: `bincode:shop.v1.Refund`"), "{error}");
     }
 }
@@ -229,7 +229,7 @@ async fn follower_error_names_all_hanging_members() {
     orders.append_all(&[0; 100]).await.unwrap();
     let follower = orders.share(&node.group("printers")).start().unwrap();
     sleep(Duration::from_secs(65)).await;
-    let error = follower.trouble().unwrap();
+    let error = follower.last_error().unwrap();
     let is_named = ["a", "b", "c", "sound"].map(|name| error.contains(&format!("/user/{name}")));
     assert_eq!(is_named, [true, true, true, false], "{error}");
 }
@@ -272,8 +272,8 @@ async fn joining_node_does_not_report_group_as_empty() {
     orders.append(&1).await.unwrap();
     let follower = orders.share(&local.group("printers")).start().unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert!(follower.trouble().unwrap().contains("this node is in no cluster yet"));
+    assert!(follower.last_error().unwrap().contains("this node is in no cluster yet"));
     network.recover();
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(follower.trouble().unwrap(), "record 1: nobody is in the group");
+    assert_eq!(follower.last_error().unwrap(), "record 1: nobody is in the group");
 }

@@ -56,7 +56,7 @@ impl Shop {
     async fn park(&self, count: u64, is_shared: bool) -> Follower {
         let printer = self.printer("/user/printer", FAILS);
         self.orders.append_all(&(1..=count).collect::<Vec<_>>()).await.unwrap();
-        let follower = self.follow(is_shared).tries(1).start().unwrap();
+        let follower = self.follow(is_shared).max_attempts(1).start().unwrap();
         assert!(follower.when_confirmed(count).await);
         printer.stop();
         printer.stopped().await;
@@ -82,7 +82,7 @@ async fn newly_failed_record_does_not_wait_behind_retried_records() {
     sleep(Duration::from_secs(1)).await;
     printer.stop();
     printer.stopped().await;
-    assert_eq!(shop.orders.try_again(follower.name(), ..).await, Ok(300));
+    assert_eq!(shop.orders.retry(follower.name(), ..).await, Ok(300));
     shop.printer("/user/printer", |_| Some(Ok(())));
     assert_eq!(timeout(Duration::from_secs(5), follower.when_confirmed(last)).await, Ok(true));
 }
@@ -93,7 +93,7 @@ async fn retried_records_count_as_waiting_and_stall_reason_is_reported() {
     {
         let shop = Shop::open().await;
         let follower = shop.park(10, is_shared).await;
-        shop.orders.try_again(follower.name(), ..).await.unwrap();
+        shop.orders.retry(follower.name(), ..).await.unwrap();
         let stall = shop.stall_after(25).await.unwrap();
         assert_mentions(&stall, reason);
         assert_mentions(&stall, "10 records");

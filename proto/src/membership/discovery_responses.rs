@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::sets::set_of;
+use super::summary::{ClusterSummary, MAX_CONTACTS};
 use crate::address::{Address, UniqueAddress};
 
 /// The responses received by a node that is looking for a cluster.
@@ -44,7 +44,7 @@ pub(super) enum Answer {
 /// A cluster's card, with the times at which the cluster was last heard from.
 #[derive(Debug, Clone)]
 struct KnownSummary {
-    summary: Card,
+    summary: ClusterSummary,
     /// When a card of the cluster was last received from any node.
     received_at: Instant,
     /// When `summary` was last replaced. A relayed card normally updates only `received_at`.
@@ -91,7 +91,12 @@ impl DiscoveryResponses {
     }
 
     /// Records a card that was sent by a member of the cluster, or relayed by another node.
-    pub(super) fn handle_summary_from(&mut self, now: Instant, from: &Address, summary: Card) {
+    pub(super) fn handle_summary_from(
+        &mut self,
+        now: Instant,
+        from: &Address,
+        summary: ClusterSummary,
+    ) {
         let cluster = summary.cluster;
         // A named contact may have restarted, and be in no cluster now.
         let is_live_contact =
@@ -111,7 +116,7 @@ impl DiscoveryResponses {
     }
 
     /// Stores a cluster's card.
-    pub(super) fn handle_summary(&mut self, now: Instant, mut summary: Card) {
+    pub(super) fn handle_summary(&mut self, now: Instant, mut summary: ClusterSummary) {
         // Every contact is dialled, so limit the number that a malicious peer can name.
         summary.contacts.truncate(MAX_CONTACTS);
         self.remove_expired(now);
@@ -129,7 +134,7 @@ impl DiscoveryResponses {
     ///
     /// A known card that has only been confirmed by relays does not count, because its side may be
     /// gone.
-    fn is_smaller_side(&self, now: Instant, summary: &Card) -> bool {
+    fn is_smaller_side(&self, now: Instant, summary: &ClusterSummary) -> bool {
         let known = self.summaries.get(&summary.cluster);
         let known =
             known.filter(|known| now < known.updated_at + self.ttl).map(|known| &known.summary);
@@ -173,7 +178,7 @@ impl DiscoveryResponses {
     ///
     /// Cards known only through relays are excluded. Otherwise two nodes could relay a card to each
     /// other forever.
-    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&Card> {
+    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&ClusterSummary> {
         let is_reached =
             |known: &&KnownSummary| known.answered_at.is_some_and(|at| now < at + self.ttl);
         self.summaries.values().find(is_reached).map(|known| &known.summary)

@@ -34,7 +34,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::discovery_responses::{Answer, DiscoveryResponses};
 use super::event::JoinRefusal;
@@ -43,6 +42,7 @@ use super::rejoin_state::{FormationGroup, RejoinState};
 use super::seed_list::SeedList;
 use super::sets::set_of;
 use super::settings::JoinSettings;
+use super::summary::{ClusterSummary, MAX_CONTACTS};
 use crate::address::{Address, UniqueAddress};
 
 /// An action for the membership machine to perform on behalf of the joiner.
@@ -263,7 +263,7 @@ impl Joiner {
 
     /// Records a cluster summary received from a member or from a node that reaches a member, and
     /// contacts the newly listed members.
-    pub(super) fn handle_summary(&mut self, now: Instant, from: &Address, summary: Card) {
+    pub(super) fn handle_summary(&mut self, now: Instant, from: &Address, summary: ClusterSummary) {
         let previous = self.targets();
         self.answers_mut().handle_summary_from(now, from, summary);
         if let Stage::Asking { .. } = self.stage {
@@ -533,7 +533,7 @@ impl Joiner {
     }
 
     /// Returns the summary of a cluster that this node can reach but has not joined yet.
-    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&Card> {
+    pub(super) fn reachable_summary(&self, now: Instant) -> Option<&ClusterSummary> {
         self.answers().reachable_summary(now)
     }
 

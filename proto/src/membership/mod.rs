@@ -98,7 +98,6 @@ pub mod state;
 
 // The state machine and its components. These modules are public for the test kit, fuzzing and
 // tools; applications do not need them.
-pub mod card;
 #[doc(hidden)]
 pub mod centres;
 #[doc(hidden)]
@@ -107,8 +106,6 @@ pub mod cluster_id;
 pub mod convergence;
 #[doc(hidden)]
 pub mod detector;
-#[doc(hidden)]
-mod discovery_responses;
 #[doc(hidden)]
 pub mod exchange;
 #[doc(hidden)]
@@ -128,8 +125,11 @@ pub mod refusals;
 #[doc(hidden)]
 pub mod seed_list;
 #[doc(hidden)]
+pub mod summary;
+#[doc(hidden)]
 pub mod vector_clock;
 
+mod discovery_responses;
 mod join;
 mod map_union;
 mod non_members;
@@ -139,6 +139,12 @@ mod send_queue;
 mod sets;
 mod shared_settings;
 mod tombstone_expiry;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `summary`")]
+pub mod card {
+    pub use super::summary::{ClusterSummary as Card, Stance};
+}
 
 #[doc(inline)]
 pub use self::cluster_id::ClusterId;

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use super::card::Card;
 use super::cluster_id::ClusterId;
 use super::gossip::MAX_MEMBERS;
 use super::pdu::{Beat, MembershipPdu};
+use super::summary::ClusterSummary;
 use crate::address::UniqueAddress;
 
 /// The membership claims and proofs of nodes that are not members.
@@ -36,7 +36,7 @@ pub(super) struct NonMembers {
     admitted: LiteMap<UniqueAddress, Instant>,
     /// Members' second-hand reports of other clusters, which the reported clusters have yet to
     /// confirm.
-    reported_clusters: LiteMap<ClusterId, (Card, Instant)>,
+    reported_clusters: LiteMap<ClusterId, (ClusterSummary, Instant)>,
 }
 
 /// A node's unverified claim to be a member of a cluster, with the challenge number that the node
@@ -122,7 +122,7 @@ impl NonMembers {
 
     /// Records a member's report of another cluster. Returns whether a query to the reported
     /// cluster is due.
-    pub(super) fn handle_cluster_report(&mut self, now: Instant, summary: Card) -> bool {
+    pub(super) fn handle_cluster_report(&mut self, now: Instant, summary: ClusterSummary) -> bool {
         self.reported_clusters.retain(|_, (_, reported_at)| now < *reported_at + REPORT_TTL);
         let known = self.reported_clusters.get(&summary.cluster);
         let is_due = match known {
@@ -136,7 +136,7 @@ impl NonMembers {
     }
 
     /// Returns the summaries of other clusters that members have reported.
-    pub(super) fn reported_clusters(&self) -> impl Iterator<Item = &Card> {
+    pub(super) fn reported_clusters(&self) -> impl Iterator<Item = &ClusterSummary> {
         self.reported_clusters.values().map(|(summary, _)| summary)
     }
 }

@@ -8,13 +8,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::card::{Card, MAX_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::exchange::{Envelope, Status};
 use super::gossip::{GossipForm, MAX_TOMBSTONES, RemovalTime};
 use super::profile::Profile;
 use super::shared_settings::MAX_SETTINGS;
 pub use super::shared_settings::{Admission, SharedSettings, TooManySettings};
+use super::summary::{ClusterSummary, MAX_CONTACTS};
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, Codec, CodecFault};
 
@@ -127,7 +127,7 @@ pub enum MembershipPdu {
         /// The sender.
         from: UniqueAddress,
         /// The cluster summary.
-        card: Card,
+        card: ClusterSummary,
     },
     /// The reply of a former member that is currently in no cluster and is trying to rejoin.
     Returning {
@@ -146,7 +146,7 @@ pub enum MembershipPdu {
         /// The receiver's cluster.
         to: ClusterId,
         /// The summary of the offering cluster.
-        card: Card,
+        card: ClusterSummary,
         /// The tombstones of the offering cluster: the removed members and their removal times.
         removed: Vec<(UniqueAddress, RemovalTime)>,
     },
@@ -158,7 +158,7 @@ pub enum MembershipPdu {
         /// The cluster that offered to dissolve.
         to: ClusterId,
         /// The summary of the promising cluster.
-        card: Card,
+        card: ClusterSummary,
     },
     /// Tells the members of a cluster that the cluster is dissolving.
     Move {
@@ -167,7 +167,7 @@ pub enum MembershipPdu {
         /// The dissolving cluster.
         cluster: ClusterId,
         /// The summary of the cluster to join.
-        into: Card,
+        into: ClusterSummary,
     },
 }
 
@@ -334,13 +334,13 @@ mod tests {
         Admission, Beat, Bincode, Codec, CodecFault, Envelope, MAX_PDU, MembershipPdu, PduError,
         SharedSettings, Status, decode, encode,
     };
-    use crate::membership::card::{Card, Stance};
     use crate::membership::cluster_id::ClusterId;
     use crate::membership::exchange::Version;
     use crate::membership::gossip::{Gossip, GossipForm, OwnMark, RemovalTime};
     use crate::membership::member::MemberStatus;
     use crate::membership::profile::Profile;
     use crate::membership::reachability::ReachabilityStatus;
+    use crate::membership::summary::{ClusterSummary, Stance};
     use crate::membership::tests::{advance_to, any_gossip, gossip, label, unique};
 
     fn bytes(pdu: &MembershipPdu) -> Vec<u8> {
@@ -405,10 +405,10 @@ mod tests {
         ]
     }
 
-    fn summary() -> Card {
+    fn summary() -> ClusterSummary {
         let (cluster, speaker) = (ClusterId::new(8), unique(2));
         let contacts = vec![speaker.address().clone()];
-        Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed }
+        ClusterSummary { cluster, speaker, size: 1, contacts, stance: Stance::Fixed }
     }
 
     /// Formats bytes as text, escaping the bytes that are not printable ASCII.

@@ -9,7 +9,7 @@
 //! downing decision. A silent node may be in a cluster, so silent nodes get a grace period from the
 //! moment when the group becomes sufficient: the network may have healed just then. Even a node
 //! outside any cluster can show that a cluster exists, because a node that reaches a member
-//! forwards the summary (`Card`) of the member's cluster.
+//! forwards the summary (`ClusterSummary`) of the member's cluster.
 //!
 //! The following nodes do not count toward the group:
 //!
@@ -148,7 +148,7 @@ impl RejoinState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::card::{Card, Stance};
+    use crate::membership::summary::{ClusterSummary, Stance};
     use crate::membership::tests::unique;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -174,9 +174,9 @@ mod tests {
         Answer::Member(unique(n), cluster)
     }
 
-    fn summary(cluster: ClusterId, size: u32, contacts: &[u16]) -> Card {
+    fn summary(cluster: ClusterId, size: u32, contacts: &[u16]) -> ClusterSummary {
         let contacts = contacts.iter().map(|n| address(*n)).collect();
-        Card { cluster, speaker: unique(1), size, contacts, stance: Stance::Ready }
+        ClusterSummary { cluster, speaker: unique(1), size, contacts, stance: Stance::Ready }
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
     fn summary_from_member_overrides_summary_from_non_member() {
         let (mut node, now) = rejoin_state();
         let (outdated, current) = (summary(OLD, 4, &[1, 3, 4, 5]), summary(OLD, 2, &[3, 4]));
-        let current = Card { speaker: unique(3), ..current };
+        let current = ClusterSummary { speaker: unique(3), ..current };
         // Node 5 is a restarted former member, and has since received the outdated summary from
         // this node.
         node.answers.handle_summary_from(now, &address(5), outdated.clone());
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn joins_larger_side_of_split_cluster() {
         let (mut node, now) = rejoin_state();
-        let smaller = Card { speaker: unique(4), ..summary(OLD, 1, &[4]) };
+        let smaller = ClusterSummary { speaker: unique(4), ..summary(OLD, 1, &[4]) };
         for summary in [smaller.clone(), summary(OLD, 2, &[1, 3]), smaller] {
             node.answers.handle_summary(now, summary);
         }

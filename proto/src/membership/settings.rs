@@ -285,7 +285,7 @@ pub enum DetectorSettings {
     /// A fixed timeout: the heartbeat interval plus `acceptable_pause` (at least 1 ms).
     Deadline {
         /// Silence tolerated beyond the heartbeat interval; at least 1 ms.
-        #[serde(with = "crate::knob::time_within")]
+        #[serde(with = "crate::config::time_within")]
         acceptable_pause: Duration,
     },
 }

@@ -172,9 +172,11 @@ pub(crate) enum Command {
         show: bool,
     },
     /// List the journal records parked after repeated follower failures
-    SetAside,
+    #[command(alias = "set-aside")]
+    Parked,
     /// Redeliver parked records to their followers
-    TryAgain {
+    #[command(alias = "try-again")]
+    Retry {
         /// The journal's name
         journal: String,
         /// Redeliver only the record with this number

@@ -119,7 +119,7 @@ impl Connection {
     /// node relays.
     pub(crate) async fn resolve_on_host(&self, path: &str, key: &str) -> Option<RemoteRef> {
         let local = split_address(path).map_or(path, |(_, local)| local).trim_start_matches('/');
-        let host = self.admin.home(local.strip_prefix("entity/")?, key).await.ok()??;
+        let host = self.admin.location(local.strip_prefix("entity/")?, key).await.ok()??;
         let admin = self.admin_for(&host, &[]).await.ok()?;
         admin.ping().await.ok()?;
         self.node.resolve(format!("{host}/{local}")).ok()

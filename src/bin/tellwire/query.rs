@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tellwire::admin::{
-    Admin, AdminError, AsideReport, EntitiesReport, NodeReport, Recent, RecentEntry,
+    Admin, AdminError, EntitiesReport, NodeReport, ParkedReport, Recent, RecentEntry,
 };
 
 use crate::arguments::Command;
@@ -49,10 +49,8 @@ pub(crate) async fn run(
                 .await
         }
         Command::Ping { member } => ping(&select_admin(connection, member).await?, as_json).await,
-        Command::SetAside => list_parked(admin, as_json).await,
-        Command::TryAgain { journal, number } => {
-            retry_parked(admin, &journal, number, as_json).await
-        }
+        Command::Parked => list_parked(admin, as_json).await,
+        Command::Retry { journal, number } => retry_parked(admin, &journal, number, as_json).await,
         Command::Forget { journal, follower } => forget(admin, &journal, &follower, as_json).await,
         Command::Join { seeds } => join(connection, &seeds, as_json).await,
         Command::Leave { member } => leave(connection, &member, as_json).await,
@@ -82,11 +80,11 @@ async fn retry_parked(
     number: Option<u64>,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let count = admin.try_again(journal, number).await?;
+    let count = admin.retry(journal, number).await?;
     match (count, number) {
         _ if as_json => json(&count),
         (0, None) => line(&format!(
-            "nothing is set aside in `{journal}` on this node; `tellwire set-aside` shows where \
+            "nothing is set aside in `{journal}` on this node; `tellwire parked` shows where \
              something is"
         )),
         (0, Some(number)) => {
@@ -226,7 +224,7 @@ async fn entities(admin: &Admin, as_json: bool) -> Result<(), CliError> {
 }
 
 async fn locate(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(), CliError> {
-    match admin.home(kind, key).await? {
+    match admin.location(kind, key).await? {
         location if as_json => json(&location),
         Some(location) => line(&location),
         None => line(&format!("`{key}` has no home at the moment; see `tellwire explain`")),
@@ -234,12 +232,12 @@ async fn locate(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(
 }
 
 async fn list_parked(admin: &Admin, as_json: bool) -> Result<(), CliError> {
-    let records = admin.set_aside().await?;
+    let records = admin.parked().await?;
     if as_json {
         return json(&records);
     }
-    let row = |record: &AsideReport| {
-        let AsideReport { journal, follower, number, why: error, .. } = record;
+    let row = |record: &ParkedReport| {
+        let ParkedReport { journal, follower, number, why: error, .. } = record;
         vec![journal.clone(), number.to_string(), follower.clone(), error.clone()]
     };
     table(&["JOURNAL", ">RECORD", "FOLLOWER", "WHY"], &records.iter().map(row).collect::<Vec<_>>())

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 
 use serde::Serialize;
-use tellwire::admin::{MessageKind, RecordedMessage, RecordingHead, Way};
+use tellwire::admin::{Direction, MessageKind, RecordedMessage, RecordingHead};
 use tellwire::node::Encoded;
 
 use crate::error::CliError;
@@ -91,7 +91,7 @@ pub(crate) fn format_message(message: &RecordedMessage) -> String {
             missed => format!("{missed} messages came too fast, and are missing"),
         };
     }
-    let direction = if message.way == Way::Sent { "sent    " } else { "received" };
+    let direction = if message.way == Direction::Sent { "sent    " } else { "received" };
     let ask = message.ask.as_deref().map(|ask| format!(" {}", last_digits(ask)));
     let kind = match message.kind {
         MessageKind::Tell => "tell",

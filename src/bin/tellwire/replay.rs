@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tellwire::admin::{MessageKind, RecordedMessage, RecordingHead, Way};
+use tellwire::admin::{Direction, MessageKind, RecordedMessage, RecordingHead};
 use tellwire::node::{AskError, Encoded, TellError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -45,7 +45,7 @@ pub(crate) async fn replay(
     options: ReplayOptions,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let direction = if options.sent { Way::Sent } else { Way::Received };
+    let direction = if options.sent { Direction::Sent } else { Direction::Received };
     let script = Script::from_recording(recording, direction)?;
     connection.wait_for_link().await?;
     if !options.again && is_live_node(connection, &recording.header).await {
@@ -106,7 +106,10 @@ async fn send_all(
 
 impl<'a> Script<'a> {
     /// Selects the messages in the direction `direction`, and the replies in the opposite direction.
-    fn from_recording(recording: &'a RecordingFile, direction: Way) -> Result<Self, CliError> {
+    fn from_recording(
+        recording: &'a RecordingFile,
+        direction: Direction,
+    ) -> Result<Self, CliError> {
         let selected = recording
             .messages
             .iter()
@@ -133,10 +136,10 @@ impl<'a> Script<'a> {
 }
 
 /// Returns the error for a recording without any message to replay.
-fn nothing_to_send(recording: &RecordingFile, direction: Way) -> CliError {
+fn nothing_to_send(recording: &RecordingFile, direction: Direction) -> CliError {
     let (direction, hint) = match direction {
-        Way::Sent => ("sent", "without --sent, it sends what that node had received"),
-        Way::Received => ("received", "with --sent, it sends what that node had sent"),
+        Direction::Sent => ("sent", "without --sent, it sends what that node had received"),
+        Direction::Received => ("received", "with --sent, it sends what that node had sent"),
     };
     CliError::usage(match recording.messages.iter().any(is_for_actor) {
         true => format!(

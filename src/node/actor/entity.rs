@@ -124,7 +124,7 @@ impl Context {
     }
 
     /// Stops the entity after the current message, and deletes its state if the entity is
-    /// [persistent](crate::service::entity::EntitiesBuilder::kept_in).
+    /// [persistent](crate::service::entity::EntitiesBuilder::persist_in).
     pub fn forget(&mut self) {
         (self.is_stopping, self.staged.deletes_state) = (true, true);
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use super::strategy::parse_strategy;
 use super::variable::Variable;
 use super::{NodeBuilder, certificate};
-use crate::knob::{Knobs, distance};
+use crate::config::{SettingsGroup, distance};
 use crate::membership::ClusterSettings;
 use crate::secret::SharedSecret;
 use crate::settings::{Preset, Settings};
@@ -270,7 +270,7 @@ fn unquote<'a>(name: &str, value: &'a str) -> &'a str {
 }
 
 /// Changes the setting with the given variable name. Returns whether the setting exists.
-fn set_by_variable<K: Knobs + Clone>(
+fn set_by_variable<K: SettingsGroup + Clone>(
     settings: &mut K,
     name: &str,
     value: &str,
@@ -387,7 +387,7 @@ fn setting_paths() -> impl Iterator<Item = String> {
     names::<Settings>().into_iter().chain(names::<ClusterSettings>())
 }
 
-fn names<K: Knobs>() -> Vec<String> {
+fn names<K: SettingsGroup>() -> Vec<String> {
     let mut names = Vec::new();
     K::add_names("", &mut names);
     names

@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::codec::{ANY_REPLY, ANYTHING, Accepted, MADE_IN_JSON, RemoteMessage, is_wire_name};
-use crate::frame::LONGEST_REPLY_FORMATS;
+use crate::frame::MAX_REPLY_FORMATS_BYTES;
 use crate::node::peer::negotiation::ChosenEncoding;
 
 /// A space-separated list of format names. Includes [`MADE_IN_JSON`] if the caller lists that
@@ -25,7 +25,7 @@ impl ReplyFormats {
                 MADE_IN_JSON => manifest,
                 _ => continue,
             };
-            if formats.len() + name.len() <= LONGEST_REPLY_FORMATS {
+            if formats.len() + name.len() <= MAX_REPLY_FORMATS_BYTES {
                 formats.extend([name, " "]);
             }
         }

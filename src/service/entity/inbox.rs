@@ -18,7 +18,7 @@ use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
-use crate::service::routing::AnyError;
+use crate::service::routing::RouteError;
 
 /// The mailbox for messages `M` to entities that handle `T`.
 pub(super) struct Inbox<M, T, A> {
@@ -105,7 +105,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         if envelope.reply.is_none() && !is_forwarded {
             return match entity.forward_tell(&message) {
                 Ok(()) => Ok(()),
-                Err(AnyError::Tell(TellError::Full)) => {
+                Err(RouteError::Tell(TellError::Full)) => {
                     Err(Refused::Overflow(Delivery::new(message, envelope)))
                 }
                 Err(_) => Err(Refused::Gone(Delivery::new(message, envelope))),
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
     use crate::Node;
     use crate::node::Context;
-    use crate::service::routing::AskAnyError;
+    use crate::service::routing::RouteAskError;
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
@@ -175,8 +175,11 @@ mod tests {
         assert_eq!(via(&"k".repeat(512)).ask::<u64, u64>(&1, wait).await, Ok(1));
         for length in [0, 513] {
             let key = "k".repeat(length);
-            assert_eq!(via(&key).tell(&1_u64), Err(AnyError::Key { length }));
-            assert_eq!(via(&key).ask::<u64, u64>(&1, wait).await, Err(AskAnyError::Key { length }));
+            assert_eq!(via(&key).tell(&1_u64), Err(RouteError::Key { length }));
+            assert_eq!(
+                via(&key).ask::<u64, u64>(&1, wait).await,
+                Err(RouteAskError::Key { length })
+            );
             let unchecked = client.resolve(host.path("/entity/k")).unwrap().with_key(key.into());
             let message = unchecked.ask::<u64, u64>(&1, wait).await.unwrap_err().to_string();
             assert!(message.contains("may have 1 to 512"), "{message}");

@@ -9,7 +9,7 @@ use super::service::KindRegistry;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
-use crate::service::routing::AnyError;
+use crate::service::routing::RouteError;
 use crate::service::state::service::StateService;
 
 /// The metrics of one entity kind on this node.
@@ -50,7 +50,7 @@ pub(crate) fn oldest_backlogs(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
 
 /// Returns the node that owns a key's shard, whether or not the entity has started. Returns `None`
 /// while the shard has no owner.
-pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, AnyError> {
+pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, RouteError> {
     check_key(key)?;
     let core = node.core();
     // A lookup adds the kind to this node's table permanently, so look up only kinds that some node
@@ -60,7 +60,7 @@ pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Addres
     let kinds: Option<Arc<KindRegistry>> = core.slots.get();
     let kinds = kinds.filter(|_| host_entries.is_some_and(|entries| !entries.is_empty()));
     let found = kinds.and_then(|kinds| kinds.kind(core, kind));
-    let no_host = || AnyError::NoHost { kind: kind.to_owned() };
+    let no_host = || RouteError::NoHost { kind: kind.to_owned() };
     let found = found.ok_or_else(no_host)?;
     let routes = found.routes.read();
     match routes.has_hosts() {

@@ -92,7 +92,7 @@ pub struct Entities {
 /// makes the node a host of the kind. Every host of a kind should use the same options.
 ///
 /// By default, an entity starts with its first message, stays in memory until its shard moves, and
-/// loses its state if its node crashes. Use `kept_in` to persist the state, and
+/// loses its state if its node crashes. Use `persist_in` to persist the state, and
 /// [`idle_after`](Self::idle_after) or [`at_most`](Self::at_most) to passivate idle entities.
 #[must_use = "it begins with `start`"]
 pub struct EntitiesBuilder<T, A> {
@@ -140,9 +140,9 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `remembered` or `takes_over_after` was used without [`kept_in`](EntitiesBuilder::kept_in).
+    /// `remembered` or `takes_over_after` was used without [`persist_in`](EntitiesBuilder::persist_in).
     /// Both options require a store.
-    #[error("nothing of the entities of the kind `{kind}` is kept: call `kept_in` as well")]
+    #[error("nothing of the entities of the kind `{kind}` is kept: call `persist_in` as well")]
     NotKept {
         /// The name of the kind.
         kind: String,
@@ -347,6 +347,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// Passivation discards a state that is not persistent, so such entities have no idle timeout
     /// by default.
+    #[doc(alias = "passivation")]
     pub fn idle_after(mut self, time: Duration) -> Self {
         self.idle.timeout = Some(time);
         self
@@ -375,7 +376,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
     /// be [remembered](Self::remembered).
     #[cfg(feature = "store")]
-    pub fn kept_in(mut self, store: &Store) -> Self {
+    pub fn persist_in(mut self, store: &Store) -> Self {
         self.store = Some(store.clone());
         self
     }

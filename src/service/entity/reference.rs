@@ -21,7 +21,7 @@ use crate::path::ActorPath;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
-use crate::service::routing::{AnyError, AskAnyError};
+use crate::service::routing::{RouteAskError, RouteError};
 use crate::wire::TEXT_LIMIT;
 
 /// A reference to an entity, identified by its kind and key.
@@ -82,7 +82,7 @@ impl EntityRef {
     ///
     /// Returns `None` while the entity's shard has no owner, for example during a handoff.
     #[must_use]
-    pub fn home(&self) -> Option<Address> {
+    pub fn location(&self) -> Option<Address> {
         let routes = self.kind.as_ref()?.routes.read();
         Some(routes.owner(&self.key)?.node.address().clone())
     }
@@ -93,11 +93,11 @@ impl EntityRef {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn when_home(&self) -> Option<Address> {
+    pub async fn wait_for_location(&self) -> Option<Address> {
         let kind = self.kind.as_ref()?;
         let mut changes = kind.changes.subscribe();
         while !self.core.tasks.closing.is_cancelled() {
-            if let Some(owner) = self.home() {
+            if let Some(owner) = self.location() {
                 return Some(owner);
             }
             // `Kind::look` signals a change whenever a shard gets an owner.
@@ -153,13 +153,13 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
+    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not be
     /// queued. Nothing was sent.
-    pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError> {
+    pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError> {
         self.tell_message(message)
     }
 
-    pub(super) fn tell_message<M: Message>(&self, message: &M) -> Result<(), AnyError> {
+    pub(super) fn tell_message<M: Message>(&self, message: &M) -> Result<(), RouteError> {
         let tell = |route: &RemoteRef| message.tell(route, self.sender.as_deref(), false);
         if let Some(via) = &self.via {
             check_key(&self.key)?;
@@ -185,21 +185,21 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns [`AnyError`] as `tell` does, but never [`TellError::Full`] or `NoHost`.
-    pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError> {
+    /// Returns [`RouteError`] as `tell` does, but never [`TellError::Full`] or `NoHost`.
+    pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError> {
         self.send_message(message).await
     }
 
     pub(super) async fn send_message<M: Message + Sync>(
         &self,
         message: &M,
-    ) -> Result<(), AnyError> {
+    ) -> Result<(), RouteError> {
         loop {
             let route = self.via.clone().or_else(|| self.current_route());
             let capacity = route.as_ref().map(|route| route.capacity_available());
             match self.tell_message(message) {
-                Err(AnyError::Tell(TellError::Full)) => {}
-                Err(AnyError::NoHost { .. }) if !self.core.tasks.closing.is_cancelled() => {}
+                Err(RouteError::Tell(TellError::Full)) => {}
+                Err(RouteError::NoHost { .. }) if !self.core.tasks.closing.is_cancelled() => {}
                 result => return result,
             }
             let has_capacity = async {
@@ -224,9 +224,9 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns [`AskAnyError`] if the key is invalid, the entity has no owner before the timeout,
+    /// Returns [`RouteAskError`] if the key is invalid, the entity has no owner before the timeout,
     /// or the ask fails.
-    pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskAnyError>
+    pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, RouteAskError>
     where
         M: RemoteMessage,
         R: RemoteMessage,
@@ -238,7 +238,7 @@ impl EntityRef {
         &self,
         message: &M,
         wait: Duration,
-    ) -> Result<R, AskAnyError>
+    ) -> Result<R, RouteAskError>
     where
         M: Askable<R>,
     {
@@ -254,7 +254,7 @@ impl EntityRef {
         let mut lost = IndeterminateAsk::default();
         loop {
             let Some(route) = self.wait_for_route(deadline).await? else {
-                return Err(lost.or(last_error.map_or_else(|| self.no_owner(), AskAnyError::Ask)));
+                return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
             };
             let (started_at, remaining) = (now(), deadline.saturating_duration_since(now()));
             let answer = tokio::select! { biased;
@@ -269,7 +269,7 @@ impl EntityRef {
                 Ok(reply) => return Ok(reply),
                 // The host that the client was given does not run this kind.
                 Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
-                    return Err(lost.or(AskAnyError::NoHost { kind: self.name.to_string() }));
+                    return Err(lost.or(RouteAskError::NoHost { kind: self.name.to_string() }));
                 }
                 Err(error)
                     if is_receiver_gone(&error)
@@ -299,9 +299,9 @@ impl EntityRef {
     ///
     /// Backpressure on the tell's sender would also stall all other senders to local entities. If
     /// the outbox is full, the tell is therefore buffered, and later tells queue behind it.
-    pub(super) fn forward_tell<M: Message>(&self, message: &M) -> Result<(), AnyError> {
+    pub(super) fn forward_tell<M: Message>(&self, message: &M) -> Result<(), RouteError> {
         match self.tell_message(message) {
-            Err(AnyError::Tell(TellError::Full) | AnyError::NoHost { .. }) => {
+            Err(RouteError::Tell(TellError::Full) | RouteError::NoHost { .. }) => {
                 self.buffer(self.known_kind()?, message)
             }
             result => result,
@@ -334,7 +334,7 @@ impl EntityRef {
     pub(super) async fn wait_for_route(
         &self,
         deadline: Instant,
-    ) -> Result<Option<Arc<RemoteRef>>, AskAnyError> {
+    ) -> Result<Option<Arc<RemoteRef>>, RouteAskError> {
         if let Some(via) = &self.via {
             check_key(&self.key)?;
             return Ok(Some(Arc::clone(via)).filter(|_| now() < deadline));
@@ -371,7 +371,7 @@ impl EntityRef {
             !route.is_unreachable() && kind.routes.read().host(address).is_some()
         };
         while route.path().address().is_none_or(is_live_host)
-            || self.home().is_none_or(|owner| Some(&owner) == route.path().address())
+            || self.location().is_none_or(|owner| Some(&owner) == route.path().address())
         {
             drop(timeout(Duration::from_secs(1), changes.changed()).await);
         }
@@ -410,7 +410,7 @@ impl EntityRef {
     }
 
     #[cold]
-    fn buffer<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), AnyError> {
+    fn buffer<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), RouteError> {
         if self.core.tasks.closing.is_cancelled() {
             return Err(TellError::Stopped.into());
         }
@@ -423,38 +423,38 @@ impl EntityRef {
         Ok(())
     }
 
-    fn known_kind(&self) -> Result<&Arc<Kind>, AnyError> {
+    fn known_kind(&self) -> Result<&Arc<Kind>, RouteError> {
         check_key(&self.key)?;
         self.kind.as_ref().ok_or_else(|| self.no_host())
     }
 
     #[cold]
-    fn no_owner(&self) -> AskAnyError {
+    fn no_owner(&self) -> RouteAskError {
         let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.routes.read().has_hosts());
         match has_hosts && !self.core.tasks.closing.is_cancelled() {
-            true => AskAnyError::NoHome { kind: self.name.to_string() },
+            true => RouteAskError::NoHome { kind: self.name.to_string() },
             false => self.no_host().into(),
         }
     }
 
     #[cold]
-    fn no_host(&self) -> AnyError {
+    fn no_host(&self) -> RouteError {
         match self.core.tasks.closing.is_cancelled() {
             true => TellError::Stopped.into(),
             false => {
                 let kind = self.kind.iter();
                 kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));
-                AnyError::NoHost { kind: self.name.to_string() }
+                RouteError::NoHost { kind: self.name.to_string() }
             }
         }
     }
 }
 
 /// Validates the length of a key. The wire format cannot carry a longer text alongside a message.
-pub(crate) fn check_key(key: &str) -> Result<(), AnyError> {
+pub(crate) fn check_key(key: &str) -> Result<(), RouteError> {
     match key.len() {
         1..=TEXT_LIMIT => Ok(()),
-        length => Err(AnyError::Key { length }),
+        length => Err(RouteError::Key { length }),
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::EntityRef;
 use crate::node::Encoded;
 use crate::service::routing::message::Untyped;
-use crate::service::routing::{AnyError, AskAnyError};
+use crate::service::routing::{RouteAskError, RouteError};
 
 impl EntityRef {
     /// Like [`tell`](Self::tell), but sends an already encoded message. See
@@ -13,9 +13,9 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
+    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not be
     /// queued. Nothing was sent.
-    pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
+    pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), RouteError> {
         self.tell_message(&Untyped { wire_name, payload })
     }
 
@@ -27,9 +27,9 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns [`AnyError`] as `tell_encoded` does, but never
+    /// Returns [`RouteError`] as `tell_encoded` does, but never
     /// [`TellError::Full`](crate::node::TellError::Full) or `NoHost`.
-    pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
+    pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), RouteError> {
         self.send_message(&Untyped { wire_name, payload }).await
     }
 
@@ -38,14 +38,14 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns [`AskAnyError`] if the key is invalid, the entity has no owner before the timeout,
+    /// Returns [`RouteAskError`] if the key is invalid, the entity has no owner before the timeout,
     /// or the ask fails.
     pub async fn ask_encoded(
         &self,
         wire_name: &str,
         payload: &[u8],
         wait: Duration,
-    ) -> Result<Encoded, AskAnyError> {
+    ) -> Result<Encoded, RouteAskError> {
         self.ask_message(&Untyped { wire_name, payload }, wait).await
     }
 }

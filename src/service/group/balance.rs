@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use super::topic::{GroupMember, View};
-use super::{AnyError, AskAnyError, Group};
+use super::{Group, RouteAskError, RouteError};
 use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::{AskError, TellError};
@@ -39,7 +39,7 @@ struct Candidates<'a> {
 }
 
 /// Sends a tell to one member, without waiting.
-pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyError> {
+pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteError> {
     let view = group.view();
     let turn = group.round_robin.fetch_add(1, Ordering::Relaxed);
     // A singleton whose link is broken may have crashed, and would then restart elsewhere.
@@ -67,10 +67,12 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyErro
 }
 
 /// Sends a tell to one member, waiting until any candidate has capacity.
-pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), AnyError> {
+pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), RouteError> {
     match tell(group, message) {
-        Err(AnyError::Tell(TellError::Full)) => Box::pin(send_to_first_ready(group, message)).await,
-        Err(AnyError::Empty { .. }) => {
+        Err(RouteError::Tell(TellError::Full)) => {
+            Box::pin(send_to_first_ready(group, message)).await
+        }
+        Err(RouteError::Empty { .. }) => {
             Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
             tell(group, message)
         }
@@ -81,7 +83,7 @@ pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Resul
 async fn send_to_first_ready<M: Message + Sync>(
     group: &Group,
     message: &M,
-) -> Result<(), AnyError> {
+) -> Result<(), RouteError> {
     loop {
         let view = group.view();
         let first = view.next(group.round_robin.load(Ordering::Relaxed)).unwrap_or_default();
@@ -90,7 +92,7 @@ async fn send_to_first_ready<M: Message + Sync>(
         let mut waiters: Vec<_> =
             actors.map(|actor| Box::pin(actor.capacity_available())).collect();
         match tell(group, message) {
-            Err(AnyError::Tell(TellError::Full)) => {}
+            Err(RouteError::Tell(TellError::Full)) => {}
             result => return result,
         }
         let capacity = poll_fn(|cx| {
@@ -105,7 +107,11 @@ async fn send_to_first_ready<M: Message + Sync>(
 }
 
 /// Tries the members one after another, until a member accepts the ask.
-pub(super) async fn ask<M, R>(group: &Group, message: &M, wait: Duration) -> Result<R, AskAnyError>
+pub(super) async fn ask<M, R>(
+    group: &Group,
+    message: &M,
+    wait: Duration,
+) -> Result<R, RouteAskError>
 where
     M: Askable<R>,
 {
@@ -148,13 +154,17 @@ where
 /// Buffers a tell until a singleton is running again. Returns `Empty` for an ordinary group, which
 /// has no standby nodes to wait for.
 #[cold]
-pub(super) fn buffer<M: Message>(group: &Group, view: &View, message: &M) -> Result<(), AnyError> {
+pub(super) fn buffer<M: Message>(
+    group: &Group,
+    view: &View,
+    message: &M,
+) -> Result<(), RouteError> {
     let core = &group.core;
     let pending = &group.topic.pending;
     let can_wait = view.has_standby_nodes || !pending.is_empty();
     let Some(groups) = group.groups.as_ref().filter(|_| can_wait) else {
         let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
-        return Err(AnyError::Empty { group: name, only });
+        return Err(RouteError::Empty { group: name, only });
     };
     if core.tasks.closing.is_cancelled() {
         return Err(TellError::Stopped.into());
@@ -188,7 +198,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the next member to try, and waits if a member is expected soon.
-    async fn next(&mut self) -> Result<Arc<GroupMember>, AskAnyError> {
+    async fn next(&mut self) -> Result<Arc<GroupMember>, RouteAskError> {
         loop {
             let pending = &self.group.topic.pending;
             if !pending.is_empty() {
@@ -244,14 +254,14 @@ impl<'a> Candidates<'a> {
 
     /// Returns the error for an ask that no member has answered.
     #[cold]
-    fn unanswered_error(&mut self, view: &View) -> AskAnyError {
+    fn unanswered_error(&mut self, view: &View) -> RouteAskError {
         let name = self.group.topic.name.to_string();
         match self.last_error.take() {
             // If the last member was gone before processing the ask, report the lack of members
             // instead of that member's error.
             Some(error) if !is_receiver_gone(&error) || may_have_started(&error) => error.into(),
-            _ if view.has_standby_nodes => AskAnyError::RunsNowhere { name },
-            _ => AskAnyError::Empty { group: name, only: self.group.selector.to_string() },
+            _ if view.has_standby_nodes => RouteAskError::RunsNowhere { name },
+            _ => RouteAskError::Empty { group: name, only: self.group.selector.to_string() },
         }
     }
 }

@@ -32,8 +32,14 @@ use crate::node::hooks::ServicePlan;
 use crate::node::{Encoded, Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
 use crate::service::routing::message::{Message, Untyped};
-pub use crate::service::routing::{AnyError, AskAnyError};
+pub use crate::service::routing::{RouteAskError, RouteError};
+#[doc(hidden)]
+pub use crate::service::routing::{RouteAskError as AskAnyError, RouteError as AnyError};
 use crate::service::state::{StateError, Write};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `BroadcastError`")]
+pub type NotAllTold = BroadcastError;
 
 /// A handle to a named group of actors on any nodes of the cluster.
 ///
@@ -108,14 +114,14 @@ pub enum GroupError {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_failure(refused))]
 #[non_exhaustive]
-pub struct NotAllTold {
+pub struct BroadcastError {
     /// The number of members for which the message was queued.
     pub told: usize,
     /// The members that were skipped, each with the error.
     pub refused: Vec<(ActorPath, TellError)>,
 }
 
-debug_in_words!(GroupError, NotAllTold);
+debug_in_words!(GroupError, BroadcastError);
 
 impl Node {
     /// Returns a handle to the group with this name.
@@ -274,9 +280,9 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// Returns `RouteError` if the group is empty or the message could not be queued. Nothing was
     /// sent.
-    pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError> {
+    pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError> {
         balance::tell(self, message)
     }
 
@@ -288,8 +294,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`AnyError`] as `tell_any` does, but never [`TellError::Full`].
-    pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError> {
+    /// Returns [`RouteError`] as `tell_any` does, but never [`TellError::Full`].
+    pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError> {
         balance::send(self, message).await
     }
 
@@ -306,8 +312,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`AskAnyError`] if no member is available or the ask fails.
-    pub async fn ask_any<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskAnyError>
+    /// Returns [`RouteAskError`] if no member is available or the ask fails.
+    pub async fn ask_any<M, R>(&self, message: &M, wait: Duration) -> Result<R, RouteAskError>
     where
         M: RemoteMessage,
         R: RemoteMessage,
@@ -320,9 +326,9 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// Returns `RouteError` if the group is empty or the message could not be queued. Nothing was
     /// sent.
-    pub fn tell_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
+    pub fn tell_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), RouteError> {
         balance::tell(self, &Untyped { wire_name, payload })
     }
 
@@ -334,8 +340,12 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`AnyError`] as `tell_any_encoded` does, but never [`TellError::Full`].
-    pub async fn send_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
+    /// Returns [`RouteError`] as `tell_any_encoded` does, but never [`TellError::Full`].
+    pub async fn send_any_encoded(
+        &self,
+        wire_name: &str,
+        payload: &[u8],
+    ) -> Result<(), RouteError> {
         balance::send(self, &Untyped { wire_name, payload }).await
     }
 
@@ -344,13 +354,13 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`AskAnyError`] if no member is available or the ask fails.
+    /// Returns [`RouteAskError`] if no member is available or the ask fails.
     pub async fn ask_any_encoded(
         &self,
         wire_name: &str,
         payload: &[u8],
         wait: Duration,
-    ) -> Result<Encoded, AskAnyError> {
+    ) -> Result<Encoded, RouteAskError> {
         balance::ask(self, &Untyped { wire_name, payload }, wait).await
     }
 
@@ -358,9 +368,13 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
+    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error lists
     /// those members.
-    pub fn tell_all_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<usize, NotAllTold> {
+    pub fn tell_all_encoded(
+        &self,
+        wire_name: &str,
+        payload: &[u8],
+    ) -> Result<usize, BroadcastError> {
         self.broadcast(&Untyped { wire_name, payload })
     }
 
@@ -372,9 +386,9 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// Returns `RouteError` if the group is empty or the message could not be queued. Nothing was
     /// sent.
-    pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError> {
+    pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), RouteError> {
         let view = self.view();
         let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
             return balance::buffer(self, &view, message);
@@ -400,13 +414,13 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
+    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error lists
     /// those members.
-    pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, NotAllTold> {
+    pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, BroadcastError> {
         self.broadcast(message)
     }
 
-    fn broadcast(&self, message: &impl Message) -> Result<usize, NotAllTold> {
+    fn broadcast(&self, message: &impl Message) -> Result<usize, BroadcastError> {
         let (view, sender) = (self.view(), self.sender.as_deref());
         let tell = |member: &Arc<GroupMember>| {
             let result = self.actor(member).and_then(|actor| message.tell(actor, sender, false));
@@ -414,7 +428,7 @@ impl Group {
         };
         let refused: Vec<_> = view.members.iter().filter_map(tell).collect();
         let told = view.members.len() - refused.len();
-        if refused.is_empty() { Ok(told) } else { Err(NotAllTold { told, refused }) }
+        if refused.is_empty() { Ok(told) } else { Err(BroadcastError { told, refused }) }
     }
 
     fn actor<'a>(&self, member: &'a GroupMember) -> Result<&'a RemoteRef, TellError> {

@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use super::{AnyError, AskAnyError, Group, NotAllTold};
+use super::{BroadcastError, Group, RouteAskError, RouteError};
 use crate::codec::RemoteMessage;
 use crate::node::{Takes, TypedRef};
 
@@ -56,7 +56,7 @@ impl<A> TypedGroup<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`Group::tell_any`].
-    pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError>
+    pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError>
     where
         A: Takes<M>,
     {
@@ -68,7 +68,7 @@ impl<A> TypedGroup<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`Group::send_any`].
-    pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError>
+    pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError>
     where
         A: Takes<M>,
     {
@@ -84,7 +84,7 @@ impl<A> TypedGroup<A> {
         &self,
         message: &M,
         wait: Duration,
-    ) -> Result<A::Reply, AskAnyError>
+    ) -> Result<A::Reply, RouteAskError>
     where
         A: Takes<M>,
     {
@@ -96,7 +96,7 @@ impl<A> TypedGroup<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`Group::tell_by`].
-    pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError>
+    pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), RouteError>
     where
         A: Takes<M>,
     {
@@ -114,7 +114,7 @@ impl<A> TypedGroup<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`Group::tell_all`].
-    pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, NotAllTold>
+    pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, BroadcastError>
     where
         A: Takes<M>,
     {

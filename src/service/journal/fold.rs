@@ -242,7 +242,7 @@ where
 }
 
 impl<M, S, F> Fold<M, S, F> {
-    /// Returns the follower name under which the journal [retains](super::Keep::UntilConfirmed)
+    /// Returns the follower name under which the journal [retains](super::Retention::UntilConfirmed)
     /// records for this fold. Pass the name to [`forget`](Journal::forget) to release the records.
     #[must_use]
     pub fn follower(&self) -> String {

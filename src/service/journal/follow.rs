@@ -60,6 +60,7 @@ pub(super) enum Target {
 /// A handle to a consumer of a journal: a single actor or a group of workers. Dropping the handle
 /// does not stop delivery.
 #[derive(Clone)]
+#[doc(alias = "consumer")]
 pub struct Follower {
     confirmed: watch::Receiver<u64>,
     status: Arc<DeliveryStatus>,
@@ -115,7 +116,7 @@ impl Follow {
     ///
     /// The default is 370 attempts, which take about an hour, so that a database outage is noticed
     /// before records are parked. Ten attempts take about half a minute. The minimum is 1.
-    pub fn tries(mut self, max_attempts: u32) -> Self {
+    pub fn max_attempts(mut self, max_attempts: u32) -> Self {
         self.max_attempts = max_attempts.max(1);
         self
     }
@@ -190,7 +191,7 @@ impl Follower {
 
     /// Returns the reason why the follower is stalled, or `None` if the follower is not stalled.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
+    pub fn last_error(&self) -> Option<String> {
         self.status.last_error()
     }
 

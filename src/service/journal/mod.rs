@@ -43,9 +43,9 @@ pub(crate) use self::abandoned::abandoned_followers;
 pub use self::fold::Fold;
 use self::follow::Target;
 pub use self::follow::{Follow, FollowError, Follower};
+pub use self::parked::ParkedRecord;
 #[cfg(feature = "admin")]
 pub(crate) use self::parked::ParkedRecords;
-pub use self::parked::SetAside;
 use self::pdu::{Batch, BatchResult};
 use self::receive::JournalReceiver;
 pub use self::records::{Record, Records};
@@ -65,10 +65,16 @@ use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
-pub use crate::store::{Keep, Store, StoreError};
+#[doc(hidden)]
+pub use crate::store::Retention as Keep;
 use crate::store::{OpenJournal, Outcome, WriteOp};
+pub use crate::store::{Retention, Store, StoreError};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ParkedRecord`")]
+pub type SetAside<M> = ParkedRecord<M>;
 
 /// An append-only log of messages of type `M`, kept in a [`Store`]. Opened by [`Node::journal`].
 ///
@@ -407,7 +413,7 @@ impl<M> Journal<M> {
     /// # Errors
     ///
     /// Returns [`StoreError`] if the store fails.
-    pub async fn keep(&self, retention: Keep) -> Result<(), StoreError> {
+    pub async fn keep(&self, retention: Retention) -> Result<(), StoreError> {
         let journal = Arc::clone(&self.name);
         self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
     }
@@ -415,7 +421,7 @@ impl<M> Journal<M> {
     /// Stops the follower with the given [name](Follower::name), and deletes its offset and its
     /// [parked records](Self::set_aside). Returns whether the journal knew the follower.
     ///
-    /// Records are no longer [retained](Keep::UntilConfirmed) for the follower. If the follower is
+    /// Records are no longer [retained](Retention::UntilConfirmed) for the follower. If the follower is
     /// started again, it receives all records, except for those that its node's [position
     /// store](NodeBuilder::positions) marks as handled.
     ///

@@ -25,7 +25,7 @@ use crate::store::{Outcome, ParkedEntry, Store, StoreError, WriteOp};
 /// attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct SetAside<M> {
+pub struct ParkedRecord<M> {
     /// The [name](super::Follower::name) of the follower.
     pub follower: String,
     /// The number of the record.
@@ -63,7 +63,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Errors
     ///
     /// Returns [`JournalError::Store`] if the store cannot be read.
-    pub async fn set_aside(&self) -> Result<Vec<SetAside<M>>, JournalError> {
+    pub async fn parked(&self) -> Result<Vec<ParkedRecord<M>>, JournalError> {
         let (store, name) = (self.store.clone(), Arc::clone(&self.name));
         let read = self
             .store
@@ -77,7 +77,7 @@ impl<M: RemoteMessage> Journal<M> {
             let message = format::decode(&self.core.registry, &format_name, &record.message.0).ok();
             let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(parked_at));
             let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
-            all.push(SetAside { follower, number: record.number, time, why: reason, message });
+            all.push(ParkedRecord { follower, number: record.number, time, why: reason, message });
         }
         Ok(all)
     }
@@ -92,9 +92,9 @@ impl<M> Journal<M> {
     ///
     /// ```no_run
     /// # async fn start(photos: tellwire::service::journal::Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
-    /// for record in photos.set_aside().await? {
+    /// for record in photos.parked().await? {
     ///     println!("{} of {}: {}", record.number, record.follower, record.why);
-    ///     photos.try_again(&record.follower, record.number..=record.number).await?;
+    ///     photos.retry(&record.follower, record.number..=record.number).await?;
     /// }
     /// # Ok(()) }
     /// ```
@@ -102,7 +102,7 @@ impl<M> Journal<M> {
     /// # Errors
     ///
     /// Returns [`StoreError`] if the store cannot be written.
-    pub async fn try_again(
+    pub async fn retry(
         &self,
         follower: &str,
         numbers: impl RangeBounds<u64>,
@@ -181,7 +181,7 @@ impl ParkedRecords {
         if store.backend().shared().is_none() {
             message += &format!(" on {node}");
         }
-        let detail = format!("{count} {records}; see `tellwire set-aside` on {node}");
+        let detail = format!("{count} {records}; see `tellwire parked` on {node}");
         let subject = Subject::journal(journal);
         Some(Diagnostic::new(Code::JournalRecordsParked, subject, message).with_detail(detail))
     }

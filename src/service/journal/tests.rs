@@ -18,7 +18,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{self, SubscriberExt};
 
-use super::{Journal, Keep, Store};
+use super::{Journal, Retention, Store};
 use crate::Node;
 use crate::node::{Context, Delivery};
 
@@ -112,7 +112,7 @@ async fn missed_records_are_logged_once_and_excluded_from_lag() {
         let follow =
             if is_group { numbers.share(&node.group("late")) } else { numbers.follow(&late) };
         let follower = follow.start().unwrap();
-        numbers.keep(Keep::Bytes(1)).await.unwrap();
+        numbers.keep(Retention::Bytes(1)).await.unwrap();
         let is_last = || store.backend().first("numbers").unwrap() == numbers.last().unwrap();
         for _ in 0..3 {
             numbers.append_all(&[0; 2_000]).await.unwrap();
@@ -122,7 +122,7 @@ async fn missed_records_are_logged_once_and_excluded_from_lag() {
         if !is_group {
             // The follower may first have attempted a record that has since been deleted.
             wait_until(|| {
-                follower.trouble().is_some_and(|error| error.starts_with("record 6000:"))
+                follower.last_error().is_some_and(|error| error.starts_with("record 6000:"))
             })
             .await;
         }
@@ -150,8 +150,8 @@ async fn busy_member_is_reported_as_still_processing_record() {
     let record = deliveries.recv().await.unwrap();
     previous.stop();
     let follower = numbers.share(&workers).start().unwrap();
-    wait_until(|| follower.trouble().is_some()).await;
-    let error = follower.trouble().unwrap();
+    wait_until(|| follower.last_error().is_some()).await;
+    let error = follower.last_error().unwrap();
     assert!(error.starts_with("record 1: it is still at work with this record ("), "{error}");
     record.envelope.reply.unwrap().confirm();
 }
@@ -182,6 +182,6 @@ async fn record_that_causes_panic_is_parked_with_reason() {
     node.spawn("/user/weak", fail).unwrap();
     numbers.append(&7).await.unwrap();
     let follow = numbers.follow(&node.resolve("/user/weak").unwrap());
-    assert!(follow.tries(1).start().unwrap().when_confirmed(1).await);
-    assert_eq!(numbers.set_aside().await.unwrap()[0].why, "the actor panicked");
+    assert!(follow.max_attempts(1).start().unwrap().when_confirmed(1).await);
+    assert_eq!(numbers.parked().await.unwrap()[0].why, "the actor panicked");
 }

@@ -5,7 +5,7 @@ use crate::node::{AskError, TellError};
 /// An error from a tell to a group or an entity. The message was not sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AnyError {
+pub enum RouteError {
     /// The group has no members, as far as this node knows.
     #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
     Empty {
@@ -37,7 +37,7 @@ pub enum AnyError {
 /// An error from an ask to a group or an entity.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AskAnyError {
+pub enum RouteAskError {
     /// The group has no members, as far as this node knows. The message was not processed.
     #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
     Empty {
@@ -84,9 +84,9 @@ pub enum AskAnyError {
     Ask(#[from] AskError),
 }
 
-debug_in_words!(AnyError, AskAnyError);
+debug_in_words!(RouteError, RouteAskError);
 
-impl AskAnyError {
+impl RouteAskError {
     /// Returns whether a member may have processed the ask, or may still process it. See
     /// [`AskError::may_have_run`].
     #[must_use]
@@ -96,13 +96,13 @@ impl AskAnyError {
 }
 
 #[cfg(feature = "entities")]
-impl From<AnyError> for AskAnyError {
-    fn from(error: AnyError) -> Self {
+impl From<RouteError> for RouteAskError {
+    fn from(error: RouteError) -> Self {
         match error {
-            AnyError::Empty { group, only } => Self::Empty { group, only },
-            AnyError::NoHost { kind } => Self::NoHost { kind },
-            AnyError::Key { length } => Self::Key { length },
-            AnyError::Tell(error) => Self::Ask(error.into()),
+            RouteError::Empty { group, only } => Self::Empty { group, only },
+            RouteError::NoHost { kind } => Self::NoHost { kind },
+            RouteError::Key { length } => Self::Key { length },
+            RouteError::Tell(error) => Self::Ask(error.into()),
         }
     }
 }

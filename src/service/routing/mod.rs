@@ -6,4 +6,4 @@ pub(super) mod message;
 pub(super) mod pending;
 pub(super) mod retry;
 
-pub use self::error::{AnyError, AskAnyError};
+pub use self::error::{RouteAskError, RouteError};

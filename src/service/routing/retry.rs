@@ -1,7 +1,7 @@
 //! Ask retries: classifies failed asks, to decide whether they may be retried with another
 //! receiver.
 
-use super::AskAnyError;
+use super::RouteAskError;
 use crate::event::Reason;
 use crate::node::AskError;
 
@@ -18,8 +18,8 @@ impl IndeterminateAsk {
 
     /// Returns `last`, unless `last` would wrongly imply that no attempt was processed. In that
     /// case, returns the error of the earlier attempt.
-    pub(in crate::service) fn or(&mut self, last: AskAnyError) -> AskAnyError {
-        self.0.take().filter(|_| !last.may_have_run()).map_or(last, AskAnyError::Ask)
+    pub(in crate::service) fn or(&mut self, last: RouteAskError) -> RouteAskError {
+        self.0.take().filter(|_| !last.may_have_run()).map_or(last, RouteAskError::Ask)
     }
 }
 

@@ -8,12 +8,12 @@ use std::mem;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::store::Keep;
+use crate::store::Retention;
 
-/// The policies other than [`Keep::All`], by journal.
+/// The policies other than [`Retention::All`], by journal.
 #[derive(Default)]
 pub(super) struct Policies {
-    by_journal: BTreeMap<Arc<str>, Keep>,
+    by_journal: BTreeMap<Arc<str>, Retention>,
     /// Journals whose policy was set and has not been applied yet.
     changed: HashSet<Arc<str>>,
     /// Journals that were in use since the previous round began.
@@ -23,8 +23,8 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    pub(super) fn set(&mut self, journal: &Arc<str>, policy: Keep) {
-        if policy == Keep::All {
+    pub(super) fn set(&mut self, journal: &Arc<str>, policy: Retention) {
+        if policy == Retention::All {
             self.by_journal.remove(journal);
         } else {
             self.by_journal.insert(Arc::clone(journal), policy);
@@ -33,7 +33,7 @@ impl Policies {
     }
 
     /// Returns the policies that were set since the previous call.
-    pub(super) fn take_changed(&mut self) -> Vec<(Arc<str>, Keep)> {
+    pub(super) fn take_changed(&mut self) -> Vec<(Arc<str>, Retention)> {
         let changed = mem::take(&mut self.changed);
         self.recent.extend(changed.iter().cloned());
         self.select(changed)
@@ -41,7 +41,7 @@ impl Policies {
 
     /// Returns the policies to apply in the next round: the policies of open and recently closed
     /// journals, and of the next `CLOSED_PER_ROUND` closed journals.
-    pub(super) fn next_round(&mut self, open: Vec<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
+    pub(super) fn next_round(&mut self, open: Vec<Arc<str>>) -> Vec<(Arc<str>, Retention)> {
         let open: HashSet<_> = open.into_iter().collect();
         let mut due = mem::replace(&mut self.recent, open.clone());
         due.extend(open);
@@ -59,7 +59,7 @@ impl Policies {
         self.select(due)
     }
 
-    fn select(&self, journals: HashSet<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
+    fn select(&self, journals: HashSet<Arc<str>>) -> Vec<(Arc<str>, Retention)> {
         let with_policy =
             |journal: Arc<str>| self.by_journal.get(&journal).map(|policy| (journal, *policy));
         journals.into_iter().filter_map(with_policy).collect()
@@ -78,8 +78,8 @@ mod tests {
         let mut policies = Policies::default();
         let names: Vec<Arc<str>> = (0..100).map(|key| format!("order-{key}").into()).collect();
         for name in &names {
-            policies.set(name, Keep::UntilConfirmed);
-            assert_eq!(policies.take_changed(), [(Arc::clone(name), Keep::UntilConfirmed)]);
+            policies.set(name, Retention::UntilConfirmed);
+            assert_eq!(policies.take_changed(), [(Arc::clone(name), Retention::UntilConfirmed)]);
         }
         let open = || vec![Arc::clone(&names[0])];
         assert_eq!(policies.next_round(open()).len(), 100, "all were in use recently");

@@ -13,7 +13,7 @@ use super::batch::escape;
 use super::link::{Arg, number};
 use super::policies::Policies;
 use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
-use crate::store::{Journals, Keep, StoreError};
+use crate::store::{Journals, Retention, StoreError};
 
 /// The retention policies set by this process, and the state of the retention task.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct RetentionState {
 }
 
 impl RetentionState {
-    pub(super) fn set_policy(&self, journal: &Arc<str>, policy: Keep) {
+    pub(super) fn set_policy(&self, journal: &Arc<str>, policy: Retention) {
         self.policies.lock().set(journal, policy);
         self.changed.notify_one();
     }
@@ -37,9 +37,9 @@ impl RetentionState {
 }
 
 /// Returns the time until journals with these policies are checked again.
-fn round_interval(policies: &[(Arc<str>, Keep)]) -> Duration {
-    let interval = |(_, policy): &(Arc<str>, Keep)| match policy {
-        Keep::For(time) => (*time).clamp(MIN_INTERVAL, INTERVAL),
+fn round_interval(policies: &[(Arc<str>, Retention)]) -> Duration {
+    let interval = |(_, policy): &(Arc<str>, Retention)| match policy {
+        Retention::For(time) => (*time).clamp(MIN_INTERVAL, INTERVAL),
         _ => INTERVAL,
     };
     policies.iter().map(interval).min().unwrap_or(INTERVAL)
@@ -92,14 +92,14 @@ impl PostgresBackend {
     async fn delete_expired(
         &self,
         journal: &str,
-        policy: Keep,
+        policy: Retention,
         holders: &[Arc<str>],
     ) -> Result<u64, StoreError> {
         let (condition, bound) = match policy {
-            Keep::All => return Ok(0),
-            Keep::UntilConfirmed => (UNTIL_CONFIRMED, 0),
-            Keep::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
-            Keep::Bytes(bytes) => (BYTES, bytes),
+            Retention::All => return Ok(0),
+            Retention::UntilConfirmed => (UNTIL_CONFIRMED, 0),
+            Retention::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            Retention::Bytes(bytes) => (BYTES, bytes),
         };
         // Expired records form a prefix of the journal, so only the first `CHUNK_ROWS` records need
         // to be examined.
@@ -113,7 +113,7 @@ impl PostgresBackend {
              r.number = old.number RETURNING r.number) SELECT count(*), max(number) FROM gone"
         );
         let mut args = vec![Arg::text(escape(journal)), Arg::number(bound)];
-        if policy == Keep::UntilConfirmed {
+        if policy == Retention::UntilConfirmed {
             args.push(Arg::texts(holders.iter().map(|name| escape(name)).collect()));
         }
         let rows = self.rows(&sql, args).await?;
@@ -152,7 +152,7 @@ impl PostgresBackend {
     }
 }
 
-/// The deletion condition for `Keep::UntilConfirmed`. All records are kept if the journal has no
+/// The deletion condition for `Retention::UntilConfirmed`. All records are kept if the journal has no
 /// follower, or if a follower in `$3` is not stored yet.
 ///
 /// Every condition mentions `$2`, so that the statement uses each of its parameters.

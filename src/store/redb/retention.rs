@@ -9,7 +9,7 @@ use redb::ReadableTable;
 
 use super::schema::{DbError, RecordHeader};
 use super::writer::{Tail, WriteTables, Writer};
-use crate::store::{Keep, Write, WriteOp, clock};
+use crate::store::{Retention, Write, WriteOp, clock};
 
 impl Writer {
     /// Applies the retention policies as part of a commit.
@@ -54,8 +54,8 @@ impl Writer {
         writes: &[Write],
         now: Instant,
         is_due: bool,
-    ) -> Vec<(Arc<str>, Keep)> {
-        let owned = |(journal, policy): (&Arc<str>, &Keep)| (Arc::clone(journal), *policy);
+    ) -> Vec<(Arc<str>, Retention)> {
+        let owned = |(journal, policy): (&Arc<str>, &Retention)| (Arc::clone(journal), *policy);
         if mem::take(&mut self.applies_all_policies) || is_due || self.policies.is_empty() {
             return self.policies.iter().map(owned).collect();
         }
@@ -83,14 +83,14 @@ impl Writer {
         &mut self,
         tables: &mut WriteTables<'_>,
         (journal, tail): (&Arc<str>, &Tail),
-        policy: Keep,
+        policy: Retention,
         limit: u64,
     ) -> Result<Option<Duration>, DbError> {
         let first = tables.records.range((tail.journal, 0)..=(tail.journal, tail.last))?.next();
         let first = first.transpose()?.map_or(tail.last, |(key, _)| key.value().1);
         let first_retained = match policy {
-            Keep::For(retention) => self.first_unexpired(tables, tail, retention, first)?,
-            Keep::UntilConfirmed if self.has_new_follower(tables, journal, tail)? => first,
+            Retention::For(retention) => self.first_unexpired(tables, tail, retention, first)?,
+            Retention::UntilConfirmed if self.has_new_follower(tables, journal, tail)? => first,
             _ => Self::first_retained(tables, tail, policy, first)?,
         };
         let until = first_retained.min(first + limit);
@@ -102,7 +102,7 @@ impl Writer {
             }
             Self::remove_runs(tables, tail, until)?;
             Self::remove_terms(tables, tail, until)?;
-            if let Keep::For(_) = policy {
+            if let Retention::For(_) = policy {
                 Self::remove_age_marks(tables, tail, until)?;
             }
             self.deleted_records += until - first;
@@ -110,7 +110,7 @@ impl Writer {
         }
         Ok(match policy {
             _ if until < first_retained => Some(Duration::ZERO),
-            Keep::For(_) if first_retained < tail.last => Some(policy.check_interval()),
+            Retention::For(_) if first_retained < tail.last => Some(policy.check_interval()),
             _ => None,
         })
     }
@@ -140,12 +140,12 @@ impl Writer {
     fn first_retained(
         tables: &WriteTables<'_>,
         tail: &Tail,
-        policy: Keep,
+        policy: Retention,
         first: u64,
     ) -> Result<u64, DbError> {
         let is_retained: Box<dyn Fn(RecordHeader) -> bool> = match policy {
-            Keep::All | Keep::For(_) => return Ok(first),
-            Keep::UntilConfirmed => {
+            Retention::All | Retention::For(_) => return Ok(first),
+            Retention::UntilConfirmed => {
                 let followers =
                     tables.confirmed.range((tail.journal, "")..(tail.journal + 1, ""))?;
                 let mut lowest = None;
@@ -155,7 +155,7 @@ impl Writer {
                 }
                 return Ok(lowest.map_or(first, |confirmed| (confirmed + 1).min(tail.last)));
             }
-            Keep::Bytes(bytes) => {
+            Retention::Bytes(bytes) => {
                 let from = tail.header.end.saturating_sub(bytes);
                 Box::new(move |header| header.end > from)
             }
@@ -171,7 +171,7 @@ impl Writer {
     }
 }
 
-impl Keep {
+impl Retention {
     /// Returns the maximum delay before expired records are deleted. The delay lets each check
     /// delete a larger batch.
     fn check_interval(self) -> Duration {
@@ -199,7 +199,9 @@ mod tests {
     #[test]
     fn timed_check_deletes_expired_records_of_idle_journal() {
         let journal: Arc<str> = "numbers".into();
-        for policy in [Keep::For(Duration::ZERO), Keep::Bytes(1), Keep::UntilConfirmed] {
+        for policy in
+            [Retention::For(Duration::ZERO), Retention::Bytes(1), Retention::UntilConfirmed]
+        {
             let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
             let mut write = |ops: Vec<Vec<WriteOp>>| {
                 let write = |ops| Write { ops, done: None };
@@ -258,7 +260,7 @@ mod tests {
         /// Simulates a restart of the process with the same store.
         fn restart(&mut self) {
             self.writer = Writer::default();
-            let policy = Keep::For(Self::RETENTION);
+            let policy = Retention::For(Self::RETENTION);
             self.write(vec![WriteOp::SetRetention { journal: "hour".into(), retention: policy }]);
         }
 

@@ -21,7 +21,7 @@ use super::schema::{
 };
 use super::watchdog::StallWatchdog;
 use crate::store::clock::now;
-use crate::store::{Journals, Keep, Outcome, StoreError, Write, WriteOp};
+use crate::store::{Journals, Outcome, Retention, StoreError, Write, WriteOp};
 
 /// The state of the writer thread, including data cached from the tables.
 #[derive(Default)]
@@ -35,8 +35,8 @@ pub(super) struct Writer {
     /// avoid a table scan for each new journal, since every entity may have a journal.
     pub(super) highest_journal: u32,
     pub(super) formats: HashMap<(&'static str, &'static str), u16>,
-    /// The retention policies other than [`Keep::All`].
-    pub(super) policies: HashMap<Arc<str>, Keep>,
+    /// The retention policies other than [`Retention::All`].
+    pub(super) policies: HashMap<Arc<str>, Retention>,
     /// Whether the next commit applies all retention policies, instead of only the policies of the
     /// written journals.
     pub(super) applies_all_policies: bool,
@@ -195,7 +195,7 @@ impl Writer {
         for op in writes.iter().flat_map(|write| &write.ops) {
             if let WriteOp::SetRetention { journal, retention: policy } = op {
                 match policy {
-                    Keep::All => self.policies.remove(journal),
+                    Retention::All => self.policies.remove(journal),
                     _ => self.policies.insert(Arc::clone(journal), *policy),
                 };
             }

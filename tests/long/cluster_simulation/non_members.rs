@@ -2,12 +2,12 @@
 //! the sender.
 
 use fastrand::Rng;
-use tellwire::membership::card::{Card, Stance};
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::gossip::{Gossip, OwnMark};
 use tellwire::membership::member::{Member, MemberStatus};
 use tellwire::membership::pdu::MembershipPdu;
 use tellwire::membership::profile::Profile;
+use tellwire::membership::summary::{ClusterSummary, Stance};
 use tellwire::testkit::cluster::{Seeds, SimCluster, address};
 use tellwire::{Address, Uid, UniqueAddress};
 
@@ -120,14 +120,14 @@ impl NonMembers {
         if rng.bool() { rng.u64(..1_000) } else { rng.u64(..) }
     }
 
-    fn summary(&self, rng: &mut Rng, from: &UniqueAddress) -> Card {
+    fn summary(&self, rng: &mut Rng, from: &UniqueAddress) -> ClusterSummary {
         let speakers = [from, &self.members[rng.usize(..self.members.len())]];
         let speaker = speakers[rng.usize(..2)].clone();
         let stances = [Stance::Ready, Stance::Unsettled, Stance::Fixed, Stance::Apart];
         let contacts = vec![speaker.address().clone(), from.address().clone()];
         let (cluster, stance) = (ClusterId::new(rng.u64(..8)), stances[rng.usize(..4)]);
         let cluster = if rng.u8(..4) > 0 { cluster } else { self.cluster };
-        Card { cluster, speaker, size: rng.u32(1..100), contacts, stance }
+        ClusterSummary { cluster, speaker, size: rng.u32(1..100), contacts, stance }
     }
 
     /// Returns a state in which the sender is a member and a real member is `Down`.

@@ -41,7 +41,7 @@ async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
         if cx.is_ask() { cx.reply(sum) } else { Ok(()) }
     };
     let store = Store::connect(url).await.unwrap();
-    let entities = node.entities_with("sum", 0_u64, add).shards(16).kept_in(&store);
+    let entities = node.entities_with("sum", 0_u64, add).shards(16).persist_in(&store);
     let entities = entities.start().unwrap();
     (node, entities)
 }
@@ -58,7 +58,7 @@ async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
     let line = process.line(|line| line.starts_with("at "), TIMEOUT).await.unwrap();
     let there: Address = line["at ".len()..].parse().unwrap();
     for key in (0..).map(|key| key.to_string()).cycle() {
-        if here[0].0.entity("sum", &key).home().as_ref() == Some(&there) {
+        if here[0].0.entity("sum", &key).location().as_ref() == Some(&there) {
             return (here, process, key);
         }
         sleep(Duration::from_millis(1)).await;

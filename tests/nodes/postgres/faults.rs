@@ -398,7 +398,7 @@ async fn missing_read_privilege_is_reported_although_writes_succeed() {
     let (node, journal) = numbers_as_role(server, &url, "blind").await;
     journal.append(&1).await.unwrap();
     run("ALTER ROLE blind NOSUPERUSER; REVOKE SELECT ON tellwire.aside FROM blind");
-    journal.set_aside().await.unwrap_err();
+    journal.parked().await.unwrap_err();
     journal.append(&2).await.unwrap();
     let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
     let problem =

@@ -243,7 +243,7 @@ async fn standby_node_tracks_offset_and_reports_no_backlog() {
     second.1.append_all(&[2, 3]).await.unwrap();
     assert!(within("the others", standby.when_confirmed(3)).await);
     assert!(format!("{standby:?}").ends_with("waiting: 0 }"), "{standby:?}");
-    assert_eq!(standby.trouble(), None);
+    assert_eq!(standby.last_error(), None);
 }
 
 #[cfg(feature = "admin")]
@@ -270,7 +270,7 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
         () = reported => {}
         appended = journal.append(&1) => panic!("it is not named before {appended:?}"),
     }
-    let error = admin.set_aside().await.unwrap_err().to_string();
+    let error = admin.parked().await.unwrap_err().to_string();
     assert!(error.contains("the store postgres:"), "{error}");
 }
 
@@ -284,7 +284,7 @@ async fn fold_and_forget_work_across_nodes() {
         assert_eq!(sum.state().await, Ok(&500_500));
     }
     let follower = first.1.follow(&first.0.resolve("/user/absent").unwrap()).start().unwrap();
-    until("it to begin", || follower.trouble().is_some()).await;
+    until("it to begin", || follower.last_error().is_some()).await;
     assert_eq!(second.1.forget(follower.name()).await, Ok(true));
     assert!(!within("it to stop", follower.when_confirmed(1)).await);
 }
@@ -363,7 +363,7 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     let refuse = async |_: u64, _: &mut Context| Err::<(), _>("no paper");
     writer.spawn("/user/printer", refuse).unwrap();
     let printer =
-        journal.follow(&writer.resolve("/user/printer").unwrap()).tries(1).start().unwrap();
+        journal.follow(&writer.resolve("/user/printer").unwrap()).max_attempts(1).start().unwrap();
     // The group has no members, so records wait for this follower too.
     let _tills = journal.share(&writer.group("tills")).start().unwrap();
     assert!(within("it", printer.when_confirmed(journal.append(&1).await.unwrap())).await);
@@ -392,5 +392,5 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     // text.
     let detail = problem.detail.as_deref().unwrap();
     assert!(detail.contains("no running node") && detail.contains("2 records"), "{problem}");
-    assert_eq!(admin.set_aside().await.unwrap().len(), 1);
+    assert_eq!(admin.parked().await.unwrap().len(), 1);
 }

@@ -129,7 +129,7 @@ mod paused {
             *sum += number;
             cx.reply(sum)
         };
-        let entities = node.entities_with("sum", 0_u64, add).shards(16).kept_in(&store);
+        let entities = node.entities_with("sum", 0_u64, add).shards(16).persist_in(&store);
         let _entities = entities.start().unwrap();
         println!("\nat {address}");
         let mut run_number = None;

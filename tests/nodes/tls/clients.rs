@@ -8,12 +8,12 @@ use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::diagnostic::{Code, Subject, SubjectKind};
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::membership::ClusterSettings;
-use tellwire::membership::card::{Card, Stance};
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::gossip::{Gossip, OwnMark};
 use tellwire::membership::member::{Member, MemberStatus};
 use tellwire::membership::pdu::encode;
 use tellwire::membership::profile::Profile;
+use tellwire::membership::summary::{ClusterSummary, Stance};
 use tellwire::node::{AskError, Context, Observed, Peers};
 use tellwire::transport::{
     Identity, Link, Listener, Privacy, TcpTransport, Tls, Transport, TransportError,
@@ -457,8 +457,13 @@ async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
 fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     let from = laptop.unique_address();
     let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
-    let summary =
-        Card { cluster: ClusterId::new(1), speaker: from.clone(), size: 9, contacts, stance };
+    let summary = ClusterSummary {
+        cluster: ClusterId::new(1),
+        speaker: from.clone(),
+        size: 9,
+        contacts,
+        stance,
+    };
     let mut state = Gossip::default();
     for member in members.iter().chain([&from]) {
         state.add(Member::joining(member.clone(), Profile::default())).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tellwire::diagnostic::Code;
 use tellwire::node::NodeBuilder;
 use tellwire::service::entity::EntitiesError;
-use tellwire::service::group::AskAnyError;
+use tellwire::service::group::RouteAskError;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,7 @@ async fn node_outside_cluster_runs_no_entities() {
     let _host = host(&node);
     let started_at = Instant::now();
     let result = node.entity("k", "a").ask::<u64, u64>(&1, Duration::from_secs(1)).await;
-    assert_eq!(result, Err(AskAnyError::NoHost { kind: "k".to_owned() }));
+    assert_eq!(result, Err(RouteAskError::NoHost { kind: "k".to_owned() }));
     assert!(started_at.elapsed() >= Duration::from_secs(1));
     let explanation = node.cluster().explain().await.unwrap().to_string();
     assert!(explanation.contains("it is told to join"), "{explanation}");

@@ -47,14 +47,14 @@ impl Storage {
         match self {
             Self::Memory => builder.start().unwrap(),
             #[cfg(feature = "store")]
-            Self::Store(store) => builder.kept_in(store).start().unwrap(),
+            Self::Store(store) => builder.persist_in(store).start().unwrap(),
         }
     }
 }
 
 fn entity_on(sender: &Node, kind: &str, owner: &Node) -> EntityRef {
     let mut entities = (0..1_000).map(|key| sender.entity(kind, &key.to_string()));
-    entities.find(|entity| entity.home() == Some(owner.address())).unwrap()
+    entities.find(|entity| entity.location() == Some(owner.address())).unwrap()
 }
 
 fn refused_count(sender: &Node) -> u64 {
@@ -72,7 +72,7 @@ async fn shutdown_moves_a_backlog_in_order_and_with_its_sender() {
         let (echo, mut echoes) = mpsc::channel::<u64>(4_096);
         nodes[2].register("/user/sender", echo).unwrap();
         let sender = nodes[2].path("/user/sender").unwrap();
-        nodes[2].entity("c", "0").when_home().await;
+        nodes[2].entity("c", "0").wait_for_location().await;
         let hot = entity_on(&nodes[2], "c", &nodes[1]).sent_by(&sender);
         for number in 1..=BACKLOG {
             hot.send(&number).await.unwrap();
@@ -109,7 +109,7 @@ async fn join_moves_backlogs_that_outlast_the_handoff_timeout() {
         let started_at = Instant::now();
         settle(&hosts, &[8, 8]).await;
         assert!(started_at.elapsed() < 2 * WAIT, "{storage:?}: {:?}", started_at.elapsed());
-        assert!(hot.iter().any(|entity| entity.home() == Some(nodes[1].address())));
+        assert!(hot.iter().any(|entity| entity.location() == Some(nodes[1].address())));
         for entity in &hot {
             assert_eq!(entity.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS), "{storage:?}");
         }

@@ -8,7 +8,7 @@ use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, ReplyTo};
 use tellwire::service::entity::Entities;
-use tellwire::service::group::AskAnyError;
+use tellwire::service::group::RouteAskError;
 use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tokio::sync::mpsc;
@@ -87,15 +87,15 @@ async fn start_bank() -> (Network, Entities, [Node; 2]) {
     let echo = async |balance: u64, cx: &mut Context| drop(cx.reply(&balance));
     nodes[0].spawn("/user/echo", echo).unwrap();
     let accounts = nodes[0].entities_with("account", Account::default(), deposit).shards(16);
-    (network, accounts.kept_in(&Store::in_memory()).start().unwrap(), nodes)
+    (network, accounts.persist_in(&Store::in_memory()).start().unwrap(), nodes)
 }
 
-async fn ask(node: &Node, key: &str, cents: u64) -> Result<u64, AskAnyError> {
+async fn ask(node: &Node, key: &str, cents: u64) -> Result<u64, RouteAskError> {
     node.entity("account", key).ask(&cents, 10 * WAIT).await
 }
 
 /// Returns the error of an ask whose commit fails.
-async fn commit_error(node: &Node) -> Result<u64, AskAnyError> {
+async fn commit_error(node: &Node) -> Result<u64, RouteAskError> {
     let error = ask(node, "reply", UNENCODABLE_BALANCE).await;
     assert!(error.is_err());
     error

@@ -21,7 +21,7 @@ async fn entities_of_crashed_node_restart_and_others_keep_running() {
     assert!(add_to(&nodes[0], 1_000, 1).await.iter().all(|sum| *sum == 1));
     // The coordinator runs on node 0, the oldest member.
     for crashed in [4, 0] {
-        let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+        let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).location();
         let lost = (0..).find(|key| owner_of(key) == Some(nodes[crashed].address())).unwrap();
         let unaffected = (0..).find(|key| owner_of(key) == Some(nodes[2].address())).unwrap();
         network.crash(crashed).await.unwrap();
@@ -48,7 +48,7 @@ async fn in_flight_ask_fails_as_soon_as_entity_has_new_owner() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
-    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).location();
     // The coordinator also runs on node 0.
     let key = (0..).find(|key| owner_of(key) == Some(nodes[0].address())).unwrap();
     let entity = nodes[1].entity("k", &key.to_string());
@@ -80,7 +80,7 @@ async fn tells_are_buffered_while_only_sender_cannot_reach_owner() {
     let (network, hosts) = start(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
-    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: &usize| nodes[1].entity("k", &key.to_string()).location();
     let key = (0..).find(|key| owner_of(key) == Some(nodes[4].address())).unwrap().to_string();
     assert_eq!(nodes[1].entity("k", &key).ask::<u64, u64>(&1, WAIT).await, Ok(1));
     network.cut(1, 4).unwrap();
@@ -193,7 +193,7 @@ async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running(
     settle(&in_north, &[0, 0, 32, 32]).await;
     settle(&everywhere, &[16; 4]).await;
     add_to(&nodes[0], 100, 1).await;
-    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home().unwrap();
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).location().unwrap();
     let is_lost = |key: &usize| nodes[2..].iter().any(|node| node.address() == owner_of(*key));
     let (lost, unaffected): (Vec<_>, Vec<_>) = (0..100).partition(is_lost);
     network.split(&[&[0, 1], &[2, 3]]).unwrap();
@@ -243,7 +243,7 @@ async fn ask_to_entity_on_lost_node_reports_lost_node_not_missing_host() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     let mut all = (0..100).map(|key| nodes[0].entity("k", &key.to_string()));
-    let entity = all.find(|entity| entity.home() == Some(nodes[2].address())).unwrap();
+    let entity = all.find(|entity| entity.location() == Some(nodes[2].address())).unwrap();
     network.crash(2).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let error = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();

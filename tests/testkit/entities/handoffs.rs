@@ -136,7 +136,7 @@ async fn tell_that_arrives_after_handoff_is_forwarded_to_new_owner() {
 }
 
 fn owns_key(node: &tellwire::Node, key: usize) -> bool {
-    node.entity("c", &key.to_string()).home() == Some(node.address())
+    node.entity("c", &key.to_string()).location() == Some(node.address())
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +147,7 @@ async fn handoff_completes_after_coordinator_crashes() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     add_to(&nodes[1], KEYS, 1).await;
-    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).location();
     // The coordinator runs on the oldest member.
     let lost: Vec<_> = (0..KEYS).filter(|key| owner_of(*key) == Some(nodes[0].address())).collect();
     assert!((100..500).contains(&lost.len()));
@@ -182,7 +182,7 @@ async fn confirmed_handoffs_survive_crash_of_leaving_node() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     add_to(&nodes[0], KEYS, 1).await;
-    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home();
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).location();
     let owned_keys: Vec<_> =
         (0..KEYS).filter(|key| owner_of(*key) == Some(nodes[2].address())).collect();
     // The states of the leaving node reach node 1 long after node 0.
@@ -282,7 +282,7 @@ async fn shard_recalled_during_transfer_moves_again_without_backoff() {
         assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     }
     let first_to_move = async || loop {
-        let moving: Vec<_> = all.iter().filter(|entity| entity.home().is_none()).collect();
+        let moving: Vec<_> = all.iter().filter(|entity| entity.location().is_none()).collect();
         if !moving.is_empty() {
             return moving;
         }

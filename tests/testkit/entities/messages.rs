@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, Encoded, NodeBuilder};
-use tellwire::service::group::{AnyError, AskAnyError};
+use tellwire::service::group::{RouteAskError, RouteError};
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
@@ -154,7 +154,7 @@ async fn client(network: &Network, slot: usize) -> tellwire::Node {
 
 /// Returns a key of `kind` that `node` owns.
 fn key_at(node: &tellwire::Node, kind: &str) -> String {
-    let is_here = |key: &String| node.entity(kind, key).home() == Some(node.address());
+    let is_here = |key: &String| node.entity(kind, key).location() == Some(node.address());
     (0..1_000).map(|key| key.to_string()).find(is_here).unwrap()
 }
 
@@ -266,7 +266,7 @@ async fn host_that_has_left_refuses_to_forward_client_messages() {
     sleep(WAIT).await;
     let entity = client.entity("k", "ada").via(&left.address());
     let result = entity.ask::<u64, u64>(&1, WAIT).await;
-    assert!(matches!(result, Err(AskAnyError::NoHost { .. })), "{result:?}");
+    assert!(matches!(result, Err(RouteAskError::NoHost { .. })), "{result:?}");
     entity.tell(&1_u64).unwrap();
     sleep(WAIT).await;
     assert_eq!(client.stats().refused_by_peers, [(Reason::UnknownPath, 1)]);
@@ -299,7 +299,7 @@ async fn encoded_tells_and_asks_work_and_wait_for_first_host() {
         assert_eq!(entity.ask_encoded(NUMBER, &[1], WAIT).await, Ok(sum), "{key}");
     }
     let unhosted = network.nodes()[0].entity("l", "a");
-    assert!(matches!(unhosted.tell_encoded(NUMBER, &[3]), Err(AnyError::NoHost { .. })));
+    assert!(matches!(unhosted.tell_encoded(NUMBER, &[3]), Err(RouteError::NoHost { .. })));
     let sending = async { unhosted.send_encoded(NUMBER, &[3]).await.unwrap() };
     let starting = async {
         sleep(Duration::from_secs(1)).await;
@@ -357,7 +357,7 @@ async fn tells_to_crashed_owner_are_buffered_up_to_limit_until_failover() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
-    let owner_of = |key: &usize| nodes[0].entity("k", &key.to_string()).home();
+    let owner_of = |key: &usize| nodes[0].entity("k", &key.to_string()).location();
     let key = (0..).find(|key| owner_of(key) == Some(nodes[2].address())).unwrap();
     let entity = nodes[0].entity("k", &key.to_string());
     assert_eq!(entity.ask::<u64, u64>(&DELAY_MS, WAIT).await, Ok(0));
@@ -401,7 +401,7 @@ async fn repeatable_ask_fails_at_sender_shutdown_and_may_have_run() {
             nodes[0].shutdown(WAIT).await
         };
         let (result, _) = tokio::join!(entity.ask::<u64, u64>(&slow, 10 * WAIT), shutdown);
-        assert!(result.as_ref().is_err_and(AskAnyError::may_have_run), "{result:?}");
+        assert!(result.as_ref().is_err_and(RouteAskError::may_have_run), "{result:?}");
         assert!(started_at.elapsed() < 2 * WAIT, "{:?}", started_at.elapsed());
         super::reset_checker();
     }

@@ -21,7 +21,7 @@ fn host(node: &Node, connection: &DatabaseConnection) -> Entities {
         drop(cx.reply(sum));
     };
     let builder = node.entities_with("s", 0_u64, add).shards(16);
-    builder.kept_in(&connection.store()).remembered().start().unwrap()
+    builder.persist_in(&connection.store()).remembered().start().unwrap()
 }
 
 async fn add_to_all(node: &Node, number: u64) -> Vec<u64> {

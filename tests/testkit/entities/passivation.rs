@@ -6,7 +6,7 @@ use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context};
 use tellwire::service::entity::EntityRef;
-use tellwire::service::group::AskAnyError;
+use tellwire::service::group::RouteAskError;
 use tellwire::service::watch::Cause;
 use tokio::time::sleep;
 
@@ -24,7 +24,7 @@ async fn handle(total: &mut u64, number: u64, cx: &mut Context) {
     drop(cx.reply(total));
 }
 
-async fn ask(entity: &EntityRef, number: u64) -> Result<u64, AskAnyError> {
+async fn ask(entity: &EntityRef, number: u64) -> Result<u64, RouteAskError> {
     entity.ask(&number, 20 * WAIT).await
 }
 

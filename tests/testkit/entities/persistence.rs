@@ -28,7 +28,7 @@ async fn count(sum: &mut u64, number: u64, cx: &mut Context) {
 }
 
 fn host(node: &Node, store: &Store) -> Entities {
-    node.entities_with("s", 0_u64, count).shards(64).kept_in(store).start().unwrap()
+    node.entities_with("s", 0_u64, count).shards(64).persist_in(store).start().unwrap()
 }
 
 async fn add(node: &Node, key: usize, number: u64) -> u64 {
@@ -150,7 +150,7 @@ async fn remembering_and_takeover_require_persistence() {
 async fn start_ten(store: &Store) -> (Network, Vec<Entities>) {
     let (network, _hosts) = start(10).await;
     let host = |node: &Node| {
-        let entities = node.entities_with("s", 0_u64, count).shards(64).kept_in(store);
+        let entities = node.entities_with("s", 0_u64, count).shards(64).persist_in(store);
         entities.takes_over_after(WAIT).start().unwrap()
     };
     let nodes = network.nodes();
@@ -180,7 +180,7 @@ async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
     let entity = |node: usize, key: usize| nodes[node].entity("s", &key.to_string());
     let key_at = |node: usize| {
         let owner = Some(nodes[node].address());
-        (0..100).find(|key| entity(asker, *key).home() == owner).unwrap()
+        (0..100).find(|key| entity(asker, *key).location() == owner).unwrap()
     };
     let keys = [key_at(crashed), key_at(isolated)];
     network.crash(crashed).await.unwrap();
@@ -229,7 +229,7 @@ async fn isolated_coordinator_takes_over_no_shards() {
     let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
     let (asker, before) = (&nodes[(first + 1) % 10], hosts[first].shards());
     let is_elsewhere = |key: &usize| {
-        let owner = asker.entity("s", &key.to_string()).home();
+        let owner = asker.entity("s", &key.to_string()).location();
         owner.is_some_and(|owner| owner != nodes[first].address())
     };
     let keys: Vec<_> = (0..100).filter(is_elsewhere).collect();
@@ -302,7 +302,7 @@ async fn remembered_entities_restart_gradually_without_messages() {
     const KEYS: usize = 5_000;
     let ((network, _hosts), store) = (start(1).await, Store::in_memory());
     let host = |node: &Node| {
-        let entities = node.entities_with("s", 0_u64, count).shards(64).kept_in(&store);
+        let entities = node.entities_with("s", 0_u64, count).shards(64).persist_in(&store);
         entities.remembered().start().unwrap()
     };
     let node = network.node(0).unwrap();
@@ -349,7 +349,7 @@ async fn factory_entity_is_remembered_until_forgotten() {
             }
         };
         let entities: EntitiesBuilder<bool, _> = node.entities("a", factory);
-        entities.shards(64).kept_in(&store).remembered().start().unwrap()
+        entities.shards(64).persist_in(&store).remembered().start().unwrap()
     };
     let (node, created) = (network.node(0).unwrap(), Arc::default());
     let _first = host(&node, &created);
@@ -393,7 +393,7 @@ async fn unencodable_state_fails_its_message_and_keeps_the_last_state() {
             cx.reply(sum)
         };
     let entities = node.entities_with("s", UnencodableAt13(0), count).shards(16);
-    let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
+    let _host = entities.persist_in(&Store::in_memory()).start().unwrap();
     assert_eq!(add(&node, 1, 12).await, 12);
     let error = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
     assert!(error.contains("its state cannot be kept"), "{error}");
@@ -415,7 +415,7 @@ async fn reply_is_discarded_if_turn_panics() {
         assert_ne!(number, 200, "by order");
     };
     let entities = node.entities_with("s", 0_u64, count).shards(16);
-    let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
+    let _host = entities.persist_in(&Store::in_memory()).start().unwrap();
     assert_eq!(add(&node, 1, 1).await, 1);
     let entity = node.entity("s", "1");
     let (failed, ()) = tokio::join!(entity.ask::<u64, u64>(&200, WAIT), async {
@@ -467,7 +467,7 @@ async fn owner_that_reclaims_shard_keeps_writes_of_other_host() {
     (0..2).for_each(|old| network.set_conditions(2, old, slow.clone()).unwrap());
     let new = host(&nodes[2], &store);
     let is_moved =
-        |key: &usize| nodes[2].entity("s", &key.to_string()).home() == Some(nodes[2].address());
+        |key: &usize| nodes[2].entity("s", &key.to_string()).location() == Some(nodes[2].address());
     while new.shards().is_empty() || !(0..KEYS).any(|key| is_moved(&key)) {
         sleep(Duration::from_millis(1)).await;
     }
@@ -496,7 +496,7 @@ async fn forget_in_a_turn_that_panics_does_not_affect_the_next_turn() {
         drop(cx.reply(sum));
     };
     let entities = node.entities_with("s", 0_u64, count).shards(16);
-    let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
+    let _host = entities.persist_in(&Store::in_memory()).start().unwrap();
     assert_eq!(add(&node, 1, 5).await, 5);
     node.entity("s", "1").tell(&200_u64).unwrap();
     node.entity("s", "1").tell(&1_u64).unwrap();

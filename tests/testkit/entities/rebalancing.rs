@@ -104,7 +104,7 @@ async fn stuck_handler_blocks_neither_shutdown_nor_other_shards() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));
-    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).home();
+    let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).location();
     let stuck = (0..300).find(|key| owner_of(*key) == Some(nodes[2].address())).unwrap();
     nodes[0].entity("k", &stuck.to_string()).tell(&(3_600_000 * DELAY_MS)).unwrap();
     sleep(Duration::from_millis(100)).await;
@@ -127,8 +127,10 @@ async fn ask_aborted_by_shutdown_counts_as_unhandled_and_is_not_retried() {
         let never = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
         let actor = nodes[2].spawn("/user/never", never).unwrap();
         let entities = (0..300).map(|key| nodes[0].entity("k", &key.to_string()));
-        let entity =
-            entities.into_iter().find(|entity| entity.home() == Some(nodes[2].address())).unwrap();
+        let entity = entities
+            .into_iter()
+            .find(|entity| entity.location() == Some(nodes[2].address()))
+            .unwrap();
         let request = async {
             match asks_entity {
                 true => entity.ask::<u64, u64>(&(30_000 * DELAY_MS), 20 * WAIT).await,
@@ -200,7 +202,7 @@ async fn shard_with_oversized_state_does_not_move() {
     hosts.push(host(1));
     sleep(Duration::from_secs(30)).await;
     assert_eq!(shard_counts(&hosts), [8, 8]);
-    assert_eq!(large.home(), Some(nodes[0].address()));
+    assert_eq!(large.location(), Some(nodes[0].address()));
     assert_eq!(ask("large", 0).await, 20 << 20);
     for key in 0..100 {
         assert_eq!(ask(&key.to_string(), 0).await, 1_000);
@@ -213,7 +215,7 @@ async fn shutdown_hands_off_all_shards_just_after_coordinator_crash() {
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
     add_to(&nodes[1], 500, 1).await;
-    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).home();
+    let owner_of = |key: usize| nodes[1].entity("k", &key.to_string()).location();
     let lost: Vec<_> = (0..500).filter(|key| owner_of(*key) == Some(nodes[0].address())).collect();
     network.crash(0).await.unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -263,7 +265,7 @@ async fn partly_connected_node_hands_off_all_shards_or_reports_failure() {
         settle(&hosts, &[16; 4]).await;
         let nodes = network.nodes();
         add_to(&nodes[3], 300, 1).await;
-        let owner_of = |key: usize| nodes[3].entity("k", &key.to_string()).home();
+        let owner_of = |key: usize| nodes[3].entity("k", &key.to_string()).location();
         let owned_keys: Vec<_> =
             (0..300).filter(|key| owner_of(*key) == Some(nodes[2].address())).collect();
         network.cut(2, lost).unwrap();

@@ -46,7 +46,7 @@ fn host(node: &Node, store: &Store, factory: &Arc<Mutex<Factory>>) -> Entities {
         assert!(!fails, "as the test requests");
         Device
     };
-    node.entities("device", make).shards(16).kept_in(store).remembered().start().unwrap()
+    node.entities("device", make).shards(16).persist_in(store).remembered().start().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,7 +92,7 @@ async fn key_is_stored_before_the_first_turn() {
     let store = Store::in_memory();
     let unchanged = async |_: &mut u64, _: u64, _: &mut Context| {};
     let host_both = |node: &Node| {
-        let closures = node.entities_with("closure", 0_u64, unchanged).kept_in(&store);
+        let closures = node.entities_with("closure", 0_u64, unchanged).persist_in(&store);
         [host(node, &store, &Arc::default()), closures.shards(16).remembered().start().unwrap()]
     };
     let node = network.node(0).unwrap();

@@ -199,7 +199,7 @@ impl Simulation {
         while Instant::now() < deadline {
             let has_reached = match step {
                 Step::Pausing => true,
-                Step::Holding => entities.iter().any(|entity| entity.home().is_none()),
+                Step::Holding => entities.iter().any(|entity| entity.location().is_none()),
                 Step::Arrived => shards(&self.hosts).iter().any(|shard| !before.contains(shard)),
             };
             if has_reached {

@@ -203,8 +203,10 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
 
     let (network, _hosts) = start(1).await;
     let (node, store) = (network.node(0).unwrap(), Store::in_memory());
-    let builder =
-        node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16).kept_in(&store);
+    let builder = node
+        .entities_with("g", Vec::<String>::new(), record_and_watch)
+        .shards(16)
+        .persist_in(&store);
     let host = builder.accept::<Terminated>().start().unwrap();
     ask(&node, "bob", WatcherMessage::Guide("ada".to_owned())).await;
     ask(&node, "ada", WatcherMessage::Say(String::new())).await;
@@ -222,8 +224,10 @@ async fn passivated_persistent_watcher_is_still_notified() {
 
     let (network, _hosts) = start(1).await;
     let (node, store) = (network.node(0).unwrap(), Store::in_memory());
-    let builder =
-        node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16).kept_in(&store);
+    let builder = node
+        .entities_with("g", Vec::<String>::new(), record_and_watch)
+        .shards(16)
+        .persist_in(&store);
     let host = builder.accept::<Terminated>().start().unwrap();
     let actor = node.spawn_with("/user/a", (), idle).unwrap();
     ask(&node, "ada", WatcherMessage::Actor(actor.path().to_string())).await;

@@ -50,7 +50,7 @@ pub enum StableAfter {
     /// 29 s for 1,000.
     Scaled,
     /// A fixed duration, clamped to between 1 s and 24 h. Use the same value on all nodes.
-    Fixed(#[serde(with = "crate::knob::time_within")] Duration),
+    Fixed(#[serde(with = "crate::config::time_within")] Duration),
 }
 
 impl StableAfter {

@@ -24,13 +24,13 @@ use std::time::Instant;
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::Card;
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::exchange::{Status, Version};
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Member;
 use crate::membership::pdu::{Admission, Beat, MIN_CHALLENGE, MembershipPdu};
 use crate::membership::refusals::RefusedPdu;
+use crate::membership::summary::ClusterSummary;
 
 /// The senders from which a member accepts a PDU.
 enum AllowedSender {
@@ -192,7 +192,7 @@ impl Membership {
     /// The probe goes to the other cluster's speaker. The other contacts are probed instead if the
     /// speaker was removed here and can no longer be contacted, or if a local member has the
     /// speaker's address.
-    fn verify_forwarded_summary(&mut self, now: Instant, summary: Card) {
+    fn verify_forwarded_summary(&mut self, now: Instant, summary: ClusterSummary) {
         if self.gossip.contains(&summary.speaker) {
             return;
         }

@@ -26,13 +26,13 @@ use std::time::{Duration, Instant};
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::{Card, MAX_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::gossip::RemovalTime;
 use crate::membership::member::Member;
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::refusals::RefusedPdu;
+use crate::membership::summary::{ClusterSummary, MAX_CONTACTS, Stance};
 
 /// The state of this node's merge negotiations with the speakers of other clusters.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(super) struct MergeState {
 pub(super) struct Offer {
     pub(super) from: UniqueAddress,
     pub(super) to: ClusterId,
-    pub(super) summary: Card,
+    pub(super) summary: ClusterSummary,
     pub(super) removed: Vec<(UniqueAddress, RemovalTime)>,
 }
 
@@ -93,7 +93,7 @@ impl MergeState {
 impl Membership {
     /// Returns the summary of this node's cluster. Returns `None` if this node is not a member, or
     /// if no eligible speaker is reachable.
-    pub(super) fn summary(&self) -> Option<Card> {
+    pub(super) fn summary(&self) -> Option<ClusterSummary> {
         let cluster = self.cluster.filter(|_| self.is_member())?;
         let up = || self.gossip.members().filter(|member| member.status().takes_part());
         let unreachable = self.unreachable();
@@ -123,7 +123,7 @@ impl Membership {
             Stance::Fixed
         };
         let size = u32::try_from(up().count()).unwrap_or(u32::MAX);
-        Some(Card { cluster, speaker, size, contacts: contacts.collect(), stance })
+        Some(ClusterSummary { cluster, speaker, size, contacts: contacts.collect(), stance })
     }
 
     /// Sends a placeholder summary to a member of another cluster if this cluster currently has no
@@ -134,13 +134,18 @@ impl Membership {
             let (speaker, contacts) = (self.own.clone(), vec![self.own.address().clone()]);
             self.send_summary(
                 to,
-                Card { cluster, speaker, size: 0, contacts, stance: Stance::Unsettled },
+                ClusterSummary { cluster, speaker, size: 0, contacts, stance: Stance::Unsettled },
             );
         }
     }
 
     /// Handles the summary of another cluster, received from one of its members.
-    pub(super) fn process_summary(&mut self, now: Instant, from: &UniqueAddress, other: Card) {
+    pub(super) fn process_summary(
+        &mut self,
+        now: Instant,
+        from: &UniqueAddress,
+        other: ClusterSummary,
+    ) {
         let Some(local) = self.summary() else { return };
         if local.cluster == other.cluster
             && (self.gossip.contains(&other.speaker)
@@ -176,7 +181,7 @@ impl Membership {
 
     /// Forwards the summary of a cluster that cannot merge yet to a few members. This node may be
     /// gone by the time of the merge, and members running earlier versions probe no other contacts.
-    fn forward_summary(&mut self, other: &Card) {
+    fn forward_summary(&mut self, other: &ClusterSummary) {
         let mut recipients = Vec::new();
         for member in self.gossip.members() {
             let (node, supports_merge) = (member.node(), member.profile().supports_v2());
@@ -259,7 +264,7 @@ impl Membership {
 
     /// Handles another cluster's promise. Dissolves this cluster if the promise answers the current
     /// offer.
-    pub(super) fn process_promise(&mut self, now: Instant, to: ClusterId, summary: Card) {
+    pub(super) fn process_promise(&mut self, now: Instant, to: ClusterId, summary: ClusterSummary) {
         let is_awaited = self.cluster == Some(to)
             && self.merge_state.offered(now) == Some(summary.cluster)
             && self.summary().is_some_and(|summary| summary.speaker == self.own);
@@ -271,7 +276,7 @@ impl Membership {
     }
 
     /// Ends this node's membership because its cluster is dissolving into `into`.
-    pub(super) fn process_dissolve(&mut self, now: Instant, into: Card) {
+    pub(super) fn process_dissolve(&mut self, now: Instant, into: ClusterSummary) {
         let mut size = 0_usize;
         for member in self.gossip.members() {
             size += usize::from(member.status().takes_part());
@@ -305,11 +310,11 @@ impl Membership {
         }
         let contacts = vec![from.address().clone()];
         let speaker = from.clone();
-        let summary = Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed };
+        let summary = ClusterSummary { cluster, speaker, size: 1, contacts, stance: Stance::Fixed };
         self.process_summary(now, from, summary);
     }
 
-    pub(super) fn send_summary(&mut self, to: &UniqueAddress, summary: Card) {
+    pub(super) fn send_summary(&mut self, to: &UniqueAddress, summary: ClusterSummary) {
         self.send(to, MembershipPdu::Card { from: self.own.clone(), card: summary });
     }
 
@@ -321,7 +326,7 @@ impl Membership {
         }
     }
 
-    fn offer_merge(&mut self, now: Instant, local: Card, other: Card) {
+    fn offer_merge(&mut self, now: Instant, local: ClusterSummary, other: ClusterSummary) {
         if self.merge_state.has_promised(now) || self.merge_state.offered(now).is_some() {
             return;
         }
@@ -338,7 +343,7 @@ impl Membership {
         self.send(&other.speaker, MembershipPdu::Offer { from, to, card: local, removed });
     }
 
-    fn dissolve(&mut self, now: Instant, into: Card) {
+    fn dissolve(&mut self, now: Instant, into: ClusterSummary) {
         let Some(cluster) = self.cluster else { return };
         let others = self.gossip.members().map(Member::node).filter(|node| **node != self.own);
         for member in others.cloned().collect::<Vec<_>>() {
@@ -414,8 +419,9 @@ impl Membership {
     /// Returns whether this node is the speaker of a cluster that will dissolve into the cluster of
     /// `member`, once the other cluster is ready.
     pub(super) fn would_yield_to(&self, member: &Address) -> bool {
-        let is_ready_speaker =
-            |summary: &Card| summary.speaker == self.own && summary.stance == Stance::Ready;
+        let is_ready_speaker = |summary: &ClusterSummary| {
+            summary.speaker == self.own && summary.stance == Stance::Ready
+        };
         let Some(local) = self.summary().filter(is_ready_speaker) else { return false };
         self.other_summaries().chain(self.non_members.reported_clusters()).any(|summary| {
             let may_merge = summary.stance != Stance::Apart && summary.contacts.contains(member);

@@ -80,7 +80,6 @@ pub use self::interface::{JoinError, MAX_SEEDS, Phase, RequestError, Setup, Tran
 use self::other_clusters::OtherCluster;
 use self::peer_discovery::PeerDiscovery;
 use self::termination::Termination;
-use super::card::Card;
 use super::cluster_id::ClusterId;
 use super::convergence::Perspective;
 use super::downing::{Downing, View, ViewMember};
@@ -96,6 +95,7 @@ use super::refusals::{Refusals, RefusedPdu};
 use super::send_queue::{PendingSend, SendQueue};
 use super::settings::{ClusterSettings, ClusterSettingsError};
 use super::state::ClusterState;
+use super::summary::ClusterSummary;
 use super::tombstone_expiry::TombstoneExpiry;
 use crate::address::{Address, UniqueAddress};
 
@@ -180,7 +180,7 @@ pub struct Membership {
     non_members: NonMembers,
     peer_discovery: PeerDiscovery,
     /// The cluster into which this node's cluster has dissolved.
-    merge_target: Option<Card>,
+    merge_target: Option<ClusterSummary>,
     /// When this node should rejoin, if its membership has ended.
     rejoin_at: Option<Instant>,
     /// The number of consecutive short-lived memberships, which determines the rejoin backoff.

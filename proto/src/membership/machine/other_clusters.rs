@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::{Card, MAX_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Island, IslandOutlook};
 use crate::membership::pdu::Admission;
 use crate::membership::profile::Label;
 use crate::membership::settings::Islands;
+use crate::membership::summary::{ClusterSummary, MAX_CONTACTS, Stance};
 
 /// The known facts about another cluster.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct OtherCluster {
     /// known.
     earlier_members: Vec<(Address, Instant)>,
     /// The cluster's summary. Legacy members do not send a summary.
-    summary: Option<Card>,
+    summary: Option<ClusterSummary>,
     /// The number of replies received without a summary.
     replies_without_summary: u8,
     /// The names of the settings that differ from the local settings.
@@ -116,7 +116,7 @@ impl Membership {
         &mut self,
         now: Instant,
         from: &UniqueAddress,
-        summary: &Card,
+        summary: &ClusterSummary,
     ) -> bool {
         self.record_other_cluster(now, summary.cluster, from);
         let Some(entry) = self.islands.get_mut(&summary.cluster) else { return false };
@@ -176,7 +176,7 @@ impl Membership {
     }
 
     /// Returns the summaries received from other clusters.
-    pub(super) fn other_summaries(&self) -> impl Iterator<Item = &Card> {
+    pub(super) fn other_summaries(&self) -> impl Iterator<Item = &ClusterSummary> {
         self.islands.values().filter_map(|entry| entry.summary.as_ref())
     }
 
@@ -311,7 +311,8 @@ impl OtherCluster {
     }
 
     fn stays_apart(&self) -> bool {
-        self.is_kept_apart || matches!(self.summary, Some(Card { stance: Stance::Apart, .. }))
+        self.is_kept_apart
+            || matches!(self.summary, Some(ClusterSummary { stance: Stance::Apart, .. }))
     }
 
     /// Returns whether this cluster's last known member has since been seen in the cluster `other`.
@@ -322,7 +323,7 @@ impl OtherCluster {
         other.last_seen > self.last_seen && (is_listed || other.member.address() == member)
     }
 
-    fn outlook(&self, local: Option<&Card>) -> IslandOutlook {
+    fn outlook(&self, local: Option<&ClusterSummary>) -> IslandOutlook {
         if !self.differing_settings.is_empty() {
             return IslandOutlook::Settings { names: self.differing_settings.clone() };
         }

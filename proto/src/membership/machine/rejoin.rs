@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::downing::{as_up, has_vote};
 use super::{JoinError, Membership, Phase, Setup};
 use crate::address::{Address, Uid, UniqueAddress};
-use crate::membership::card::{Card, MAX_CONTACTS, Stance};
 use crate::membership::centres;
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::downing::{Decision, View, ViewMember, ViewStatus};
@@ -17,6 +16,7 @@ use crate::membership::explain::{describe_uncounted, list};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::rejoin_state::{FormationGroup, RejoinState};
 use crate::membership::sets::set_of;
+use crate::membership::summary::{ClusterSummary, MAX_CONTACTS, Stance};
 
 impl Membership {
     /// Returns when this node should rejoin, if its membership has ended. A node that left
@@ -80,7 +80,7 @@ impl Membership {
     ///
     /// Other non-members may not reach any member, and must not form a second cluster together with
     /// this node.
-    pub(super) fn known_summary(&self, now: Instant) -> Option<Card> {
+    pub(super) fn known_summary(&self, now: Instant) -> Option<ClusterSummary> {
         match self.phase {
             Phase::Stopped(_) => self.merge_target.clone().or_else(|| self.last_summary()),
             _ => self.joiner.reachable_summary(now).cloned(),
@@ -89,7 +89,7 @@ impl Membership {
 
     /// Builds a summary of the surviving members from the state in which this node's membership
     /// ended.
-    fn last_summary(&self) -> Option<Card> {
+    fn last_summary(&self) -> Option<ClusterSummary> {
         let reachability = self.gossip.reachability();
         let survives = |member: &&Member| {
             let node = member.node();
@@ -99,7 +99,7 @@ impl Membership {
         };
         let staying: Vec<_> = self.gossip.members().filter(survives).map(Member::node).collect();
         let contacts = staying.iter().map(|node| node.address().clone()).take(MAX_CONTACTS);
-        Some(Card {
+        Some(ClusterSummary {
             cluster: self.cluster?,
             speaker: (*staying.first()?).clone(),
             size: u32::try_from(staying.len()).unwrap_or(u32::MAX),
@@ -303,7 +303,7 @@ impl Membership {
         now: Instant,
         cluster: Option<ClusterId>,
         former: Option<View>,
-        merge_target: Option<Card>,
+        merge_target: Option<ClusterSummary>,
     ) {
         self.phase = Phase::Joining;
         let addresses = addresses_of(former.as_ref(), &self.former_centres, &self.former_leavers);
@@ -407,7 +407,11 @@ impl Membership {
     ///
     /// Two nodes that cannot reach each other can form clusters at the same time, counting the same
     /// nodes in between.
-    pub(super) fn is_superseded_by(&mut self, from: &UniqueAddress, other: &Card) -> bool {
+    pub(super) fn is_superseded_by(
+        &mut self,
+        from: &UniqueAddress,
+        other: &ClusterSummary,
+    ) -> bool {
         let Some(mut basis) = self.formation_basis.take() else { return false };
         let is_local = |node: &Address| self.gossip.members_at(node).next().is_some();
         let is_in_other = |node: &Address| other.contacts.contains(node) || node == from.address();

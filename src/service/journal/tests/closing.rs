@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{start, wait_until};
 use crate::node::Context;
-use crate::service::journal::{JournalError, Keep};
+use crate::service::journal::{JournalError, Retention};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -49,8 +49,8 @@ async fn follower_keeps_its_journal_open_until_it_stops() {
 async fn closed_journal_leaves_no_entry_in_memory() {
     let (_node, _store, numbers) = start().await;
     let name = Arc::downgrade(&numbers.name);
-    numbers.keep(Keep::UntilConfirmed).await.unwrap();
-    numbers.keep(Keep::All).await.unwrap();
+    numbers.keep(Retention::UntilConfirmed).await.unwrap();
+    numbers.keep(Retention::All).await.unwrap();
     drop(numbers.fold(0_u64, |_, _| {}).named("total"));
     drop(numbers);
     timeout(TIMEOUT / 10, wait_until(|| name.strong_count() == 0)).await.unwrap();
@@ -59,7 +59,7 @@ async fn closed_journal_leaves_no_entry_in_memory() {
 #[tokio::test]
 async fn retention_outlives_the_handle_that_set_it() {
     let (node, store, numbers) = start().await;
-    numbers.keep(Keep::Bytes(1)).await.unwrap();
+    numbers.keep(Retention::Bytes(1)).await.unwrap();
     drop(numbers);
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&[0; 2_000]).await.unwrap();
@@ -97,7 +97,7 @@ mod postgres {
         let url = server.database().unwrap();
         let (store, other) = tokio::try_join!(Store::connect(&url), Store::connect(&url)).unwrap();
         let (node, ..) = start().await;
-        let retention = Keep::For(Duration::ZERO);
+        let retention = Retention::For(Duration::ZERO);
         node.journal::<u64>("numbers", &store).unwrap().keep(retention).await.unwrap();
         let numbers = node.journal::<u64>("numbers", &other).unwrap();
         for _ in 0..3 {

@@ -79,7 +79,7 @@ async fn compaction_preserves_schema_hashes() {
     store.write((0..20_000).map(|_| bulk()).collect()).await.unwrap();
     let size = || fs::metadata(&path).unwrap().len();
     let full = size();
-    let retention = crate::service::journal::Keep::Bytes(1);
+    let retention = crate::service::journal::Retention::Bytes(1);
     store.write(vec![WriteOp::SetRetention { journal: "bulk".into(), retention }]).await.unwrap();
     tokio::time::timeout(TIMEOUT, super::wait_until(|| size() < full / 2)).await.unwrap();
     drop(store);

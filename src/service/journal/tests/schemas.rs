@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::Node;
 use crate::codec::{Bincode, CodecEntry, DecodeError, Origin, RemoteMessage};
 use crate::node::{Context, Peers};
-use crate::service::journal::{Journal, JournalError, Keep, Store};
+use crate::service::journal::{Journal, JournalError, Retention, Store};
 
 /// A message type that different builds define differently under the same manifest. A `HASH` of 0
 /// declares no schema hash.
@@ -143,9 +143,9 @@ async fn follower_parks_a_record_with_another_schema() {
         let source = start::<RIGHT>().await;
         let accounts = source.journal::<Account<RIGHT>>("accounts", &store).unwrap();
         let audit = source.resolve(format!("{}/user/audit", receiver.address())).unwrap();
-        assert!(accounts.follow(&audit).tries(1).start().unwrap().when_confirmed(3).await);
+        assert!(accounts.follow(&audit).max_attempts(1).start().unwrap().when_confirmed(3).await);
         assert_eq!([received.recv().await, received.recv().await], [Some(1), Some(3)]);
-        let parked = accounts.set_aside().await.unwrap();
+        let parked = accounts.parked().await.unwrap();
         assert!(matches!(&parked[..], [record] if record.number == 2 && record.message.is_none()));
         assert!(parked[0].why.contains("0000000000002222"), "{}", parked[0].why);
     }
@@ -183,7 +183,7 @@ async fn snapshot_with_another_schema_is_neither_read_nor_overwritten() {
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 3));
         numbers.append(&3).await.unwrap();
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));
-        numbers.keep(Keep::Bytes(1)).await.unwrap();
+        numbers.keep(Retention::Bytes(1)).await.unwrap();
         super::wait_until(|| store.backend().first("numbers") == Ok(3)).await;
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 6));
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));
@@ -250,7 +250,7 @@ fn peer_without_version_2_gets_wire_names_only() {
 #[cfg(feature = "entities")]
 pub(super) mod entities {
     use super::*;
-    use crate::service::group::AskAnyError;
+    use crate::service::group::RouteAskError;
 
     /// Starts a single-node cluster that hosts accounts.
     pub(in super::super) async fn host<const HASH: u64>(store: &Store) -> Node {
@@ -260,7 +260,10 @@ pub(super) mod entities {
             account.0 += cents;
             cx.reply(&account.0)
         };
-        node.entities_with("account", Account::<HASH>(0), deposit).kept_in(store).start().unwrap();
+        node.entities_with("account", Account::<HASH>(0), deposit)
+            .persist_in(store)
+            .start()
+            .unwrap();
         node
     }
 
@@ -268,7 +271,7 @@ pub(super) mod entities {
         node: &Node,
         key: &str,
         cents: u64,
-    ) -> Result<u64, AskAnyError> {
+    ) -> Result<u64, RouteAskError> {
         node.entity("account", key).ask(&cents, TIMEOUT).await
     }
 

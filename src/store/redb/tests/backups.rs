@@ -11,7 +11,7 @@ use crate::store::backend::{Backend, JournalCache};
 use crate::store::redb::copy::{next_batch, write_batch};
 use crate::store::redb::integrity::FileImage;
 use crate::store::redb::schema::RedbBackend;
-use crate::store::{Keep, Record, Store, StoreError, WriteOp};
+use crate::store::{Record, Retention, Store, StoreError, WriteOp};
 
 fn back_up(fixture: &Fixture, path: &std::path::Path) -> Result<(), StoreError> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -24,7 +24,7 @@ fn backup_during_appends_is_independent_store() {
     let fixture = Fixture::new(0);
     fixture.append_many(150, 20_000);
     fixture.confirm(3).unwrap();
-    for (name, policy) in [("first", Keep::All), ("second", Keep::UntilConfirmed)] {
+    for (name, policy) in [("first", Retention::All), ("second", Retention::UntilConfirmed)] {
         fixture.set_retention(policy).unwrap();
         let path = dir.path().join(name);
         let before = fixture.first_and_last().1;

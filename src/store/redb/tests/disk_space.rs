@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Fixture;
 use super::sim_disk::PAGE_SIZE;
 use crate::codec::Bytes;
-use crate::store::{Keep, Outcome, Record, StoreError, WriteOp};
+use crate::store::{Outcome, Record, Retention, StoreError, WriteOp};
 
 /// Appends until the disk is full, and returns the last record number.
 fn fill(fixture: &Fixture, size: usize) -> u64 {
@@ -22,7 +22,7 @@ fn full_disk_accepts_appends_once_all_records_are_confirmed() {
     for (size, is_restarted) in [(300, false), (300, true), (20_000, false), (20_000, true)] {
         let mut fixture = Fixture::new(0);
         fixture.disk.state().capacity_pages = (4 << 20) / PAGE_SIZE;
-        fixture.set_retention(Keep::UntilConfirmed).unwrap();
+        fixture.set_retention(Retention::UntilConfirmed).unwrap();
         fixture.append(size).unwrap();
         fixture.confirm(1).unwrap();
         for round in 0..25 {
@@ -30,7 +30,7 @@ fn full_disk_accepts_appends_once_all_records_are_confirmed() {
             if is_restarted {
                 fixture.restart();
             }
-            fixture.set_retention(Keep::UntilConfirmed).unwrap();
+            fixture.set_retention(Retention::UntilConfirmed).unwrap();
             // Another append may fit, because the restarted store does not know yet how much space
             // an append needs.
             let last = fill(&fixture, size);
@@ -154,7 +154,7 @@ fn mostly_empty_file_is_compacted() {
             fixture.append_all(&vec![vec![7; size]; batch_size]).unwrap();
         }
         let before = fixture.disk.state().bytes().len();
-        fixture.set_retention(Keep::Bytes(1 << 20)).unwrap();
+        fixture.set_retention(Retention::Bytes(1 << 20)).unwrap();
         // Records appended during compaction must be preserved too.
         while fixture.disk.state().bytes().len() > before / 4 {
             assert!(fixture.append(300).unwrap() < 10_000, "it stays as large as it is");

@@ -7,7 +7,7 @@ use std::{mem, panic, thread};
 use super::sim_disk::{PAGE_SIZE, SimDisk};
 use super::{Fixture, open};
 use crate::node::{Context, Node, Peers};
-use crate::store::{Keep, Outcome, Store, StoreError, WriteOp};
+use crate::store::{Outcome, Retention, Store, StoreError, WriteOp};
 
 #[test]
 fn appends_after_failed_fsync_survive_power_cut() {
@@ -224,7 +224,7 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
             .unwrap();
         disk.state().is_attached = false;
         let new = numbers.share(&node.group("new")).start().unwrap();
-        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        numbers.keep(Retention::UntilConfirmed).await.unwrap();
         if stops {
             new.stop();
             assert!(!new.when_confirmed(1).await);
@@ -232,7 +232,7 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
         }
         disk.state().is_attached = true;
         while numbers.append(&4).await.is_err() {}
-        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        numbers.keep(Retention::UntilConfirmed).await.unwrap();
         assert_eq!(*store.backend().retained("numbers").start(), 1, "{stops}");
     }
 }
@@ -316,7 +316,7 @@ fn corrupt_file_is_refused_and_left_unchanged() {
 #[test]
 fn corruption_of_open_file_is_neither_read_nor_rewritten() {
     let read: fn(&Fixture) -> Result<(), StoreError> = |fixture| fixture.records().map(drop);
-    for access in [read, |fixture| fixture.set_retention(Keep::Bytes(30_000)).map(drop)] {
+    for access in [read, |fixture| fixture.set_retention(Retention::Bytes(30_000)).map(drop)] {
         let mut fixture = Fixture::new(0);
         fixture.append_all(&vec![vec![7; 300]; 200]).unwrap();
         fixture.store = Store::in_memory();
@@ -418,7 +418,7 @@ async fn runtime_threads_never_block_on_disk() {
     let shared = numbers.share(&node.group("adders")).start().unwrap();
     let mut sum = numbers.fold(0_u64, |sum, number| *sum += number.message);
     assert_eq!(sum.state().await, Ok(&6));
-    numbers.keep(Keep::UntilConfirmed).await.unwrap();
+    numbers.keep(Retention::UntilConfirmed).await.unwrap();
     assert_eq!(numbers.forget(follower.name()).await, Ok(true));
     shared.stop();
     // Sync in both roles: as the initiator and as the responder.

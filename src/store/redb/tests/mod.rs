@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use self::sim_disk::SimDisk;
 use super::schema::RedbBackend;
-use crate::store::{Keep, Outcome, Store, StoreError, WriteOp};
+use crate::store::{Outcome, Retention, Store, StoreError, WriteOp};
 
 /// A test fixture: a store with a single journal on a simulated disk.
 struct Fixture {
@@ -75,7 +75,7 @@ impl Fixture {
         }
     }
 
-    fn set_retention(&self, policy: Keep) -> Result<Outcome, StoreError> {
+    fn set_retention(&self, policy: Retention) -> Result<Outcome, StoreError> {
         self.write(vec![WriteOp::SetRetention {
             journal: Arc::clone(&self.journal),
             retention: policy,

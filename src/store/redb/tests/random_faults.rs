@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::sim_disk::DiskState;
 use super::{Fixture, open};
-use crate::store::{Keep, Outcome, StoreError};
+use crate::store::{Outcome, Retention, StoreError};
 use crate::testkit::cluster::Seeds;
 
 struct Scenario {
@@ -77,7 +77,7 @@ impl Scenario {
             }
             12..15 => self.confirm(),
             15 => {
-                let result = self.fixture.set_retention(Keep::UntilConfirmed);
+                let result = self.fixture.set_retention(Retention::UntilConfirmed);
                 self.log.push(format!("keep: {result:?}"));
             }
             16 | 17 => {

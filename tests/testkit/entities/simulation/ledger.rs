@@ -49,7 +49,7 @@ pub(super) fn host(node: &Node, store: &Store) -> Entities {
         drop(cx.reply(ids));
     };
     let builder = node.entities_with(KIND, Vec::new(), append).accept::<Tell>();
-    builder.shards(16).kept_in(store).start().unwrap()
+    builder.shards(16).persist_in(store).start().unwrap()
 }
 
 /// The node on which a lost tell is reported.
@@ -90,7 +90,7 @@ impl Ledger {
             let millis = [0, 20, 200, 1_500][random.usize(..4)];
             for _ in 0..random.usize(1..12) {
                 let id = self.records().next_id();
-                let owner = entity.home();
+                let owner = entity.location();
                 if entity.tell(&Tell(Append { id, millis })).is_ok() {
                     self.records().tells.insert(id, Sent { key, owner });
                 }
@@ -103,8 +103,9 @@ impl Ledger {
         loop {
             sleep(Duration::from_millis(random.u64(..1_500))).await;
             let entities = (0..KEYS).map(|key| node.entity(KIND, &key.to_string()));
-            let is_local =
-                |key: &usize| entities.clone().nth(*key).unwrap().home() == Some(node.address());
+            let is_local = |key: &usize| {
+                entities.clone().nth(*key).unwrap().location() == Some(node.address())
+            };
             // A node that is partitioned from its peers can still write its own entities.
             let local: Vec<_> = (0..KEYS).filter(is_local).collect();
             let key = random.choice(local).filter(|_| random.bool());
@@ -132,7 +133,7 @@ impl Ledger {
     pub(super) fn exempt_tells_on(&self, host: &Node, sender: &Node) {
         let address = Some(host.address());
         let may_own = |key: usize| {
-            let owners = [host, sender].map(|node| node.entity(KIND, &key.to_string()).home());
+            let owners = [host, sender].map(|node| node.entity(KIND, &key.to_string()).location());
             owners.contains(&address) || owners.contains(&None)
         };
         let records = &mut *self.records();

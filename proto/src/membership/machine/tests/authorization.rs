@@ -2,15 +2,21 @@
 
 use super::unique;
 use super::{MembershipPdu, Phase, Profile, RefusedPdu, Simulation, Uid, UniqueAddress};
-use crate::membership::card::{Card, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::exchange::{Status, Version};
 use crate::membership::member::Member;
 use crate::membership::pdu::Admission;
+use crate::membership::summary::{ClusterSummary, Stance};
 
-fn summary(cluster: u64, speaker: &UniqueAddress) -> Card {
+fn summary(cluster: u64, speaker: &UniqueAddress) -> ClusterSummary {
     let (speaker, contacts) = (speaker.clone(), vec![speaker.address().clone()]);
-    Card { cluster: ClusterId::new(cluster), speaker, size: 9, contacts, stance: Stance::Fixed }
+    ClusterSummary {
+        cluster: ClusterId::new(cluster),
+        speaker,
+        size: 9,
+        contacts,
+        stance: Stance::Fixed,
+    }
 }
 
 /// Delivers a PDU to a node, and returns the PDUs that the node then sends, with their destination
@@ -33,7 +39,7 @@ fn cluster_with_lost_summary_is_not_mistaken_for_legacy() {
         let sent = sim.inject(1, &ack);
         assert!(matches!(&sent[..], [MembershipPdu::InitJoin { .. }]), "{sent:?}");
         if !is_legacy {
-            let summary = Card { size: 1, stance: Stance::Ready, ..summary(5, &from) };
+            let summary = ClusterSummary { size: 1, stance: Stance::Ready, ..summary(5, &from) };
             sim.inject(1, &MembershipPdu::Card { from, card: summary });
         }
         for _ in 0..3 {

@@ -6,12 +6,12 @@ use super::{
     ClusterId, MemberStatus, MembershipPdu, Phase, RemovalTime, Simulation, StopCause, address,
 };
 use crate::diagnostic::Code;
-use crate::membership::card::{Card, Stance};
 use crate::membership::gossip::{Gossip, OwnMark};
 use crate::membership::settings::Islands;
+use crate::membership::summary::{ClusterSummary, Stance};
 
 /// Returns two separately formed clusters, and the summary of the cluster that is to dissolve.
-fn separate_clusters() -> (Simulation, Card) {
+fn separate_clusters() -> (Simulation, ClusterSummary) {
     let mut sim = Simulation::new();
     sim.partition(&[1, 3], &[2]);
     sim.start(1, &[1]);
@@ -21,11 +21,11 @@ fn separate_clusters() -> (Simulation, Card) {
     let own = sim.nodes[&2].own().clone();
     let cluster = sim.nodes[&2].cluster().unwrap();
     let contacts = vec![own.address().clone()];
-    (sim, Card { cluster, speaker: own, size: 1, contacts, stance: Stance::Ready })
+    (sim, ClusterSummary { cluster, speaker: own, size: 1, contacts, stance: Stance::Ready })
 }
 
 /// Returns the replies of node 1 to the offer of node 2 to dissolve into the cluster `to`.
-fn send_offer(sim: &mut Simulation, summary: Card, to: ClusterId) -> Vec<MembershipPdu> {
+fn send_offer(sim: &mut Simulation, summary: ClusterSummary, to: ClusterId) -> Vec<MembershipPdu> {
     let from = summary.speaker.clone();
     sim.inject(1, &MembershipPdu::Offer { from, to, card: summary, removed: Vec::new() })
 }
@@ -68,7 +68,7 @@ fn offer_to_wrong_cluster_is_answered_with_summary() {
 /// Sends node 2 the summary of the cluster of node 1, with node 3 as the sender.
 fn send_summary(sim: &mut Simulation, stance: Stance) {
     let from = sim.nodes[&3].own().clone();
-    let summary = Card { stance, ..sim.nodes[&1].summary().unwrap() };
+    let summary = ClusterSummary { stance, ..sim.nodes[&1].summary().unwrap() };
     sim.inject(2, &MembershipPdu::Card { from, card: summary });
 }
 
@@ -154,7 +154,8 @@ fn cluster_formed_by_old_leaver_merges_back_on_traffic() {
 #[test]
 fn summary_of_unsettled_cluster_is_forwarded_to_members() {
     let (mut sim, summary) = separate_clusters();
-    let (from, summary) = (summary.speaker.clone(), Card { stance: Stance::Unsettled, ..summary });
+    let (from, summary) =
+        (summary.speaker.clone(), ClusterSummary { stance: Stance::Unsettled, ..summary });
     sim.cut_links.remove(&(3, 2));
     sim.cut_links.remove(&(2, 3));
     sim.with(1, |node, now| node.process_summary(now, &from, summary));

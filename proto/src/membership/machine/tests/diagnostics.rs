@@ -6,11 +6,11 @@ use super::{
 };
 use crate::diagnostic::{Code, Subject, lines};
 use crate::link_error::{LinkError, LinkErrorKind};
-use crate::membership::card::{Card, Stance};
 use crate::membership::downing::{Cause, Decision, StaticQuorum};
 use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed};
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::settings::Islands;
+use crate::membership::summary::{ClusterSummary, Stance};
 
 /// Runs long enough for failures to be detected, but not downed. Asserts that each observer then
 /// reports exactly these subjects, on one line.
@@ -455,7 +455,8 @@ fn responsive_nodes_explain_why_formation_is_delayed() {
     // cluster has ended.
     let (from, cluster) = (sim.nodes[&2].own().clone(), sim.nodes[&2].cluster().unwrap());
     let contacts = vec![address(2)];
-    let summary = Card { cluster, speaker: from.clone(), size: 5, contacts, stance: Stance::Ready };
+    let summary =
+        ClusterSummary { cluster, speaker: from.clone(), size: 5, contacts, stance: Stance::Ready };
     for n in [3, 4, 5] {
         sim.inject(n, &MembershipPdu::Card { from: from.clone(), card: summary.clone() });
     }

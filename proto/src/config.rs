@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use strsim::osa_distance as distance;
 
 /// The serialized format of a setting's values.
-pub trait Spelling<T> {
+pub trait ValueFormat<T> {
     /// Serializes a value.
     fn write<S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error>;
     /// Deserializes a value that replaces or updates `previous`.
@@ -49,7 +49,7 @@ pub struct Plain;
 pub struct Nested;
 
 /// A settings struct that can be partially updated from serialized input.
-pub trait Knobs: Sized {
+pub trait SettingsGroup: Sized {
     /// Returns these settings, updated with the values in the input.
     fn change<'de, D: Deserializer<'de>>(self, deserializer: D) -> Result<Self, D::Error>;
 
@@ -89,13 +89,13 @@ impl<T, P> Read<T, P> {
     }
 }
 
-impl<T, P: Spelling<T>> Serialize for Written<'_, T, P> {
+impl<T, P: ValueFormat<T>> Serialize for Written<'_, T, P> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         P::write(self.0, serializer)
     }
 }
 
-impl<'de, T, P: Spelling<T>> DeserializeSeed<'de> for Read<T, P> {
+impl<'de, T, P: ValueFormat<T>> DeserializeSeed<'de> for Read<T, P> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
@@ -103,7 +103,7 @@ impl<'de, T, P: Spelling<T>> DeserializeSeed<'de> for Read<T, P> {
     }
 }
 
-impl Spelling<Duration> for Time {
+impl ValueFormat<Duration> for Time {
     fn write<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
         match *value {
             Duration::MAX => serializer.serialize_str("forever"),
@@ -126,7 +126,7 @@ impl Spelling<Duration> for Time {
     }
 }
 
-impl Spelling<Option<Duration>> for TimeOrNever {
+impl ValueFormat<Option<Duration>> for TimeOrNever {
     fn write<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
         match value {
             Some(value) => Time::write(value, serializer),
@@ -152,7 +152,7 @@ impl Spelling<Option<Duration>> for TimeOrNever {
     }
 }
 
-impl Spelling<usize> for Size {
+impl ValueFormat<usize> for Size {
     fn write<S: Serializer>(value: &usize, serializer: S) -> Result<S::Ok, S::Error> {
         let unit = SIZE_UNITS.iter().find(|(_, unit)| *value >= *unit && value % unit == 0);
         match unit {
@@ -178,7 +178,7 @@ impl Spelling<usize> for Size {
     }
 }
 
-impl<T: Serialize + for<'de> Deserialize<'de>> Spelling<T> for Plain {
+impl<T: Serialize + for<'de> Deserialize<'de>> ValueFormat<T> for Plain {
     fn write<S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
         value.serialize(serializer)
     }
@@ -188,7 +188,7 @@ impl<T: Serialize + for<'de> Deserialize<'de>> Spelling<T> for Plain {
     }
 }
 
-impl<T: Serialize + Knobs> Spelling<T> for Nested {
+impl<T: Serialize + SettingsGroup> ValueFormat<T> for Nested {
     fn write<S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
         value.serialize(serializer)
     }
@@ -277,23 +277,23 @@ pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
 }
 
 /// Serializes a settings struct as a map, and deserializes the struct from a partial map. Each
-/// field names its [`Spelling`].
+/// field names its [`ValueFormat`].
 macro_rules! settings_serde {
-    ($($settings:ident { $($field:ident: $spelling:ident),* $(,)? })*) => {$(
+    ($($settings:ident { $($field:ident: $format:ident),* $(,)? })*) => {$(
         impl serde::Serialize for $settings {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 use serde::ser::SerializeMap;
                 let Self { $($field),* } = self;
                 let mut map = serializer.serialize_map(Some([$(stringify!($field)),*].len()))?;
                 $(
-                    let value = crate::knob::Written::<_, crate::knob::$spelling>::new($field);
+                    let value = crate::config::Written::<_, crate::config::$format>::new($field);
                     map.serialize_entry(stringify!($field), &value)?;
                 )*
                 map.end()
             }
         }
 
-        impl crate::knob::Knobs for $settings {
+        impl crate::config::SettingsGroup for $settings {
             fn change<'de, D: serde::Deserializer<'de>>(self, from: D) -> Result<Self, D::Error> {
                 struct Changed($settings);
                 impl<'de> serde::de::Visitor<'de> for Changed {
@@ -312,10 +312,10 @@ macro_rules! settings_serde {
                             match name.replace('-', "_").to_ascii_lowercase().as_str() {
                                 $(stringify!($field) => {
                                     let before = settings.$field.clone();
-                                    let read = crate::knob::Read::<_, crate::knob::$spelling>::new(before);
+                                    let read = crate::config::Read::<_, crate::config::$format>::new(before);
                                     settings.$field = map.next_value_seed(read)?;
                                 })*
-                                _ => return Err(crate::knob::unknown(&name, &[$(stringify!($field)),*])),
+                                _ => return Err(crate::config::unknown(&name, &[$(stringify!($field)),*])),
                             }
                         }
                         Ok(settings)
@@ -327,17 +327,17 @@ macro_rules! settings_serde {
             fn add_names(prefix: &str, all: &mut Vec<String>) {
                 // The macro does not know the field types, so the types are inferred from the
                 // default value.
-                fn add<T, P: crate::knob::Spelling<T>>(_: &T, name: String, all: &mut Vec<String>) {
+                fn add<T, P: crate::config::ValueFormat<T>>(_: &T, name: String, all: &mut Vec<String>) {
                     P::add_names(name, all);
                 }
                 let Self { $($field),* } = &Self::default();
-                $(add::<_, crate::knob::$spelling>($field, format!("{prefix}{}", stringify!($field)), all);)*
+                $(add::<_, crate::config::$format>($field, format!("{prefix}{}", stringify!($field)), all);)*
             }
         }
 
         impl<'de> serde::Deserialize<'de> for $settings {
             fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                crate::knob::Knobs::change(Self::default(), from)
+                crate::config::SettingsGroup::change(Self::default(), from)
             }
         }
     )*};
@@ -348,7 +348,7 @@ pub mod time_within {
 
     use serde::{Deserializer, Serializer};
 
-    use super::{Spelling, Time};
+    use super::{Time, ValueFormat};
 
     /// Serializes a duration.
     pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,4 +1,4 @@
-//! Cluster summary: a [`Card`] describes a cluster to other nodes, and determines which of two
+//! Cluster summary: a [`ClusterSummary`] describes a cluster to other nodes, and determines which of two
 //! merging clusters dissolves.
 //!
 //! Two clusters of the same system merge when they meet. The cluster with fewer members dissolves,
@@ -16,7 +16,7 @@ use crate::address::{Address, UniqueAddress};
 
 /// A member's summary of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub struct ClusterSummary {
     /// The cluster's id.
     pub cluster: ClusterId,
     /// The member that negotiates for the cluster: the `Up` member with the lowest address, or the
@@ -44,7 +44,7 @@ pub enum Stance {
     Apart,
 }
 
-impl Card {
+impl ClusterSummary {
     /// Returns whether this cluster should dissolve and merge into `other`.
     #[must_use]
     pub fn yields_to(&self, other: &Self) -> bool {
@@ -83,12 +83,12 @@ pub(super) const MAX_CONTACTS: usize = 9;
 
 #[cfg(test)]
 mod tests {
-    use super::{Card, ClusterId, Stance};
+    use super::{ClusterId, ClusterSummary, Stance};
     use crate::membership::tests::unique;
 
-    fn summary(cluster: u64, size: u32, stance: Stance) -> Card {
+    fn summary(cluster: u64, size: u32, stance: Stance) -> ClusterSummary {
         let (cluster, speaker) = (ClusterId::new(cluster), unique(1));
-        Card { cluster, speaker, size, contacts: Vec::new(), stance }
+        ClusterSummary { cluster, speaker, size, contacts: Vec::new(), stance }
     }
 
     #[test]
