@@ -6,7 +6,7 @@
 //! and a task on the other node, which sends all messages to the actor. Each result is the median
 //! of nine rounds.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -106,7 +106,7 @@ async fn main() -> Result<(), BoxError> {
     let total = Arguments::read().workload_size(1_000_000, 1_000);
     let ada = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let bob = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
-    println!("{:>10} {:>14} {:>14} {:>7}", "actor", "task here /s", "over there /s", "ratio");
+    println!("{:>10} {:>14} {:>14} {:>7}", "actor", "local msgs/s", "remote msgs/s", "ratio");
 
     let done = Arc::<Notify>::default();
     let actor = Counter::spawn(Counter { remaining: total, total, done: Arc::clone(&done) });
@@ -127,7 +127,7 @@ async fn main() -> Result<(), BoxError> {
     let remote_ref = bob.resolve(remote_ref)?;
     let send_local = async || {
         for _ in 0..total {
-            actor.send_message(CounterMsg::Local(Add(1))).map_err(|_| "the actor has ended")?;
+            actor.send_message(CounterMsg::Local(Add(1))).map_err(|_| "the actor has stopped")?;
         }
         Ok(())
     };
@@ -185,7 +185,8 @@ async fn measure_watches(ada: &Node, bob: &Node) -> Result<(), BoxError> {
     }
     let growth = resident_bytes().saturating_sub(before) / 1024;
     println!(
-        "{WATCHES} watches set and ended in {:.3} s; {growth} KiB more after {}",
+        "{WATCHES} watches set and completed in {:.3} s; memory grew by {growth} KiB over {} \
+         rounds",
         median(durations),
         ROUNDS - 2
     );

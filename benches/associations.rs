@@ -10,7 +10,7 @@
 //! for a fixed time, and the benchmark compares the message count of the slowest peer with the
 //! mean.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -63,7 +63,7 @@ async fn main() -> Result<(), BoxError> {
 }
 
 /// Measures the memory and CPU cost of idle associations.
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 async fn measure_idle(
     node: &Node,
     child: &mut ChildProcess,
@@ -80,7 +80,7 @@ async fn measure_idle(
     println!("idle: {peers} associations, {:.0} s", idle_time.as_secs_f64());
     println!("memory {:.1} KiB/association", memory / 1024.0);
     println!(
-        "cpu {:.2} % of a core, {:.2} % for 1000",
+        "cpu {:.2} % of a core, {:.2} % per 1000 associations",
         cpu_usage * 100.0,
         cpu_usage * 1e5 / peers as f64
     );
@@ -88,7 +88,7 @@ async fn measure_idle(
 }
 
 /// Measures throughput and fairness while all `peers` send at full speed.
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn measure_fairness(
     node: &Node,
     child: &mut ChildProcess,
@@ -102,7 +102,7 @@ fn measure_fairness(
     let received: Vec<u64> = counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
     let received = received.get(..usize::try_from(peers)?).unwrap_or_default();
     let (sum, min) = (received.iter().sum::<u64>(), received.iter().min().copied().unwrap_or(0));
-    println!("busy: {peers} peers tell for {:.1} s", elapsed.as_secs_f64());
+    println!("busy: {peers} peers sending for {:.1} s", elapsed.as_secs_f64());
     println!("throughput {:.0} msgs/s", per_second(sum, elapsed));
     println!("slowest/mean {:.2}", min as f64 * peers as f64 / sum as f64);
     Ok(())
@@ -121,13 +121,13 @@ async fn serve() -> Result<(), BoxError> {
     let mut nodes: Vec<Node> = Vec::new();
     while let Some(line) = commands.recv().await {
         let mut words = line.split(' ');
-        let mut word = || words.next().ok_or("a command is too short");
+        let mut word = || words.next().ok_or("incomplete command");
         let (command, peers) = (word()?, word()?.parse::<usize>()?);
         let address: Address = word()?.parse()?;
         match command {
             "connect" => connect(&mut nodes, peers, &address).await?,
             "tell" => tell(nodes.get(..peers).ok_or("too few peers")?, &address).await?,
-            _ => return Err("no such command".into()),
+            _ => return Err("unknown command".into()),
         }
         println!("done");
     }

@@ -15,7 +15,7 @@
 //! is 5 times the p50 of the idle link. The limit for p99 is 2 ms or 5 times the p99 with CPU-bound
 //! threads, whichever is greater.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -81,7 +81,7 @@ async fn main() -> Result<(), BoxError> {
     if within_limits || !arguments.contains("--bench") {
         Ok(())
     } else {
-        Err("the bar is missed".into())
+        Err("latency limit exceeded".into())
     }
 }
 
@@ -135,7 +135,7 @@ impl Sender {
     async fn compare_tells(self: &Arc<Self>, mebibytes: u64) -> Result<(), BoxError> {
         let idle = self.tell_rate(tokio::time::sleep(IDLE_TIME)).await?;
         let busy = self.tell_rate(self.transfer_in_background(mebibytes)).await?;
-        println!("small tells: alone {idle:.0}/s, during a transfer {busy:.0}/s");
+        println!("small tells: {idle:.0}/s on an idle link, {busy:.0}/s during a transfer");
         Ok(())
     }
 
@@ -146,7 +146,8 @@ impl Sender {
         let (sender_peak, receiver_peak) =
             (peak_memory_kib() / 1024, self.query_counts().await?.peak / 1024);
         println!(
-            "{} KiB: {rate:.2} GB/s, peak {sender_peak} MiB here, {receiver_peak} MiB there",
+            "{} KiB: {rate:.2} GB/s, peak memory {sender_peak} MiB (sender), {receiver_peak} MiB \
+             (receiver)",
             size / KIB
         );
         Ok(())
@@ -219,7 +220,7 @@ impl Sender {
         // A cancelled measurement may have left an echo in the channel.
         while echoes.try_recv().is_ok() {}
         self.node.gossip(&self.peer, b"ping")?;
-        echoes.recv().await.ok_or_else(|| "the node has ended".into())
+        echoes.recv().await.ok_or_else(|| "the node has stopped".into())
     }
 
     async fn query_counts(&self) -> Result<Counts, BoxError> {
@@ -233,7 +234,7 @@ struct EchoListener(mpsc::UnboundedSender<()>);
 impl GossipSink for EchoListener {
     fn receive(&self, _: &UniqueAddress, _: &[u8]) {
         if self.0.send(()).is_err() {
-            eprintln!("nobody waits for an echo");
+            eprintln!("echo dropped because the channel is closed");
         }
     }
 }
@@ -244,7 +245,7 @@ struct Echo(Arc<OnceLock<Node>>);
 impl GossipSink for Echo {
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
         if let Some(Err(error)) = self.0.get().map(|node| node.gossip(from.address(), pdu)) {
-            eprintln!("no echo: {error}");
+            eprintln!("failed to send echo: {error}");
         }
     }
 }
@@ -316,10 +317,10 @@ fn check_limits(label: &str, trips: [Vec<f64>; 3]) -> bool {
     let (p50, p99) = (MAX_FACTOR * idle.p50, P99_FLOOR_MICROS.max(MAX_FACTOR * cpu_load.p99));
     let within_limits = busy.p50 <= p50 && busy.p99 <= p99;
     println!("{label} idle: {idle}");
-    println!("{label} beside computing threads: {cpu_load}");
+    println!("{label} with CPU-bound threads: {cpu_load}");
     println!("{label} during a transfer: {busy}");
     println!(
-        "{label} ratio to idle p50 {:.1} p99 {:.1}; bar p50 {p50:.0} us, p99 {p99:.0} us: {}",
+        "{label} ratio to idle p50 {:.1} p99 {:.1}; limit p50 {p50:.0} us, p99 {p99:.0} us: {}",
         busy.p50 / idle.p50,
         busy.p99 / idle.p99,
         if within_limits { "held" } else { "missed" },
@@ -354,7 +355,7 @@ impl LatencySummary {
 impl std::fmt::Display for LatencySummary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { p50, p99, max, count } = self;
-        write!(f, "p50 {p50:.0} us, p99 {p99:.0} us, most {max:.0} us, of {count}")
+        write!(f, "p50 {p50:.0} us, p99 {p99:.0} us, max {max:.0} us, {count} samples")
     }
 }
 
@@ -371,7 +372,7 @@ fn peak_memory_kib() -> u64 {
     line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or_default()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn to_f64(count: u64) -> f64 {
     count as f64
 }

@@ -6,7 +6,7 @@
 //! The results are independent of the machine; only the running time varies. A run takes about half
 //! a minute for 100 members, and several minutes for 1,000.
 
-#![expect(clippy::print_stdout, reason = "a bench prints its figures")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::env;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ fn run_scenario(nodes: u16) -> Result<(), Failure> {
     measure(&mut cluster, nodes, "one joins", SimCluster::agrees)?;
     cluster.crash(nodes);
     measure(&mut cluster, nodes, "one crashes", SimCluster::agrees)?;
-    println!("{nodes:>7} took {:.1} s to compute", started.elapsed().as_secs_f64());
+    println!("{nodes:>7} simulated in {:.1} s of real time", started.elapsed().as_secs_f64());
     Ok(())
 }
 
@@ -69,7 +69,7 @@ fn measure(
     let after = bytes_sent(cluster, nodes);
     let [total, heartbeats] =
         [0, 1].map(|kind| (after[kind] - before[kind]) as f64 / f64::from(nodes) / seconds);
-    let suffix = if is_done(cluster) { "" } else { " and is not there" };
+    let suffix = if is_done(cluster) { "" } else { " (timed out)" };
     println!("{nodes:>7} {phase:<16} {seconds:>9.1} {total:>12.0} {heartbeats:>12.0}{suffix}");
     Ok(())
 }
@@ -104,7 +104,8 @@ fn run_lossy_hour(nodes: u16) -> Result<(), Failure> {
     let removed = count(|event| matches!(event, ClusterEvent::Removed { .. }));
     let running = cluster.running().count();
     println!(
-        "an hour of {nodes} members with loss, jitter and pauses: {running} are there, {removed} told as removed, {unreachable} as unreachable"
+        "one hour with {nodes} members under loss, jitter and pauses: {running} running, \
+         {removed} removal events, {unreachable} unreachable events"
     );
     Ok(())
 }

@@ -11,12 +11,12 @@
 //! when every process sees all members as Up and reachable, and sees convergence.
 //!
 //! All clusters run concurrently, with 28 processes in total. A run takes about three minutes.
-#![expect(clippy::unwrap_used, reason = "what cannot be set up cannot be measured")]
-#![expect(clippy::print_stdout, reason = "a bench prints its figures")]
+#![expect(clippy::unwrap_used, reason = "a benchmark panics if its setup fails")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "../tests/cluster_processes/member.rs"]
 mod member;
-#[allow(dead_code, reason = "the scenarios of the tests use more of it")]
+#[allow(dead_code, reason = "only the tests use the rest of this module")]
 #[path = "../tests/cluster_processes/process_cluster.rs"]
 mod process_cluster;
 
@@ -60,7 +60,7 @@ async fn main() {
     ] {
         within_limits &= report(members, cut, times, limit);
     }
-    assert!(within_limits, "a bar is missed");
+    assert!(within_limits, "median recovery time exceeds the limit");
 }
 
 /// Partitions and heals a cluster `count` times, and returns the convergence time after each heal.

@@ -12,7 +12,7 @@
 //! Each time is the median of many rounds. Every round runs all formats, so that a slowdown of the
 //! machine affects them equally.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::error::Error;
 use std::hint::black_box;
@@ -94,7 +94,8 @@ fn print_table() {
         comparisons.iter_mut().for_each(GuardComparison::run_batch);
     }
     println!(
-        "| format | small message | encode | decode | large one | encode | decode | flat one, guarded | guarded / bare |"
+        "| format | small message | encode | decode | large message | encode | decode | flat \
+         message, guarded | guarded / bare |"
     );
     println!("|---|---:|---:|---:|---:|---:|---:|---:|---:|");
     for bench in &benches {
@@ -143,16 +144,16 @@ struct MessageBench {
 impl MessageBench {
     fn new<C: Codec<Order>>(message: &Order) -> Self {
         let mut bytes = Vec::new();
-        C::encode(message, &mut bytes).expect("the message is encodable");
+        C::encode(message, &mut bytes).expect("the message should encode");
         assert_eq!(C::decode(&bytes).as_ref(), Ok(message));
         let (size, message, mut out) = (bytes.len(), message.clone(), Vec::new());
         let encode = TimedOperation::new(move || {
             out.clear();
-            C::encode(black_box(&message), &mut out).expect("the message is encodable");
+            C::encode(black_box(&message), &mut out).expect("the message should encode");
             black_box(&out);
         });
         let decode = TimedOperation::new(move || {
-            black_box(C::decode(black_box(&bytes)).expect("the bytes are a message"));
+            black_box(C::decode(black_box(&bytes)).expect("the bytes should decode"));
         });
         Self { size, encode, decode }
     }
@@ -173,7 +174,7 @@ type Decode = fn(&[u8]) -> Option<Flat>;
 impl Format {
     const fn new<C: Codec<Flat>>(name: &'static str, bare: Decode) -> Self {
         let encode = |flat: &Flat, out: &mut Vec<u8>| {
-            C::encode(flat, out).expect("the message is encodable")
+            C::encode(flat, out).expect("the message should encode")
         };
         Self { name, encode, guarded: |bytes| C::decode(bytes).ok(), bare }
     }
@@ -238,7 +239,10 @@ impl GuardComparison {
 /// Decodes a flat message `times` times and does nothing else, so that callgrind can count the
 /// instructions.
 fn decode_only(format: &str, mode: &str, times: u32) {
-    let format = FORMATS.into_iter().find(|known| known.name == format).expect("a guarded format");
+    let format = FORMATS
+        .into_iter()
+        .find(|known| known.name == format)
+        .expect("the format should be one that uses the guard");
     let mut decode =
         format.decode_operation(if mode == "bare" { format.bare } else { format.guarded });
     (0..times).for_each(|_| decode());

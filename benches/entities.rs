@@ -12,7 +12,7 @@
 //!
 //! All nodes run in this process and communicate over TCP.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -56,8 +56,8 @@ async fn main() -> Result<(), BoxError> {
         }
         let max_latency = latencies.iter().copied().fold(0.0, f64::max);
         println!(
-            "{} entities of 1 KiB left a node in {:.2} s; the key that waited longest took {:.0} \
-             ms, in the worst of 5 runs {max_latency:.0} ms",
+            "handed off {} entities of 1 KiB in {:.2} s; maximum ask latency {:.0} ms (median), \
+             {max_latency:.0} ms (worst of 5 runs)",
             100_000 / divisor,
             median(times),
             median(latencies)
@@ -95,8 +95,8 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     let bytes_per_entity = (allocated - keys) as f64 / entities as f64 - 8.0;
     let (min, max) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
     println!(
-        "{entities} resting entities, {min} to {max} on each of {nodes} nodes, take \
-         {bytes_per_entity:.0} bytes each, beside key and state; they began in {elapsed:.1?}"
+        "{entities} idle entities ({min} to {max} on each of {nodes} nodes) use \
+         {bytes_per_entity:.0} bytes each, excluding key and state; started in {elapsed:.1?}"
     );
     for node in members {
         node.shutdown(Duration::ZERO).await;
@@ -104,7 +104,7 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     // Apply the limit only to large runs. With few entities, the fixed cost of the shard tables
     // dominates.
     if bytes_per_entity > 256.0 && entities >= 100_000 {
-        Err("that is more than 256".into())
+        Err("an idle entity uses more than 256 bytes".into())
     } else {
         Ok(())
     }
@@ -140,7 +140,7 @@ async fn ask(asks: u64) -> Result<(), BoxError> {
     let (actor_time, entity_time) = (median(actor_times), median(entity_times));
     let micros = |seconds: f64| 1e6 * seconds / asks as f64;
     println!(
-        "an ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
+        "ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
         micros(actor_time),
         micros(entity_time),
         entity_time / actor_time
@@ -187,7 +187,7 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), BoxError> {
         started.elapsed()
     });
     if staying.here() as u64 != entities {
-        return Err(format!("{} have arrived", staying.here()).into());
+        return Err(format!("only {} entities were handed off", staying.here()).into());
     }
     tokio::join!(first.shutdown(Duration::ZERO), second.shutdown(Duration::ZERO));
     Ok((elapsed, max_latency))

@@ -13,8 +13,8 @@
 //!
 //! Control frames are not public and are therefore not measured.
 
-#![expect(clippy::print_stdout, reason = "a bench prints its figures")]
-#![expect(clippy::unwrap_used, reason = "a bench fails by panicking")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use std::hint::black_box;
 
@@ -41,7 +41,7 @@ fn main() {
     gossip("heartbeat", &MembershipPdu::Heartbeat(beat()));
     gossip("gossip of 10 members", &MembershipPdu::Gossip(envelope(10)));
     batch();
-    assert!(large <= small * MAX_RATIO, "reading a tell takes longer the longer its payload is");
+    assert!(large <= small * MAX_RATIO, "the time to decode a tell depends on its payload size");
 }
 
 /// Measures a tell with `payload` bytes, and returns the decoding time in nanoseconds.
@@ -99,10 +99,11 @@ fn batch() {
     let [copy_nanos, read_nanos] = min_times([copy, copy_and_read]);
     let (length, nanos_per_tell) = (bytes.len(), (read_nanos - copy_nanos) / f64::from(frames));
     println!(
-        "{frames} tells of 100 B in {length} bytes, {nanos_per_tell:.1} ns each without the copy:"
+        "{frames} tells of 100 B in {length} bytes, {nanos_per_tell:.1} ns each excluding the \
+         copy:"
     );
     println!(
-        "copied and read at {:.1} GB/s, copied alone at {:.1} GB/s",
+        "copy and read: {:.1} GB/s, copy only: {:.1} GB/s",
         gigabytes_per_second(length, read_nanos),
         gigabytes_per_second(length, copy_nanos)
     );
@@ -144,7 +145,7 @@ fn min_times<const N: usize>(mut tasks: [TimedOperation<'_>; N]) -> [f64; N] {
     tasks.map(|task| task.min())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn gigabytes_per_second(bytes: usize, nanos: f64) -> f64 {
     bytes as f64 / nanos
 }

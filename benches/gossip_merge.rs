@@ -3,8 +3,8 @@
 //!
 //! `cargo bench --bench gossip_merge`
 
-#![expect(clippy::print_stdout, reason = "a bench prints its figures")]
-#![expect(clippy::unwrap_used, reason = "a bench fails by panicking")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -24,17 +24,17 @@ fn main() {
         time(members, "merge two changed states", || left.merge(&right));
         let envelope = envelope(&right);
         let receiver = Receiver { own: &node(1), local: &left, mark: OwnMark::Give };
-        time(members, "receive one and merge", || receiver.receive(envelope.clone()).unwrap());
+        time(members, "receive and merge a state", || receiver.receive(envelope.clone()).unwrap());
         let pdu = MembershipPdu::Gossip(envelope.clone());
         let mut bytes = Vec::new();
         encode(&pdu, &mut bytes).unwrap();
-        time(members, "spell one", || {
+        time(members, "encode a state", || {
             let mut bytes = Vec::with_capacity(bytes.len());
             encode(&MembershipPdu::Gossip(self::envelope(&right)), &mut bytes).unwrap();
             bytes
         });
-        time(members, "read one", || decode(&bytes).unwrap());
-        println!("{members:>7} {:<28} {:>12}", "bytes of one", bytes.len());
+        time(members, "decode a state", || decode(&bytes).unwrap());
+        println!("{members:>7} {:<28} {:>12}", "encoded size in bytes", bytes.len());
     }
 }
 

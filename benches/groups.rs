@@ -7,7 +7,7 @@
 //! - `state` measures shared state in a cluster of five nodes, in this process and over TCP.
 //! - `members` uses simulated members, so the results are independent of the machine.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -78,7 +78,7 @@ async fn any(tells: u64) -> Result<(), BoxError> {
     let (direct_time, group_time) = (median(&mut direct_times), median(&mut group_times));
     let nanos = |seconds: f64| 1e9 * seconds / tells as f64;
     println!(
-        "a tell to one: {:.0} ns, to any of 100: {:.0} ns, ratio {:.2}",
+        "direct tell: {:.0} ns, tell to any of 100: {:.0} ns, ratio {:.2}",
         nanos(direct_time),
         nanos(group_time),
         group_time / direct_time
@@ -115,7 +115,7 @@ async fn state(entries: u64, catch_up_entries: u64) -> Result<(), BoxError> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!(
-        "a write is on all 5 nodes after {:.2} ms (median; a round is 1 s)",
+        "a write reaches all 5 nodes in {:.2} ms (median; the gossip interval is 1 s)",
         1e3 * median(&mut times)
     );
 
@@ -123,7 +123,7 @@ async fn state(entries: u64, catch_up_entries: u64) -> Result<(), BoxError> {
     let (before, time) = (sent(), 10);
     tokio::time::sleep(Duration::from_secs(time)).await;
     let rate = (sent() - before) as f64 / time as f64 / nodes.len() as f64;
-    println!("idle with {entries} entries: {rate:.0} bytes a second and node, membership included");
+    println!("idle with {entries} entries: {rate:.0} bytes/s per node, including membership");
 
     for number in entries..catch_up_entries {
         stock.set(&format!("item {number}"), &number)?;
@@ -156,20 +156,23 @@ fn members(count: usize) -> Result<(), BoxError> {
     }
     let (time, bytes) = (members.elapsed(), members.bytes());
     println!(
-        "{count} simulated members that join at once agree after {:.1} s and {} KiB for each",
+        "{count} simulated members joining at once converge after {:.1} s and {} KiB per member",
         time.as_secs_f64(),
         bytes / 1024 / count as u64
     );
     let before = members.bytes();
     members.run_for(Duration::from_secs(60));
     let rate = (members.bytes() - before) / 60 / count as u64;
-    println!("then each sends {rate} bytes a second");
+    println!("idle traffic afterwards: {rate} bytes/s per member");
     let started = members.elapsed();
     members.write(0, "group", "one more", &[0; 10])?;
     while !members.agree() {
         members.run_for(Duration::from_millis(10));
     }
-    println!("one more is known to all after {:.2} s", (members.elapsed() - started).as_secs_f64());
+    println!(
+        "one more join reaches all members in {:.2} s",
+        (members.elapsed() - started).as_secs_f64()
+    );
     Ok(())
 }
 

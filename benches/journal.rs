@@ -8,7 +8,7 @@
 //! `append` alternates between the journal and the baselines. The baselines write as many records
 //! per commit as there are appending tasks.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -91,11 +91,11 @@ async fn append(records: u64) -> Result<(), BoxError> {
     let (journal, database, file) =
         (median(journal_rates), median(database_rates), median(file_rates));
     println!(
-        "append: {journal:.0} records/s by {TASKS} tasks, {:.2} of the bare database",
+        "append: {journal:.0} records/s with {TASKS} tasks, {:.2} times the rate of plain redb",
         journal / database
     );
     println!(
-        "        bare database {database:.0}/s, bare file {file:.0}/s, {TASKS} records a commit"
+        "        plain redb {database:.0}/s, plain file {file:.0}/s, {TASKS} records per commit"
     );
     Ok(())
 }
@@ -146,10 +146,10 @@ async fn follow(records: u64) -> Result<(), BoxError> {
         follower.when_confirmed(records).await;
         rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {
-            return Err("it has not got each record once".into());
+            return Err("the follower did not receive each record exactly once".into());
         }
     }
-    println!("follow: {:.0} records/s from the disk to an actor of another node", median(rates));
+    println!("follow: {:.0} records/s from disk to an actor on another node", median(rates));
     Ok(())
 }
 
@@ -178,7 +178,7 @@ async fn sync(records: u64) -> Result<(), BoxError> {
     }
     let (sync_rate, append_rate) = (median(rates), median(append_rates));
     println!("sync: {sync_rate:.0} MB/s, {records} records of 1 KiB over TCP, durable at the end");
-    println!("      {append_rate:.0} MB/s for appending the same, 4000 at a time");
+    println!("      {append_rate:.0} MB/s to append the same records, 4000 at a time");
     Ok(())
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Finally, many nodes each send a single ask and then stay idle, to measure the receiver's memory
 //! per link.
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod common;
 
@@ -49,7 +49,8 @@ async fn main() -> Result<(), BoxError> {
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(directory.path().join(CERTIFICATE), certified.cert.pem())?;
     std::fs::write(directory.path().join(KEY), certified.signing_key.serialize_pem())?;
-    let path = directory.path().to_str().ok_or("a strange folder")?;
+    let path =
+        directory.path().to_str().ok_or("the temporary directory's path is not valid UTF-8")?;
     let mut child = ChildProcess::start(&[RECEIVE, path], None)?;
     let has_filter = ENCRYPTED_SCHEMES.iter().any(|scheme| arguments.contains(scheme));
     let mut benches = Vec::new();
@@ -77,7 +78,7 @@ async fn main() -> Result<(), BoxError> {
         }
         let after: u64 = child.request("memory")?.parse()?;
         let kib = after.saturating_sub(before) / 1024 / u64::try_from(peers)?;
-        println!("{scheme}: {kib} KiB for each of {peers} idle links");
+        println!("{scheme}: {kib} KiB per link with {peers} idle links");
     }
     Ok(())
 }
@@ -169,7 +170,7 @@ impl TransportBench {
                 return Ok(per_second(u64::try_from(size)? * messages, started.elapsed()));
             }
             if started.elapsed() > TIMEOUT {
-                return Err("some were lost".into());
+                return Err("some messages were lost".into());
             }
         }
     }

@@ -12,8 +12,8 @@
 //! Lookups use ten names spread across the table, so that both tables are equally warm in the CPU
 //! cache. The names are 27 bytes long and differ in the last five bytes.
 
-#![expect(clippy::print_stdout, reason = "a bench prints its figures")]
-#![expect(clippy::unwrap_used, reason = "a bench fails by panicking")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use std::hint::black_box;
 
@@ -50,7 +50,7 @@ fn main() {
         println!("{:<28} {fast:>10.1} {slow:>10.1} {ratio:>6.2}", few.name);
         assert!(
             few.max_ratio.is_none_or(|max_ratio| ratio <= max_ratio),
-            "it depends on the number of manifests"
+            "the cost per message depends on the number of manifests"
         );
     }
 }
@@ -91,7 +91,7 @@ fn encode(note: Note) -> Job {
 fn decode_known(registry: &CodecRegistry, bytes: Vec<u8>) -> Job {
     let entries = names(registry).map(|name| registry.find(&name).unwrap());
     let mut index = 0;
-    Job::new("decode by a known entry", Some(MAX_RATIO), move || {
+    Job::new("decode with a known entry", Some(MAX_RATIO), move || {
         index = (index + 1) % entries.len();
         black_box(entries[index].decode::<Note>(black_box(&bytes)).unwrap());
     })
@@ -116,7 +116,7 @@ fn find(registry: CodecRegistry) -> Job {
 }
 
 fn miss(registry: CodecRegistry) -> Job {
-    Job::new("find what is not there", None, move || {
+    Job::new("find a missing name", None, move || {
         assert!(registry.find(black_box("bincode:bench.v1.Known04999-")).is_none());
     })
 }

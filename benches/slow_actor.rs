@@ -11,7 +11,7 @@
 //! maximum in the second half of the run show whether memory grows. The benchmark fails if a
 //! message is lost or out of order.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -80,14 +80,14 @@ async fn send(messages: u64) -> Result<(), BoxError> {
     };
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "handled {} of {messages} in {seconds:.1} s, {} misplaced",
+        "handled {} of {messages} in {seconds:.1} s, {} out of order",
         last.handled, last.misplaced
     );
     print_range("sender", memory.iter().map(|(kib, _)| *kib));
     print_range("receiver", memory.iter().map(|(_, kib)| *kib));
     node.shutdown(TIMEOUT).await;
     let is_intact = last.handled == messages && last.misplaced == 0;
-    if is_intact { Ok(()) } else { Err("messages are lost or out of place".into()) }
+    if is_intact { Ok(()) } else { Err("messages were lost or reordered".into()) }
 }
 
 /// Prints the minimum and maximum of the second half of the samples.

@@ -7,7 +7,7 @@
 //! writer, the reader, the dispatcher and the 100-byte string of each decoded message. The
 //! benchmark fails if `tell` allocates.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::alloc::System;
 use std::error::Error;
@@ -44,9 +44,9 @@ tellwire::remote_messages! {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    println!("to the same registry");
+    println!("receiver with the same registry");
     measure(&[NOTES]).await?;
-    println!("to another registry, whose list is looked up");
+    println!("receiver with a different registry, which requires a manifest lookup");
     measure(&[NOTES, OTHERS]).await
 }
 
@@ -74,8 +74,8 @@ async fn measure(tables: &[&'static [CodecEntry]]) -> Result<(), Box<dyn Error>>
         sender_allocations += round.allocations;
     }
     let total = allocations(&region);
-    println!("telling {:.6} allocations/tell", per_message(sender_allocations, sent - warm_up));
-    println!("everybody {:.6} allocations/tell", per_message(total, sent - warm_up));
+    println!("sender {:.6} allocations/tell", per_message(sender_allocations, sent - warm_up));
+    println!("total {:.6} allocations/tell", per_message(total, sent - warm_up));
 
     sender.shutdown(SHUTDOWN_TIMEOUT).await;
     receiver.shutdown(SHUTDOWN_TIMEOUT).await;
@@ -114,7 +114,7 @@ fn allocations(region: &Region<'_, System>) -> usize {
     change.allocations + change.reallocations
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn per_message(allocations: usize, messages: u64) -> f64 {
     allocations as f64 / messages as f64
 }

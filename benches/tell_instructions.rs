@@ -20,7 +20,7 @@
 //! running clock, a slower machine would execute more instructions: at least 10% more under
 //! callgrind.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::error::Error;
 use std::sync::Arc;

@@ -18,7 +18,7 @@
 //! each task appends its frame to a buffer, a writer swaps the buffer out, and a reader wakes the
 //! task. The implementations are interleaved, and their medians are compared.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -82,14 +82,16 @@ fn print_syscalls(part: &str) -> Result<(), BoxError> {
         let mut perf = Command::new("perf");
         perf.args(["stat", "-x", ",", "-e", "raw_syscalls:sys_enter"]);
         let bench = perf.arg(std::env::current_exe()?).args([part, "node", &asks.to_string()]);
-        let output = bench.output().map_err(|error| format!("perf does not run: {error}"))?;
+        let output = bench.output().map_err(|error| format!("failed to run perf: {error}"))?;
         let stderr = String::from_utf8(output.stderr)?;
         let count = stderr.lines().find_map(|line| line.split(',').next()?.parse::<u32>().ok());
-        Ok::<_, BoxError>(f64::from(count.ok_or_else(|| format!("perf counts nothing: {stderr}"))?))
+        Ok::<_, BoxError>(f64::from(
+            count.ok_or_else(|| format!("perf reported no count: {stderr}"))?,
+        ))
     };
     let asks = SYSCALL_SAMPLE_ASKS * (u32::try_from(ROUNDS)? + 1);
     let extra_calls = calls(2 * SYSCALL_SAMPLE_ASKS)? - calls(SYSCALL_SAMPLE_ASKS)?;
-    println!("{part}: {:.2} system calls an ask", extra_calls / f64::from(asks));
+    println!("{part}: {:.2} system calls per ask", extra_calls / f64::from(asks));
     Ok(())
 }
 
@@ -193,7 +195,7 @@ async fn ask(echo: Arc<RemoteRef>) -> Result<(), BoxError> {
     Ok(())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn print(part: &str, window: u64, asks: u64, results: &[(&str, Vec<Run>)]) {
     println!("\n{part}: {asks} asks, {window} at a time, {ROUNDS} runs");
     println!("          asks/s     p50 µs     p99 µs");
@@ -300,7 +302,7 @@ impl SharedSocket {
             let done: Vec<_> = self.lock().askers.drain(..filled / PAYLOAD_BYTES).collect();
             filled %= PAYLOAD_BYTES;
             for asker in done {
-                asker.send(()).map_err(|()| "an asker has given up")?;
+                asker.send(()).map_err(|()| "an asker was cancelled")?;
             }
         }
     }

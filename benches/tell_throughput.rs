@@ -10,7 +10,7 @@
 //! reader parses the frames without copying. Runs of the node and the baseline alternate, so that
 //! background load affects both, and their medians are compared.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "common/mod.rs"]
 mod common;
@@ -86,8 +86,12 @@ async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Dur
         let Count(after) = count.ask(&Count(0), TIMEOUT).await?;
         match after - before {
             arrived if arrived == messages => return Ok(started.elapsed()),
-            arrived if arrived > messages => return Err(format!("{arrived} arrived").into()),
-            _ if started.elapsed() > TIMEOUT => return Err(format!("{after} arrived").into()),
+            arrived if arrived > messages => {
+                return Err(format!("too many messages: {arrived} arrived").into());
+            }
+            _ if started.elapsed() > TIMEOUT => {
+                return Err(format!("timed out waiting for messages: {after} arrived").into());
+            }
             _ => {}
         }
     }
@@ -113,7 +117,7 @@ fn write(address: &str, messages: u64) -> Result<Duration, BoxError> {
     if arrived == messages {
         Ok(started.elapsed())
     } else {
-        Err(format!("{arrived} arrived").into())
+        Err(format!("wrong message count: {arrived} arrived").into())
     }
 }
 

@@ -16,7 +16,7 @@
 //!
 //! The nodes form a cluster, and any member can serve as the seed. The room stays open while at
 //! least one participant remains.
-#![expect(clippy::print_stdout, reason = "stdout is where people read what others say")]
+#![expect(clippy::print_stdout, reason = "the example prints the chat messages")]
 
 #[path = "common/failure.rs"]
 mod failure;
@@ -92,7 +92,7 @@ async fn wait_until_joined(node: &Node, seed: &Address) -> Result<(), Failure> {
     let association = associations.iter().find(|association| association.address == *seed);
     let reason =
         association.and_then(|association| association.last_failure.clone()).unwrap_or_default();
-    Err(Failure::run(format!("nobody lets this node in at {seed}: {reason}")))
+    Err(Failure::run(format!("timed out joining the cluster through {seed}: {reason}")))
 }
 
 /// Broadcasts typed lines and prints received lines, until the input ends.
@@ -145,7 +145,7 @@ async fn broadcast(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
     for (path, _) in missed.refused {
         let Ok(member) = node.resolve(&path) else { continue };
         if !matches!(timeout(TIMEOUT, member.sent_by(me).send(line)).await, Ok(Ok(()))) {
-            eprintln!("chat: {} misses a line", path.name());
+            eprintln!("chat: failed to deliver a line to {}", path.name());
         }
     }
 }

@@ -7,7 +7,7 @@
 //! Four clinic processes each append 2,000 visits to a local journal, and sync with a hub in small
 //! batches. The first clinic is killed partway through and restarts from its file. At the end, the
 //! program prints a digest of every journal, and fails if the digests differ.
-#![expect(clippy::print_stdout, reason = "stdout is where people read what was done")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 #[path = "common/failure.rs"]
 mod failure;
@@ -51,9 +51,9 @@ async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         // Without a timeout, the hub would wait forever for a clinic whose disk is full.
-        [] => {
-            timeout(TIMEOUT, hub()).await.unwrap_or_else(|_| Err(Failure::run("a clinic is stuck")))
-        }
+        [] => timeout(TIMEOUT, hub())
+            .await
+            .unwrap_or_else(|_| Err(Failure::run("timed out waiting for the clinics"))),
         ["--clinic", name, hub, directory] => clinic(name, hub, Path::new(directory)).await,
         _ => Err(Failure::usage("usage: clinics")),
     };
@@ -74,13 +74,17 @@ async fn hub() -> Result<(), Failure> {
         sleep(Duration::from_millis(1)).await;
     }
     clinics[0].process.kill().await?;
-    println!("{} is killed, and starts again", NAMES[0]);
+    println!("killed {}; restarting it", NAMES[0]);
     clinics[0] = start(NAMES[0])?;
 
     let mut summaries = Vec::new();
     for clinic in &mut clinics {
         summaries.push(
-            clinic.stdout.next_line().await?.ok_or_else(|| Failure::run("a clinic has ended"))?,
+            clinic
+                .stdout
+                .next_line()
+                .await?
+                .ok_or_else(|| Failure::run("a clinic exited unexpectedly"))?,
         );
     }
     let expected = digest(&visits).await?;
@@ -99,7 +103,10 @@ impl Clinic {
         command.args(["--clinic", name, &hub.to_string()]).arg(directory);
         let command = command.stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn()?;
-        let stdout = process.stdout.take().ok_or_else(|| Failure::run("it has no output"))?;
+        let stdout = process
+            .stdout
+            .take()
+            .ok_or_else(|| Failure::run("the clinic process has no stdout"))?;
         Ok(Self { process, stdout: BufReader::new(stdout).lines() })
     }
 }
@@ -142,7 +149,7 @@ async fn digest(visits: &Journal<Visit>) -> Result<String, Failure> {
         record.message.hash(&mut hasher);
         (count, sum) = (count + 1, sum.wrapping_add(hasher.finish()));
     }
-    Ok(format!("{count} visits, which sum up to {sum:016x}"))
+    Ok(format!("{count} visits with digest {sum:016x}"))
 }
 
 async fn start() -> Result<Node, Failure> {

@@ -15,10 +15,7 @@
 //! The program prints the membership changes after each step. With the short timeouts for a single
 //! machine, a run takes about 7 seconds. The exit code is 0 on success, or 1 after at most 50
 //! seconds.
-#![expect(
-    clippy::print_stdout,
-    reason = "stdout is where people read how the members see each other"
-)]
+#![expect(clippy::print_stdout, reason = "the example prints the membership changes")]
 
 #[path = "common/conductor.rs"]
 mod conductor;
@@ -55,7 +52,7 @@ async fn run_conductor() -> Result<(), Failure> {
 
 /// Starts, kills and stops members, and checks the membership events after each step.
 async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
-    println!("five processes start, and join through ada and bob:");
+    println!("five processes start and join through ada and bob:");
     for name in NAMES {
         conductor.start(name, "tcp://127.0.0.1:0").await?;
     }
@@ -70,7 +67,7 @@ async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
     conductor.wait_all_up(&["ada", "bob", "dan", "eve"]).await?;
     conductor.expect_events("cleo", &["Unreachable", "Downed", "Removed"])?;
 
-    println!("cleo is started again at the same address:");
+    println!("cleo restarts at the same address:");
     conductor.start("cleo", &address.endpoint().to_string()).await?;
     conductor.join("cleo", &seeds).await?;
     conductor.wait_all_up(&NAMES).await?;
@@ -82,9 +79,9 @@ async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
     conductor.expect_events("dan", &["Leaving", "Exited", "Removed"])?;
     conductor.expect_no_events("dan", &["Unreachable", "Downed"])?;
 
-    println!("everybody goes home:");
+    println!("all members shut down:");
     conductor.stop_all().await?;
-    println!("everything took the expected course");
+    println!("all membership changes were as expected");
     Ok(())
 }
 

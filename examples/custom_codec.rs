@@ -7,7 +7,7 @@
 //! Two nodes exchange a temperature reading. The program then prints two expected errors: for a
 //! message that cannot be encoded, and for a message that the receiver cannot decode.
 
-#![expect(clippy::print_stdout, reason = "shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl Codec<Reading> for Lines {
 
     fn encode(reading: &Reading, out: &mut Vec<u8>) -> Result<(), CodecFault> {
         if reading.sensor.contains('\n') {
-            return Err(CodecFault::encode("a sensor's name is one line"));
+            return Err(CodecFault::encode("a sensor name must not contain a line break"));
         }
         out.extend_from_slice(
             format!("sensor={}\ncelsius={}\n", reading.sensor, reading.celsius).as_bytes(),
@@ -57,7 +57,7 @@ impl Codec<Reading> for Lines {
 
 fn take_line<'a>(text: &'a str, name: &str) -> Result<(&'a str, &'a str), CodecFault> {
     let value = text.strip_prefix(name).and_then(|rest| rest.split_once('\n'));
-    value.ok_or_else(|| CodecFault::Decode(format!("no line `{name}`")))
+    value.ok_or_else(|| CodecFault::Decode(format!("missing line `{name}`")))
 }
 
 impl Codec<MalformedReading> for Lines {
@@ -69,7 +69,7 @@ impl Codec<MalformedReading> for Lines {
     }
 
     fn decode(_: &[u8]) -> Result<MalformedReading, CodecFault> {
-        Err(CodecFault::decode("feelings are only sent"))
+        Err(CodecFault::decode("malformed readings cannot be decoded"))
     }
 }
 
@@ -98,19 +98,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let reading = Reading { sensor: "kitchen".into(), celsius: 20 };
     let warmed: Reading = warmer.ask(&reading, TIMEOUT).await?;
-    println!("the {} has {} degrees", warmed.sensor, warmed.celsius);
+    println!("the temperature in the {} is {} degrees", warmed.sensor, warmed.celsius);
     assert_eq!(warmed, Reading { celsius: 21, ..reading });
 
     // If a message cannot be encoded, `tell` returns an error and sends nothing.
-    let refused =
-        warmer.tell(&Reading { sensor: "two\nlines".into(), celsius: 0 }).expect_err("two lines");
+    let refused = warmer
+        .tell(&Reading { sensor: "two\nlines".into(), celsius: 0 })
+        .expect_err("a name with a line break should not encode");
     println!("{refused}");
     assert!(matches!(refused, TellError::Codec(e) if matches!(e.fault(), CodecFault::Encode(_))));
 
     // If a message cannot be decoded, the receiver drops the message and the ask fails with the
     // reason. The link stays up.
-    let failed =
-        warmer.ask::<_, Reading>(&MalformedReading("warm"), TIMEOUT).await.expect_err("no number");
+    let failed = warmer
+        .ask::<_, Reading>(&MalformedReading("warm"), TIMEOUT)
+        .await
+        .expect_err("a non-numeric temperature should not decode");
     println!("{failed}");
     assert_eq!(failed, AskError::Failed(Reason::Undecodable));
     let again: Reading = warmer.ask(&warmed, TIMEOUT).await?;

@@ -8,11 +8,11 @@
 //! `unix://Home@localhost:7` maps to the socket `localhost-7` in a shared directory. For real use,
 //! the feature `unix` provides a built-in transport.
 
-#![expect(clippy::print_stdout, reason = "shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 #[cfg(not(unix))]
 fn main() {
-    println!("there are no Unix domain sockets here");
+    println!("Unix domain sockets are not available on this platform");
 }
 
 #[cfg(unix)]
@@ -106,7 +106,7 @@ mod unix {
 
         async fn accept(&mut self) -> Result<Link, TransportError> {
             match self.listener.accept().await {
-                Ok((stream, _)) => Ok(link(stream, "a dialler".to_owned())),
+                Ok((stream, _)) => Ok(link(stream, "a local process".to_owned())),
                 Err(source) => Err(TransportError::Accept { source }),
             }
         }
@@ -115,7 +115,7 @@ mod unix {
     impl Drop for Socket {
         fn drop(&mut self) {
             if let Err(error) = fs::remove_file(&self.path) {
-                eprintln!("{} stays: {error}", self.path.display());
+                eprintln!("failed to remove {}: {error}", self.path.display());
             }
         }
     }

@@ -15,7 +15,7 @@
 //! Each entity is a hero in a game. State moves with an entity during rebalancing, but this example
 //! does not persist it, so players resend their finds after the crash. The last line prints the
 //! gold found and the gold held; the two totals are equal.
-#![expect(clippy::print_stdout, reason = "stdout is where people read what was done")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 #[path = "common/failure.rs"]
 mod failure;
@@ -91,12 +91,12 @@ async fn run_game() -> Result<(), Failure> {
     println!("one process was killed");
     hosts.push(spawn_host(&node)?);
     wait_for_hosts(4, &heroes).await;
-    println!("one was added");
+    println!("one process was added");
     // `wait` closes the child's stdin, which makes the child shut down gracefully.
     hosts.remove(0).wait().await?;
     hosts.push(spawn_host(&node)?);
     wait_for_hosts(4, &heroes).await;
-    println!("one was restarted");
+    println!("one process was restarted");
     game_over.store(true, Ordering::Relaxed);
 
     let (mut found, mut held, mut state_losses) = (0, 0, 0);
@@ -104,8 +104,8 @@ async fn run_game() -> Result<(), Failure> {
         let (gold, purse, losses) = player??;
         (found, held, state_losses) = (found + gold, held + purse.gold, state_losses + losses);
     }
-    println!("{state_losses} heroes began anew, and were told what they had found");
-    println!("all have found {found} pieces of gold, and have {held}");
+    println!("{state_losses} heroes lost their state, and their finds were sent again");
+    println!("the heroes found {found} pieces of gold and hold {held}");
     node.shutdown(TIMEOUT).await;
     Ok(())
 }

@@ -15,7 +15,7 @@
 //!
 //! During the run, a worker is added and another is killed. The program prints the jobs done by
 //! each worker, and the number of primes below 10,000,000.
-#![expect(clippy::print_stdout, reason = "stdout is where people read what was done")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 #[path = "common/failure.rs"]
 mod failure;
@@ -83,7 +83,7 @@ async fn farm() -> Result<(), Failure> {
     while next.load(Ordering::Relaxed) < JOBS / 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    println!("one more worker comes, and another one is killed");
+    println!("adding one worker and killing another");
     workers.push(spawn_worker(&node)?);
     group.when_members(workers.len()).await?;
     workers[0].kill().await?;

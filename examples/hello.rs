@@ -6,7 +6,7 @@
 //!
 //! Both nodes run in the same process. The program prints the two addresses and the reply, `hello
 //! Bob`.
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 

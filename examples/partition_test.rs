@@ -7,7 +7,7 @@
 //! The replicas run in a single process on virtual time, so hundreds of runs take seconds. A random
 //! seed decides when each link is cut. The program searches for a failing seed, prints the faults,
 //! reproduces the run exactly, and then shows that the corrected counter passes 100 seeds.
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 
@@ -140,14 +140,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             run if run.verdict.is_err() => break run,
             _ => seed += 1,
         }
-        assert!(seed < SEEDS, "no seed has shown the bug");
+        assert!(seed < SEEDS, "no seed triggered the bug");
     };
     println!("seed {seed}: {}", failing.verdict.as_ref().err().map_or("", String::as_str));
     let is_fault = |line: &&str| line.contains("cut") || line.contains("recover");
     failing.trace.lines().filter(is_fault).for_each(|line| println!("  {line}"));
     let replay = run(seed, SHARED_SLOT, Faults::Random)?;
-    assert!(replay == failing, "a replay is the same run, byte for byte");
-    println!("repeated: the same {} lines of trace, the same result", replay.trace.lines().count());
+    assert!(replay == failing, "a replay should be identical to the original run");
+    println!("replayed: the same {} trace lines and the same result", replay.trace.lines().count());
 
     for seed in 0..SEEDS {
         assert_eq!(run(seed, SHARED_SLOT, Faults::None)?.verdict, Ok(()), "without faults");

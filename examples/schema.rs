@@ -12,7 +12,7 @@
 //! For your own messages, copy this program and add `use your_messages as _;`, or write a test with
 //! `SchemaTable`.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::fs;
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     let outcome = match words[..] {
         ["print"] => print(),
         ["check", file] => check(file),
-        _ => Err("say `print` or `check FILE`".into()),
+        _ => Err("expected the command `print` or `check FILE`".into()),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("{error}");

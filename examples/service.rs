@@ -7,7 +7,7 @@
 //!
 //! The service stores each member's start time in shared state. The program starts two nodes and
 //! prints the uptime of both.
-#![expect(clippy::print_stdout, reason = "stdout is where people read the result")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::sync::Arc;
@@ -62,6 +62,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     bob.cluster().when_up().await?;
     ada.uptimes().announce(&ada).await?;
     bob.uptimes().announce(&bob).await?;
-    ada.uptimes().all().for_each(|(node, seconds)| println!("{node} runs for {seconds} s"));
+    ada.uptimes()
+        .all()
+        .for_each(|(node, seconds)| println!("{node} has been running for {seconds} s"));
     Ok(())
 }

@@ -6,7 +6,7 @@
 //!
 //! A client in a child process orders three items from the actor, and prints two prices and an
 //! error. The client and the messages are in `common/shop.rs`.
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 #[path = "common/shop.rs"]
 mod shop;

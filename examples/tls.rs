@@ -8,7 +8,7 @@
 //! The example creates a certificate authority in a temporary directory. bob and cleo greet ada;
 //! then ada's certificate is replaced, and dan sees the new certificate. mallory has a certificate
 //! from another authority, and prints the reason for the refused handshake.
-#![expect(clippy::print_stdout, reason = "shows what it does")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::error::Error;
 use std::fs;
@@ -61,12 +61,12 @@ async fn run_scenario() -> Result<(), Box<dyn Error>> {
     let seed = start("ada", &directory.0, None, &mut running).await?;
     start("bob", &directory.0, Some(&seed), &mut running).await?;
     start("cleo", &directory.0, Some(&seed), &mut running).await?;
-    println!("ada gets another certificate, which those see who dial her from now on:");
+    println!("ada's certificate is renewed, and new connections see the new certificate:");
     issue(&trusted, "ada", &directory.0)?;
     // Nodes check their certificate files for changes once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     start("dan", &directory.0, Some(&seed), &mut running).await?;
-    println!("mallory has a certificate of another authority:");
+    println!("mallory has a certificate from another authority:");
     start("mallory", &directory.0, Some(&seed), &mut running).await?;
     for mut child in running {
         drop(child.stdin.take());
@@ -85,9 +85,10 @@ async fn start(
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(name).arg(directory).args(seed).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
-    let mut lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
-    let address = lines.next_line().await?.ok_or("no address")?;
-    println!("{name}: {}", lines.next_line().await?.ok_or("no word")?);
+    let mut lines =
+        BufReader::new(child.stdout.take().ok_or("the node process has no stdout")?).lines();
+    let address = lines.next_line().await?.ok_or("the node process printed no address")?;
+    println!("{name}: {}", lines.next_line().await?.ok_or("the node process printed no status")?);
     running.push(child);
     Ok(address)
 }
@@ -108,7 +109,7 @@ async fn member(name: &str, directory: &Path, seed: Option<Address>) -> Result<(
         .await?;
     println!("{}", node.address());
     match &seed {
-        None => println!("waits for the others"),
+        None => println!("waiting for the other nodes"),
         Some(seed) => println!("{}", greet_host(&node, name, seed).await?),
     }
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
@@ -156,7 +157,7 @@ struct TempDir(PathBuf);
 impl Drop for TempDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            println!("{} stays: {error}", self.0.display());
+            println!("failed to remove {}: {error}", self.0.display());
         }
     }
 }

@@ -73,7 +73,7 @@ async fn coordinate(files: Vec<PathBuf>, kill_one: bool) -> Result<(), Failure> 
     node_stats.insert(0, ("coordinator".to_owned(), Some(stats.into())));
 
     if counts != words::count(texts.iter().map(String::as_str)) {
-        return Err(Failure::run("the workers' counts differ from a count in one process"));
+        return Err(Failure::run("the workers' counts differ from a single-process count"));
     }
     let mut text = words::report(&counts) + &report::table(&node_stats);
     if possibly_lost > 0 {
@@ -81,6 +81,6 @@ async fn coordinate(files: Vec<PathBuf>, kill_one: bool) -> Result<(), Failure> 
             "of these dead letters, {possibly_lost} were not acknowledged when a link broke\n"
         );
     }
-    text += "checked: the same as a count in one process\n";
+    text += "verified: the result matches a single-process count\n";
     Ok(io::stdout().write_all(text.as_bytes())?)
 }

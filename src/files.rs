@@ -90,7 +90,7 @@ fn copy_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
 /// because the user may have passed the secret instead of its path.
 pub(crate) fn display_path(path: &Path) -> String {
     match may_be_secret(path) {
-        true => "a text in place of a path".to_owned(),
+        true => "<redacted text in place of a path>".to_owned(),
         false => path.display().to_string(),
     }
 }
@@ -161,7 +161,7 @@ mod tests {
             assert_eq!(acl_of("new"), acl_of(old), "{old}");
         }
         copy_permissions(&make("new"), &folder.path().join("listed"), 0o660, false).unwrap();
-        assert_eq!(acl_of("new"), Some(with_group(0)), "another group gets nothing");
+        assert_eq!(acl_of("new"), Some(with_group(0)), "a different group gets no permissions");
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
             "/k3+yRZzQv1c0bX8m2Jt5w==",
             "Subject: web-1.shop -----BEGIN PRIVATE KEY-----",
         ] {
-            assert_eq!(display_path(Path::new(secret)), "a text in place of a path");
+            assert_eq!(display_path(Path::new(secret)), "<redacted text in place of a path>");
         }
         let folder = std::env::temp_dir().join("6f1ed002ab5595859014ebf0951522d9");
         for missing in ["node.key", "key", "/nowhere/at/all", folder.to_str().unwrap()] {

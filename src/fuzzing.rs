@@ -49,6 +49,6 @@ fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
 ) -> Result<(), FrameFault> {
     let mut bytes = Vec::new();
     encode_pdu(pdu, &mut bytes)?;
-    assert_eq!(decode_pdu::<T>(&bytes).as_ref(), Ok(pdu), "written as {bytes:x?}");
+    assert_eq!(decode_pdu::<T>(&bytes).as_ref(), Ok(pdu), "encoded as {bytes:x?}");
     Ok(())
 }

@@ -273,9 +273,13 @@ mod tests {
         let others = || Ok(Taken::Others { holder: "other".to_owned() });
         let error = || Err(LeaseError::new("away"));
         let seconds = Duration::from_secs;
-        assert_eq!(held_for([yours()]).await, seconds(10), "nobody answers any more");
+        assert_eq!(held_for([yours()]).await, seconds(10), "the backend stops answering");
         assert_eq!(held_for([others(), error(), yours(), yours(), yours()]).await, seconds(20));
-        assert_eq!(held_for([yours(), error(), yours()]).await, seconds(17), "one failure is none");
+        assert_eq!(
+            held_for([yours(), error(), yours()]).await,
+            seconds(17),
+            "a single failed renewal is retried"
+        );
         assert_eq!(held_for([yours(), others()]).await, seconds(5));
         assert_eq!(held_for([yours(), Ok(Taken::Yours { number: 8 })]).await, seconds(5));
     }

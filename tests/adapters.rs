@@ -89,7 +89,7 @@ struct Till {
 
 impl Till {
     fn add(&mut self, number: u32) {
-        assert_eq!(number, self.last + 1, "in order");
+        assert_eq!(number, self.last + 1, "messages should arrive in order");
         self.last = number;
         self.sum += 1;
     }
@@ -215,7 +215,9 @@ async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it ends in time")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("the operation should complete before the timeout")
 }
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@
 //! The tests run in real time, so they use short intervals. The processes dial each other through a
 //! mesh of proxies, which can partition any two processes. A semaphore limits the concurrency of
 //! tests that start many processes.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "cluster_processes/crashes.rs"]
 mod crashes;
@@ -36,7 +36,7 @@ use crate::process_cluster::ProcessCluster;
 
 /// The entry point of the member processes that the tests start.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn member_main() {
     member::run().await;
 }
@@ -44,7 +44,7 @@ async fn member_main() {
 /// The entry point of the processes that the journal tests start.
 #[cfg(feature = "store")]
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn journal_main() {
     journals::run().await;
 }

@@ -123,7 +123,7 @@ fn modules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
     for (module, file, code) in library() {
         let Some(own_layer) = layers.get(module.as_str()) else {
-            assert!(["lib", "prelude"].contains(&module.as_str()), "{module} has no floor");
+            assert!(["lib", "prelude"].contains(&module.as_str()), "{module} has no layer");
             continue;
         };
         for used in paths_in(&code, "crate::") {
@@ -148,7 +148,7 @@ fn submodules_import_only_from_lower_layers() {
             let submodule = first_module(&file, &root);
             let own_layer = *layers
                 .get(submodule.as_str())
-                .unwrap_or_else(|| panic!("{submodule} has no floor"));
+                .unwrap_or_else(|| panic!("{submodule} has no layer"));
             for used in paths_in(&code, &format!("crate::{parent}::")) {
                 // A name that is not a listed module is an item exported by the parent's `mod.rs`.
                 let layer = layers.get(used.as_str()).or(layers.get("mod"));

@@ -163,7 +163,7 @@ impl Target {
     async fn dead_letter(&mut self) -> DeadLetter {
         match with_timeout(self.dead_letters.next()).await {
             Some(Observed::Item(letter)) => letter,
-            other => panic!("a dead letter was due, not {other:?}"),
+            other => panic!("expected a dead letter, got {other:?}"),
         }
     }
 
@@ -173,7 +173,7 @@ impl Target {
             match with_timeout(self.events.next()).await {
                 Some(Observed::Item(event)) if predicate(&event) => return event,
                 Some(_) => {}
-                None => panic!("the node runs"),
+                None => panic!("the node has stopped"),
             }
         }
     }

@@ -4,7 +4,7 @@
 //! Each module represents a build of an application, with its own message table. The tests run
 //! nodes of two different builds.
 
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failing helper fails the test")]
 
 mod common;
 
@@ -67,7 +67,7 @@ mod new {
 
     impl From<ItemV1> for ItemV2 {
         fn from(old: ItemV1) -> Self {
-            assert_ne!(old.seq, POISON, "this one panics while it is converted");
+            assert_ne!(old.seq, POISON, "this value panics during conversion");
             Self { seq: old.seq, count: 1 }
         }
     }
@@ -80,7 +80,7 @@ mod new {
 
     impl From<&Item> for ItemV1 {
         fn from(new: &Item) -> Self {
-            assert_ne!(new.seq, POISON, "this one panics while it is converted");
+            assert_ne!(new.seq, POISON, "this value panics during conversion");
             Self { seq: new.seq }
         }
     }
@@ -278,7 +278,7 @@ async fn entity_state_is_converted_to_each_builds_version() {
     let (ada, bob) = (node(&Net::Tcp, old::SHOP).await, node(&Net::Tcp, new::SHOP).await);
     for node in [&ada, &bob] {
         node.cluster().join([ada.address()]).await.unwrap();
-        within("it to be up", node.cluster().when_up()).await.unwrap();
+        within("the node to be Up", node.cluster().when_up()).await.unwrap();
     }
     let add_old = async |item: &mut old::Item, number: u64, cx: &mut Context| {
         item.seq += number;
@@ -299,11 +299,11 @@ async fn entity_state_is_converted_to_each_builds_version() {
     assert_all_reply("1 before").await;
     let first = new::Item { seq: 0, count: 0, note: "new".to_owned() };
     let after = bob.entities_with("item", first, add_new).start().unwrap();
-    until("some to move", || !after.shards().is_empty()).await;
+    until("some shards to move", || !after.shards().is_empty()).await;
     before.stop(common::LONG).await;
     assert_all_reply("2 old").await;
     let before = start_on_ada();
-    until("some to move back", || !before.shards().is_empty()).await;
+    until("some shards to move back", || !before.shards().is_empty()).await;
     after.stop(common::LONG).await;
     assert_all_reply("3 before").await;
 }
@@ -320,7 +320,7 @@ async fn queued_messages_arrive_after_peer_restarts_with_other_build() {
         to_bob.tell(&json_preferred::Picture("first".to_owned())).unwrap();
         assert_eq!(received.next().await, json_preferred::Picture("first".to_owned()));
         let (address, mut events) = (bob.address(), ada.events());
-        within("the end", bob.shutdown(common::LONG)).await;
+        within("the shutdown", bob.shutdown(common::LONG)).await;
         let is_down = |event| matches!(event, NodeEvent::AssociationDown { .. }).then_some(());
         event(&mut events, is_down).await;
 
@@ -610,7 +610,7 @@ async fn rolling_upgrade_loses_nothing_and_switches_to_new_version() {
         let next_to_ada = to_ada.stop().await;
         ada_received.until_all(next_to_ada).await;
         let next_to_bob = to_bob.stop().await;
-        assert_eq!(within("the end", ada.shutdown(common::LONG)).await.unflushed, 0);
+        assert_eq!(within("the shutdown", ada.shutdown(common::LONG)).await.unflushed, 0);
         to_ada = Pump::start(&bob, &ada_address, next_to_ada, old_item);
         let ada = ada_received
             .start_node(&net.builder_for_restart(new::SHOP, &ada_address), new_seq)
@@ -624,7 +624,7 @@ async fn rolling_upgrade_loses_nothing_and_switches_to_new_version() {
         let next_to_bob = to_bob.stop().await;
         bob_received.until_all(next_to_bob).await;
         let next_to_ada = to_ada.stop().await;
-        assert_eq!(within("the end", bob.shutdown(common::LONG)).await.unflushed, 0);
+        assert_eq!(within("the shutdown", bob.shutdown(common::LONG)).await.unflushed, 0);
         to_bob = Pump::start(&ada, &bob_address, next_to_bob, new_item);
         let bob = bob_received
             .start_node(&net.builder_for_restart(new::SHOP, &bob_address), new_seq)
@@ -725,15 +725,19 @@ impl Recorder {
 
     async fn until_more(&self) {
         let before = self.seen.lock().unwrap().len();
-        until("more to come", || self.seen.lock().unwrap().len() > before + 50).await;
+        until("more messages to arrive", || self.seen.lock().unwrap().len() > before + 50).await;
     }
 
     /// Waits until every number below `next` has arrived, and asserts that each arrived exactly
     /// once and in order.
     async fn until_all(&self, next: u64) {
-        until("all to come", || self.seen.lock().unwrap().len() as u64 >= next).await;
+        until("all messages to arrive", || self.seen.lock().unwrap().len() as u64 >= next).await;
         let seen = self.seen.lock().unwrap();
-        assert!(seen.iter().copied().eq(0..next), "{next} were told, {} came", seen.len());
+        assert!(
+            seen.iter().copied().eq(0..next),
+            "{next} messages were sent, but {} arrived",
+            seen.len()
+        );
     }
 }
 

@@ -81,7 +81,7 @@ async fn in_process_holds_no_more_than_its_pipe_capacity() {
     let first = tokio::time::timeout(Duration::ZERO, writer.write(&[7; 2000])).await;
     assert_eq!(first.unwrap().unwrap(), 1000);
     let second = tokio::time::timeout(Duration::ZERO, writer.write(&[7; 2000])).await;
-    assert!(second.is_err(), "there is no room");
+    assert!(second.is_err(), "the pipe should be full");
 }
 
 #[cfg(feature = "tcp")]
@@ -223,7 +223,7 @@ mod unix {
             nobody: address("unix://Test@nobody:1"),
         })
         .await;
-        assert_eq!(folder.path().read_dir().unwrap().count(), 0, "files are left");
+        assert_eq!(folder.path().read_dir().unwrap().count(), 0, "socket files were left behind");
     }
 
     #[tokio::test]
@@ -277,8 +277,8 @@ mod unix {
     /// Runs in a child process as another user. Binds the socket path of a node, and prints the
     /// number of bytes received.
     #[test]
-    #[ignore = "runs in a process of its own, started by its parent"]
-    #[expect(clippy::print_stdout, reason = "its parent reads that")]
+    #[ignore = "runs in a child process started by another test"]
+    #[expect(clippy::print_stdout, reason = "the parent test reads this output")]
     fn other_user() {
         let Some(path) = std::env::var_os(SOCKET_PATH_VAR) else { return };
         let listener = UnixListener::bind(&path).unwrap();

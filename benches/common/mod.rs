@@ -1,7 +1,7 @@
 //! Shared benchmark utilities: a child process, codec tables of any size, resource usage, timing
 //! and statistics.
 
-#![allow(dead_code, reason = "not every bench uses all of it")]
+#![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -29,18 +29,19 @@ impl ChildProcess {
         let mut command = command(core)?;
         let command = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
-        let output = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
+        let output =
+            BufReader::new(child.stdout.take().ok_or("the child process has no stdout")?).lines();
         Ok(Self { input: child.stdin.take(), child, output })
     }
 
     /// Reads the next line of the child's output.
     pub(crate) fn read_line(&mut self) -> Result<String, BoxError> {
-        Ok(self.output.next().ok_or("the second process has ended")??)
+        Ok(self.output.next().ok_or("the child process has exited")??)
     }
 
     /// Writes a line to the child and reads the response.
     pub(crate) fn request(&mut self, line: &str) -> Result<String, BoxError> {
-        writeln!(self.input.as_mut().ok_or("no input")?, "{line}")?;
+        writeln!(self.input.as_mut().ok_or("the child process has no stdin")?, "{line}")?;
         self.read_line()
     }
 }
@@ -49,7 +50,7 @@ impl Drop for ChildProcess {
     fn drop(&mut self) {
         drop(self.input.take());
         if let Err(error) = self.child.wait() {
-            eprintln!("the second process is not gone: {error}");
+            eprintln!("failed to wait for the child process: {error}");
         }
     }
 }
@@ -166,12 +167,12 @@ impl<'a> TimedOperation<'a> {
 
 const MIN_BATCH_TIME: Duration = Duration::from_micros(200);
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
     count as f64 / elapsed.as_secs_f64()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 pub(crate) fn nanos_per_item(time: Duration, count: u64) -> f64 {
     time.as_nanos() as f64 / count as f64
 }

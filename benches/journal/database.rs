@@ -17,7 +17,7 @@ use super::{RECORD, TASKS, fill, node};
 /// Runs all PostgreSQL benchmarks. `divisor` reduces the workload for a smoke test.
 pub(crate) async fn run(divisor: u64) -> Result<(), BoxError> {
     let Some(server) = Postgres::start_with(&["fsync=on"])? else {
-        println!("database: there is no PostgreSQL on this machine");
+        println!("database: skipped because PostgreSQL is not installed");
         return Ok(());
     };
     append(&server, 200_000 / divisor).await?;
@@ -47,12 +47,13 @@ async fn append(server: &Postgres, records: u64) -> Result<(), BoxError> {
         bare_rates.push(bare);
     }
     println!(
-        "database append: {:.0} records/s by {TASKS} tasks, {:.2} of the bare program, {} records a commit",
+        "database append: {:.0} records/s with {TASKS} tasks, {:.2} times the baseline, {} \
+         records per commit",
         median(rates),
         median(ratios),
         5 * records / commits.max(1)
     );
-    println!("                 bare program {:.0}/s, {TASKS} records a commit", median(bare_rates));
+    println!("                 baseline {:.0}/s, {TASKS} records per commit", median(bare_rates));
     Ok(())
 }
 
@@ -109,10 +110,10 @@ async fn follow(server: &Postgres, records: u64) -> Result<(), BoxError> {
         follower.when_confirmed(records).await;
         rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {
-            return Err("it has not got each record once".into());
+            return Err("the follower did not receive each record exactly once".into());
         }
     }
-    println!("database follow: {:.0} records/s to an actor of another node", median(rates));
+    println!("database follow: {:.0} records/s to an actor on another node", median(rates));
     Ok(())
 }
 
@@ -145,7 +146,8 @@ async fn concurrent_transactions(server: &Postgres, transactions: u64) -> Result
     let sql = "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()";
     let deadlocks = server.run(&url, sql)?;
     println!(
-        "database side by side: {rate:.0} transactions/s over 100 journals by two nodes, {deadlocks} deadlocks"
+        "database transactions: {rate:.0}/s from two nodes across 100 journals, {deadlocks} \
+         deadlocks"
     );
     Ok(())
 }

@@ -56,7 +56,7 @@ pub(crate) async fn decoded(address: &str, workload: Workload) -> Result<f64, Bo
         bincode::serde::encode_into_std_write(&note, out, bincode::config::standard())?;
         let length = u32::try_from(out.len() - start - PREFIX_BYTES)?;
         let length_field =
-            out.get_mut(start..start + PREFIX_BYTES).ok_or("no room for the length")?;
+            out.get_mut(start..start + PREFIX_BYTES).ok_or("no space for the length prefix")?;
         length_field.copy_from_slice(&length.to_be_bytes());
         Ok(())
     })
@@ -202,7 +202,7 @@ impl FairnessTracker {
         self.ratio.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(0.0)
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures for people")]
+    #[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
     fn slowest_to_mean(&self) -> f64 {
         let sent: Vec<u64> = self.sent.iter().map(|sent| sent.load(Ordering::Relaxed)).collect();
         let mean = sent.iter().sum::<u64>() as f64 / sent.len() as f64;
@@ -223,7 +223,11 @@ async fn connect(address: &str, mode: u8, workload: Workload) -> Result<TcpStrea
 async fn finish(mut stream: TcpStream, workload: Workload) -> Result<(), BoxError> {
     stream.shutdown().await?;
     let arrived = stream.read_u64().await?;
-    if arrived == workload.messages { Ok(()) } else { Err(format!("{arrived} arrived").into()) }
+    if arrived == workload.messages {
+        Ok(())
+    } else {
+        Err(format!("wrong message count: {arrived} arrived").into())
+    }
 }
 
 fn frame(workload: Workload) -> Result<Vec<u8>, BoxError> {

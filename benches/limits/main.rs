@@ -20,7 +20,7 @@
 //! The rungs are interleaved, so that background load affects all of them, and their medians are
 //! compared. CPU time includes all threads of both processes.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod baselines;
 #[path = "../common/mod.rs"]
@@ -123,7 +123,7 @@ fn receiver_cpu(child: &mut ChildProcess) -> Result<Duration, BoxError> {
 fn print(workload: Workload, runs: &[(Implementation, Vec<Run>)]) {
     let Workload { name, pairs, size, messages } = workload;
     println!("\n{name}: {pairs} to {pairs}, {messages} messages of {size} bytes, {ROUNDS} runs");
-    println!("rung     msgs/s (median)   GB/s  cpu ns sender/receiver  slowest/mean  node/rung");
+    println!("impl     msgs/s (median)   GB/s  cpu ns sender/receiver  slowest/mean  node/impl");
     let rate =
         |runs: &[Run]| median(runs.iter().map(|run| per_second(messages, run.elapsed)).collect());
     let node = runs.last().map_or(0.0, |(_, runs)| rate(runs));

@@ -93,7 +93,7 @@ impl Sender {
             if arrived > last_count {
                 (last_count, last_progress) = (arrived, Instant::now());
             } else if last_progress.elapsed() > STALL_TIMEOUT {
-                return Err(format!("{} were lost", expected - arrived).into());
+                return Err(format!("{} messages were lost", expected - arrived).into());
             }
         }
     }

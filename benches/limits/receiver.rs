@@ -43,7 +43,7 @@ async fn serve(mut stream: TcpStream) -> Result<(), BoxError> {
     let arrived = match mode {
         COUNT => count(&mut stream).await?,
         DECODE => decode(&mut stream, pairs).await?,
-        _ => return Err("no such rung".into()),
+        _ => return Err("unknown receiver mode".into()),
     };
     stream.write_u64(arrived).await?;
     Ok(())
@@ -72,9 +72,11 @@ async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, BoxError> {
     let mut batches: Vec<VecDeque<Note>> = mailboxes.iter().map(|_| VecDeque::new()).collect();
     while reader.fill(stream).await? {
         while let Some(frame) = reader.next() {
-            let pair = frame.get(1..3).and_then(|id| id.try_into().ok()).ok_or("a short frame")?;
-            let batch = batches.get_mut(usize::from(u16::from_be_bytes(pair))).ok_or("no pair")?;
-            let payload = frame.get(HEADER_BYTES..).ok_or("a short frame")?;
+            let pair =
+                frame.get(1..3).and_then(|id| id.try_into().ok()).ok_or("truncated frame")?;
+            let batch =
+                batches.get_mut(usize::from(u16::from_be_bytes(pair))).ok_or("unknown pair")?;
+            let payload = frame.get(HEADER_BYTES..).ok_or("truncated frame")?;
             let config = bincode::config::standard();
             batch.push_back(bincode::serde::decode_from_slice(payload, config)?.0);
         }

@@ -95,7 +95,10 @@ impl Verdict {
             self.violations.push(format!("{name} to {to}: {reason}"));
         }
         if stream.last_seq > sent {
-            let text = format!("{name} to {to}: told {sent}, and {} arrived", stream.last_seq);
+            let text = format!(
+                "{name} to {to}: {sent} tells were sent, but sequence number {} arrived",
+                stream.last_seq
+            );
             self.violations.push(text);
         }
         let trailing = sent.saturating_sub(stream.last_seq);
@@ -114,15 +117,15 @@ impl Verdict {
         let missing = stream.unexplained + stream.lost_with_receiver;
         if stream.unexplained > dead_letters {
             self.violations.push(format!(
-                "{name} to {to}: of {sent} tells {} are missing, and there are {dead_letters} \
-                 dead letters",
+                "{name} to {to}: of {sent} tells, {} are missing, but there are only \
+                 {dead_letters} dead letters",
                 stream.unexplained
             ));
         }
         let not_sent = log.count_dead_letters(to, Direction::Out, is_unsent_tell);
         if not_sent > 0 && stream.arrived + not_sent > sent {
             self.violations.push(format!(
-                "{name} to {to}: of {sent} tells {} arrived, and {not_sent} were said not to be \
+                "{name} to {to}: of {sent} tells, {} arrived, but {not_sent} were reported as not \
                  sent",
                 stream.arrived
             ));
@@ -141,7 +144,7 @@ impl Verdict {
                 receivers.iter().filter_map(|receiver| receiver.received_asks.get(&log.uid));
             for id in received.flatten() {
                 if !received_ids.insert(*id) {
-                    self.violations.push(format!("{name}: ask {id} came to {to} twice"));
+                    self.violations.push(format!("{name}: ask {id} arrived at node {to} twice"));
                 }
             }
             for (id, (_, outcome)) in log.asks.iter().filter(|(_, (target, _))| *target == to) {
@@ -174,16 +177,17 @@ impl Verdict {
             failed => !arrived || MAY_BE_PROCESSED.contains(&failed),
         };
         if !is_valid {
-            let arrival = if arrived { "had come" } else { "had not come" };
+            let arrival = if arrived { "had reached" } else { "had not reached" };
             self.violations.push(format!(
-                "{name}: ask {id} ended as {outcome_name}, and {arrival} to its actor"
+                "{name}: ask {id} has the invalid outcome {outcome_name} (it {arrival} its actor)"
             ));
         }
     }
 
     fn check_final_state(&mut self, sender: &Sender<'_>) {
         for to in &sender.log.stuck {
-            self.violations.push(format!("{} to {to}: the last tell finds no room", sender.name));
+            self.violations
+                .push(format!("{} to {to}: the final tell could not be queued", sender.name));
         }
         let mailbox_full =
             sender.log.dead_letters.iter().filter(|((.., reason), _)| reason == "MailboxFull");
@@ -196,7 +200,8 @@ impl Verdict {
             if streamed != counted {
                 let name = &sender.name;
                 self.violations.push(format!(
-                    "{name}: {counted} dead letters were counted, and {streamed} came by the stream"
+                    "{name}: {counted} dead letters were counted, but {streamed} were observed on \
+                     the stream"
                 ));
             }
         }

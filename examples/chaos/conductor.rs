@@ -174,11 +174,12 @@ impl Conductor {
         let views = self.fleet.views().await;
         let sides = view::surviving_sides(&views, group);
         match sides {
-            [true, true] => {
-                self.record_violation(format!("both sides of {group:?} go on: {views:?}"))
-            }
+            [true, true] => self
+                .record_violation(format!("both sides of partition {group:?} survived: {views:?}")),
             [false, false] if is_clean => {
-                self.record_violation(format!("no side of {group:?} goes on: {views:?}"));
+                self.record_violation(format!(
+                    "neither side of partition {group:?} survived: {views:?}"
+                ));
             }
             [false, false] => self.observations.no_side += 1,
             [true, false] | [false, true] => {
@@ -188,7 +189,7 @@ impl Conductor {
                     if sides[0] { (group.len(), others) } else { (others, group.len()) };
                 if is_clean && survivors < downed {
                     self.record_violation(format!(
-                        "the smaller side of {group:?} goes on: {views:?}"
+                        "the smaller side of partition {group:?} survived: {views:?}"
                     ));
                 }
             }
@@ -231,7 +232,9 @@ impl Conductor {
                 (since, no_members_since) = (Instant::now(), None);
             }
             if since.elapsed() > RECOVERY_TIMEOUT {
-                self.record_violation(format!("not whole after {RECOVERY_TIMEOUT:?}: {views:?}"));
+                self.record_violation(format!(
+                    "the cluster did not recover within {RECOVERY_TIMEOUT:?}: {views:?}"
+                ));
                 return Ok(());
             }
         }
@@ -239,7 +242,7 @@ impl Conductor {
 
     /// Restarts node 0 as the first seed, to form a new cluster that the other nodes then join.
     async fn form_new_cluster(&mut self) -> Result<(), Failure> {
-        self.log("nobody is left: formed again".to_owned());
+        self.log("no member survived; forming a new cluster".to_owned());
         self.observations.reformations += 1;
         self.fleet.kill(0).await?;
         let seeds = (0..self.fleet.nodes()).collect();
@@ -258,7 +261,8 @@ impl Conductor {
             if since.elapsed() > RECOVERY_TIMEOUT {
                 let in_flight = self.fleet.in_flight().await;
                 self.record_violation(format!(
-                    "not at rest after {RECOVERY_TIMEOUT:?}: {in_flight:?} under way"
+                    "the workload did not drain within {RECOVERY_TIMEOUT:?}: {in_flight:?} in \
+                     flight"
                 ));
                 return Ok(());
             }

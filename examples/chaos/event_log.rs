@@ -80,7 +80,7 @@ impl EventLog {
         let line = format!("{} {entry}\n", elapsed_since(self.started).as_millis());
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = file.write_all(line.as_bytes()) {
-            eprintln!("the journal cannot be written: {error}");
+            eprintln!("failed to write the event log: {error}");
             std::process::exit(1);
         }
     }

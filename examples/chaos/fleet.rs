@@ -92,7 +92,7 @@ impl Fleet {
         let numbers: Vec<u64> =
             line.split(' ').skip(1).map(str::parse).collect::<Result<_, _>>()?;
         let [port, uid, pid] = numbers[..] else {
-            return Err(Failure::run(format!("{} says `{line}`", name(index))));
+            return Err(Failure::run(format!("unexpected output from {}: `{line}`", name(index))));
         };
         network.mesh().set_target(index, (Ipv4Addr::LOCALHOST, u16::try_from(port)?).into());
         let monitored = self.monitor.register(format!("{index}.{}", slot.generation), pid);
@@ -166,7 +166,7 @@ impl Fleet {
             Ok(status) => {
                 let output = running.process.output();
                 Err(Failure::run(format!(
-                    "{} has ended with {status}; it said:\n{output}",
+                    "{} exited with {status}; output:\n{output}",
                     name(index)
                 )))
             }
@@ -222,7 +222,7 @@ impl Fleet {
             let status = running.process.ended(EXIT_TIMEOUT).await?;
             if !status.success() {
                 let output = running.process.output();
-                let text = format!("{} ends with {status}; it said:\n{output}", name(index));
+                let text = format!("{} exited with {status}; output:\n{output}", name(index));
                 return Err(Failure::run(text));
             }
         }

@@ -26,7 +26,7 @@ pub(crate) fn make(directory: &Path, transport: Encrypted) -> Result<(), Failure
 
 #[cfg(not(feature = "tls"))]
 pub(crate) fn make(_: &Path, _: Encrypted) -> Result<(), Failure> {
-    Err(Failure::usage("`--transport` needs `--features tls,quic`"))
+    Err(Failure::usage("`--transport` requires `--features tls,quic`"))
 }
 
 /// Returns a node's transport: TLS or QUIC if the run's directory contains the corresponding
@@ -69,7 +69,7 @@ impl Encrypted {
             #[cfg(feature = "quic")]
             Self::Quic => Ok(detours.over(tellwire::transport::Quic::new(identity))),
             #[cfg(not(feature = "quic"))]
-            Self::Quic => Err(Failure::usage("`--transport quic` needs `--features quic`")),
+            Self::Quic => Err(Failure::usage("`--transport quic` requires `--features quic`")),
         }
     }
 }

@@ -76,7 +76,8 @@ impl ResourceMonitor {
             growth.descriptors = growth.descriptors.max(descriptors);
             if kib > before.0 / 3 + TOLERANCE_KIB || descriptors > TOLERANCE_DESCRIPTORS {
                 leaks.push(format!(
-                    "process {name} has grown in {:?}: from {} to {} KiB, from {} to {} descriptors",
+                    "process {name} may be leaking: in {:?} it went from {} to {} KiB and from {} \
+                     to {} descriptors",
                     last.age, before.0, after.0, before.1, after.1
                 ));
             }

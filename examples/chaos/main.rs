@@ -17,7 +17,7 @@
 //! the violation, the faults so far and the location of the logs. A seed always produces the same
 //! fault schedule, but process scheduling varies. `README.md` in this directory lists the options,
 //! faults and checks.
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 mod checker;
 mod conductor;
@@ -89,7 +89,9 @@ impl Options {
                     "tcp" => options.transport = None,
                     "tls" => options.transport = Some(Encrypted::Tls),
                     "quic" => options.transport = Some(Encrypted::Quic),
-                    _ => return Err(Failure::usage("a transport is tcp, tls or quic")),
+                    _ => {
+                        return Err(Failure::usage("invalid transport; expected tcp, tls or quic"));
+                    }
                 },
                 _ => return Err(Failure::usage(USAGE)),
             }
@@ -99,7 +101,9 @@ impl Options {
         if is_valid {
             Ok(options)
         } else {
-            Err(Failure::usage("a run has a week at most, and 3 to 9 nodes"))
+            Err(Failure::usage(
+                "`--minutes` must be between 0 and 10080 (one week), and `--nodes` between 3 and 9",
+            ))
         }
     }
 }
@@ -114,7 +118,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let plan = Plan::new(options.seed, options.nodes);
     let (seed, nodes) = (options.seed, plan.nodes());
     let directory = create_log_directory(seed)?;
-    println!("seed {seed}, {nodes} nodes, journals in {}", directory.display());
+    println!("seed {seed}, {nodes} nodes, logs in {}", directory.display());
     if let Some(transport) = options.transport {
         identity::make(&directory, transport)?;
     }
@@ -131,7 +135,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let mut violations = std::mem::take(&mut conductor.observations.violations);
     if let Err(failure) = result {
         failure.report("chaos");
-        violations.push("the run broke off, as said above".to_owned());
+        violations.push("the run was aborted by the error above".to_owned());
     }
     violations.extend(leaks);
     let verdict = checker::check(&logs::read(&directory, nodes)?);
@@ -140,7 +144,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let run = Run { seed, nodes, elapsed, cpu, observations, verdict: &verdict, growth };
     if violations.is_empty() {
         run.print_totals();
-        println!("every promise was kept; the run in one row:");
+        println!("all guarantees held; summary row:");
         run.print_summary_row();
         std::fs::remove_dir_all(&directory)?;
         return Ok(ExitCode::SUCCESS);

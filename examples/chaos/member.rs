@@ -125,7 +125,7 @@ impl MemberConfig {
 
     pub(crate) fn parse(arguments: &[String]) -> Result<Self, Failure> {
         let [index, addresses, detours, seeds, log_path, started, seed] = arguments else {
-            return Err(Failure::usage("a member takes seven arguments"));
+            return Err(Failure::usage("`--member` requires seven arguments"));
         };
         Ok(Self {
             index: index.parse()?,
@@ -199,7 +199,7 @@ impl Reporter {
         loop {
             match processes::participant().await {
                 Ok(Some(controller)) => return Ok(controller),
-                Ok(None) => return Err(Failure::usage("a member needs a controller")),
+                Ok(None) => return Err(Failure::usage("a member process requires a controller")),
                 Err(BarrierError::Refused { .. } | BarrierError::ControllerSilent(_)) => {
                     tokio::time::sleep(TICK).await;
                 }
@@ -303,7 +303,7 @@ impl DeadLetterCounter {
                     log.append(&Entry::DeadLetter { peer, direction, kind, reason, count });
                     self.0.fetch_add(count, Ordering::Relaxed);
                 }
-                other => log.comment(format_args!("{other:?} of the letters")),
+                other => log.comment(format_args!("dead letter stream: {other:?}")),
             }
         }
     }

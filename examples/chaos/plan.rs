@@ -212,8 +212,8 @@ impl fmt::Display for Episode {
             write!(f, " at {offset:?} for {duration:?} {kind};")?;
         }
         match self.after {
-            AfterEpisode::Delay(delay) => write!(f, " go on after {delay:?}"),
-            AfterEpisode::Recover => f.write_str(" settle"),
+            AfterEpisode::Delay(delay) => write!(f, " continue after {delay:?}"),
+            AfterEpisode::Recover => f.write_str(" wait for recovery"),
         }
     }
 }
@@ -223,7 +223,7 @@ impl fmt::Display for FaultKind {
         match self {
             Self::Kill(node) => write!(f, "kill {node}"),
             Self::Pause(node) => write!(f, "pause {node}"),
-            Self::Partition(group) => write!(f, "part {group:?} from the others"),
+            Self::Partition(group) => write!(f, "partition {group:?} from the others"),
             Self::Mute(node) => write!(f, "mute {node}"),
             Self::MuteTo(from, to) => write!(f, "mute {from} towards {to}"),
             Self::Slow(node, LinkSpeed { latency, jitter, bandwidth }) => {

@@ -31,19 +31,19 @@ impl Run<'_> {
         print_row("processes", verdict.processes);
         print_row("time", format!("{:.1} min", self.elapsed.as_secs_f64() / 60.0));
         let cpu_percent = self.cpu.as_secs_f64() / self.elapsed.as_secs_f64() * 100.0;
-        print_row("processor time", format!("{cpu_percent:.1} % of a core"));
+        print_row("CPU time", format!("{cpu_percent:.1} % of a core"));
         print_row("faults", format_counts(&observations.faults));
         print_row("nodes downed", observations.downed);
-        print_row("formed again", observations.reformations);
+        print_row("clusters formed again", observations.reformations);
         let sides = format!(
-            "{} with one side left, {} with none",
+            "{} with one surviving side, {} with none",
             observations.one_side, observations.no_side
         );
-        print_row("lasting partitions", sides);
+        print_row("long partitions", sides);
         let max_recovery = observations.recovery_times.iter().max().copied().unwrap_or_default();
         print_row(
-            "became whole",
-            format!("{} times, within {max_recovery:.1?}", observations.recovery_times.len()),
+            "recoveries completed",
+            format!("{}, the slowest in {max_recovery:.1?}", observations.recovery_times.len()),
         );
         print_row("tells", tells.sent);
         print_row("  arrived", tells.arrived);
@@ -54,11 +54,11 @@ impl Run<'_> {
         print_row("  refused to the caller", format_counts(&verdict.refused));
         print_row("dead letters", format_counts(&verdict.dead_letters));
         print_row("asks", verdict.asks.values().sum::<u64>());
-        print_row("  ended by", format_counts(&verdict.asks));
+        print_row("  by outcome", format_counts(&verdict.asks));
         print_row("memory", format!("at most {} KiB", growth.peak_kib));
         print_row("descriptors", format!("at most {}", growth.peak_descriptors));
         let growth_summary = format!(
-            "{} processes that lived up to {:.1?}: at most {:+} KiB, {:+} descriptors",
+            "{} processes that ran for up to {:.1?}: at most {:+} KiB, {:+} descriptors",
             growth.checked, growth.max_age, growth.kib, growth.descriptors
         );
         print_row("growth", growth_summary);
@@ -87,11 +87,11 @@ impl Run<'_> {
 
     /// Prints the fault schedule, the violations and the location of the logs.
     pub(crate) fn print_violations(&self, violations: &[String], directory: &Path) {
-        println!("\nthe faults of seed {}, {} nodes:", self.seed, self.nodes);
+        println!("\nfault schedule for seed {}, {} nodes:", self.seed, self.nodes);
         self.observations.schedule.iter().for_each(|line| println!("{line}"));
-        println!("\n{} broken:", violations.len());
+        println!("\nguarantee violations ({}):", violations.len());
         violations.iter().take(MAX_VIOLATIONS_SHOWN).for_each(|text| println!("  {text}"));
-        println!("\nthe journals of all processes are in {}", directory.display());
+        println!("\nthe logs of all processes are in {}", directory.display());
     }
 }
 

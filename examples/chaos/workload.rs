@@ -114,7 +114,7 @@ impl Actor<Request> for LoggingActor {
         let Request { from, uid, id } = request;
         self.0.append(&Entry::AskReceived { from: from.into(), uid, id });
         if let Err(error) = cx.reply(&Response { uid, id }) {
-            self.0.comment(format_args!("no reply to {from}: {error}"));
+            self.0.comment(format_args!("failed to reply to node {from}: {error}"));
         }
     }
 }

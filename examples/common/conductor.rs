@@ -114,7 +114,9 @@ impl Conductor {
     /// Fails unless each of the `events` was reported for `name` since the last command.
     pub(crate) fn expect_events(&self, name: &str, events: &[&str]) -> Result<(), Failure> {
         match events.iter().find(|event| !self.was_reported(name, event)) {
-            Some(event) => Err(Failure::run(format!("nobody has seen {name} {event}"))),
+            Some(event) => {
+                Err(Failure::run(format!("no member reported the event {event} for {name}")))
+            }
             None => Ok(()),
         }
     }
@@ -122,7 +124,9 @@ impl Conductor {
     /// Fails if any of the `events` was reported for `name` since the last command.
     pub(crate) fn expect_no_events(&self, name: &str, events: &[&str]) -> Result<(), Failure> {
         match events.iter().find(|event| self.was_reported(name, event)) {
-            Some(event) => Err(Failure::run(format!("somebody has seen {name} {event}"))),
+            Some(event) => Err(Failure::run(format!(
+                "a member reported the unexpected event {event} for {name}"
+            ))),
             None => Ok(()),
         }
     }
@@ -131,7 +135,7 @@ impl Conductor {
     pub(crate) fn timeout_error(&self) -> Failure {
         let tables =
             self.members.iter().map(|(name, member)| format!("\n  {name}: {}", member.table));
-        Failure::run(format!("it takes too long; the members see{}", tables.collect::<String>()))
+        Failure::run(format!("timed out; the members' views are:{}", tables.collect::<String>()))
     }
 
     fn was_reported(&self, name: &str, event: &str) -> bool {
@@ -141,7 +145,8 @@ impl Conductor {
     async fn send_command(&mut self, name: &str, line: &str) -> Result<(), Failure> {
         self.events.clear();
         let stdin = self.members.get_mut(name).and_then(|member| member.stdin.as_mut());
-        let stdin = stdin.ok_or_else(|| Failure::run(format!("{name} takes no more orders")))?;
+        let stdin =
+            stdin.ok_or_else(|| Failure::run(format!("{name} no longer accepts commands")))?;
         Ok(stdin.write_all(line.as_bytes()).await?)
     }
 
@@ -157,7 +162,7 @@ impl Conductor {
         if status.success() {
             Ok(())
         } else {
-            Err(Failure::run(format!("{name} has ended with {status}")))
+            Err(Failure::run(format!("{name} exited with {status}")))
         }
     }
 
@@ -168,7 +173,7 @@ impl Conductor {
         let line = match line {
             Some(line) => line,
             None if member.stdin.is_none() => return Ok(()),
-            None => return Err(Failure::run(format!("{name} has ended before its time"))),
+            None => return Err(Failure::run(format!("{name} exited unexpectedly"))),
         };
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("at", address) => member.address = Some(address.parse()?),
@@ -185,7 +190,7 @@ impl Conductor {
                     println!("{elapsed:5.1} s  {}", member.table.replace('=', " "));
                 }
             }
-            _ => return Err(Failure::run(format!("{name} says `{line}`"))),
+            _ => return Err(Failure::run(format!("unexpected output from {name}: `{line}`"))),
         }
         Ok(())
     }

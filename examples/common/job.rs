@@ -74,7 +74,7 @@ impl<'a> Job<'a> {
             let joined = tokio::select! {
                 Some(joined) = joins.recv() => joined,
                 status = child.wait() => {
-                    let text = format!("worker {number} ended before it joined: {}", status?);
+                    let text = format!("worker {number} exited before it joined: {}", status?);
                     return Err(Failure::run(text));
                 }
                 () = tokio::time::sleep(TIMEOUT) => {
@@ -160,14 +160,14 @@ impl<'a> Job<'a> {
             self.pending.push_front(batch);
         }
         let text = format!(
-            "worker {number} is gone ({reason}); its {unanswered} unanswered batches go to others"
+            "worker {number} failed ({reason}); reassigning its {unanswered} unanswered batches"
         );
         self.progress.println(&text);
         worker.child.kill().await?;
         if self.workers.is_empty() {
             let (remaining, total) = (self.batches.len() - self.merged, self.batches.len());
             return Err(Failure::run(format!(
-                "every worker is gone, {remaining} of {total} batches are not counted"
+                "all workers have failed; {remaining} of {total} batches were not counted"
             )));
         }
         Ok(())
@@ -176,7 +176,7 @@ impl<'a> Job<'a> {
     fn kill_busiest(&mut self) -> Result<(), Failure> {
         let busiest = self.workers.iter_mut().max_by_key(|(_, worker)| worker.in_flight.len());
         if let Some((number, worker)) = busiest {
-            self.progress.println(&format!("half way: killing worker {number}"));
+            self.progress.println(&format!("halfway: killing worker {number}"));
             worker.child.start_kill()?;
         }
         Ok(())

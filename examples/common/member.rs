@@ -35,7 +35,7 @@ pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
                         cluster.leave().await?;
                         break;
                     }
-                    Some(_) | None => return Err(Failure::usage("unknown order")),
+                    Some(_) | None => return Err(Failure::usage("unknown command")),
                 },
                 None => break,
             },

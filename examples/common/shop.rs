@@ -43,7 +43,7 @@ pub(crate) async fn run(
     let till = node.path("/user/till")?.to_string();
     let customer = Command::new(std::env::current_exe()?).arg(till).status().await?;
     node.shutdown(Duration::from_secs(5)).await;
-    if customer.success() { Ok(()) } else { Err("the customer is not satisfied".into()) }
+    if customer.success() { Ok(()) } else { Err("the client process failed".into()) }
 }
 
 async fn buy(till: &str) -> Result<(), Box<dyn Error>> {

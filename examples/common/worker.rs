@@ -116,7 +116,7 @@ impl Actor<CounterMessage> for Counter {
             CounterMessage::Report => cx.reply(&NodeStats::from(self.node.stats())),
         };
         if let Err(error) = replied {
-            eprintln!("wordcount: a worker cannot reply: {error}");
+            eprintln!("wordcount: a worker failed to reply: {error}");
         }
     }
 }

@@ -16,7 +16,7 @@
 //! actor`, an actor counts the messages; with `direct`, the connection's reader task does. The exit
 //! code is 1 if a message was reordered, or lost without a dead letter.
 
-#![expect(clippy::print_stdout, reason = "its output is its use")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 mod receiver;
 mod sender;
@@ -74,7 +74,8 @@ async fn run_both(mut options: Options) -> Result<ExitCode, BoxError> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let mut lines = BufReader::new(receiver.stdout.take().ok_or("no output")?).lines();
+    let mut lines =
+        BufReader::new(receiver.stdout.take().ok_or("the receiver process has no stdout")?).lines();
     let address = lines.next_line().await?.ok_or("the receiver did not start")?;
     options.0.insert("to".to_owned(), address);
     let code = sender::run(&options).await;
@@ -100,8 +101,8 @@ impl Options {
         let mut options = HashMap::new();
         while let Some(name) = arguments.next() {
             let known = name.strip_prefix("--").filter(|name| OPTIONS.contains(name));
-            let known = known.ok_or_else(|| format!("no option `{name}`"))?;
-            let value = arguments.next().ok_or_else(|| format!("`{name}` needs a value"))?;
+            let known = known.ok_or_else(|| format!("unknown option `{name}`"))?;
+            let value = arguments.next().ok_or_else(|| format!("`{name}` requires a value"))?;
             options.insert(known.to_owned(), value);
         }
         Ok(Self(options))
@@ -125,7 +126,7 @@ async fn main() -> Result<ExitCode, BoxError> {
         "receive" => receiver::run(&options).await,
         "send" => sender::run(&options).await,
         "both" => run_both(options).await,
-        _ => Err("say `receive`, `send` or `both`".into()),
+        _ => Err("expected the command `receive`, `send` or `both`".into()),
     }
 }
 

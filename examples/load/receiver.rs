@@ -19,7 +19,11 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
         match options.get::<String>("mailbox", "direct")?.as_str() {
             "direct" => drop(node.register::<Load, _>(path, counter)?),
             "actor" => drop(node.spawn::<Load, _>(path, counter)?),
-            other => return Err(format!("no mailbox `{other}`").into()),
+            other => {
+                return Err(
+                    format!("unknown mailbox `{other}`; expected `direct` or `actor`").into()
+                );
+            }
         }
     }
     node.spawn::<Query, _>("/user/desk", counter)?;
@@ -56,7 +60,7 @@ impl Counter {
         tally.arrived += 1;
         drop(tally);
         if let Some(Err(error)) = asker.map(|asker| asker.reply(&Done)) {
-            eprintln!("no reply: {error}");
+            eprintln!("failed to reply: {error}");
         }
     }
 
@@ -89,7 +93,7 @@ impl Actor<Query> for Counter {
         let dead_letters = self.node.stats().dead_letters_total();
         let report = Report { arrived, out_of_order, dead_letters, cpu: cpu_time() };
         if let Err(error) = cx.reply(&report) {
-            eprintln!("no report: {error}");
+            eprintln!("failed to send the report: {error}");
         }
     }
 }

@@ -100,7 +100,7 @@ async fn wait_for_delivery(
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 fn print(
     plan: &Plan,
     elapsed: Duration,

@@ -122,7 +122,7 @@ fn wordcount_fails_when_every_worker_is_killed() {
     let output = wordcount.finish();
     assert_eq!(output.code, Some(1), "{output:?}");
     let last = output.stderr.last().map(String::as_str).unwrap_or_default();
-    assert!(last.contains("every worker is gone"), "{output:?}");
+    assert!(last.contains("all workers have failed"), "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
 }
 
@@ -253,7 +253,7 @@ fn chat_reports_errors_in_one_line() {
         (&["--seed", &taken], 2, "usage"),
         (&["--listen", &taken, "--name", "bob"], 1, "is in use"),
         (&["--seed", &taken, "--name", "b/b"], 1, "\"b/b\""),
-        (&["--seed", &closed, "--name", "bob"], 1, "nobody lets this node in"),
+        (&["--seed", &closed, "--name", "bob"], 1, "timed out joining the cluster"),
     ];
     for (arguments, code, text) in cases {
         let output = Example::start("chat", arguments).finish();
@@ -302,7 +302,7 @@ fn cluster_prints_expected_membership_changes() {
         "ada Up  bob Up  cleo Up  dan Up  eve Up",
         "ada Up  bob Up  cleo Up?  dan Up  eve Up",
         "ada Up  bob Up  cleo Up  eve Up",
-        "everything took the expected course",
+        "all membership changes were as expected",
     ] {
         assert!(has_line(expected), "`{expected}` in {output:?}");
     }
@@ -327,7 +327,11 @@ struct ExampleOutput {
 impl Example {
     fn start(name: &str, arguments: &[&str]) -> Self {
         let program = program(name);
-        assert!(program.is_file(), "{} is not built: `cargo build --examples`", program.display());
+        assert!(
+            program.is_file(),
+            "{} is not built; run `cargo build --examples`",
+            program.display()
+        );
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -394,7 +398,7 @@ impl Lines {
             match self.lines.recv_timeout(self.time_left()) {
                 Ok(line) if predicate(&line) => return line,
                 Ok(line) => seen.push(line),
-                Err(error) => panic!("the line did not come ({error}), but {seen:#?}"),
+                Err(error) => panic!("the expected line did not appear ({error}); got {seen:#?}"),
             }
         }
     }
@@ -475,6 +479,6 @@ fn kill(pid: &str) {
     assert!(Command::new("kill").args(["-KILL", pid]).status().unwrap().success());
 }
 
-const CHECKED: &str = "checked: the same as a count in one process";
+const CHECKED: &str = "verified: the result matches a single-process count";
 /// The timeout for an example's whole run.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -41,7 +41,8 @@ impl Command {
 
     fn parse_worker(seed: Option<OsString>) -> Result<Self, Failure> {
         let seed = seed.and_then(|seed| seed.into_string().ok());
-        seed.map(|seed| Self::Work { seed }).ok_or_else(|| Failure::usage("no seed address"))
+        seed.map(|seed| Self::Work { seed })
+            .ok_or_else(|| Failure::usage("`--worker` requires a seed address"))
     }
 }
 
@@ -60,7 +61,7 @@ fn decode(file: &[u8]) -> Result<String, String> {
     let (text, encoding, had_errors) = UTF_8.decode(file);
     // UTF-16 without a byte-order mark can be valid UTF-8, but then contains NUL characters.
     if had_errors || text.contains('\0') {
-        return Err(format!("it is no text in {}; save it as UTF-8", encoding.name()));
+        return Err(format!("the file is not valid {} text; save it as UTF-8", encoding.name()));
     }
     Ok(text.nfc().collect())
 }

@@ -445,7 +445,7 @@ where
         type Value = T;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("the text of an endpoint, an address or a path")
+            f.write_str("an endpoint, address or path as a string")
         }
 
         fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {

@@ -112,10 +112,11 @@ impl ValueFormat<Duration> for Time {
     }
 
     fn read<'de, D: Deserializer<'de>>(_: Duration, deserializer: D) -> Result<Duration, D::Error> {
-        match deserializer.deserialize_any(TextOrNumber("a time, such as 5s"))? {
+        match deserializer.deserialize_any(TextOrNumber("a duration, such as 5s"))? {
             RawValue::Text(text) => parse_duration(&text).ok_or_else(|| {
                 D::Error::custom(format_args!(
-                    "`{text}` is no time: write 250ms, 5s, 1m 30s or forever"
+                    "invalid duration `{text}`; expected a value such as 250ms, 5s, 1m 30s or \
+                     forever"
                 ))
             }),
             RawValue::Number(0) => Ok(Duration::ZERO),
@@ -138,11 +139,12 @@ impl ValueFormat<Option<Duration>> for TimeOrNever {
         _: Option<Duration>,
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
-        match deserializer.deserialize_any(TextOrNumber("a time, such as 5s, or never"))? {
+        match deserializer.deserialize_any(TextOrNumber("a duration, such as 5s, or never"))? {
             RawValue::Text(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
             RawValue::Text(text) => parse_duration(&text).map(Some).ok_or_else(|| {
                 D::Error::custom(format_args!(
-                    "`{text}` is no time: write 250ms, 5s, 1m 30s or never"
+                    "invalid duration `{text}`; expected a value such as 250ms, 5s, 1m 30s or \
+                     never"
                 ))
             }),
             RawValue::Number(number) => Err(D::Error::custom(format_args!(
@@ -170,9 +172,9 @@ impl ValueFormat<usize> for Size {
             RawValue::Number(number) => usize::try_from(*number).ok(),
         };
         size.ok_or_else(|| match raw {
-            RawValue::Text(text) => {
-                D::Error::custom(format_args!("`{text}` is no size: write 65536, 64KiB or 16MiB"))
-            }
+            RawValue::Text(text) => D::Error::custom(format_args!(
+                "invalid size `{text}`; expected a value such as 65536, 64KiB or 16MiB"
+            )),
             RawValue::Number(number) => D::Error::custom(format_args!("{number} is too large")),
         })
     }
@@ -220,7 +222,7 @@ impl Visitor<'_> for TextOrNumber {
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<RawValue, E> {
         let number = u64::try_from(number);
-        number.map(RawValue::Number).map_err(|_| E::custom("it is less than nothing"))
+        number.map(RawValue::Number).map_err(|_| E::custom("the value must not be negative"))
     }
 }
 
@@ -253,7 +255,7 @@ fn parse_size(text: &str) -> Option<usize> {
     let (_, unit) = SIZE_UNITS.iter().find(matches_unit)?;
     let size = number * *unit as f64;
     let is_whole = size.fract() == 0.0 && size < usize::MAX as f64;
-    #[expect(clippy::cast_possible_truncation, reason = "it fits, or is not used")]
+    #[expect(clippy::cast_possible_truncation, reason = "the value is used only if it fits")]
     is_whole.then_some(size as usize)
 }
 
@@ -269,10 +271,11 @@ fn split_number(text: &str) -> Option<(f64, &str)> {
 pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
     let nearest = known.iter().min_by_key(|known| distance(name, known));
     match nearest.filter(|known| distance(name, known) <= 1 + known.len() / 3) {
-        Some(known) => {
-            E::custom(format_args!("there is no setting `{name}`: `{known}` may be meant"))
-        }
-        None => E::custom(format_args!("there is no setting `{name}`, but {}", known.join(", "))),
+        Some(known) => E::custom(format_args!("unknown setting `{name}`; did you mean `{known}`?")),
+        None => E::custom(format_args!(
+            "unknown setting `{name}`; expected one of: {}",
+            known.join(", ")
+        )),
     }
 }
 
@@ -300,7 +303,7 @@ macro_rules! settings_serde {
                     type Value = $settings;
 
                     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                        f.write_str("settings by their names")
+                        f.write_str("a map of setting names to values")
                     }
 
                     fn visit_map<A: serde::de::MapAccess<'de>>(
@@ -430,16 +433,19 @@ mod tests {
     fn errors_name_invalid_input_and_remedy() {
         let parse_error = |text| serde_json::from_value::<Settings>(text).unwrap_err().to_string();
         for (text, expected) in [
-            (json!({ "outbox": { "max_byte": 1 } }), "`max_byte`: `max_bytes` may be meant"),
-            (json!({ "asociation": {} }), "`association` may be meant"),
-            (json!({ "colour": 1 }), "no setting `colour`, but association, outbox"),
+            (json!({ "outbox": { "max_byte": 1 } }), "`max_byte`; did you mean `max_bytes`?"),
+            (json!({ "asociation": {} }), "did you mean `association`?"),
+            (
+                json!({ "colour": 1 }),
+                "unknown setting `colour`; expected one of: association, outbox",
+            ),
             (json!({ "association": { "ping_interval": 5 } }), "write \"5s\" or \"5ms\""),
             (
                 json!({ "association": { "ping_interval": "5 potatoes" } }),
-                "`5 potatoes` is no time",
+                "invalid duration `5 potatoes`",
             ),
-            (json!({ "outbox": { "max_bytes": "16 potatoes" } }), "`16 potatoes` is no size"),
-            (json!({ "outbox": { "max_bytes": -1 } }), "less than nothing"),
+            (json!({ "outbox": { "max_bytes": "16 potatoes" } }), "invalid size `16 potatoes`"),
+            (json!({ "outbox": { "max_bytes": -1 } }), "must not be negative"),
         ] {
             let error = parse_error(text);
             assert!(error.contains(expected), "{error}");

@@ -220,7 +220,7 @@ impl DeadLetter {
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.count)?;
-        f.write_str(self.manifest.as_deref().unwrap_or("of several types"))?;
+        f.write_str(self.manifest.as_deref().unwrap_or("messages of several types"))?;
         match (&self.target, &self.peer) {
             (Some(target), _) => write!(f, " for {target}")?,
             (None, Some(peer)) => write!(f, " between this node and {peer}")?,
@@ -349,10 +349,10 @@ impl NodeEvent {
                 write!(f, "the association with {peer} has ended: {reason}")
             }
             Self::NewIncarnation { previous, current } => {
-                write!(f, "{current} has restarted, and was {} before", previous.uid())
+                write!(f, "{current} has restarted; its previous UID was {}", previous.uid())
             }
             Self::PossiblyLost { peer, count } => {
-                write!(f, "tells and replies to {peer} that may be lost: {count}")
+                write!(f, "tells and replies to {peer} may have been lost: {count}")
             }
             Self::GaveUp { peer, why: reason } => write!(f, "gave up reaching {peer}: {reason}"),
             Self::Quarantined { peer } => write!(f, "{peer} is quarantined"),
@@ -363,10 +363,12 @@ impl NodeEvent {
             Self::HandshakeRefused { peer: None, why: reason, .. } => {
                 write!(f, "a handshake was refused: {reason}")
             }
-            Self::Introduced { asked, answered } => write!(f, "{answered} answers at {asked}"),
-            Self::ActorPanicked { path } => write!(f, "{path} panicked, and is stopped"),
+            Self::Introduced { asked, answered } => {
+                write!(f, "the node at {asked} advertises the address {answered}")
+            }
+            Self::ActorPanicked { path } => write!(f, "{path} panicked and was stopped"),
             Self::MembershipEnded { why: reason } => {
-                write!(f, "this node is in no cluster: {reason}")
+                write!(f, "cluster membership ended: {reason}")
             }
             Self::Certificate { why: reason } => f.write_str(reason),
             Self::RegistryDiffers { peer, difference } => {

@@ -136,7 +136,7 @@ pub enum FrameFault {
     #[error(transparent)]
     List(#[from] ListFault),
     /// A frame that is not allowed in the link's current state.
-    #[error("a frame out of turn")]
+    #[error("unexpected frame for the link's current state")]
     OutOfTurn,
     /// A chunk that does not continue the message currently being transferred on the link.
     #[error(transparent)]
@@ -157,25 +157,25 @@ impl From<FrameFault> for LinkError {
 
 /// A violation of the chunking rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the fields are named after what they hold")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum ChunkFault {
     /// A message starts while another message is incomplete.
-    #[error("a chunk begins message {message} inside another")]
+    #[error("a chunk starts message {message} while another message is incomplete")]
     Nested { message: u32 },
     /// A chunk continues a message that has not started.
-    #[error("a chunk continues message {message}, which has not begun")]
+    #[error("a chunk continues message {message}, which has not started")]
     Unbegun { message: u32 },
     /// The first chunk names a frame kind that must not be chunked.
-    #[error("a chunk of a frame of kind {0}")]
+    #[error("frames of kind {0} must not be chunked")]
     Kind(u8),
     /// The announced size exceeds this node's limit.
-    #[error("chunks of {total} bytes in all, allowed are {limit}")]
+    #[error("chunked message of {total} bytes exceeds the limit of {limit} bytes")]
     TooLarge { total: usize, limit: usize },
     /// The chunk contains no message bytes.
-    #[error("an empty chunk")]
+    #[error("empty chunk")]
     Empty,
     /// The chunks contain more bytes than announced, or end too early.
-    #[error("chunks with {bytes} bytes of {total} that were announced")]
+    #[error("chunks contain {bytes} bytes, but {total} were announced")]
     Total { bytes: usize, total: usize },
 }
 

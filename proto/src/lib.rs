@@ -29,7 +29,7 @@ macro_rules! debug_in_words {
 }
 
 pub mod address;
-#[expect(clippy::missing_errors_doc, reason = "each fault says what is wrong")]
+#[expect(clippy::missing_errors_doc, reason = "the error types document the failures")]
 pub mod association;
 pub mod backoff;
 pub mod codec;
@@ -39,10 +39,10 @@ pub mod diagnostic;
 #[cfg(feature = "entities")]
 pub mod entity;
 pub mod event;
-#[expect(clippy::missing_errors_doc, reason = "each fault says what is wrong")]
+#[expect(clippy::missing_errors_doc, reason = "the error types document the failures")]
 pub mod frame;
 pub mod hash;
-#[expect(clippy::missing_errors_doc, reason = "those of the format")]
+#[expect(clippy::missing_errors_doc, reason = "the errors come from the serde format")]
 #[macro_use]
 pub mod config;
 pub mod lane;

@@ -109,7 +109,12 @@ mod tests {
             }
             rest = tail;
         }
-        assert!(decoded == frames, "{} bytes are {} now", frames.len(), decoded.len());
+        assert!(
+            decoded == frames,
+            "round trip changed the frames: {} bytes in, {} bytes out",
+            frames.len(),
+            decoded.len()
+        );
         packed.len()
     }
 
@@ -123,7 +128,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(10_000).collect();
         let noise = frame(&noise);
-        assert_eq!(round_trip(&noise), noise.len(), "as it is");
+        assert_eq!(round_trip(&noise), noise.len(), "incompressible frames are sent unchanged");
         assert_eq!(round_trip(&frame(&[7; 10])), 15);
     }
 

@@ -41,7 +41,7 @@ pub struct SharedSecret {
 
 /// A message of the shared secret exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are named after what they hold")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum ProofPdu {
     /// The acceptor requests a proof.
     Challenge { from: UniqueAddress, number: Number },
@@ -106,10 +106,12 @@ impl SharedSecret {
     pub fn fault(&self) -> Option<String> {
         let shortest = self.secrets.iter().map(Vec::len).min().unwrap_or_default();
         if shortest < MIN_SECRET_BYTES {
-            return Some(format!("it has {shortest} bytes, and needs {MIN_SECRET_BYTES} or more"));
+            return Some(format!(
+                "too short ({shortest} bytes); expected at least {MIN_SECRET_BYTES} bytes"
+            ));
         }
         (self.secrets.len() > MAX_SECRETS)
-            .then(|| format!("there are more than {MAX_SECRETS} of them"))
+            .then(|| format!("too many secrets (limit {MAX_SECRETS})"))
     }
 
     /// Computes the proofs of `side`, one for each secret.

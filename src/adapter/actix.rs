@@ -50,7 +50,7 @@ pub fn actix<A: Actor>(actor: &Addr<A>) -> ActixActor<A> {
 }
 
 /// A builder that collects the message types that an actix actor accepts through its node.
-#[must_use = "nothing is registered before `register`"]
+#[must_use = "the actor is not registered until `register` is called"]
 pub struct ActixActor<A: Actor> {
     actor: Addr<A>,
     capacity: usize,

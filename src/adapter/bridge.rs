@@ -345,7 +345,7 @@ impl AdaptedActor {
                             sleep(IDLE_PROBE_TIMEOUT).await;
                         }
                         // Count before killing, because a terminated actor's backlog is unknown.
-                        self.report_unhandled(target, node, "the singleton had to stop");
+                        self.report_unhandled(target, node, "the singleton was forced to stop");
                         target.kill().await;
                     }
                     () = target.stop_gracefully() => {}
@@ -366,7 +366,7 @@ impl AdaptedActor {
             let mut letter = DeadLetter::new(Reason::ActorStopped);
             letter.target = Some(self.bridge.path().clone());
             letter.count = count;
-            letter.detail = Some(format!("{reason} before the actor had handled them"));
+            letter.detail = Some(format!("{reason} before the actor handled these messages"));
             letter
         });
     }
@@ -376,7 +376,7 @@ impl AdaptedActor {
 pub(super) fn report_start_error(node: &Core, path: &ActorPath, failure: Option<String>) {
     let Some(error) = failure.map(|error| OneLine(error).to_string()) else { return };
     if let Some(held_back) = node.log.admit() {
-        tracing::warn!(%path, error, held_back, "an actor has not started");
+        tracing::warn!(%path, error, held_back, "actor failed to start");
     }
     record_start_failure(node, path, error);
 }
@@ -389,7 +389,7 @@ impl<T: FrameworkActor> Drop for RegistrationGuard<T> {
         if !self.node.directory.is_closing() {
             return;
         }
-        self.adapted.report_unhandled(&self.target, &self.node, "the node has ended");
+        self.adapted.report_unhandled(&self.target, &self.node, "the node shut down");
         if self.adapted.is_singleton.load(Ordering::Acquire) {
             let target = self.target.clone();
             self.node.tasks.spawn_detached(async move { target.kill().await });

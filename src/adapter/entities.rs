@@ -49,7 +49,7 @@ pub fn entities<R>(spawn: impl Fn(Entity) -> R + Send + Sync + 'static) -> Entit
 
 /// A builder that collects the message types accepted by framework-backed entities. `R` is the
 /// framework's actor reference type.
-#[must_use = "they begin with `on(…).start()`"]
+#[must_use = "the entities are not hosted until `on(…).start()` is called"]
 pub struct EntitiesOf<R> {
     spawn: Box<dyn Fn(Entity) -> R + Send + Sync>,
     accepted: Vec<Accept>,
@@ -91,7 +91,7 @@ impl<T: FrameworkActor> DynFrameworkActor for T {
     fn forward(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> Forwarded {
         match message.0.downcast::<BoxedMessage<T>>() {
             Ok(message) => message.forward(self, asker, cx),
-            Err(_) => unreachable!("it was made for the actors of this kind"),
+            Err(_) => unreachable!("the message was boxed for this actor type"),
         }
     }
 

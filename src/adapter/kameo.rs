@@ -86,7 +86,7 @@ pub fn kameo<A: Actor>(actor: &ActorRef<A>) -> KameoActor<A> {
 }
 
 /// A builder that collects the message types that a kameo actor accepts through its node.
-#[must_use = "nothing is registered before `register`"]
+#[must_use = "the actor is not registered until `register` is called"]
 pub struct KameoActor<A: Actor> {
     actor: ActorRef<A>,
     accepted: AcceptedTypes<Target<A>>,
@@ -450,7 +450,7 @@ impl<A: Actor> FrameworkActor for Target<A> {
                 HookError::Error(error) => Some(format!("{error:?}")),
             })??,
         };
-        Some(format!("`on_start` has failed: {error}"))
+        Some(format!("`on_start` failed: {error}"))
     }
 
     fn record_forwarded(&self) {

@@ -42,6 +42,6 @@ use crate::node::ReplyTo;
 fn send_reply<R: RemoteMessage>(asker: ReplyTo, reply: &R) {
     if let Err(error) = asker.reply(reply) {
         // Omit the error's text, which may quote the reply.
-        tracing::debug!(manifest = R::MANIFEST, reason = %error.reason(), "a reply was not sent");
+        tracing::debug!(manifest = R::MANIFEST, reason = %error.reason(), "failed to send reply");
     }
 }

@@ -52,7 +52,7 @@ pub fn ractor<T: Message>(actor: &ActorRef<T>) -> RactorActor<T> {
 }
 
 /// A builder that collects the message types that a ractor actor accepts through its node.
-#[must_use = "nothing is registered before `register`"]
+#[must_use = "the actor is not registered until `register` is called"]
 pub struct RactorActor<T: Message> {
     actor: ActorRef<T>,
     capacity: usize,

@@ -49,7 +49,7 @@ where
         if let Err(error) = poll_fn(|cx| self.service.poll_ready(cx)).await {
             cx.fail(&error);
             let error = OneLine(&error);
-            tracing::error!(path = %cx.path(), %error, "the service has failed for good");
+            tracing::error!(path = %cx.path(), %error, "tower service failed permanently");
             return cx.stop_unhandled();
         }
         let (response, asker) = (self.service.call(message), cx.take_reply());
@@ -62,7 +62,7 @@ where
                 (Err(error), None) => {
                     if let Some(held_back) = core.log.admit() {
                         let error = OneLine(error);
-                        tracing::warn!(%path, %error, held_back, "a request has failed");
+                        tracing::warn!(%path, %error, held_back, "tower service request failed");
                     }
                 }
             }

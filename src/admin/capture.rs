@@ -80,7 +80,9 @@ impl Recorders {
         let recorder = match existing {
             Some(recorder) => recorder,
             None if recorders.len() >= MAX_RECORDINGS => {
-                return Err(format!("{MAX_RECORDINGS} associations are recorded already"));
+                return Err(format!(
+                    "too many associations are being recorded (limit {MAX_RECORDINGS})"
+                ));
             }
             None => {
                 let recorder = Arc::new(Recorder::new(

@@ -46,7 +46,8 @@ pub enum AdminError {
     /// The node's admin service is disabled. To enable the service, the application must call
     /// [`NodeBuilder::admin`](crate::node::NodeBuilder::admin).
     #[error(
-        "{node} takes no questions: its program has to call `.admin(Peers::Trusted)` on the builder"
+        "{node} takes no questions: the admin service is disabled; call `.admin(Peers::Trusted)` \
+         on the node builder to enable it"
     )]
     Off {
         /// The address of the queried node.
@@ -54,11 +55,12 @@ pub enum AdminError {
     },
     /// The node's admin service does not accept requests from this caller.
     #[error(
-        "{node} takes no questions of this node: `.admin(…)` in its program says whose it takes. \
-         With `Peers::Members` ask through a member; with `Peers::Trusted` also from its machine, \
-         or with a certificate or the shared secret; with `Peers::Authenticated` only with one of \
-         these two; with `Peers::named`, with a certificate that has one of the names. A node that \
-         allows anonymous clients sees no certificate, whatever its `.admin(…)`"
+        "{node} takes no questions from this node: the caller is not allowed by the node's \
+         `.admin(…)` setting. With `Peers::Members`, query through a member; with \
+         `Peers::Trusted`, you can also connect from the node's machine, or use a certificate or \
+         the shared secret; `Peers::Authenticated` requires a certificate or the shared secret; \
+         `Peers::named` requires a certificate with one of the listed names. A node that allows \
+         anonymous clients never sees a client certificate, regardless of `.admin(…)`"
     )]
     NotAllowed {
         /// The address of the queried node.
@@ -90,7 +92,7 @@ pub enum AdminError {
     },
     /// The response cannot be parsed. The response is from an incompatible version, or not from a
     /// tellwire admin service.
-    #[error("{node} has answered something else: {}", OneLine(.why))]
+    #[error("{node} sent an unexpected response: {}", OneLine(.why))]
     Unreadable {
         /// The address of the queried node.
         node: String,
@@ -405,8 +407,11 @@ pub(super) async fn ask_admin(
     response.map_err(|error| match query.is_command() && may_have_run(&error, is_in_backoff) {
         true => {
             let is_queued = matches!(error, AskError::Unreached { .. });
-            let note =
-                if is_queued { "; it is sent if the same process is reached soon" } else { "" };
+            let note = if is_queued {
+                "; the command is still sent if the same process becomes reachable soon"
+            } else {
+                ""
+            };
             AdminError::Unknown { node: node_name(service), why: format!("{error}{note}") }
         }
         false => to_admin_error(service, error),

@@ -58,7 +58,7 @@ fn not_ready(node: &Node) -> Option<Diagnostic> {
     }
     let stays_out = cluster.will_not_rejoin() && cluster.phase() != Phase::Member;
     let code = if stays_out { Code::NodeStaysOut } else { Code::NodeNotReady };
-    let message = format!("takes no part: {}", not_ready_reason(node));
+    let message = format!("is not ready: {}", not_ready_reason(node));
     Some(Diagnostic::new(code, node.core().address(), message))
 }
 
@@ -95,7 +95,8 @@ fn mismatches(node: &Node) -> Vec<Diagnostic> {
     };
     let schemas = schemas.iter().map(|(name, peers)| {
         let subject = Subject::new(SubjectKind::Message, name);
-        let message = "has different fields on some nodes, which refuse it from each other";
+        let message =
+            "has different fields on some nodes, which therefore reject it from each other";
         report(Code::MessageSchemaMismatch, subject, message, peers)
     });
     let secrets = (!secrets.is_empty()).then(|| {

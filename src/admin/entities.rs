@@ -25,7 +25,8 @@ pub(super) fn location(node: &Node, kind: &str, key: &str) -> Result<Option<Stri
     match metrics::locate(node, kind, key) {
         Ok(owner) => Ok(owner.map(|owner| owner.to_string())),
         Err(RouteError::NoHost { kind }) => Err(format!(
-            "no node runs entities of the kind `{kind}`, as far as this one knows; `tellwire explain` may say why"
+            "no node is known to host entities of kind `{kind}`; run `tellwire explain` for \
+             possible causes"
         )),
         Err(error) => Err(error.to_string()),
     }

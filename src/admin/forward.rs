@@ -26,7 +26,8 @@ pub(super) async fn forward_query(
         let local = node.upgrade().ok_or("the node has stopped")?;
         if !members(&local).iter().any(|member| member.node().address() == target) {
             return Err(format!(
-                "{target} is no member of its cluster, and it passes questions on to members alone"
+                "{target} is not a member of this node's cluster; queries are forwarded only to \
+                 members"
             ));
         }
         let command = describe_command(target.as_str(), query);
@@ -45,7 +46,7 @@ pub(super) async fn forward_query(
             Err(AdminError::NotAllowed { node: name }) => {
                 Err(match former_member_reason(node, target).await {
                     Some(reason) => format!("{name} {reason}"),
-                    None => format!("{name} {TAKES_NO_QUESTIONS} of the member {local_address}"),
+                    None => format!("{name} {TAKES_NO_QUESTIONS} from member {local_address}"),
                 })
             }
             answer => answer.map_err(|error| error.to_string()),
@@ -60,8 +61,11 @@ async fn former_member_reason(node: &WeakNode, other: &Address) -> Option<&'stat
     let is_live =
         |member: &Member| member.node().address() == other && member.status() != MemberStatus::Down;
     if !members.is_empty() && !members.iter().any(is_live) {
-        return Some("is no member any more");
+        return Some("is no longer a member");
     }
     let has_left = cluster.explain().await.ok()?.has_left(other);
-    has_left.then_some("says that it has left; if it stays among the members, `tellwire down` it")
+    has_left.then_some(
+        "reports that it has left; if it remains in the member list, remove it with `tellwire \
+         down`",
+    )
 }

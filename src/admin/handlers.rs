@@ -62,11 +62,7 @@ pub(super) async fn handle_query(
 pub(super) fn log_command_failure(is_logged: bool, caller: &str, error: &str) {
     if is_logged {
         // Do not repeat the command, so that a search of the log finds each command exactly once.
-        tracing::info!(
-            caller,
-            why = truncate(error),
-            "an operator's order was refused, or has failed"
-        );
+        tracing::info!(caller, why = truncate(error), "admin command was refused or failed");
     }
 }
 
@@ -124,11 +120,12 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
             let cluster = cluster()?;
             let was_outside = cluster.phase() == Phase::Joining;
             json_or_error(cluster.leave().await.map(|cause| match cause {
-                _ if was_outside => format!("this node was in no cluster; {STAYS_OUT}"),
+                _ if was_outside => format!("this node was not in a cluster; {STAYS_OUT}"),
                 StopCause::Left if cluster.view().borrow().has_left() => cause.to_string(),
                 StopCause::Left => format!(
-                    "{cause}, but no member that stays is known to have heard of it: if they go on \
-                     to list it, `tellwire down` it there"
+                    "{cause}, but no remaining member is known to have received the notice; if \
+                     the other members still list this node, run `tellwire down` for it on one of \
+                     them"
                 ),
                 _ => format!("{cause}; {STAYS_OUT}"),
             }))
@@ -184,11 +181,16 @@ pub(super) fn describe_command(executor: &str, query: &Query) -> Option<String> 
         }
         Query::Leave => format!("{executor} leaves its cluster"),
         Query::Down { node: member, .. } => {
-            format!("{executor} declares {} dead", redact_addresses(member))
+            format!("{executor} downs {}", redact_addresses(member))
         }
-        Query::TryAgain { journal, .. } => format!("{executor} tries records of {journal} again"),
+        Query::TryAgain { journal, .. } => {
+            format!("{executor} retries parked records of {journal}")
+        }
         Query::Forget { journal, follower } => {
-            format!("{executor} keeps nothing of {journal} for {}", redact_follower(follower))
+            format!(
+                "{executor} stops retaining records of {journal} for {}",
+                redact_follower(follower)
+            )
         }
         _ => return None,
     })
@@ -225,7 +227,7 @@ fn log_effective_command(history: &History, caller: &str, command: &str) -> bool
 fn log(admitted: Option<Option<u64>>, caller: &str, command: &str) -> bool {
     let Some(held_back) = admitted else { return false };
     let command = truncate(command);
-    tracing::info!(caller, command, held_back, "an operator's order has come; it may be refused");
+    tracing::info!(caller, command, held_back, "admin command received; it may still be refused");
     true
 }
 
@@ -294,10 +296,10 @@ pub(super) async fn node_report(node: &Node, explanation: Option<&Explanation>) 
                 if explanation.phase == Phase::Stopped(StopCause::Left)
                     && explanation.cluster.is_none() =>
             {
-                "told to leave while it looked for one".to_owned()
+                "told to leave before it had joined a cluster".to_owned()
             }
             Some(explanation) => explanation.phase.to_string(),
-            None => "in no cluster".to_owned(),
+            None => "not in a cluster".to_owned(),
         },
         is_ready: is_ready(node),
         cluster: state.cluster().map(|id| id.to_string()),
@@ -322,26 +324,26 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 pub(super) fn not_ready_reason(node: &Node) -> String {
     let core = node.core();
     match core.is_stopping() {
-        true => "it is about to stop".to_owned(),
-        false if !node.is_open() => "it is not open yet".to_owned(),
+        true => "the node is shutting down".to_owned(),
+        false if !node.is_open() => "the node is not open yet".to_owned(),
         false => match node.cluster().self_member() {
             Some(member) if node.cluster().phase() == Phase::Member => {
-                format!("it is {} in its cluster", member.status())
+                format!("the node is {} in its cluster", member.status())
             }
             _ if node.cluster().will_not_rejoin() => {
                 let phase = node.cluster().phase();
                 let would_rejoin = core.settings.cluster.when_downed == WhenDowned::Rejoin;
                 let reason = match would_rejoin || phase == Phase::Stopped(StopCause::Left) {
-                    true => "as it was told to leave",
-                    false => "by `cluster.when_downed`",
+                    true => "because it was told to leave",
+                    false => "as configured by `cluster.when_downed`",
                 };
                 let phase = match node.cluster().state().cluster() {
                     Some(_) => phase.to_string(),
-                    None => "in no cluster".to_owned(),
+                    None => "not in a cluster".to_owned(),
                 };
-                format!("it is {phase}; {STAYS_OUT}, {reason}")
+                format!("the node is {phase}; {STAYS_OUT}, {reason}")
             }
-            _ => format!("it is {}", node.cluster().phase()),
+            _ => format!("the node is {}", node.cluster().phase()),
         },
     }
 }

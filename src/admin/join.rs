@@ -20,7 +20,11 @@ pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), Stri
     let status = local_node()?.cluster().self_member().map(|member| member.status());
     let is_leaving = matches!(status, Some(MemberStatus::Leaving | MemberStatus::Exiting));
     if is_leaving && !local_node()?.cluster().will_not_rejoin() {
-        return Err("this node is leaving, which no order takes back: start it again".to_owned());
+        return Err(
+            "this node is leaving its cluster, which cannot be undone; restart the node to join \
+             again"
+                .to_owned(),
+        );
     }
     if let Some(reason) = ineligibility_reason(&local_node()?, &seeds)? {
         return Err(reason);
@@ -47,7 +51,7 @@ fn ineligibility_reason(node: &Node, seeds: &[String]) -> Result<Option<String>,
     let reasons = seeds.iter().map(reason_for);
     let reasons: Option<Vec<_>> = reasons.collect();
     let first = reasons.and_then(|reasons| reasons.into_iter().next());
-    Ok(first.map(|reason| format!("{self_address} may not become a member: {reason}")))
+    Ok(first.map(|reason| format!("{self_address} cannot become a member: {reason}")))
 }
 
 /// Returns the seeds that are not members of the node's cluster. Returns no seeds if the node is
@@ -78,7 +82,11 @@ async fn probe_seeds(core: &Arc<Core>, nodes: Vec<Address>) -> Option<String> {
         reasons.push(result.ok().flatten()?);
     }
     let message = || {
-        format!("none of the new seeds talks to it, so it stays as it is: {}", reasons.join("; "))
+        format!(
+            "the handshake failed with every new seed, so the node stays in its current cluster: \
+             {}",
+            reasons.join("; ")
+        )
     };
     (!reasons.is_empty()).then(message)
 }

@@ -18,7 +18,7 @@ pub(super) async fn diagnostics(node: &Node) -> Vec<Diagnostic> {
     let registry = DeliveryRegistry::of(core);
     let store_errors = registry.store_errors();
     let unwritable = |error| {
-        let message = format!("a store cannot be written: {error}");
+        let message = format!("cannot write to a store: {error}");
         Diagnostic::new(Code::StoreWriteFailed, core.address(), message)
     };
     let mut all = Vec::from_iter(store_errors.iter().map(unwritable));
@@ -138,7 +138,7 @@ async fn await_store<T>(
     result.map_err(|error| error.to_string())
 }
 
-const MAY_STILL_APPLY: &str = "; the change may be made all the same";
+const MAY_STILL_APPLY: &str = "; the change may still be applied";
 /// The timeout for reading parked records while collecting diagnostics.
 const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an operator's request waits for a store before a known store error is reported instead.

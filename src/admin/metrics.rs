@@ -37,7 +37,10 @@ pub(super) enum Value {
     Gauges(&'static str, Vec<(String, u64)>),
     /// A label name and a short list of label values, each exported as a gauge of 1.
     Names(
-        #[cfg_attr(not(feature = "page"), expect(dead_code, reason = "a recorder gets no names"))]
+        #[cfg_attr(
+            not(feature = "page"),
+            expect(dead_code, reason = "label names are not passed to the metrics recorder")
+        )]
         &'static str,
         Vec<String>,
     ),
@@ -76,32 +79,32 @@ const METRICS: &[(&str, &str, Sampler)] = &[
     ("tellwire_possibly_lost_total", "Messages that broken links may have lost",
         |source| Counter(source.stats.possibly_lost)),
     ("tellwire_handshakes_refused_total", "Handshakes refused", |source| Counter(source.stats.handshakes_refused)),
-    ("tellwire_certificate_troubles", "What is wrong with the certificates of this node, or soon will be",
+    ("tellwire_certificate_troubles", "Current or imminent problems with this node's certificates",
         |source| Gauge(source.node.core().certificate_problems().len() as u64)),
-    ("tellwire_gossip_dropped_total", "Gossip without room", |source| Counter(source.stats.gossip_dropped)),
+    ("tellwire_gossip_dropped_total", "Membership messages dropped because a queue was full", |source| Counter(source.stats.gossip_dropped)),
     ("tellwire_round_trip_seconds", "Round trips to peers", |source| Histogram(source.stats.round_trips.clone())),
-    ("tellwire_ready", "1 if the node takes part", |source| Gauge(u64::from(is_ready(source.node)))),
+    ("tellwire_ready", "1 if the node is ready", |source| Gauge(u64::from(is_ready(source.node)))),
     ("tellwire_diagnostics", "Subjects with an active problem", |source| Gauges("code", source.diagnostics())),
     ("tellwire_members", "Members of the cluster", |source| Gauges("status", source.members())),
-    ("tellwire_unreachable_members", "Members that somebody cannot reach",
+    ("tellwire_unreachable_members", "Members that at least one member cannot reach",
         |source| Gauge(source.unreachable())),
     ("tellwire_associations", "Associations with peers", |source| Gauges("state", source.states())),
-    ("tellwire_queued_messages", "Messages that wait to be sent", |source| source.sum(|link| link.queued_frames)),
-    ("tellwire_queued_bytes", "Bytes that wait to be sent", |source| source.sum(queued_message_bytes)),
+    ("tellwire_queued_messages", "Messages queued for sending", |source| source.sum(|link| link.queued_frames)),
+    ("tellwire_queued_bytes", "Bytes queued for sending", |source| source.sum(queued_message_bytes)),
     ("tellwire_unanswered_asks_total", "Asks that ended without a reply",
         |source| Counters("reason", unanswered_by_reason(&source.stats.unanswered_asks))),
-    ("tellwire_silent_actors", "Actors that do not answer", |source| Names("actor", source.unresponsive_actors())),
-    ("tellwire_waiting_records", "Records of journals that wait for those who get them",
+    ("tellwire_silent_actors", "Actors that are not responding", |source| Names("actor", source.unresponsive_actors())),
+    ("tellwire_waiting_records", "Journal records not yet delivered to their consumers",
         |source| Gauges("by", journals::pending_records(source.node))),
     ("tellwire_entities", "Entities on this node", |source| source.by_kind(|kind| kind.here)),
     ("tellwire_entity_shards", "Shards of entities on this node", |source| source.by_kind(|kind| kind.shards)),
     ("tellwire_all_entity_shards", "Shards of entities on all nodes",
         |source| source.by_kind(|kind| kind.all_shards)),
-    ("tellwire_moving_entity_shards", "Shards of entities on their way to another node",
+    ("tellwire_moving_entity_shards", "Entity shards being handed off to another node",
         |source| source.by_kind(|kind| kind.moving)),
-    ("tellwire_waiting_entity_tells", "Tells that wait until the home of their entity can be reached",
+    ("tellwire_waiting_entity_tells", "Tells buffered until the owner of their entity is reachable",
         |source| source.by_kind(|kind| kind.waiting)),
-    ("tellwire_waiting_asks", "Asks that wait for a reply", |source| source.sum(|link| link.waiting_asks)),
+    ("tellwire_waiting_asks", "Asks waiting for a reply", |source| source.sum(|link| link.waiting_asks)),
 ];
 
 /// Returns the current metrics of a node, or `None` once the node has stopped.

@@ -54,7 +54,7 @@ pub use self::client::probe_system;
 pub use self::client::{Admin, AdminError, FindError, find_system};
 pub use self::compat::AdminErrorKind;
 #[doc(hidden)]
-#[expect(deprecated, reason = "the released paths of these functions")]
+#[expect(deprecated, reason = "re-exported at their released paths for compatibility")]
 pub use self::compat::{cause_of, lacks_entity_key, merge_alike, say_once};
 #[doc(hidden)]
 #[cfg(feature = "entities")]
@@ -152,7 +152,7 @@ impl AdminMailbox {
         let count = if target.is_some() { 2 } else { 1 };
         let permit = quota
             .try_acquire(caller, count)
-            .ok_or("too many questions wait already; ask again later");
+            .ok_or("too many pending admin requests; try again later");
         Ok(((target, request), permit?))
     }
 }
@@ -215,11 +215,11 @@ async fn wait_for_caller_gone(asker: &ReplyTo) {
 }
 
 /// The response to a `Leave` command that was overtaken by a shutdown.
-const LEAVING_BY_SHUTDOWN: &str =
-    "this node shuts down, and leaves with that; its log says how that ends";
+const LEAVING_BY_SHUTDOWN: &str = "this node is shutting down and leaves the cluster as part of the shutdown; see its log for \
+     the outcome";
 /// The error for a forwarded `Leave` command if the forwarding node shuts down first.
-const FORWARDER_SHUTTING_DOWN: &str = "the node that passed the order on shuts down, and does not see what comes of \
-    it: `tellwire members` at another one shows that";
+const FORWARDER_SHUTTING_DOWN: &str = "the node that forwarded the command is shutting down and cannot report the outcome; run \
+     `tellwire members` on another node to check";
 /// The maximum number of concurrent requests. The limit applies separately to immediate and
 /// long-running requests.
 const MAX_CONCURRENT_REQUESTS: usize = 1_024;

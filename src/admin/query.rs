@@ -31,7 +31,7 @@ impl QueryRequest {
         local_address: &Address,
     ) -> Result<(Option<Address>, Self), String> {
         if text.len() > MAX_QUERY_BYTES {
-            return Err(format!("a question of more than {MAX_QUERY_BYTES} bytes"));
+            return Err(format!("query exceeds the limit of {MAX_QUERY_BYTES} bytes"));
         }
         let request: Self = serde_json::from_str(text).map_err(|error| {
             format!("tellwire {VERSION} {}: {}", phrase::UNKNOWN_QUERY, describe_json_error(&error))
@@ -49,7 +49,7 @@ impl QueryRequest {
         match self.by.as_ref().filter(|_| self.question.is_command()) {
             Some(caller) => {
                 let caller: String = caller.chars().take(MAX_CALLER_CHARS).collect();
-                format!("{peer}, which says that it passes this on for {}", OneLine(&caller))
+                format!("{peer}, which claims to forward this for {}", OneLine(&caller))
             }
             None => peer,
         }
@@ -170,7 +170,7 @@ impl Cursor {
 
 /// Describes a JSON parse error by its position, without quoting any of the input.
 pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
-    let problem = if error.is_data() { "another type was expected" } else { "it is no whole JSON" };
+    let problem = if error.is_data() { "unexpected type" } else { "invalid or incomplete JSON" };
     format!("{problem} at column {}", error.column())
 }
 

@@ -63,17 +63,19 @@ impl StallDetector {
         let (now, state) = (now(), self.0.lock());
         let timeout = if state.has_asks { STALL_TIMEOUT_WITH_ASKS } else { STALL_TIMEOUT };
         let diagnostic = |path: &str, activity: &str, since: Instant| {
-            let detail =
-                format!("messages wait, and {activity} for {} s at least", (now - since).as_secs());
+            let detail = format!(
+                "messages are queued, and {activity} for at least {} s",
+                (now - since).as_secs()
+            );
             unresponsive(core.address(), path).caused_by(Code::ActorBusy).with_detail(detail)
         };
         let actors = state.actors.iter().filter(|(_, (_, since))| now >= *since + timeout);
         let actors = actors.map(|(path, (_, since))| {
-            diagnostic(path, "it has been busy with those that it took", *since)
+            diagnostic(path, "the actor has been busy with earlier messages", *since)
         });
         let entities = state.entities.iter().filter(|(.., since)| now >= *since + STALL_TIMEOUT);
         let entities = entities.map(|(path, key, since)| {
-            diagnostic(path, &format!("`{key}` has been busy with one"), *since)
+            diagnostic(path, &format!("`{key}` has been busy with one message"), *since)
         });
         actors.chain(entities).collect()
     }
@@ -89,7 +91,7 @@ pub(super) fn unresponsive_actors(node: &Node, stalls: &StallDetector) -> Vec<Di
         let actors = peer.asks.unresponsive().into_iter();
         let actors = actors.filter(|actor| !runs_elsewhere(node, &peer.address, &actor.path));
         actors.map(|actor| {
-            let detail = format!("asks of this node that have timed out: {}", actor.asks);
+            let detail = format!("timed-out asks from this node: {}", actor.asks);
             unresponsive(&peer.address, &actor.path).with_detail(detail)
         })
     });
@@ -169,7 +171,11 @@ mod tests {
 
         let first = ask();
         tokio::time::sleep(STALL_TIMEOUT_WITH_ASKS).await;
-        assert_eq!(reported(), [""; 0], "one message may take its time");
+        assert_eq!(
+            reported(),
+            [""; 0],
+            "a slow message with nothing queued behind it is not a stall"
+        );
         let second = ask();
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(reported(), [""; 0]);

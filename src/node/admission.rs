@@ -107,10 +107,10 @@ impl ConnectionSlots {
             (has_capacity.then(|| occupancy.insert_silent(host, &evicted)), oldest)
         };
         if let Some(silent) = victim {
-            self.warn("the one that was silent for longest gives way");
+            self.warn("evicting the connection that has been silent longest");
             silent.evicted.cancel();
         } else if sequence.is_none() {
-            self.warn("none of them is silent, so the next one is refused");
+            self.warn("refusing a new connection because all connections are busy");
         }
         Some(ConnectionSlot {
             slots: Arc::clone(self),
@@ -129,7 +129,7 @@ impl ConnectionSlots {
                 capacity,
                 limit,
                 held_back,
-                "as many connections as may be: {outcome}"
+                "connection limit reached: {outcome}"
             );
         }
     }
@@ -259,6 +259,6 @@ mod tests {
         assert!(first.evicted.is_cancelled() && !second.evicted.is_cancelled());
         drop((first, linked));
         let _third = slots.acquire("host").unwrap();
-        assert!(!second.evicted.is_cancelled(), "the seat of the first one is free");
+        assert!(!second.evicted.is_cancelled(), "the slot of the first connection is free");
     }
 }

@@ -241,7 +241,7 @@ mod tests {
         };
         assert_eq!(seconds(SECOND).await, 1_000_001);
         test.step_ahead(50 * SECOND);
-        assert_eq!(seconds(SECOND).await, 1_000_052, "that is set right");
+        assert_eq!(seconds(SECOND).await, 1_000_052, "a small step is adopted immediately");
         test.step_back(500_000 * SECOND);
         assert_eq!(seconds(SECOND).await, 1_000_053);
         test.step_ahead(500_000 * SECOND);
@@ -249,7 +249,7 @@ mod tests {
         test.step_ahead(1_000_000 * SECOND);
         assert_eq!(seconds(SECOND).await, 1_000_055);
         assert_eq!(seconds(59 * SECOND).await, 1_000_114);
-        assert_eq!(seconds(SECOND).await, 2_000_115, "it stays so");
+        assert_eq!(seconds(SECOND).await, 2_000_115, "a persistent step is adopted");
     }
 
     #[tokio::test(start_paused = true)]

@@ -79,7 +79,10 @@ pub(crate) enum Entropy {
     /// Randomness from the operating system.
     System,
     /// A generator with a fixed seed, for reproducible tests.
-    #[cfg_attr(not(feature = "testkit"), expect(dead_code, reason = "tests alone have seeds"))]
+    #[cfg_attr(
+        not(feature = "testkit"),
+        expect(dead_code, reason = "only tests use a seeded generator")
+    )]
     Seeded(Mutex<fastrand::Rng>),
 }
 

@@ -21,7 +21,7 @@ pub enum ResolveError {
         scheme: String,
     },
     /// The path belongs to another actor system. Nodes communicate only within their own system.
-    #[error("the path is in system `{theirs}`, this node in `{ours}`")]
+    #[error("the path belongs to system `{theirs}`, but this node belongs to `{ours}`")]
     OtherSystem {
         /// The name of this node's system.
         ours: String,
@@ -29,7 +29,7 @@ pub enum ResolveError {
         theirs: String,
     },
     /// This node has reached its maximum number of peers (`inbound.max_peers`).
-    #[error("this node knows {limit} peers or more, and takes no other (`inbound.max_peers`)")]
+    #[error("too many peers (limit {limit}, set by `inbound.max_peers`)")]
     TooManyPeers {
         /// The maximum number of peers.
         limit: usize,
@@ -51,13 +51,14 @@ pub enum TellError {
     ///
     /// Retry later, or use [`RemoteRef::send`](crate::RemoteRef::send) to wait for capacity.
     #[error(
-        "the outbox to the peer or the slow actor has no room, which the `outbox` settings bound; `send` waits \
-         for some"
+        "the peer's outbox or the queue for a slow actor is full (limits set by the `outbox` \
+         settings); use `send` to wait for capacity"
     )]
     Full,
     /// The encoded message exceeds the size limit of this node or of the peer. Do not retry.
     #[error(
-        "a message of {size} bytes is larger than {limit} (`inbound.max_message` of either node)"
+        "a message of {size} bytes exceeds the limit of {limit} (`inbound.max_message` of either \
+         node)"
     )]
     TooLarge {
         /// The size of the encoded message, in bytes.
@@ -81,7 +82,7 @@ pub enum TellError {
     /// message incorrectly.
     ///
     /// Retries fail until one of the nodes is restarted with a different build.
-    #[error("`{manifest}` has the schema {here:016x} here and {there:016x} at the peer")]
+    #[error("schema mismatch for `{manifest}`: {here:016x} on this node, {there:016x} on the peer")]
     SchemaMismatch {
         /// The manifest of the message.
         manifest: &'static str,
@@ -95,8 +96,8 @@ pub enum TellError {
     /// Enable a common format where the message type is registered, for example with
     /// `codecs = [Bincode, Json]`.
     #[error(
-        "the peer takes `{manifest}` as {}, not as {codec}: add that format to its `codecs` there, or \
-         one of theirs here",
+        "the peer accepts `{manifest}` as {}, not as {codec}: add that format to the type's \
+         `codecs` on the peer, or one of the peer's formats on this node",
         formats.join(", ")
     )]
     OtherFormats {
@@ -109,7 +110,7 @@ pub enum TellError {
     },
     /// The caller passed a text that is not a valid wire name.
     #[error(
-        "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
+        "invalid wire name `{}`; expected a format and a manifest, such as `json:shop.v1.AddItem`",
         crate::event::OneLine(wire_name)
     )]
     WireName {
@@ -118,7 +119,7 @@ pub enum TellError {
     },
     /// This program has reached the limit on distinct wire names for [untyped
     /// messages](crate::RemoteRef::tell_encoded).
-    #[error("{limit} names of messages without a type are in use, as many as may be")]
+    #[error("too many distinct wire names for untyped messages (limit {limit})")]
     TooManyNames {
         /// The maximum number of distinct wire names.
         limit: u16,
@@ -157,7 +158,7 @@ pub enum AskError {
     #[error(transparent)]
     Tell(#[from] TellError),
     /// Too many asks to the peer are pending (`outbox.max_asks`). Nothing was sent.
-    #[error("{limit} asks to the peer wait, as many as may (`outbox.max_asks`)")]
+    #[error("too many pending asks to this peer (limit {limit}, set by `outbox.max_asks`)")]
     TooManyAsks {
         /// The maximum number of pending asks per peer.
         limit: usize,
@@ -171,7 +172,7 @@ pub enum AskError {
     /// [`Reason::Panicked`], the actor may have processed the ask. The same applies to
     /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may refer to the reply. With any
     /// other reason, the ask was not processed.
-    #[error("the ask has failed: {}{}", .0, hint(*.0))]
+    #[error("the ask failed: {}{}", .0, hint(*.0))]
     Failed(Reason),
     /// The peer could not be reached in time. A queued message may still be delivered if the peer
     /// becomes reachable soon.
@@ -181,7 +182,7 @@ pub enum AskError {
         why: String,
     },
     /// The actor failed with the given error message. The actor may have done part of the work.
-    #[error("the actor has failed: {}", OneLine(.0))]
+    #[error("the actor failed: {}", OneLine(.0))]
     ActorFailed(String),
     /// The reply arrived, but this node could not decode it.
     #[error("the reply cannot be decoded: {0}")]
@@ -213,8 +214,10 @@ impl AskError {
 /// Returns a hint on where to find the underlying cause, for reasons that cannot carry the details.
 fn hint(reason: Reason) -> &'static str {
     match reason {
-        Reason::HandshakeRefused => " (the log says why, as does `NodeEvent::HandshakeRefused`)",
-        Reason::Unreachable => " (the log says why, or `explain`)",
+        Reason::HandshakeRefused => {
+            " (for the cause, see the log or `NodeEvent::HandshakeRefused`)"
+        }
+        Reason::Unreachable => " (for the cause, see the log or `explain`)",
         _ => "",
     }
 }
@@ -228,7 +231,7 @@ mod tests {
     #[test]
     fn reason_without_details_refers_to_log() {
         for reason in [Reason::HandshakeRefused, Reason::Unreachable] {
-            assert!(AskError::Failed(reason).to_string().contains("the log says why"), "{reason}");
+            assert!(AskError::Failed(reason).to_string().contains("see the log"), "{reason}");
         }
     }
 

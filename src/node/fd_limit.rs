@@ -12,7 +12,7 @@ use std::fs;
 /// run out before any connection is evicted.
 pub(crate) fn cap_to_fd_limit(limit: (usize, &'static str)) -> (usize, &'static str) {
     match soft_limit().map(|files| files.div_ceil(4)) {
-        Some(cap) if cap < limit.0 => (cap, "a quarter of the open files (`ulimit -n`)"),
+        Some(cap) if cap < limit.0 => (cap, "a quarter of the file descriptor limit (`ulimit -n`)"),
         _ => limit,
     }
 }

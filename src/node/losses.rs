@@ -54,7 +54,7 @@ impl Losses {
     /// corresponding asks with `Reason::TooLarge`.
     pub(crate) fn discard_large(&self, peer: &Peer) {
         let (limit, reason) = (peer.max_message(), Reason::TooLarge);
-        let detail = format!("the peer takes {limit} bytes (`inbound.max_message`)");
+        let detail = format!("the peer accepts at most {limit} bytes (`inbound.max_message`)");
         peer.outbox.set_max_message_size(limit, |undelivered| {
             self.discard_one(peer, undelivered, reason, &detail)
         });
@@ -63,7 +63,7 @@ impl Losses {
     /// Rewinds a large message whose link broke, so that the next link sends the message from the
     /// start. After too many broken links, the message becomes a dead letter.
     pub(crate) fn restart_large_message(&self, peer: &Peer) {
-        let detail = "it was begun on too many links that broke";
+        let detail = "too many links broke while the message was being sent";
         let reason = Reason::LinkLost;
         peer.outbox.rewind(|undelivered| self.discard_one(peer, undelivered, reason, detail));
     }
@@ -84,7 +84,7 @@ impl Losses {
             Undelivered::Tell { ask: None, .. } => {}
             Undelivered::Reply { ask, .. } => {
                 if peer.outbox.offer_failure(ask, reason).is_err() {
-                    tracing::trace!(peer = %peer.address, "no room to tell that a reply has ended");
+                    tracing::trace!(peer = %peer.address, "cannot notify the peer of a discarded reply: the outbox is full");
                 }
             }
         }
@@ -107,7 +107,11 @@ impl Losses {
             let mut letter = DeadLetter::new(reason);
             letter.target = target.parse().and_then(|path: ActorPath| path.at(&peer.address)).ok();
             if target.is_empty() && manifest.is_empty() {
-                letter.detail = Some("for other paths or types: the peer has each".into());
+                letter.detail = Some(
+                    "sent to other paths or with other types; see the peer's dead letters for \
+                     details"
+                        .into(),
+                );
             } else {
                 letter.manifest = Some(manifest);
             }

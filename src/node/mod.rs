@@ -139,7 +139,7 @@ struct NodeInner {
 }
 
 /// A builder that collects the message types and mailboxes for a path.
-#[must_use = "nothing is registered before `register`"]
+#[must_use = "nothing is registered until `register` is called"]
 pub struct Registration {
     core: Arc<Core>,
     path: Result<ActorPath, RegisterError>,
@@ -159,7 +159,7 @@ pub enum GossipError {
     #[error("the control lane to the peer is full")]
     Full,
     /// The PDU is larger than `limit` bytes.
-    #[error("gossip of {size} bytes is larger than {limit}")]
+    #[error("gossip message of {size} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
         /// The size of the PDU in bytes.
         size: usize,
@@ -167,7 +167,7 @@ pub enum GossipError {
         limit: usize,
     },
     /// The destination is this node's own address.
-    #[error("gossip to this node itself")]
+    #[error("cannot send gossip to this node's own address")]
     Own,
 }
 

@@ -113,7 +113,7 @@ impl RemoteRef {
     }
 
     #[cfg(not(feature = "entities"))]
-    #[expect(clippy::unused_self, reason = "the feature has a key in there")]
+    #[expect(clippy::unused_self, reason = "uses `self` when the `entities` feature is enabled")]
     fn key(&self) -> Option<&str> {
         None
     }
@@ -315,7 +315,7 @@ impl RemoteRef {
 
     fn unreached_error(&self) -> AskError {
         let reason = self.peer.view().last_error_message();
-        AskError::Unreached { why: reason.unwrap_or_else(|| "there is no answer yet".to_owned()) }
+        AskError::Unreached { why: reason.unwrap_or_else(|| "no response yet".to_owned()) }
     }
 
     /// Forwards an incoming ask without waiting. The reply returns through this node.

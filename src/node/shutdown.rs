@@ -65,9 +65,9 @@ impl Termination for ShutdownReport {
 impl fmt::Display for ShutdownReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_whole() {
-            return f.write_str("the node has ended; nothing was left undone");
+            return f.write_str("node shut down cleanly");
         }
-        f.write_str("the node has ended")?;
+        f.write_str("node shut down")?;
         if self.unhandled > 0 {
             write!(f, "; messages that actors did not handle: {}", self.unhandled)?;
         }
@@ -79,12 +79,12 @@ impl fmt::Display for ShutdownReport {
             )?;
         }
         if !self.in_time {
-            f.write_str(
-                "; it did not end in order before the deadline, or could not hand all over",
-            )?;
+            f.write_str("; the shutdown or a handoff did not complete before the deadline")?;
         }
         if !self.has_left {
-            f.write_str("; its cluster may not know that it has left, and find it unreachable")?;
+            f.write_str(
+                "; the cluster may not know that the node has left, and may mark it unreachable",
+            )?;
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ pub(crate) fn begin(core: &Arc<Core>, has_left: bool) {
     // itself.
     core.tasks.spawn_detached(async move {
         let report = shutdown.run(&shared, has_left).await;
-        tracing::info!(?report, "the node has shut down");
+        tracing::info!(?report, "node shut down");
     });
 }
 
@@ -245,7 +245,8 @@ impl Shutdown {
         if !actors_stopped {
             tracing::warn!(
                 actors = core.tasks.actors.len(),
-                "actors do not end: they block their threads, or wait for a store"
+                "actors did not stop in time; they are blocking their threads or waiting for a \
+                 store"
             );
         }
         core.peers.local().outbox.close();

@@ -59,7 +59,7 @@ impl Node {
         // Biased, because a node that has already stopped needs no shutdown.
         tokio::select! { biased;
             report = shutdown::wait_for_report(self.core()) => return report,
-            () = signals.next() => tracing::info!("told to end"),
+            () = signals.next() => tracing::info!("termination signal received; shutting down"),
         }
         let exit_margin = (deadline / 10).min(Duration::from_secs(1));
         // Biased, so that a completed shutdown takes precedence over a second signal.
@@ -107,14 +107,15 @@ impl ExitWatchdog {
         let watchdog = WatchdogThread { signals: Signals::new(), deadline, returned, runtime };
         let builder = thread::Builder::new().name("tellwire-end".to_owned());
         if let Err(error) = builder.spawn(move || watchdog.run()) {
-            tracing::warn!(%error, "threads that block may keep this process from ending");
+            tracing::warn!(%error, "failed to start the exit watchdog; blocked threads may prevent the process from \
+                 exiting");
         }
         Self(done)
     }
 
     fn notify_returned(self, report: &ShutdownReport) {
         if self.0.send(report.is_whole()).is_err() {
-            tracing::trace!("no guard could be started");
+            tracing::trace!("exit watchdog is not running");
         }
     }
 }
@@ -127,12 +128,16 @@ impl WatchdogThread {
         let runtime = Builder::new_current_thread().enable_all().build();
         let code = match runtime {
             Ok(runtime) => runtime.block_on(self.exit_code()),
-            Err(error) => return tracing::warn!(%error, "blocked threads may outlive the deadline"),
+            Err(error) => {
+                return tracing::warn!(%error, "failed to start the exit watchdog's runtime; blocked threads may outlive the \
+                 deadline");
+            }
         };
         let Some(code) = code else { return };
         // Log from another thread, because the logger may be the blocked component.
-        let log_exit =
-            || log_or_eprint("the process has to end, whatever its threads still do", false);
+        let log_exit = || {
+            log_or_eprint("forcing the process to exit although threads are still running", false)
+        };
         drop(thread::Builder::new().spawn(log_exit));
         thread::sleep(EXIT_GRACE);
         std::process::exit(code)
@@ -172,7 +177,7 @@ impl Signals {
     fn new() -> Self {
         let sources = Sources::new();
         if let Err(error) = &sources {
-            tracing::error!(%error, "signals do not reach this process");
+            tracing::error!(%error, "failed to install signal handlers");
         }
         Self(sources.ok())
     }
@@ -256,5 +261,5 @@ const MIN_DEADLINE: Duration = Duration::from_secs(1);
 /// last line.
 const EXIT_GRACE: Duration = Duration::from_millis(100);
 /// The message that replaces the report after a second signal.
-const SECOND_SIGNAL_MESSAGE: &str = "a second signal ends the node at once: what its actors and links still have \
-    is lost and not counted, and its cluster may find it unreachable";
+const SECOND_SIGNAL_MESSAGE: &str = "second signal received; stopping the node immediately: messages queued in its actors and \
+     links are lost and not counted, and its cluster may mark it unreachable";

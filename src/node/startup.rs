@@ -64,7 +64,8 @@ fn log_plaintext_endpoints(core: &Core) {
         return;
     }
     for endpoint in endpoints_with(Privacy::Plaintext) {
-        tracing::info!(%endpoint, "in the clear, without certificates: who reaches it may do what a member may");
+        tracing::info!(%endpoint, "listening without encryption or certificates; anyone who can reach this endpoint has \
+             the privileges of a member");
     }
 }
 

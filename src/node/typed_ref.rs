@@ -39,8 +39,8 @@ use crate::path::ActorPath;
 /// # Ok(()) }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` takes no messages `{M}`",
-    note = "say `impl Takes<{M}> for {Self}` if it does"
+    message = "`{Self}` does not accept messages of type `{M}`",
+    note = "add `impl Takes<{M}> for {Self}` if the actor handles this message"
 )]
 pub trait Takes<M: RemoteMessage> {
     /// The reply to an ask. Use `()` for a message that is only sent as a tell.

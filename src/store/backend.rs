@@ -51,7 +51,7 @@ pub(crate) trait Backend:
     /// Returns the random ID that was chosen when the store was created. Cached.
     fn id(&self) -> u128;
     /// Returns the status of the most recent write. Cached.
-    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "for the operator"))]
+    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "only used by the admin service"))]
     fn health(&self) -> &Health;
     /// Creates an error that names this store.
     fn store_error(&self, reason: &str) -> StoreError;
@@ -64,7 +64,7 @@ pub(crate) trait Backend:
     }
 
     /// Returns the tables of a store in a file or in memory.
-    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
     fn local(&self) -> Option<&RedbBackend> {
         None
     }
@@ -211,14 +211,14 @@ pub(crate) trait SyncStorage {
 #[async_trait]
 pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the stored state of an entity, if any.
-    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
     async fn entity(
         &self,
         kind: Arc<str>,
         key: Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError>;
     /// Lists entity keys as `Store::keys` does.
-    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
     async fn keys(
         &self,
         kind: Arc<str>,

@@ -106,20 +106,21 @@ impl Store {
             #[cfg(feature = "testkit")]
             timeout(PROBE_TIMEOUT, self.cross_simulated_link())
                 .await
-                .map_err(|_| backend.store_error("the simulated connection is cut"))??;
+                .map_err(|_| backend.store_error("the simulated connection is down"))??;
             return backend.health().error().map_or(Ok(()), Err);
         };
         let read = shared.entity("".into(), "".into());
         let probe = async { tokio::try_join!(read, self.write(vec![WriteOp::Probe])) };
         let Ok(result) = timeout(PROBE_TIMEOUT, probe).await else {
-            let timed_out = || backend.store_error(&format!("no answer within {PROBE_TIMEOUT:?}"));
+            let timed_out =
+                || backend.store_error(&format!("no response within {PROBE_TIMEOUT:?}"));
             return Err(backend.health().error().unwrap_or_else(timed_out));
         };
         match result? {
             (_, Outcome::Written(0)) => Ok(()),
             _ => Err(backend.store_error(
-                "the user needs `GRANT SELECT, INSERT, UPDATE, DELETE ON tellwire.entities, \
-                 tellwire.shards`",
+                "missing privileges; the database user needs `GRANT SELECT, INSERT, UPDATE, \
+                 DELETE ON tellwire.entities, tellwire.shards`",
             )),
         }
     }

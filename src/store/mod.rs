@@ -12,7 +12,7 @@ mod backend;
 mod blocking;
 mod clock;
 mod delta;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
 mod entities;
 mod health;
 mod journals;
@@ -89,13 +89,13 @@ struct Inner {
 pub enum StoreError {
     /// The file is already open, in this process or in another process. Within a process, clone the
     /// [`Store`] instead of opening the file again.
-    #[error("{} is open already, in this process or another one", path.display())]
+    #[error("{} is already open in this or another process", path.display())]
     InUse {
         /// The path of the file.
         path: PathBuf,
     },
     /// The store was written by a newer version of this library.
-    #[error("{} has the format {version}, which only later versions know", path.display())]
+    #[error("{} has format version {version}, which requires a newer version of tellwire", path.display())]
     Newer {
         /// The path of the file, or the name of the database.
         path: PathBuf,
@@ -103,7 +103,7 @@ pub enum StoreError {
         version: u32,
     },
     /// The file is not a store, or the store is truncated or corrupt.
-    #[error("{} is no store, or is damaged: {why}", path.display())]
+    #[error("{} is corrupt or is not a store: {why}", path.display())]
     Damaged {
         /// The path of the file, or the name of the database.
         path: PathBuf,
@@ -111,7 +111,7 @@ pub enum StoreError {
         why: String,
     },
     /// The disk is full.
-    #[error("there is no room for {} on its disk", path.display())]
+    #[error("no space left on the disk for {}", path.display())]
     Full {
         /// The path of the file.
         path: PathBuf,
@@ -126,7 +126,7 @@ pub enum StoreError {
     },
     /// The database is unreachable or rejected the request. A write that fails with this error may
     /// still have been committed.
-    #[error("the store {store}: {why}")]
+    #[error("store {store}: {why}")]
     Away {
         /// The name of the database.
         store: String,
@@ -135,7 +135,10 @@ pub enum StoreError {
     },
     /// A conditional write was refused, because the next record would not have had the expected
     /// number. Nothing was written.
-    #[error("the last record is {highest}, so the next one has another number")]
+    #[error(
+        "conditional write refused: the next record would not have the expected number (the last \
+         record is {highest})"
+    )]
     Refused {
         /// The number of the last record.
         highest: u64,
@@ -160,7 +163,7 @@ impl Store {
             .any(|scheme| path.to_string_lossy().starts_with(scheme))
         {
             // Omit the rest of the URL, which may contain a password.
-            let reason = "that is no file: `Store::connect` opens a database".to_owned();
+            let reason = "expected a file path; use `Store::connect` to open a database".to_owned();
             return Err(StoreError::File { path: "postgres://…".into(), why: reason });
         }
         Ok(Self::new(RedbBackend::open(path)?))
@@ -207,7 +210,7 @@ impl Store {
         });
         let failed = |reason: &str| StoreError::File { path: to.clone(), why: reason.to_owned() };
         let copied = copied.await.map_err(|error| failed(&error.to_string()))?;
-        copied.unwrap_or_else(|| Err(failed("the thread that writes it has ended")))
+        copied.unwrap_or_else(|| Err(failed("the backup thread terminated unexpectedly")))
     }
 
     /// Returns the leases shared by all nodes that use the same database, for use with
@@ -245,7 +248,7 @@ impl Store {
             // Sending fails only if the writer has ended, which `written` also reports.
             drop(writes.send(write).await);
         }
-        let writer_stopped = || self.0.backend.store_error("the thread that writes has ended");
+        let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
         let outcome = recv_from_thread(written).await.unwrap_or_else(|| Err(writer_stopped()))?;
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
@@ -329,8 +332,11 @@ impl Leases {
             return Ok(simulation.link.leases());
         }
         let shared = self.0.backend().shared();
-        let unsupported =
-            || LeaseError::new("a store in a file has no leases: only one process uses it");
+        let unsupported = || {
+            LeaseError::new(
+                "a file store does not support leases, because only one process can use it",
+            )
+        };
         Ok(shared.ok_or_else(unsupported)?.leases())
     }
 }
@@ -394,7 +400,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         self.writes = None;
         if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
-            tracing::error!(store = %self.backend, "the thread that writes has panicked");
+            tracing::error!(store = %self.backend, "store writer thread panicked");
         }
     }
 }

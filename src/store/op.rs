@@ -22,7 +22,10 @@ pub(crate) struct Write {
 /// A single operation within a write.
 #[cfg_attr(
     not(all(feature = "entities", feature = "postgres")),
-    allow(dead_code, reason = "only entities have states, and only a shared store compares times")
+    allow(
+        dead_code,
+        reason = "entity states need the `entities` feature, and only a shared store compares times"
+    )
 )]
 pub(crate) enum WriteOp {
     /// Appends a message. The [format](crate::format) is given as two parts, split at its first
@@ -54,7 +57,10 @@ pub(crate) enum WriteOp {
         /// store gaps.
         gaps: Gaps,
         is_first: bool,
-        #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
+        #[cfg_attr(
+            not(feature = "postgres"),
+            expect(dead_code, reason = "only a shared store can lose commits in a failover")
+        )]
         previous_committed: u64,
     },
     /// Evicts the [positions](super::position) of actors that exceed their size limit.

@@ -106,8 +106,9 @@ pub(super) fn warn_evicted(count: u64) {
     if count > 0 {
         tracing::warn!(
             count,
-            "an actor here has followed more journals than its store keeps positions for, so those \
-             with the oldest records are forgotten; `only_from` says who may send it records"
+            "evicted the positions with the oldest records because a local actor has followed \
+             more journals than the store keeps positions for; use `only_from` to restrict who \
+             may send records to the actor"
         );
     }
 }

@@ -42,7 +42,7 @@ impl Store {
         match &self.0.simulation {
             Some(simulation) if !simulation.link.transmit().await => Err(StoreError::Away {
                 store: "in a simulated database".to_owned(),
-                why: "the connection is cut".to_owned(),
+                why: "the connection was lost".to_owned(),
             }),
             _ => Ok(()),
         }

@@ -69,12 +69,16 @@ pub fn conforms(strategy: &dyn DowningStrategy, roles: &[&str], gaps: &[Gap]) {
     let roles = roles.iter().map(ToString::to_string).collect();
     let candidate = Candidate { strategy, roles, nodes: (0..MAX_MEMBERS).map(node).collect() };
     let verify = |gap, result: Result<(), String>| match (gaps.contains(&gap), result) {
-        (false, Err(violation)) => panic!("{strategy:?}: {violation}; is it a gap, {gap:?}?"),
-        (true, Ok(())) => panic!("{strategy:?}: {gap:?} is no gap: every check was passed"),
+        (false, Err(violation)) => panic!(
+            "{strategy:?}: {violation}; if this is a known limitation, declare the gap {gap:?}"
+        ),
+        (true, Ok(())) => {
+            panic!("{strategy:?}: {gap:?} is declared as a gap, but every check passed")
+        }
         (false, Ok(())) | (true, Err(_)) => {}
     };
     let identity = strategy.identity();
-    assert!(!identity.is_empty(), "{strategy:?} has no identity");
+    assert!(!identity.is_empty(), "{strategy:?} has an empty identity");
     candidate.check_inconsistent_views();
     candidate.check_pure();
     verify(Gap::BothSides, candidate.check_partitions());
@@ -117,7 +121,9 @@ impl Candidate<'_> {
     /// the view.
     fn decide(&self, view: &View) -> Decision {
         let result = catch_unwind(AssertUnwindSafe(|| self.strategy.decide(view)));
-        result.unwrap_or_else(|_| panic!("{:?} panicked at {}", self.strategy, describe(view)))
+        result.unwrap_or_else(|_| {
+            panic!("{:?} panicked on the view {}", self.strategy, describe(view))
+        })
     }
 
     fn check_inconsistent_views(&self) {
@@ -135,7 +141,7 @@ impl Candidate<'_> {
             let (strategy, view) = (self.strategy, describe(view));
             assert_eq!(
                 [first; 2], repeated,
-                "{strategy:?} is not pure: it changes its mind on {view}"
+                "{strategy:?} is not pure: repeated calls return different decisions for {view}"
             );
         }
     }
@@ -181,7 +187,7 @@ impl Candidate<'_> {
         match self.surviving_decision(other, there) {
             None => Ok(()),
             Some((other, other_decision)) => Err(format!(
-                "both sides go on: {decision:?} on {}, and {other_decision:?} on {}",
+                "both sides survive: {decision:?} on {}, and {other_decision:?} on {}",
                 describe(&view),
                 describe(&other)
             )),
@@ -242,7 +248,10 @@ impl Candidate<'_> {
             None => Ok(()),
             Some((from, to)) => {
                 let views: Vec<_> = views.iter().map(describe).collect();
-                Err(format!("{from} stays and cannot reach {to}: {}", views.join("; ")))
+                Err(format!(
+                    "member {from} remains in the cluster but cannot reach member {to}: {}",
+                    views.join("; ")
+                ))
             }
         }
     }

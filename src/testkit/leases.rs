@@ -64,7 +64,7 @@ impl Leases {
 
     fn table(&self) -> Result<MutexGuard<'_, Table>, LeaseError> {
         match self.is_unavailable.load(Ordering::Relaxed) {
-            true => Err(LeaseError::new("the leases of the test are away")),
+            true => Err(LeaseError::new("the test lease store is unavailable (simulated outage)")),
             false => Ok(self.table.lock()),
         }
     }

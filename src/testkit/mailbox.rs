@@ -72,7 +72,11 @@ fn delivers_once_and_in_order<M: PartialEq + Debug + 'static>(
         accept(&subject, message(number));
     }
     for number in 0..8 {
-        assert_eq!(subject.take(), Some(message(number)), "in the order of delivery");
+        assert_eq!(
+            subject.take(),
+            Some(message(number)),
+            "messages must be received in delivery order"
+        );
     }
     assert_eq!(subject.take(), None, "once");
 }
@@ -82,13 +86,13 @@ fn full_mailbox_returns_message_and_recovers<M: PartialEq + Debug + 'static>(
     message: impl Fn(u32) -> M,
 ) {
     let (capacity, refused) = fill(&subject, &message);
-    assert_eq!(refused, message(capacity), "it is the message that did not fit");
+    assert_eq!(refused, message(capacity), "a full mailbox must return the refused message");
     assert_eq!(subject.take(), Some(message(0)));
     accept(&subject, message(capacity));
     for number in 1..=capacity {
         assert_eq!(subject.take(), Some(message(number)));
     }
-    assert_eq!(subject.take(), None, "what was refused was not kept as well");
+    assert_eq!(subject.take(), None, "a refused message must not also be enqueued");
 }
 
 fn batch_matches_individual_deliveries<M: PartialEq + Debug + 'static>(
@@ -113,12 +117,18 @@ fn batch_overflow_is_returned<M: PartialEq + Debug + 'static>(
     let mut batch = batch(capacity..capacity + 4, &message);
     let mut refused = Vec::new();
     subject.mailbox().try_deliver_batch(&mut batch, &mut refused);
-    assert!(batch.is_empty(), "a batch is used up, and what is refused is in the other list");
+    assert!(
+        batch.is_empty(),
+        "the batch must be drained, with refused messages moved to `refused`"
+    );
     let refused: Vec<M> = refused.into_iter().map(expect_full).collect();
     let taken: Vec<M> = std::iter::from_fn(|| subject.take()).skip(capacity as usize - 1).collect();
     let expected: Vec<M> = (capacity..capacity + 4).map(&message).collect();
     let actual: Vec<M> = taken.into_iter().chain(refused).collect();
-    assert_eq!(actual, expected, "what fits is taken from the front, the rest is given back");
+    assert_eq!(
+        actual, expected,
+        "the mailbox must accept messages from the front of the batch and return the rest"
+    );
 }
 
 fn closed_mailbox_always_reports_gone<M: PartialEq + Debug + 'static>(
@@ -130,7 +140,7 @@ fn closed_mailbox_always_reports_gone<M: PartialEq + Debug + 'static>(
     for number in 1..4 {
         match subject.mailbox().try_deliver(delivery(message(number))) {
             Err(Refused::Gone(returned)) => assert_eq!(returned.message, message(number)),
-            other => panic!("a closed mailbox gave {other:?}"),
+            other => panic!("expected `Refused::Gone` from a closed mailbox, got {other:?}"),
         }
     }
 }
@@ -140,23 +150,23 @@ fn closed_mailbox_always_reports_gone<M: PartialEq + Debug + 'static>(
 fn fill<M: Debug + 'static>(subject: &impl Subject<M>, message: impl Fn(u32) -> M) -> (u32, M) {
     for number in 0..=MAX_CAPACITY {
         if let Err(refused) = subject.mailbox().try_deliver(delivery(message(number))) {
-            assert!(number > 0, "an empty mailbox refused");
+            assert!(number > 0, "an empty mailbox refused a message");
             return (number, expect_full(refused));
         }
     }
-    panic!("nothing bounds the mailbox");
+    panic!("the mailbox is unbounded");
 }
 
 fn accept<M: Debug + 'static>(subject: &impl Subject<M>, message: M) {
     if let Err(refused) = subject.mailbox().try_deliver(delivery(message)) {
-        panic!("a mailbox with room gave {refused:?}");
+        panic!("a mailbox with free capacity refused a message: {refused:?}");
     }
 }
 
 fn expect_full<M: Debug + 'static>(refused: Refused<M>) -> M {
     match refused {
         Refused::Full(returned) | Refused::Overflow(returned) => returned.message,
-        Refused::Gone(returned) => panic!("a full mailbox said that it is gone: {returned:?}"),
+        Refused::Gone(returned) => panic!("a full mailbox returned `Refused::Gone`: {returned:?}"),
     }
 }
 

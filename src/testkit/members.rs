@@ -91,7 +91,7 @@ impl Members {
     /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn all_up(&mut self, count: usize) -> impl Future<Output = ()> {
-        let description = format!("all see the same {count} members Up and reachable");
+        let description = format!("all nodes see the same {count} members as Up and reachable");
         self.expect(description, None, move |states| {
             let (mut sets, mut ids) = (BTreeSet::new(), BTreeSet::new());
             for state in states {
@@ -145,7 +145,7 @@ impl Members {
     /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn leader_is(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (description, leader) = (format!("{node} leads"), node.clone());
+        let (description, leader) = (format!("{node} is the leader"), node.clone());
         let is_leader = move |state: &ClusterState| state.leader() == Some(&leader);
         self.expect(description, None, move |states| states.iter().all(&is_leader))
     }
@@ -184,7 +184,7 @@ impl Members {
                 Ok(Err(reason)) => format!("{reason}, after {:?}", start.elapsed()),
                 // The state may have changed without an event.
                 Err(_) if predicate(&self.states(subject)) => return,
-                Err(_) => format!("not within {:?}", self.limit),
+                Err(_) => format!("timed out after {:?}", self.limit),
             };
             panic!("{caller}: expected: {description}; {reason}\n{}", self.describe_views().await);
         }
@@ -200,11 +200,11 @@ impl Members {
                 watch.catch_up(&mut self.known);
             }
             if subject.is_some_and(|node| !self.known.contains(node)) {
-                return Err("it was never a member in the eyes of those that are watched");
+                return Err("no watched node has ever seen the node as a member");
             }
             let states = self.states(subject);
             if states.is_empty() {
-                return Err("nobody is left to be asked");
+                return Err("no watched node is left");
             }
             if predicate(&states) {
                 return Ok(());
@@ -288,7 +288,7 @@ impl WatchedNode {
                 writeln!(text, "  because\n    {lines}").ok();
             }
             Ok(Err(_)) => text.push_str("  and has stopped\n"),
-            Err(_) => text.push_str("  and does not say why\n"),
+            Err(_) => text.push_str("  and timed out explaining its view\n"),
         }
     }
 }

@@ -189,7 +189,7 @@ pub struct RecordedTell {
 /// The error returned when fewer tells arrived than expected. The tells that did arrive remain
 /// recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{recorded} tells came in within {deadline:?}, not {wanted}")]
+#[error("expected {wanted} tells within {deadline:?}, but received {recorded}")]
 pub struct TooFew {
     /// The expected number of tells.
     pub wanted: usize,

@@ -70,8 +70,16 @@ mod tests {
         let rate = NonZeroU64::new(1_000);
         assert_eq!(pacer.due(100, ms(50), rate), now + ms(150));
         assert_eq!(pacer.due(100, ms(20), rate), now + ms(220));
-        assert_eq!(pacer.due(0, ms(0), None), now + ms(220), "not before what was sent earlier");
+        assert_eq!(
+            pacer.due(0, ms(0), None),
+            now + ms(220),
+            "bytes must not overtake earlier bytes"
+        );
         tokio::time::advance(ms(300)).await;
-        assert_eq!(pacer.due(100, ms(0), rate), now + ms(400), "an idle line saves nothing up");
+        assert_eq!(
+            pacer.due(100, ms(0), rate),
+            now + ms(400),
+            "an idle link must not accumulate bandwidth"
+        );
     }
 }

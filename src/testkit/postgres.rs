@@ -222,8 +222,10 @@ fn find_bin_dir() -> io::Result<Option<PathBuf>> {
     };
     if let Some(dir) = env::var_os(BIN_DIR_VAR).map(PathBuf::from) {
         let missing = || {
-            let message =
-                format!("{BIN_DIR_VAR}: {} lacks postgres, initdb or psql", dir.display());
+            let message = format!(
+                "{BIN_DIR_VAR}: {} does not contain postgres, initdb or psql",
+                dir.display()
+            );
             io::Error::new(io::ErrorKind::NotFound, message)
         };
         return if has_programs(&dir) { Ok(Some(dir)) } else { Err(missing()) };

@@ -83,7 +83,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
             match tokio::time::timeout(limit, self.inbox.recv()).await {
                 Ok(Some(delivery)) => delivery,
                 Ok(None) => panic!("{caller}: the node of {} has stopped", self.path),
-                Err(_) => panic!("{caller}: {} got nothing within {limit:?}", self.path),
+                Err(_) => panic!("{caller}: {} received no message within {limit:?}", self.path),
             }
         }
     }
@@ -118,10 +118,13 @@ impl<M: RemoteMessage + Debug> Probe<M> {
             match tokio::time::timeout(limit, self.inbox.recv()).await {
                 Ok(Some(delivery)) if delivery.message == *expected => delivery.envelope,
                 Ok(Some(Delivery { message, .. })) => {
-                    panic!("{caller}: {} got {message:?} and not {expected:?}", self.path)
+                    panic!(
+                        "{caller}: {} received {message:?}, but expected {expected:?}",
+                        self.path
+                    )
                 }
                 Ok(None) => panic!("{caller}: the node of {} has stopped", self.path),
-                Err(_) => panic!("{caller}: {expected:?} did not come within {limit:?}"),
+                Err(_) => panic!("{caller}: {expected:?} did not arrive within {limit:?}"),
             }
         }
     }
@@ -138,7 +141,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
             match tokio::time::timeout_at(deadline, self.inbox.recv()).await {
                 Err(_) => {}
                 Ok(Some(Delivery { message, .. })) => {
-                    panic!("{caller}: {} got {message:?} and should get nothing", self.path)
+                    panic!("{caller}: {} received {message:?}, but expected no message", self.path)
                 }
                 // A stopped node delivers no more messages, but the caller expects the full time to
                 // elapse.
@@ -181,7 +184,7 @@ pub fn eventually(
             }
         };
         if tokio::time::timeout(limit, polling).await.is_err() {
-            panic!("{caller}: it is not so within {limit:?} that {description}");
+            panic!("{caller}: condition not met within {limit:?}: {description}");
         }
     }
 }
@@ -237,11 +240,12 @@ impl DeadLetters {
                 Ok(Some(Observed::Item(letter))) if letter.reason == reason => letter,
                 Ok(other) => {
                     let found = describe(other);
-                    panic!("{caller}: a dead letter for {reason} was expected, but {found}")
+                    panic!("{caller}: expected a dead letter with reason `{reason}`, but {found}")
                 }
-                Err(_) => {
-                    panic!("{caller}: no dead letter for {reason} within {DEFAULT_TIMEOUT:?}")
-                }
+                Err(_) => panic!(
+                    "{caller}: no dead letter with reason `{reason}` arrived within \
+                     {DEFAULT_TIMEOUT:?}"
+                ),
             }
         }
     }
@@ -258,7 +262,7 @@ impl DeadLetters {
             match tokio::time::timeout_at(deadline, self.letters.next()).await {
                 Err(_) => {}
                 Ok(found @ Some(_)) => {
-                    panic!("{caller}: no dead letter was expected, but {}", describe(found))
+                    panic!("{caller}: expected no dead letter, but {}", describe(found))
                 }
                 Ok(None) => tokio::time::sleep_until(deadline).await,
             }
@@ -271,9 +275,11 @@ fn describe(found: Option<Observed<DeadLetter>>) -> String {
         Some(Observed::Item(letter)) => {
             let target = letter.target.map(|target| format!(" to {target}")).unwrap_or_default();
             let detail = letter.detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
-            format!("one{target} came for {}{detail}", letter.reason)
+            format!("a dead letter{target} arrived with reason `{}`{detail}", letter.reason)
         }
-        Some(Observed::Missed(count)) => format!("{count} were missed because nobody read them"),
+        Some(Observed::Missed(count)) => {
+            format!("{count} dead letters were missed because the test read too slowly")
+        }
         None => "the node has stopped".to_owned(),
     }
 }

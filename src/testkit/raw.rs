@@ -112,7 +112,7 @@ impl RawPeer {
                     expect_valid(encode_control(&pdu, &mut echo));
                     return self.send(&echo).await;
                 }
-                ControlPdu::Refuse(refusal) => panic!("the node refuses the handshake: {refusal}"),
+                ControlPdu::Refuse(refusal) => panic!("the node refused the handshake: {refusal}"),
                 ControlPdu::Ping { nonce, .. } => self.send_pong(nonce).await,
                 _ => {}
             }
@@ -141,9 +141,10 @@ impl RawPeer {
     /// # Panics
     /// Panics if the write fails or times out.
     pub async fn send(&mut self, bytes: &[u8]) {
-        let written = with_timeout("the node to take bytes", self.writer.write_all(bytes)).await;
+        let written =
+            with_timeout("the node to accept the write", self.writer.write_all(bytes)).await;
         if let Err(error) = written {
-            panic!("the node does not take what is sent: {error}");
+            panic!("failed to write to the node: {error}");
         }
     }
 
@@ -189,7 +190,7 @@ impl RawPeer {
     pub async fn expect_frame(&mut self, kind: FrameKind) -> Vec<u8> {
         // Use a single timeout for all frames, because pings would keep resetting a per-frame
         // timeout.
-        with_timeout(&format!("a frame of {kind:?}"), self.find_frame(kind)).await
+        with_timeout(&format!("a frame of kind {kind:?}"), self.find_frame(kind)).await
     }
 
     /// Reads until a tell arrives, in the same way as [`expect_frame`](Self::expect_frame).
@@ -214,19 +215,19 @@ impl RawPeer {
     /// Panics if the node keeps the link open.
     pub async fn expect_end(&mut self) {
         let drain = async { while self.read_frame().await.is_some() {} };
-        with_timeout("the node to end the link", drain).await;
+        with_timeout("the node to close the link", drain).await;
     }
 
     async fn find_frame(&mut self, kind: FrameKind) -> Vec<u8> {
         loop {
             let Some((found, body)) = self.read_frame().await else {
-                panic!("the link ended where a frame of {kind:?} was due");
+                panic!("the link closed while waiting for a frame of kind {kind:?}");
             };
             self.handle_frame(found, &body).await;
             match found {
                 found if found == kind => return body,
                 FrameKind::CONTROL | FrameKind::DEFINE => {}
-                other => panic!("a frame of {kind:?} was due, not of {other:?}: {body:x?}"),
+                other => panic!("expected a frame of kind {kind:?}, got {other:?}: {body:x?}"),
             }
         }
     }
@@ -234,7 +235,7 @@ impl RawPeer {
     async fn expect_control(&mut self) -> ControlPdu {
         loop {
             let Some((kind, body)) = self.next_frame().await else {
-                panic!("the link ended during the handshake");
+                panic!("the link closed during the handshake");
             };
             if kind == FrameKind::CONTROL {
                 return expect_valid(decode_pdu(&body));
@@ -276,14 +277,14 @@ impl RawPeer {
 fn expect_valid<T, E: fmt::Display>(result: Result<T, E>) -> T {
     match result {
         Ok(value) => value,
-        Err(error) => panic!("the script or the node breaks the format: {error}"),
+        Err(error) => panic!("wire format violation by the test script or the node: {error}"),
     }
 }
 
 async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {TIMEOUT:?} for {description}"),
+        Err(_) => panic!("timed out after {TIMEOUT:?} waiting for {description}"),
     }
 }
 

@@ -84,7 +84,7 @@ async fn dropped_link_delivers_all_bytes_before_eof(subject: &Subject) {
     drop((near_in, near_out));
     let mut received = Vec::new();
     far_in.read_to_end(&mut received).await.unwrap();
-    assert!(received == sent, "{} of {} bytes came", received.len(), sent.len());
+    assert!(received == sent, "received {} of {} bytes", received.len(), sent.len());
 }
 
 async fn half_close_leaves_other_direction_open(subject: &Subject) {
@@ -114,7 +114,7 @@ async fn slow_reader_applies_backpressure(subject: &Subject) {
     let mut accepted = 0;
     while let Some(written) = try_write(&mut near_out, &chunk).await {
         accepted += written;
-        assert!(accepted < 64 << 20, "nothing bounds what is under way");
+        assert!(accepted < 64 << 20, "the transport buffers written data without bound");
     }
     // A transport with its own buffer, such as TLS, can only flush while the peer reads.
     let write_more = async {
@@ -144,7 +144,7 @@ async fn bound_address_reports_address_in_use(subject: &Subject) {
     let taken = first.endpoint().clone();
     match subject.transport.listen(&taken).await {
         Err(TransportError::AddressInUse { endpoint }) => assert_eq!(endpoint, taken),
-        other => panic!("expected an address in use, got {other:?}"),
+        other => panic!("expected `AddressInUse`, got {other:?}"),
     }
     let (dialled, accepted) = tokio::join!(dial(subject, &taken), first.accept());
     drop((dialled, accepted.unwrap()));
@@ -163,9 +163,12 @@ async fn dial_without_listener_is_unreachable(subject: &Subject) {
         Ok(link) => {
             let (mut reader, _writer) = link.split();
             let read = reader.read_u8().await;
-            assert!(read.is_err(), "nobody has said {read:?}");
+            assert!(
+                read.is_err(),
+                "expected a read error on a link to an address without a listener, got {read:?}"
+            );
         }
-        other => panic!("expected nobody to be reached, got {other:?}"),
+        other => panic!("expected `Unreachable`, got {other:?}"),
     }
 }
 
@@ -179,7 +182,7 @@ async fn wrong_scheme_is_rejected(subject: &Subject) {
             TransportError::WrongScheme { expected, found } => {
                 assert_eq!((expected, found.as_str()), (scheme, "pigeon"));
             }
-            other => panic!("expected a wrong scheme, got {other:?}"),
+            other => panic!("expected `WrongScheme`, got {other:?}"),
         }
     }
 }
@@ -239,10 +242,10 @@ async fn dropped_listener_releases_address(subject: &Subject) {
                 return;
             }
             Err(TransportError::AddressInUse { .. }) => {}
-            Err(other) => panic!("expected the address back, got {other:?}"),
+            Err(other) => panic!("failed to listen on the released address: {other:?}"),
         }
     }
-    panic!("the address never came back");
+    panic!("the dropped listener did not release its address");
 }
 
 async fn supports_fifty_concurrent_links(subject: &Subject) {
@@ -273,7 +276,7 @@ async fn supports_fifty_concurrent_links(subject: &Subject) {
 async fn with_timeout<T>(check: &str, work: impl Future<Output = T>) -> T {
     match tokio::time::timeout(CHECK_TIMEOUT, work).await {
         Ok(value) => value,
-        Err(_) => panic!("{check}: took longer than {CHECK_TIMEOUT:?}"),
+        Err(_) => panic!("check `{check}` timed out after {CHECK_TIMEOUT:?}"),
     }
 }
 
@@ -338,7 +341,7 @@ async fn expect_bytes(reader: &mut (impl AsyncRead + Unpin), expected: &[u8]) {
     let mut received = vec![0; expected.len()];
     reader.read_exact(&mut received).await.unwrap();
     let mismatch = received.iter().zip(expected).position(|(got, want)| got != want);
-    assert_eq!(mismatch, None, "first byte that differs");
+    assert_eq!(mismatch, None, "offset of the first mismatched byte");
 }
 
 /// Writes as many bytes as possible without waiting. Returns `None` if the write would block.

@@ -105,16 +105,16 @@ impl Transport for InProcessNetwork {
         TransportError::check_scheme(SCHEME, to.scheme())?;
         let endpoint = to.endpoint();
         let Some((queue, number)) = self.listeners().find(&endpoint) else {
-            return Err(refused(endpoint, "nobody listens there"));
+            return Err(refused(endpoint, "no listener at this address"));
         };
         let (near, far) = self.connect(&endpoint, number);
         match queue.try_send(far) {
             Ok(()) => Ok(near),
             Err(mpsc::error::TrySendError::Full(_)) => {
-                Err(refused(endpoint, "its accept queue is full"))
+                Err(refused(endpoint, "the listener's accept queue is full"))
             }
             Err(mpsc::error::TrySendError::Closed(_)) => {
-                Err(refused(endpoint, "its listener is going away"))
+                Err(refused(endpoint, "the listener is closing"))
             }
         }
     }

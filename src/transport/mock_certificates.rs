@@ -58,7 +58,7 @@ impl Transport for MockCertificates {
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
         if (self.next_certificate)().is_some_and(|certificate| certificate.is_client_only) {
-            let source = io::Error::other("the certificate of the peer is for clients alone");
+            let source = io::Error::other("the certificate of the peer is client-only");
             return Err(TransportError::Unreachable { endpoint: to.endpoint(), source });
         }
         self.net.dial(to).await

@@ -297,11 +297,12 @@ impl PlaintextPolicy {
         let scheme = endpoint.scheme();
         match self {
             Self::Nowhere => format!(
-                "`{scheme}` does not encrypt, and this node is `encrypted_only`: {endpoint} has to take another scheme"
+                "`{scheme}` is not encrypted and this node is `encrypted_only`: use an encrypted \
+                 scheme for {endpoint}"
             ),
             Self::Loopback | Self::Anywhere => format!(
-                "{endpoint} is not on loopback, and `{scheme}` does not encrypt: take another scheme, or call \
-                 `allow_plaintext` if that is meant"
+                "{endpoint} is not a loopback address and `{scheme}` is not encrypted: use an \
+                 encrypted scheme, or call `allow_plaintext` if plaintext is intended"
             ),
         }
     }
@@ -310,12 +311,12 @@ impl PlaintextPolicy {
 /// Returns a hint on how to enable the missing transport for `scheme`.
 pub(crate) fn missing_transport_hint(scheme: &str) -> &'static str {
     match scheme {
-        "tcp" => "turn on the feature `tcp`",
-        "tls" => "call `transport(Tls::new(identity))`, of the feature `tls`",
-        "quic" => "call `transport(Quic::new(identity))`, of the feature `quic`",
-        "unix" => "call `transport(UnixSockets::new(folder))`, of the feature `unix`",
+        "tcp" => "enable the `tcp` feature",
+        "tls" => "call `transport(Tls::new(identity))`, which requires the `tls` feature",
+        "quic" => "call `transport(Quic::new(identity))`, which requires the `quic` feature",
+        "unix" => "call `transport(UnixSockets::new(folder))`, which requires the `unix` feature",
         "mem" => "call `transport` with an `InProcessNetwork`",
-        _ => "call `transport` with one that speaks it",
+        _ => "call `transport` with a transport that supports this scheme",
     }
 }
 

@@ -63,7 +63,9 @@ impl PeerNames {
             Some(PeerCertificate { names, subject, .. })
                 if names.is_empty() && !subject.is_empty() =>
             {
-                format!("the certificate of {subject}, without an alternative name that counts")
+                format!(
+                    "the certificate of {subject}, which has no usable subject alternative name"
+                )
             }
             _ => self.to_string(),
         }
@@ -201,7 +203,7 @@ mod tests {
     #[test]
     fn peer_without_names_is_described_by_subject() {
         for (names, owner) in [
-            (vec![], "the certificate of CN=alice, without an alternative name that counts"),
+            (vec![], "the certificate of CN=alice, which has no usable subject alternative name"),
             (vec!["alice.shop".to_owned()], "alice.shop"),
         ] {
             let (peer, subject) = (PeerNames::default(), "CN=alice".to_owned());

@@ -167,7 +167,7 @@ impl TcpTransport {
         {
             // Debian maps a machine's own host name to a loopback address in `/etc/hosts`.
             let (host, ip) = (endpoint.host(), bound.ip());
-            tracing::warn!(host, %ip, "this name leads to this machine itself here, so no other can dial it");
+            tracing::warn!(host, %ip, "listen host name resolves to a loopback address, so other machines cannot connect");
         }
         let settings = self.settings.clone();
         Ok(TcpAcceptor { endpoint: endpoint.with_port(bound.port()), listener, settings })
@@ -203,8 +203,12 @@ impl TcpTransport {
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let connecting = self.settings.socket(address)?.connect(address);
         let timeout = self.settings.connect_timeout;
-        let timed_out =
-            |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {timeout:?}"));
+        let timed_out = |_| {
+            io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("connection timed out after {timeout:?}"),
+            )
+        };
         let stream = tokio::time::timeout(timeout, connecting).await.map_err(timed_out)??;
         if is_self_connected(&stream)? {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -240,7 +244,7 @@ impl Transport for TcpTransport {
             Ok(found) => found,
             Err(error) => {
                 let error = with_causes(&error);
-                tracing::debug!(%address, error, "a name without addresses");
+                tracing::debug!(%address, error, "failed to resolve host name");
                 return Vec::new();
             }
         };
@@ -341,7 +345,7 @@ impl TcpSettings {
 /// Logs a failure to set a socket option. A failure does not prevent setting the other options.
 fn log_option_error(option: &str, result: io::Result<()>) {
     if let Err(error) = result {
-        tracing::debug!(option, %error, "a socket option is not set");
+        tracing::debug!(option, %error, "failed to set socket option");
     }
 }
 
@@ -351,7 +355,11 @@ fn restrict_localhost(host: &str, mut found: Vec<SocketAddr>) -> io::Result<Vec<
     if host == "localhost" {
         found.retain(|address| address.ip().to_canonical().is_loopback());
     }
-    if found.is_empty() { Err(io::Error::other("it leads to another machine")) } else { Ok(found) }
+    if found.is_empty() {
+        Err(io::Error::other("the name resolves only to non-loopback addresses"))
+    } else {
+        Ok(found)
+    }
 }
 
 fn link(stream: TcpStream, remote: SocketAddr) -> Link {

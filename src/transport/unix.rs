@@ -127,7 +127,7 @@ impl Transport for UnixSockets {
         let path = self.path(address.host(), address.port());
         let connected = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
-                let reason = format!("there is no {}", path.display());
+                let reason = format!("socket {} does not exist", path.display());
                 io::Error::new(ErrorKind::ConnectionRefused, reason)
             }
             kind => io::Error::new(kind, format!("{}: {error}", path.display())),
@@ -157,7 +157,8 @@ impl UnixSockets {
         }
         let (path, user) = (path.display(), listener.user);
         let reason = format!(
-            "{path} is of user {user}, and everybody may make files in its folder, or in one above it"
+            "refusing to connect to {path}: its listener belongs to user {user}, and its \
+             directory or an ancestor is world-writable"
         );
         Err(io::Error::new(ErrorKind::PermissionDenied, reason))
     }
@@ -218,7 +219,7 @@ impl Drop for Acceptor {
     fn drop(&mut self) {
         // The socket is still listening, so no other node can have replaced the file as stale.
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::debug!(path = %self.path.display(), %error, "a socket's file stays");
+            tracing::debug!(path = %self.path.display(), %error, "failed to remove socket file");
         }
     }
 }
@@ -242,7 +243,7 @@ fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     // take effect only when `UnixSockets::bind` sets them on the file.
     let handle = File::from(socket.as_fd().try_clone_to_owned()?);
     if let Err(error) = handle.set_permissions(Permissions::from_mode(mode)) {
-        tracing::trace!(%error, "a socket has no rights of its own here");
+        tracing::trace!(%error, "cannot set socket permissions before binding on this platform");
     }
     socket.bind(path)?;
     socket.listen(BACKLOG)
@@ -274,14 +275,15 @@ fn is_stale(path: &Path) -> bool {
 fn describe_occupant(path: &Path) -> Option<String> {
     let file = path.symlink_metadata().ok()?;
     let description = match file.file_type().is_socket().then(|| Blocking::connect(path)) {
-        Some(Err(error)) => format!("a socket that cannot be dialled: {error}"),
+        Some(Err(error)) => format!("a socket that cannot be connected to: {error}"),
         Some(Ok(_)) if file.uid() == current_owner().ok()?.user => return None,
-        Some(Ok(_)) => "a socket at which a process listens".to_owned(),
-        None => "no socket".to_owned(),
+        Some(Ok(_)) => "a socket on which a process is listening".to_owned(),
+        None => "not a socket".to_owned(),
     };
     let (path, user) = (path.display(), file.uid());
     Some(format!(
-        "{path} is there, of user {user}, and is {description}; remove it if nobody uses it"
+        "{path} already exists, belongs to user {user}, and is {description}; remove it if it is \
+         unused"
     ))
 }
 
@@ -315,7 +317,7 @@ mod tests {
         assert_eq!(describe_occupant(&path), None);
         // Only root can change the owner of the file.
         if std::os::unix::fs::chown(&path, Some(65534), None).is_ok() {
-            assert!(describe_occupant(&path).unwrap().contains("of user 65534"));
+            assert!(describe_occupant(&path).unwrap().contains("belongs to user 65534"));
         }
     }
 
@@ -339,7 +341,7 @@ mod tests {
         fs::write(sockets.path("web", 2), "").unwrap();
         // Connecting to a datagram socket fails, which simulates another user's socket.
         let _other = std::os::unix::net::UnixDatagram::bind(sockets.path("web", 3)).unwrap();
-        for (port, expected) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
+        for (port, expected) in [(2, "is not a socket"), (3, "cannot be connected to: ")] {
             assert_eq!(bind(port).unwrap_err().kind(), ErrorKind::AddrInUse);
             let reason = describe_occupant(&sockets.path("web", port)).unwrap();
             assert!(

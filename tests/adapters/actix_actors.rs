@@ -178,7 +178,7 @@ async fn concurrent_asks_to_actix_actor_are_limited() {
     let asks: Vec<_> = (0..1_100).map(|_| ask(1)).collect();
     wait_until(|| started.load(Ordering::SeqCst) >= 1_024).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(started.load(Ordering::SeqCst), 1_024, "so many at a time");
+    assert_eq!(started.load(Ordering::SeqCst), 1_024, "concurrent asks should be limited");
     reply_permits.add_permits(1_100);
     for answer in asks {
         with_timeout(answer).await.unwrap().unwrap();
@@ -186,5 +186,9 @@ async fn concurrent_asks_to_actix_actor_are_limited() {
     let last = ask(0);
     wait_until(|| !ada.directory().contains("/user/slow")).await;
     reply_permits.add_permits(1);
-    assert_eq!(with_timeout(last).await.unwrap(), Ok(1_100), "after its end");
+    assert_eq!(
+        with_timeout(last).await.unwrap(),
+        Ok(1_100),
+        "the reply should arrive after the actor has stopped"
+    );
 }

@@ -49,12 +49,12 @@ async fn exercise_entities(
     wait_until(|| first.here() == 0 && counters.running.load(Ordering::SeqCst) == 0).await;
     // A busy entity must not be passivated, even after `idle_after`.
     till.tell(&Sleep(1_500)).unwrap();
-    assert_eq!(count().await, Ok(Ok(1)), "another one");
+    assert_eq!(count().await, Ok(Ok(1)), "a new instance should have started");
     assert_eq!(counters.sleeps.load(Ordering::SeqCst), 1);
 
     drop(with_timeout(till.ask::<_, ()>(&Close { in_panic: false }, TIMEOUT)).await);
     wait_until(|| counters.running.load(Ordering::SeqCst) == 0).await;
-    assert_eq!(count().await, Ok(Ok(0)), "another one");
+    assert_eq!(count().await, Ok(Ok(0)), "a new instance should have started");
 
     for _ in 0..20 {
         till.tell(&Sleep(5)).unwrap();
@@ -69,7 +69,7 @@ async fn exercise_entities(
     assert_eq!(
         counters.sleeps.load(Ordering::SeqCst),
         21,
-        "{sleeps_before} before the move, {sum} after"
+        "{sleeps_before} before the handoff, {sum} after"
     );
 
     bob.shutdown(TIMEOUT).await;

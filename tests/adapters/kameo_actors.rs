@@ -84,7 +84,7 @@ impl Message<Close> for KameoTill {
     type Reply = ();
 
     async fn handle(&mut self, close: Close, cx: &mut Context<Self, ()>) {
-        assert!(!close.in_panic, "as told");
+        assert!(!close.in_panic, "panic requested by the test");
         cx.stop();
     }
 }
@@ -207,7 +207,7 @@ async fn gracefully_stopped_supervised_actor_leaves_its_group() {
     till.stop_gracefully().await.unwrap();
     wait_until(|| ada.group("tills").members().is_empty()).await;
     assert!(!ada.directory().contains("/user/till"));
-    assert_eq!(sleeps.load(Ordering::SeqCst), 1, "its run is over by then");
+    assert_eq!(sleeps.load(Ordering::SeqCst), 1, "the actor should have finished its work by then");
 }
 
 #[tokio::test(start_paused = true)]
@@ -379,7 +379,7 @@ async fn termination_of_linked_remote_actor_calls_on_link_died() {
     for (scenario, is_normal) in [("stop", true), ("panic", false), ("loss", false)] {
         let path = format!("/user/{scenario}");
         let actor = ada.spawn(&path, async |Add(number): Add, _: &mut tellwire::node::Context| {
-            assert_eq!(number, 0, "as told");
+            assert_eq!(number, 0, "panic requested by the test");
         });
         let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path(&path)).unwrap());
         let id = adapter::kameo::link(&till, &remote).await;
@@ -403,6 +403,6 @@ async fn local_node_shutdown_does_not_call_on_link_died() {
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     bob.shutdown(std::time::Duration::from_secs(10)).await;
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-    assert!(died.try_recv().is_err(), "{actor:?} lives");
+    assert!(died.try_recv().is_err(), "{actor:?} is still running");
     assert!(till.is_alive());
 }

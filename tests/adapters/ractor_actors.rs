@@ -46,7 +46,7 @@ impl Actor for RactorTill {
             TillMsg::Add(add) => till.add(add.0),
             TillMsg::Sleep(sleep) => sleep.run(till).await,
             TillMsg::Count(Count { at_most }, reply) => reply.send(till.count(at_most))?,
-            TillMsg::Close(Close { in_panic: true }, _) => panic!("as told"),
+            TillMsg::Close(Close { in_panic: true }, _) => panic!("panic requested by the test"),
             TillMsg::Close(_, reply) => {
                 reply.send(())?;
                 myself.stop(None);
@@ -151,7 +151,7 @@ async fn capacity_limits_messages_outstanding_at_ractor_actor() {
         first.push(with_timeout(held.recv()).await.unwrap());
     }
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    assert!(held.try_recv().is_err(), "seven at a time");
+    assert!(held.try_recv().is_err(), "at most seven messages should be outstanding");
     drop(first);
     assert_eq!(with_timeout(held.recv()).await.unwrap().0, 7);
 }
@@ -178,5 +178,5 @@ async fn local_node_shutdown_emits_no_supervision_event() {
     bob.shutdown(std::time::Duration::from_secs(10)).await;
     with_timeout(proxy.wait(None)).await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    assert!(terminations.try_recv().is_err(), "{actor:?} lives");
+    assert!(terminations.try_recv().is_err(), "{actor:?} is still running");
 }

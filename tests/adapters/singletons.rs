@@ -75,7 +75,7 @@ async fn check_restart(
     };
     let second = with_timeout(second).await;
     assert_eq!(counters.sleeps.load(Ordering::SeqCst), 20);
-    assert_eq!(count().await, Ok(0), "another one");
+    assert_eq!(count().await, Ok(0), "a new instance should have started");
     second.stop();
     wait_until(|| counters.running.load(Ordering::SeqCst) == 0).await;
     assert_eq!(node.stats().dead_letters_total(), 0);
@@ -109,7 +109,7 @@ async fn check_early_shutdown(
         let (report, ()) = tokio::join!(node.shutdown(deadline), down);
         let handled = sleeps();
         wait_until(|| counters.running.load(Ordering::SeqCst) == 0).await;
-        assert!(sleeps() < 100, "it has gone on");
+        assert!(sleeps() < 100, "the actor should have stopped early");
         // A message in progress at the time of the report may count as both handled and unhandled.
         assert!(sleeps() + report.unhandled >= 100, "{handled}: {report}");
         assert!(handled + report.unhandled < 110, "{handled}: {report}");

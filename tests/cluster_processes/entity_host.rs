@@ -19,7 +19,7 @@ impl EntityHost {
     }
 
     /// Prints the number and IDs of the member's shards, if the shards have changed.
-    #[expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
+    #[expect(clippy::print_stdout, reason = "the parent process reads this output")]
     pub(super) fn print_shards(&mut self) {
         let Some(shards) = self.0.as_ref().map(Entities::shards) else { return };
         let summary = format!("{} shards {shards:?}", shards.len());

@@ -53,12 +53,12 @@ async fn killed_process_is_missing_at_barrier() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(nodes[1].pause().await.is_err(), "what has ended cannot be paused");
+    assert!(nodes[1].pause().await.is_err(), "an exited process cannot be paused");
 }
 
 /// The entry point of the child processes for the tests above.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
 async fn node_main() {
     processes::end_with_parent();
@@ -130,7 +130,7 @@ async fn commands_arrive_in_order_and_fail_after_kill() {
 
 /// The entry point of the child process for the test above.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
 async fn says_its_orders() {
     if std::env::var_os("ORDERS").is_none() {
@@ -177,12 +177,12 @@ async fn dropped_process_is_killed() {
     let (mut link, _) = listener.accept().await.unwrap();
     drop(orphan);
     let read = tokio::time::timeout(LONG_TIMEOUT, link.read(&mut [0])).await.unwrap();
-    assert!(matches!(read, Ok(0) | Err(_)), "the link ended with its process");
+    assert!(matches!(read, Ok(0) | Err(_)), "the connection should close with its process");
 }
 
 /// The entry point of the child process for the test above.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn holds_a_link() {
     let Ok(address) = std::env::var("HOLD") else { return };
     let _link = TcpStream::connect(address).await.unwrap();
@@ -205,12 +205,13 @@ async fn process_exits_when_parent_dies() {
     controller.joined(LONG_TIMEOUT).await.unwrap();
     parent.kill().await.unwrap();
     drop(parent);
-    eventually("its child is gone", LONG_TIMEOUT, || controller.present().is_empty()).await;
+    eventually("the child process has exited", LONG_TIMEOUT, || controller.present().is_empty())
+        .await;
 }
 
 /// The entry point of the child process for the test above.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn waits_for_its_parent() {
     processes::end_with_parent();
     let Some(_participant) = processes::participant().await.unwrap() else { return };

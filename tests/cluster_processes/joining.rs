@@ -51,7 +51,7 @@ async fn restarted_first_seed_rejoins_existing_cluster() {
     cluster.kill(0).await;
     cluster.start([0]).await;
     cluster.join(0, &[0, 1]).await;
-    assert_eq!(cluster.wait_all_up(&[0, 1, 2]).await, before, "another cluster, or another leader");
+    assert_eq!(cluster.wait_all_up(&[0, 1, 2]).await, before, "the cluster or its leader changed");
 }
 
 #[tokio::test]
@@ -131,7 +131,11 @@ async fn clusters_with_different_names_both_report_refusal_reason() {
     cluster.join(1, &[0, 1]).await;
     let (first, second) = (cluster.next_refusal(0).await, cluster.next_refusal(1).await);
     let first = first.split("; it has called from ").next().unwrap();
-    assert_eq!(first.replace("this node", "it"), second, "each says who is meant");
+    assert_eq!(
+        first.replace("this node", "it"),
+        second,
+        "each side should name the node that is meant"
+    );
     assert!(first.contains("Shop") || first.contains("Bank"), "{first}");
     cluster.wait_all_up(&[0]).await;
 }

@@ -53,11 +53,22 @@ async fn writer_and_ledger_journals_agree_after_random_kills() {
         read(&node, &directory.path().join("ledger"), "entries").await,
     );
     let last = written.len() as u64;
-    assert!(written.iter().copied().eq(1..=last), "what was written has gaps");
-    assert!(last >= acknowledged, "{acknowledged} were acknowledged, {last} are there");
+    assert!(written.iter().copied().eq(1..=last), "the writer's journal has gaps");
+    assert!(
+        last >= acknowledged,
+        "{acknowledged} records were acknowledged, but only {last} are stored"
+    );
     assert_eq!(end, format!("handled {last}"));
-    assert!(entered == written, "{} records were entered {} times", last, entered.len());
-    assert!(last > u64::from(kills), "{last} records are no load");
+    assert!(
+        entered == written,
+        "the writer has {} records, but the ledger has {} entries",
+        last,
+        entered.len()
+    );
+    assert!(
+        last > u64::from(kills),
+        "only {last} records were written, too few for a meaningful test"
+    );
 }
 
 fn last_acknowledged(writer: &Process) -> u64 {
@@ -103,7 +114,7 @@ pub(crate) async fn run() {
 
 /// Appends consecutive numbers until a command arrives, then waits until the ledger has handled all
 /// of them.
-#[expect(clippy::print_stdout, reason = "the test reads it")]
+#[expect(clippy::print_stdout, reason = "the parent test reads the output")]
 async fn run_writer(store: &Store, port: &str) {
     let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
     let node = builder.start().await.unwrap();

@@ -10,7 +10,7 @@
 //!   why TEXT                                    one line of an explanation
 //!   stopped CAUSE                               the end
 //! ```
-#![expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
+#![expect(clippy::print_stdout, reason = "the parent process reads the output")]
 
 #[cfg(feature = "entities")]
 #[path = "entity_host.rs"]
@@ -140,7 +140,7 @@ async fn run_command(command: &str, cluster: &Cluster) {
             }
             Err(error) => println!("refused {error}"),
         },
-        _ => println!("refused {command}, which means nothing"),
+        _ => println!("refused {command}: unknown command"),
     }
 }
 

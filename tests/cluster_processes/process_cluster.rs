@@ -143,9 +143,9 @@ impl ProcessCluster {
         let mut child = self.children.remove(&member).unwrap();
         let status = child.process.ended(WAIT_TIMEOUT).await.unwrap();
         let output = child.process.output();
-        assert!(status.success(), "{} has ended with {status}; it said:\n{output}", NAMES[member]);
+        assert!(status.success(), "{} exited with {status}; output:\n{output}", NAMES[member]);
         let reason = output.lines().rev().find_map(|line| line.strip_prefix("stopped "));
-        reason.unwrap_or("for no reason").to_owned()
+        reason.unwrap_or("unknown reason").to_owned()
     }
 
     /// Returns a member's current view of the cluster.
@@ -192,7 +192,7 @@ impl ProcessCluster {
                 self.wait_for_view(*member, &expected, |view| view.starts_with(&expected)).await;
             views.insert(view, NAMES[*member]);
         }
-        assert_eq!(views.len(), 1, "they disagree: {views:#?}");
+        assert_eq!(views.len(), 1, "the members disagree: {views:#?}");
         views.into_keys().next().unwrap().split_at(expected.len()).1.to_owned()
     }
 
@@ -287,7 +287,11 @@ impl ProcessCluster {
             builder = builder.env(key, value);
         }
         let child = MemberProcess::new(builder.start().unwrap());
-        assert!(self.children.insert(member, child).is_none(), "{} runs", NAMES[member]);
+        assert!(
+            self.children.insert(member, child).is_none(),
+            "{} is already running",
+            NAMES[member]
+        );
     }
 
     async fn wait_listening(&mut self, member: usize) {
@@ -299,12 +303,12 @@ impl ProcessCluster {
 
     fn child(&mut self, member: usize) -> &mut MemberProcess {
         let child = self.children.get_mut(&member);
-        child.unwrap_or_else(|| panic!("{} does not run", NAMES[member]))
+        child.unwrap_or_else(|| panic!("{} is not running", NAMES[member]))
     }
 
     /// Panics with the output and the explanation of every member.
     async fn panic_with_explanations(&mut self, description: &str) {
-        let mut text = format!("too late: {description}\n");
+        let mut text = format!("timed out waiting for {description}\n");
         for (number, child) in &mut self.children {
             drop(child.process.say("explain").await);
             drop(child.process.line(|line| line.starts_with("why a crash"), EXPLAIN_TIMEOUT).await);

@@ -14,5 +14,5 @@ pub(crate) async fn failure<S>(mut subject: S, run: impl AsyncFnOnce(&mut S)) ->
     })
     .await;
     drop(running);
-    (subject, outcome.expect("it passes, and should fail"))
+    (subject, outcome.expect("the expectation passed, but should have panicked"))
 }

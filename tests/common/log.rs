@@ -41,11 +41,11 @@ impl Log {
     }
 
     pub(crate) fn text(&self) -> String {
-        self.lines.0.lock().expect("no panic").clone()
+        self.lines.0.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Returns the lines whose `code` field is `code`.
-    #[allow(dead_code, reason = "each test binary uses its part of this file")]
+    #[allow(dead_code, reason = "each test binary uses only part of this file")]
     pub(crate) fn lines_with(&self, code: Code) -> Vec<String> {
         let field = format!(" code={code} ");
         self.text().lines().filter(|line| line.contains(&field)).map(str::to_owned).collect()
@@ -54,8 +54,8 @@ impl Log {
 
 impl Visit for Lines {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        let mut lines = self.0.lock().expect("no panic");
-        write!(lines, "{field}={value:?} ").expect("there is room");
+        let mut lines = self.0.lock().expect("the lock is not poisoned");
+        write!(lines, "{field}={value:?} ").expect("writing to a string cannot fail");
     }
 }
 
@@ -70,7 +70,7 @@ impl Subscriber for Lines {
 
     fn event(&self, event: &Event<'_>) {
         event.record(&mut self.clone());
-        self.0.lock().expect("no panic").push('\n');
+        self.0.lock().expect("the lock is not poisoned").push('\n');
     }
 
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}

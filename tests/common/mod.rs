@@ -1,6 +1,6 @@
 //! Shared test helpers: nodes on each transport, and functions that wait for a condition with a
 //! timeout.
-#![allow(dead_code, reason = "each test binary uses its part of this file")]
+#![allow(dead_code, reason = "each test binary uses only part of this file")]
 
 pub(crate) mod diagnostics;
 mod either;
@@ -27,9 +27,9 @@ use tellwire::{Node, Settings};
 use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
-#[allow(unused_imports, reason = "each test binary uses its part of this file")]
+#[allow(unused_imports, reason = "each test binary uses only part of this file")]
 pub(crate) use either::Recorder;
-#[allow(unused_imports, reason = "each test binary uses its part of this file")]
+#[allow(unused_imports, reason = "each test binary uses only part of this file")]
 pub(crate) use wrapped::{BreakableLinks, WrappedTransport};
 
 /// A message with a sender id and a sequence number.
@@ -285,7 +285,7 @@ impl<M: fmt::Debug> Collected<M> {
     /// Waits until all clones of the mailbox are dropped, and returns the remaining messages.
     pub(crate) async fn remaining(&mut self) -> Vec<M> {
         let mut messages = Vec::new();
-        while let Some(message) = within("the mailboxes to end", self.0.recv()).await {
+        while let Some(message) = within("the mailboxes to close", self.0.recv()).await {
             messages.push(message);
         }
         messages
@@ -311,7 +311,7 @@ pub(crate) async fn ask_service(
 pub(crate) async fn next_dead_letter(letters: &mut DeadLetterStream) -> DeadLetter {
     match within("a dead letter", letters.next()).await {
         Some(Observed::Item(letter)) => letter,
-        other => panic!("no dead letter but {other:?}"),
+        other => panic!("expected a dead letter, got {other:?}"),
     }
 }
 
@@ -324,7 +324,7 @@ pub(crate) async fn event<T>(events: &mut EventStream, pick: impl Fn(NodeEvent) 
                     return picked;
                 }
             }
-            other => panic!("no event but {other:?}"),
+            other => panic!("expected an event, got {other:?}"),
         }
     }
 }
@@ -343,9 +343,12 @@ pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
         let letters = from.dead_letters_total() + to.dead_letters_total();
         (from.tells_sent, to.delivered + letters)
     };
-    until(&format!("{sender:?} to be even with {receiver:?}"), || {
+    until(&format!("all tells from {sender:?} to {receiver:?} to be accounted for"), || {
         let (sent, accounted) = balance();
-        assert!(accounted <= sent, "more ends than tells: {accounted} > {sent}");
+        assert!(
+            accounted <= sent,
+            "more deliveries and dead letters than tells: {accounted} > {sent}"
+        );
         accounted == sent
     })
     .await;
@@ -365,7 +368,7 @@ pub(crate) async fn until(description: &str, mut predicate: impl FnMut() -> bool
 pub(crate) async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(WAIT_TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {WAIT_TIMEOUT:?} for {description}"),
+        Err(_) => panic!("timed out after {WAIT_TIMEOUT:?} waiting for {description}"),
     }
 }
 

@@ -239,7 +239,7 @@ impl RawLink {
 
     /// Sends bytes, and panics if the write fails.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
-        assert!(self.try_send(bytes).await, "the node takes what is sent");
+        assert!(self.try_send(bytes).await, "failed to write to the node");
     }
 
     /// Sends bytes, and returns whether the write succeeded. The write can fail if the node has
@@ -255,7 +255,7 @@ impl RawLink {
     /// Shuts down the write half of the link, so that the node reads EOF after the bytes sent so
     /// far.
     pub(crate) async fn finish(&mut self) {
-        with_timeout(self.writer.shutdown()).await.expect("a live socket");
+        with_timeout(self.writer.shutdown()).await.expect("the socket is open");
     }
 
     /// Reads the next frame. Returns `None` if the link closes or breaks.
@@ -291,7 +291,7 @@ impl RawLink {
     pub(crate) async fn read_welcome(&mut self) -> Welcome {
         match self.control().await {
             Some(Control::Welcome(welcome)) => welcome,
-            other => panic!("a Welcome was due, not {other:?}"),
+            other => panic!("expected a Welcome, got {other:?}"),
         }
     }
 
@@ -302,7 +302,7 @@ impl RawLink {
                 self.assert_closed_cleanly().await;
                 refusal
             }
-            other => panic!("a Refuse was due, not {other:?}"),
+            other => panic!("expected a Refuse, got {other:?}"),
         }
     }
 
@@ -339,7 +339,7 @@ impl RawLink {
 
     async fn assert_closed_cleanly(&mut self) {
         let read = with_timeout(self.reader.read(&mut [0])).await;
-        assert_eq!(read.expect("no reset"), 0, "the link ends behind a Refuse");
+        assert_eq!(read.expect("no reset"), 0, "the link must close after a Refuse");
     }
 
     /// Reads the node's `Activate`. Answers the `Ping` with which the node checks that a new
@@ -355,14 +355,14 @@ impl RawLink {
                 }
                 // Refers to tells from a previous incarnation.
                 Control::Refused { .. } => {}
-                other => panic!("an Activate was due, not {other:?}"),
+                other => panic!("expected an Activate, got {other:?}"),
             }
         }
     }
 
     async fn next_without_timeout(&mut self) -> Option<(FrameKind, Vec<u8>)> {
         loop {
-            if let Some(frame) = self.decoder.next_frame().expect("the node's frames are whole") {
+            if let Some(frame) = self.decoder.next_frame().expect("the node's frames are valid") {
                 return Some((frame.kind, frame.body.to_vec()));
             }
             match self.reader.read(self.decoder.space()).await {
@@ -450,7 +450,7 @@ pub(crate) fn transport() -> Arc<dyn Transport> {
         Ok("tls") => Arc::new(tellwire::transport::Tls::new(identity())),
         #[cfg(feature = "quic")]
         Ok("quic") => Arc::new(tellwire::transport::Quic::new(identity())),
-        Ok(other) => panic!("no transport is called {other}"),
+        Ok(other) => panic!("unknown transport {other}"),
         Err(_) => Arc::new(TcpTransport::new()),
     }
 }
@@ -518,20 +518,21 @@ pub(crate) fn id(id: u16) -> TextRef<'static> {
 
 /// Encodes a value in the bincode configuration used for messages and PDUs.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("a plain value")
+    bincode::serde::encode_to_vec(value, bincode::config::standard())
+        .expect("the value is encodable")
 }
 
 /// Decodes a value, and panics if any bytes remain.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
     let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
-    let (value, used) = decoded.expect("the format of this test");
-    assert_eq!(used, bytes.len(), "bytes behind the value");
+    let (value, used) = decoded.expect("the bytes match the mirrored type");
+    assert_eq!(used, bytes.len(), "trailing bytes after the value");
     value
 }
 
 /// Awaits a future, and panics if it takes longer than `WAIT_TIMEOUT`.
 pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("it happens in time")
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.expect("the wait timed out")
 }
 
 /// The environment variable with the scheme of the transport. TCP is used if the variable is unset.

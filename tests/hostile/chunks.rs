@@ -40,13 +40,13 @@ async fn chunk_protocol_violation_closes_only_offending_link() {
     let of_kind = |kind| first_chunk(full_body.len(), kind, &full_body[..9]);
     let limit = 16 * MIB + 64 * KIB;
     let cases: Vec<(&str, Vec<u8>)> = vec![
-        ("a chunk of nothing begun", chunk(1, None, false, b"x")),
-        ("an end of nothing begun", chunk(1, None, true, b"x")),
+        ("a chunk without a start", chunk(1, None, false, b"x")),
+        ("a last chunk without a start", chunk(1, None, true, b"x")),
         ("another message's chunk", [&first[..], &chunk(2, None, true, &full_body[9..])].concat()),
-        ("the same beginning twice", [&first[..], &first].concat()),
-        ("a message within", [&first[..], &chunk(2, Some(&full_body), false, &full_body)].concat()),
+        ("the same start twice", [&first[..], &first].concat()),
+        ("a nested message", [&first[..], &chunk(2, Some(&full_body), false, &full_body)].concat()),
         ("more than announced", [&first[..], &chunk(1, None, false, &full_body)].concat()),
-        ("all and no end, then more", {
+        ("more data after the announced size", {
             let all = chunk(1, None, false, &full_body[9..]);
             [&first[..], &all, &chunk(1, None, true, b"x")].concat()
         }),
@@ -60,10 +60,10 @@ async fn chunk_protocol_violation_closes_only_offending_link() {
         ("chunks of control", of_kind(FrameKind::CONTROL)),
         ("chunks of gossip", of_kind(FrameKind::GOSSIP)),
         ("chunks of a definition", of_kind(FrameKind::DEFINE)),
-        ("chunks of what nobody knows", of_kind(FrameKind(200))),
+        ("chunks of an unknown frame kind", of_kind(FrameKind(200))),
         ("reserved flags", raw::frame(FrameKind::CHUNK, &[0, 0, 0, 1, 4, 0])),
         ("half a header", raw::frame(FrameKind::CHUNK, &[0, 0, 0, 1, 1, 0])),
-        ("a whole that is no tell", chunk(1, Some(&[0x80; 40]), true, &[0x80; 40])),
+        ("a reassembled body that is not a tell", chunk(1, Some(&[0x80; 40]), true, &[0x80; 40])),
     ];
     for (uid, (case, bytes)) in (10..).zip(cases) {
         let mut raw = RawLink::join(&target.node, chooser(uid)).await;

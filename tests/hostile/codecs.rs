@@ -134,12 +134,12 @@ where
     <C as Codec<Payment>>::encode(&payment, &mut encoded).expect("a payment");
     <C as Codec<String>>::encode(&CARD.to_owned(), &mut text).expect("a text");
 
-    let declined = decode_error::<C, Checked>(&encoded).expect("it is declined");
+    let declined = decode_error::<C, Checked>(&encoded).expect("the card is declined");
     assert!(
         declined.contains("at byte ") && declined.ends_with("expected Card in Checked"),
         "{declined}"
     );
-    let kind = decode_error::<C, Kind>(&text).expect("no kind of payment");
+    let kind = decode_error::<C, Kind>(&text).expect("the text is not a payment kind");
     assert!(kind.ends_with("expected one of `Cash`, `Cheque` in Kind"), "{kind}");
     // Formats without field names may decode these types successfully.
     decode_error::<C, NumericPayment>(&encoded);
@@ -185,21 +185,22 @@ fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
     let good = encode_tree::<C>(&tree());
     let truncated = good[..good.len() - 1].to_vec();
     let mut garbled = good.clone();
-    let text = good.windows(3).position(|text| text == b"oak").expect("text as it is");
+    let text =
+        good.windows(3).position(|text| text == b"oak").expect("the text is encoded verbatim");
     garbled[text] = 0xff;
     let wrap = |inner| Tree { name: String::new(), inner: vec![inner] };
     let deep = encode_tree::<C>(&(0..200).fold(tree(), |inner, _| wrap(inner)));
     let mut bad = vec![
-        ("a message cut short", truncated, "at byte "),
+        ("a truncated message", truncated, "at byte "),
         ("invalid text", garbled, "at byte "),
-        ("a text of any length", long_text.to_vec(), "at byte "),
-        ("a list of any length", long_list.to_vec(), "at byte "),
+        ("an overlong text", long_text.to_vec(), "at byte "),
+        ("an overlong list", long_list.to_vec(), "at byte "),
         ("another type", vec![0xfe; 3], "at byte "),
-        ("a deep nest", deep, " deep"),
+        ("deep nesting", deep, " deep"),
     ];
     // A Protocol Buffers message has no end marker, so there is no error for trailing bytes.
     if C::NAME != <Protobuf as Codec<Tree>>::NAME {
-        bad.push(("bytes behind it", [&good[..], b"xy"].concat(), "2 bytes follow"));
+        bad.push(("trailing bytes", [&good[..], b"xy"].concat(), "2 bytes follow"));
     }
     Format { name: C::NAME, good, bad }
 }

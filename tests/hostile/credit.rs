@@ -27,9 +27,9 @@ async fn messages_beyond_granted_credit_are_refused() {
     // One message is in the mailbox. The node may also hold the initial window (256) and the
     // target's budget (100).
     let held = 10_000 - refused();
-    assert!((1 + 256..=1 + 256 + 100).contains(&held), "{held} are kept");
+    assert!((1 + 256..=1 + 256 + 100).contains(&held), "{held} messages are held");
     for _ in 0..held {
-        raw::with_timeout(inbox.recv()).await.expect("what was kept is delivered");
+        raw::with_timeout(inbox.recv()).await.expect("held messages are delivered");
     }
     target.assert_serves_healthy_peer().await;
 }

@@ -81,7 +81,7 @@ async fn clients_cannot_use_descriptors_reserved_for_nodes() {
 async fn open_pages_do_not_block_health_checks_at_low_descriptor_limit() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let (mut child, mut page, mut open) = (StarvedNode::start(64), String::new(), Vec::new());
-    child.out.read_line(&mut page).expect("where the page is");
+    child.out.read_line(&mut page).expect("the child prints the page address");
     for path in ["/live"; 20].into_iter().chain(["/healthz"]) {
         let mut stream = with_timeout(TcpStream::connect(page.trim())).await.expect("a dial");
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -120,7 +120,7 @@ impl StarvedNode {
         let address = out.by_ref().lines().map_while(Result::ok).find_map(|line| {
             line.split_once(ADDRESS_PREFIX).map(|(_, address)| address.to_owned())
         });
-        Self { process, out, address: address.expect("the child says where it is") }
+        Self { process, out, address: address.expect("the child prints its address") }
     }
 
     fn stop(&mut self) {
@@ -133,7 +133,7 @@ impl StarvedNode {
 
 /// Runs a node in the child process until the parent closes the child's standard input.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "runs in a process of its own, started by its parent"]
+#[ignore = "runs in a child process started by another test"]
 async fn starved_node() {
     let Ok(free_descriptors) = std::env::var(CHILD_ENV) else { return };
     let builder = crate::raw::builder();

@@ -31,12 +31,23 @@ async fn malformed_gossip_does_not_disrupt_cluster() {
     // everything. Over QUIC, data still in flight would cause the third node's handshake datagrams
     // to be dropped.
     non_member.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
-    while !matches!(non_member.control().await.expect("its link stands"), Control::Pong { .. }) {}
+    while !matches!(non_member.control().await.expect("the link stays open"), Control::Pong { .. })
+    {
+    }
     wait_gossip_received(&ada, before + 61).await;
     assert_third_node_joins(&[&ada, &bob]).await;
     non_member.send(&frame(FrameKind::GOSSIP, &[])).await;
-    assert_eq!(ada.stats().handshakes_refused, 0, "bad gossip costs nobody a link: {}", log.text());
-    assert_eq!(log.text().matches("gossip that cannot be read").count(), 1, "a line a minute");
+    assert_eq!(
+        ada.stats().handshakes_refused,
+        0,
+        "bad gossip must not close a link: {}",
+        log.text()
+    );
+    assert_eq!(
+        log.text().matches("gossip that cannot be read").count(),
+        1,
+        "logged at most once per minute"
+    );
 }
 
 #[tokio::test]
@@ -50,7 +61,10 @@ async fn gossip_flood_is_dropped_and_counted_without_blocking_joins() {
     }
     wait_gossip_received(&ada, before + 50_000).await;
     assert_third_node_joins(&[&ada, &bob]).await;
-    assert!(ada.stats().gossip_dropped > 0, "one peer has a share of the room, not all of it");
+    assert!(
+        ada.stats().gossip_dropped > 0,
+        "a single peer may use only a share of the gossip queue"
+    );
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ async fn truncated_hello_gets_no_reply() {
         let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.send(&valid_hello[..length]).await;
         raw.finish().await;
-        assert_eq!(raw.next().await, None, "cut at {length}");
+        assert_eq!(raw.next().await, None, "truncated to {length} bytes");
     }
     target.assert_serves_healthy_peer().await;
 }
@@ -94,7 +94,7 @@ async fn invalid_hello_closes_link() {
         let mut raw = RawLink::connect(&target.node, chooser(1)).await;
         raw.try_send(&bytes).await;
         if bytes.starts_with(b"\x16\x03") {
-            assert!(raw.next().await.is_some(), "who speaks TLS hears that plain text is due");
+            assert!(raw.next().await.is_some(), "a TLS client is told that plain text is expected");
         }
         assert_eq!(raw.next().await, None, "{bytes:02x?}");
     }
@@ -142,7 +142,7 @@ async fn invalid_frame_length_before_hello_closes_link() {
     }
     let mut raw = RawLink::connect(&target.node, chooser(1)).await;
     raw.send(&MAX_HANDSHAKE_FRAME_BYTES.to_be_bytes()).await;
-    assert!(!raw.closes_within(SHORT).await, "the longest frame of all is waited for");
+    assert!(!raw.closes_within(SHORT).await, "the node waits for a frame of the maximum length");
 }
 
 #[tokio::test]
@@ -342,7 +342,7 @@ async fn oldest_silent_link_is_evicted_for_new_peer() {
     }
     target.assert_serves_healthy_peer().await;
     assert_eq!(silent[0].next().await, None);
-    assert!(!silent[2].closes_within(SHORT).await, "there is room for it");
+    assert!(!silent[2].closes_within(SHORT).await, "the newest link is within the limit");
     assert!(log.text().contains("inbound.max_handshakes"), "{}", log.text());
 }
 
@@ -361,7 +361,7 @@ async fn unactivated_links_are_bounded() {
         waiting.push(raw);
     }
     let mut fourth = RawLink::connect(&target.node, chooser(1)).await;
-    assert_eq!(fourth.next().await, None, "no room before the others are done");
+    assert_eq!(fourth.next().await, None, "no slot is free until another handshake completes");
     waiting[0].activate(1).await;
     waiting[0].send(&note("done")).await;
     target.assert_serves_healthy_peer().await;

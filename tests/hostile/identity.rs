@@ -211,7 +211,7 @@ async fn impostor_cannot_replace_node_that_answers_at_its_address() {
         target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
     assert!(
         refusal_event.to_string().contains("127.0.0.1: it advertises"),
-        "the first time too: {refusal_event}"
+        "the first refusal is explained too: {refusal_event}"
     );
     // Many concurrent impostors are refused as well.
     let mut impostors = JoinSet::new();

@@ -79,7 +79,7 @@ async fn flood_of_tiny_frames_does_not_block_healthy_peer() {
     healthy.ask_echo(&target.node, 200).await;
     stop.store(true, Ordering::Relaxed);
     for flood in floods {
-        with_timeout(flood).await.expect("the node reads on");
+        with_timeout(flood).await.expect("the node keeps reading");
     }
     assert!(target.node.stats().unknown_frames > 0);
 }

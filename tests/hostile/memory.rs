@@ -16,7 +16,7 @@ fn announced_frame_length_allocates_no_memory() {
 }
 
 #[tokio::test]
-#[ignore = "runs in a process of its own, started by the test above"]
+#[ignore = "runs in a child process started by the test above"]
 async fn lengths() {
     let mut target = Target::start().await;
     let before = peak_memory();
@@ -41,7 +41,7 @@ fn excessive_depth_and_length_are_undecodable() {
 }
 
 #[tokio::test]
-#[ignore = "runs in a process of its own, started by the test above"]
+#[ignore = "runs in a child process started by the test above"]
 async fn bombs() {
     let mut target = Target::start().await;
     target.node.register::<Nest, _>("/user/nest", |_| {}).expect("a free path");
@@ -76,7 +76,7 @@ fn many_dictionary_ids_for_one_actor_use_little_memory() {
 }
 
 #[tokio::test]
-#[ignore = "runs in a process of its own, started by the test above"]
+#[ignore = "runs in a child process started by the test above"]
 async fn names() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;

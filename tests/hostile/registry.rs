@@ -15,7 +15,7 @@ async fn node_sends_registry_after_activate_if_fingerprints_differ() {
     for identity in [chooser(1), non_chooser(1)] {
         let mut raw = join(&target, identity, OTHER_FINGERPRINT).await;
         let Some(Control::Codecs { lines, rest: Rest::Nothing }) = raw.control().await else {
-            panic!("a list was due")
+            panic!("expected a registry list")
         };
         let registry = CodecRegistry::from_tables(&[HOSTILE]).expect("a registry");
         let names: Vec<_> = registry.iter().map(|entry| entry.wire_name()).collect();
@@ -84,7 +84,7 @@ async fn registry_list_over_limit_closes_link() {
             is_open &= !raw.closes_within(WAIT_TIMEOUT).await;
         }
     }
-    assert!(!is_open, "{names} names and no end");
+    assert!(!is_open, "the link is still open after {names} names");
     assert!(names <= MAX_NAMES + 400, "{names}");
     target.assert_serves_healthy_peer().await;
 }

@@ -3,7 +3,7 @@
 //!
 //! Each host is a network namespace, and each test has an isolated network. See [`alone`] for the
 //! system requirements. If the requirements are not met, the tests print a notice and pass.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failing helper fails the test")]
 
 #[path = "hosts/driver.rs"]
 mod driver;
@@ -24,14 +24,14 @@ mod view;
 
 /// The entry point of the node process on each host.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "is no test but a process of one"]
+#[ignore = "not a test; the entry point of a child process"]
 async fn node_main() {
     node::run().await;
 }
 
 /// The entry point of the operator process, which sends an admin query to a node.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "is no test but a process of one"]
+#[ignore = "not a test; the entry point of a child process"]
 async fn operator_main() {
     node::run_operator().await;
 }

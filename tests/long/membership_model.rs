@@ -15,7 +15,7 @@
 //! The large bounds generate 33 million states in total, and take about four minutes.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(clippy::print_stdout, reason = "the counts of states are its output")]
+#![expect(clippy::print_stdout, reason = "the test reports its state counts")]
 
 #[path = "membership_model/world.rs"]
 mod world;
@@ -48,7 +48,7 @@ impl Model for Cluster {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing forbidden happens", |_, world: &World| {
+            Property::always("no invariant is violated", |_, world: &World| {
                 world.violation.is_none()
             }),
             Property::always("equal versions are equal states", |_, world: &World| {
@@ -57,13 +57,13 @@ impl Model for Cluster {
             Property::always("one leader per converged view", |_, world: &World| {
                 world.leaders_agree()
             }),
-            Property::always("no two members have the same age", |_, world: &World| {
+            Property::always("up numbers are unique", |_, world: &World| {
                 world.up_numbers_are_unique()
             }),
             Property::sometimes("all are Up", |model: &Self, world: &World| {
                 world.up_everywhere() == usize::from(model.0.joins) + 1
             }),
-            Property::sometimes("who leaves is removed", |model: &Self, world: &World| {
+            Property::sometimes("a leaving member is removed", |model: &Self, world: &World| {
                 model.0.leaves == 0 || world.has_tombstone_everywhere()
             }),
         ]
@@ -116,7 +116,7 @@ fn invariants_hold_with_large_bounds() {
     .map(|bounds| explore(1_000, bounds))
     .iter()
     .sum();
-    println!("{generated} states generated in all");
+    println!("{generated} states generated in total");
     assert!(generated >= 5_000_000);
 }
 

@@ -1,7 +1,7 @@
 //! Boundary value tests for settings. Each setting is set to 0, to its allowed minimum and maximum,
 //! and to the maximum of its type. A node must either work with the value, or refuse it with an
 //! error that states the allowed range.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failing helper fails the test")]
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -197,7 +197,7 @@ async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
         } else {
             let error = builder().start().await.unwrap_err().to_string();
             for part in [name, &format!("{value:?}"), allowed] {
-                assert!(error.contains(part), "no {part} in: {error}");
+                assert!(error.contains(part), "{part} is missing from: {error}");
             }
         }
     }
@@ -228,7 +228,7 @@ async fn exercise_nodes(net: &Net, builder: impl Fn() -> NodeBuilder) {
     }
     for node in [bob, ada] {
         let stopped = tokio::time::timeout(LONG * 2, node.shutdown(LONG)).await;
-        assert!(stopped.is_ok(), "a shutdown outlives its deadline");
+        assert!(stopped.is_ok(), "the shutdown exceeded its deadline");
     }
     assert_eq!(self::panics(), panics, "a task of a node panicked");
 }

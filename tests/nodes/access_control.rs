@@ -117,12 +117,14 @@ async fn running_cluster_can_introduce_and_rotate_secret() {
     }
     for secret in [first.clone().optional(), first, next.clone().or(SECRET), next] {
         for _ in 0..nodes.len() {
-            until("all to be up", || nodes.iter().all(|node| node.cluster().members().len() == 3))
-                .await;
+            until("all nodes to be up", || {
+                nodes.iter().all(|node| node.cluster().members().len() == 3)
+            })
+            .await;
             nodes.remove(0).shutdown(LONG).await;
             let seeds = nodes.iter().map(Node::address).collect::<Vec<_>>();
             let node = start(net.builder().shared_secret(secret.clone()).seeds(seeds)).await;
-            within("it to be up", node.cluster().when_up()).await.unwrap();
+            within("the new node to be up", node.cluster().when_up()).await.unwrap();
             for other in &nodes {
                 assert_eq!(ask(&node, other).await, Ok(Doubled(8)));
                 assert_eq!(ask(other, &node).await, Ok(Doubled(8)));
@@ -150,7 +152,7 @@ async fn members_only_actor_refuses_peer_until_it_joins() {
             .only_from(Peers::Members)
             .spawn()
             .unwrap();
-        assert_eq!(ask(&ada, &ada).await, Ok(Doubled(8)), "its own actors may always");
+        assert_eq!(ask(&ada, &ada).await, Ok(Doubled(8)), "local senders are always allowed");
         let bob = net.node().await;
         let mut letters = ada.dead_letters();
         let refused = ask(&bob, &ada).await;
@@ -192,8 +194,11 @@ async fn former_member_is_refused_although_link_stays_up() {
         bob.cluster().join([ada.address()]).await.unwrap();
         within("bob to be up", bob.cluster().when_up()).await.unwrap();
         assert_eq!(ask(bob, ada).await, Ok(Doubled(8)));
-        within("one to be out", nodes[leaver].cluster().leave()).await.unwrap();
-        until("the other to know", || nodes[1 - leaver].cluster().members().len() == 1).await;
+        within("the node to leave", nodes[leaver].cluster().leave()).await.unwrap();
+        until("the other node to remove the member", || {
+            nodes[1 - leaver].cluster().members().len() == 1
+        })
+        .await;
         assert_eq!(ask(bob, ada).await, Err(AskError::Failed(Reason::NotAccepted)));
         let link = association(ada, &bob.address());
         assert_eq!((link.state, link.activations), (AssociationState::Up, 1));
@@ -214,8 +219,8 @@ async fn watch_of_members_only_actor_ends_when_watcher_leaves() {
     for _ in 0..2 {
         assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));
     }
-    assert!(!watching.is_finished(), "a member may watch it");
-    within("bob to be out", bob.cluster().leave()).await.unwrap();
+    assert!(!watching.is_finished(), "a member may watch the actor");
+    within("bob to leave", bob.cluster().leave()).await.unwrap();
     let terminated = within("the end of the watch", watching).await.unwrap().unwrap();
     assert_eq!(terminated.cause, Cause::Unknown);
 }

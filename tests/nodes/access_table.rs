@@ -126,7 +126,7 @@ impl Guest {
                 journal.append(&Double(4)).await.unwrap();
                 let follower = journal.follow(&actor).start().unwrap();
                 let is_done = || follower.confirmed() == 1 || follower.last_error().is_some();
-                until("the record to be handled, or not", is_done).await;
+                until("the record to be confirmed or refused", is_done).await;
                 follower.confirmed() == 1
             }
             "queries" => admin.ping().await.is_ok(),
@@ -137,7 +137,7 @@ impl Guest {
                 matches!(admin.down(&unknown).await, Err(AdminError::Refused { .. }))
             }
             "dashboard" => serves_dashboard(server.page_address().unwrap(), self.host).await,
-            other => panic!("nobody asks for {other}"),
+            other => panic!("unknown column {other}"),
         }
     }
 

@@ -14,11 +14,11 @@ async fn peer_crash_reports_few_delivered_messages_as_dead_letters() {
     for seq in 0..3_000 {
         notes.send(&Note { from: 0, seq }).await.unwrap();
     }
-    until("all to arrive", || ada.stats().delivered == 3_000).await;
+    until("all messages to arrive", || ada.stats().delivered == 3_000).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     let address = ada.address();
     drop(ada);
-    until("the end of the link", || association(&bob, &address).up_since.is_none()).await;
+    until("the link to close", || association(&bob, &address).up_since.is_none()).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(bob.stats().dead_letters_total() < 64, "{:?}", bob.stats());
 }

@@ -102,7 +102,7 @@ async fn stopped_actor_finishes_current_message_and_dead_letters_rest() {
         let target = bob.resolve(actor.path()).unwrap();
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
         let held = within("the first message", gate.recv()).await.unwrap();
-        until("the others to wait", || ada.stats().delivered == 4).await;
+        until("the other messages to be queued", || ada.stats().delivered == 4).await;
         let mut letters = ada.dead_letters();
         actor.stop();
         held.envelope.reply.unwrap().reply(&Doubled(0)).unwrap();
@@ -144,7 +144,8 @@ async fn actor_can_stop_itself() {
 async fn panic_stops_only_panicking_actor() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let panicking = async |note: Note, _: &mut Context| assert_ne!(note.seq, 0, "as wanted");
+        let panicking =
+            async |note: Note, _: &mut Context| assert_ne!(note.seq, 0, "intentional panic");
         let panicking = ada.spawn("/user/clumsy", panicking).unwrap();
         let echo = async |note: Note, cx: &mut Context| cx.reply(&note);
         let echo = ada.spawn("/user/echo", echo).unwrap();
@@ -293,7 +294,7 @@ async fn bounded_mailbox_preserves_order_and_capacity() {
         for seq in 0..10 {
             assert_eq!(inbox.recv().await.unwrap().message, note(seq));
         }
-        assert!(within("the mailbox to end", inbox.recv()).await.is_none());
+        assert!(within("the mailbox to close", inbox.recv()).await.is_none());
     })
     .await;
 }

@@ -65,7 +65,7 @@ async fn task_with_many_ready_asks_yields_to_other_tasks() {
         let waiting = || association(&bob, &ada.address()).waiting_asks;
         until("all asks to be answered", || waiting() == 0).await;
         let ready = count_ready().await;
-        assert!((1..500).contains(&ready), "{ready} in one go");
+        assert!((1..500).contains(&ready), "{ready} asks completed without yielding");
     })
     .await;
 }
@@ -500,7 +500,10 @@ fn spawn_doubler(host: &Node, caller: &Node) -> RemoteRef {
 async fn ask_error(target: &RemoteRef) -> AskError {
     let result: Result<Doubled, _> = within("the ask to end", target.ask(&Double(1), LONG)).await;
     let error = result.unwrap_err();
-    assert!(!matches!(error, AskError::Timeout(_)), "nobody told the asker");
+    assert!(
+        !matches!(error, AskError::Timeout(_)),
+        "the ask timed out instead of failing with a reason"
+    );
     error
 }
 
@@ -511,5 +514,5 @@ async fn assert_no_pending_asks(from: &Node, to: &Node) {
 }
 
 fn panics() {
-    panic!("as the test wants it");
+    panic!("intentional panic");
 }

@@ -311,7 +311,7 @@ async fn forgotten_follower_receives_unhandled_parked_records() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        within("the second try", handled).await;
+        within("the retry", handled).await;
         for last in [7, 8] {
             if restarts {
                 run.bills.keep(Retention::All).await.unwrap();
@@ -408,7 +408,7 @@ async fn follower_with_new_store_receives_all_records_after_forget() {
     drop(run);
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || fixture.follower.last_error().is_some()).await;
+    until("the follower's error", || fixture.follower.last_error().is_some()).await;
     fixture.visits.forget(fixture.follower.name()).await.unwrap();
     fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
     fs::remove_file(fixture.file("bills")).unwrap();
@@ -473,12 +473,12 @@ async fn follower_forgotten_while_offline_receives_no_more_records() {
     drop(run);
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
-    until("it to be missed", || fixture.follower.last_error().is_some()).await;
+    until("the follower's error", || fixture.follower.last_error().is_some()).await;
     fixture.visits.forget(fixture.follower.name()).await.unwrap();
     let _run = fixture.billing.start(fixture.file("bills")).await;
     // This tell is ordered after any messages that are still queued for the actor's node.
     fixture.actor().tell(&7_u64).unwrap();
-    until("a word", || fixture.delivered.len() >= 4).await;
+    until("the tell", || fixture.delivered.len() >= 4).await;
     assert_eq!(fixture.delivered(), [1, 2, 3, 7]);
     assert_eq!(fixture.follower.last_error(), None);
 }
@@ -492,7 +492,7 @@ async fn store_failure_in_commit_uses_no_attempt_and_is_not_repeated() {
     fs::rename(fixture.file("bills"), fixture.file("away")).unwrap();
     fixture.visits.append(&4).await.unwrap();
     let is_done = || fixture.follower.last_error().is_some() || fixture.follower.confirmed() == 4;
-    until("it to fail", is_done).await;
+    until("the commit to fail", is_done).await;
     fs::rename(fixture.file("away"), fixture.file("bills")).unwrap();
     fixture.visit(&[5]).await;
     assert_eq!(fixture.visits.parked().await, Ok(Vec::new()));
@@ -509,7 +509,11 @@ async fn record_parked_after_follower_backup_is_redelivered_in_order() {
     let run = fixture.restart_follower(run, Some("backup")).await;
     fixture.visit(&[7]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 4, FAILING_VISIT, 6, 7]);
-    assert_eq!(fixture.visits.parked().await, Ok(Vec::new()), "it would be done twice");
+    assert_eq!(
+        fixture.visits.parked().await,
+        Ok(Vec::new()),
+        "a retry would handle the record twice"
+    );
 }
 
 #[tokio::test]
@@ -524,7 +528,7 @@ async fn restored_follower_skips_and_logs_expired_records() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within("the old ones to go", trimmed).await;
+    within("the old records to be deleted", trimmed).await;
     fixture.visits.keep(Retention::All).await.unwrap();
     let run = fixture.restart_follower(run, Some("backup")).await;
     fixture.visit(&[7]).await;

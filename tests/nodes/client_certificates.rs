@@ -89,7 +89,7 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
             // A valid node can still join after the refused attempts.
             let cyd = start(node().seeds([ada.address()])).await;
             within("cyd to be up", cyd.cluster().when_up()).await.unwrap();
-            until("both to know both", || {
+            until("both nodes to see two members", || {
                 [&ada, &cyd].iter().all(|node| node.cluster().members().len() == 2)
             })
             .await;
@@ -140,7 +140,10 @@ async fn client_joins_without_loss_after_reloading_node_certificate() {
                 assert_eq!(seen.next().await, Note { from: 0, seq });
             }
             assert_eq!(bob.stats().possibly_lost, 0);
-            assert!(association(&bob, &ada.address()).activations >= 2, "the link is the old one");
+            assert!(
+                association(&bob, &ada.address()).activations >= 2,
+                "the link was not replaced"
+            );
             until("ada to know bob", || ada.cluster().members().len() == 2).await;
         }
     }

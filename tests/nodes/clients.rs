@@ -38,13 +38,15 @@ async fn client_receives_replies_and_tells_over_its_own_link() {
 
         let address = client.address();
         drop((client, double));
-        until("it to be let go", || association(&server, &address).state == AssociationState::Idle)
-            .await;
+        until("the association to become idle", || {
+            association(&server, &address).state == AssociationState::Idle
+        })
+        .await;
         notes.tell(&Note { from: 0, seq: 2 }).unwrap();
-        until("its dead letter", || server.stats().dead_letters_for(Reason::Unreachable) == 1)
+        until("the dead letter", || server.stats().dead_letters_for(Reason::Unreachable) == 1)
             .await;
         drop(notes);
-        until("it to be forgotten", || server.associations().len() == 1).await;
+        until("the association to be removed", || server.associations().len() == 1).await;
     })
     .await;
 }
@@ -57,5 +59,5 @@ async fn client_neither_listens_nor_joins() {
     assert!(matches!(joins, Err(StartError::NoMembership)));
     let node = client(&Net::Tcp).start().await.unwrap();
     assert!(node.cluster().join(["tcp://127.0.0.1:1"]).await.is_err());
-    assert!(within("its end", node.shutdown(LONG)).await.in_time);
+    assert!(within("the shutdown", node.shutdown(LONG)).await.in_time);
 }

@@ -134,7 +134,11 @@ async fn node_of_other_system_is_refused_with_reason_on_both_sides(net: Net) {
     let (ada_reason, foreign_reason) =
         (event(&mut ada_events, refused).await, event(&mut foreign_events, refused).await);
     let ada_reason = ada_reason.split_once("; it has called from ").unwrap().0;
-    assert_eq!(ada_reason.replace("this node", "it"), foreign_reason, "each says who is meant");
+    assert_eq!(
+        ada_reason.replace("this node", "it"),
+        foreign_reason,
+        "each side names the node that is meant"
+    );
     assert!(ada_reason.contains("`Test`") || ada_reason.contains("Other"), "{ada_reason}");
     assert_eq!(ada.cluster().members(), []);
     let outcome = foreign.cluster().when_up().await;
@@ -372,7 +376,7 @@ async fn downed_node_shuts_down_if_configured(net: Net) {
     });
     assert_eq!(reason.await, "Downed");
     let unused = net.unused_address();
-    until("the end of the node", || nodes[2].resolve(unused.path("/user/anyone")).is_err()).await;
+    until("the node to shut down", || nodes[2].resolve(unused.path("/user/anyone")).is_err()).await;
     wait_all_up(&[&nodes[0], &nodes[1]]).await;
 }
 
@@ -564,7 +568,8 @@ async fn wait_for_state(cluster: &Cluster, predicate: impl Fn(&ClusterState) -> 
             }
         }
     };
-    within(&format!("another state of {cluster:?} than {:?}", cluster.state()), reached).await;
+    within(&format!("the state of {cluster:?} to change from {:?}", cluster.state()), reached)
+        .await;
 }
 
 /// Skips cluster events until `pick` returns `Some`, and returns the value.

@@ -171,7 +171,7 @@ async fn mailbox_panic_loses_only_that_tell() {
         let fixture = Fixture::new(&net).await;
         let (record, mut seen) = collector::<u64>();
         let panicking = move |note: Note| {
-            assert_ne!(note.seq, 1, "as the test wants it");
+            assert_ne!(note.seq, 1, "intentional panic");
             record(note.seq);
         };
         fixture.ada.register("/user/clumsy", panicking).unwrap();
@@ -191,7 +191,7 @@ impl Mailbox<Note> for PanickingMailbox {
     }
 
     fn try_deliver_batch(&self, _: &mut VecDeque<Delivery<Note>>, _: &mut Vec<Refused<Note>>) {
-        panic!("as the test wants it")
+        panic!("intentional panic")
     }
 }
 
@@ -222,7 +222,7 @@ impl Codec<Unreadable> for PanickingCodec {
     }
 
     fn decode(_: &[u8]) -> Result<Unreadable, CodecFault> {
-        panic!("as the test wants it")
+        panic!("intentional panic")
     }
 }
 
@@ -249,7 +249,7 @@ struct Converted;
 
 impl From<Note> for Converted {
     fn from(_: Note) -> Self {
-        panic!("as the test wants it")
+        panic!("intentional panic")
     }
 }
 
@@ -341,10 +341,10 @@ async fn tells_to_unreachable_peer_are_bounded_and_accounted_for() {
                 Err(other) => panic!("{other}"),
             }
             let queued = association(&bob, &unused.address).queued_bytes;
-            assert!(queued <= 2 * (64 * 1024 + 200), "{queued} bytes wait");
+            assert!(queued <= 2 * (64 * 1024 + 200), "{queued} bytes are queued");
         }
         assert_eq!(accepted + refused, 10_000);
-        assert!(accepted > 400 && refused > 1000, "{accepted} of 10000 tells were taken");
+        assert!(accepted > 400 && refused > 1000, "{accepted} of 10000 tells were accepted");
         assert_eq!(bob.stats().tells_sent, accepted);
         until("all dead letters", || bob.stats().dead_letters_total() >= accepted).await;
         assert_eq!(bob.stats().dead_letters, [(Reason::Unreachable, accepted)]);

@@ -129,7 +129,7 @@ async fn break_link(links: &BreakableLinks, dialler: &Node, peer: &Node) {
         let association = association(dialler, &peer.address());
         association.state != AssociationState::Up || association.activations == 2
     };
-    until("the end of the link", has_noticed).await;
+    until("the link to break", has_noticed).await;
 }
 
 fn sequence_numbers(messages: &[Slow]) -> Vec<u64> {
@@ -148,9 +148,9 @@ async fn slow_decode_preserves_order_without_blocking_other_actors() {
             slow.tell(&Slow::new(seq, OPEN_GATE, size)).unwrap();
         }
         until("the message to be decoded", || gate.is_reached()).await;
-        until("what is behind it", || ada.stats().tells_received >= 4).await;
+        until("the later messages to arrive", || ada.stats().tells_received >= 4).await;
         assert_round_trip(&double).await;
-        assert!(messages.drain().is_empty(), "nothing overtakes");
+        assert!(messages.drain().is_empty(), "no message may overtake");
         gate.open();
         assert_eq!(sequence_numbers(&messages.take(4).await), [0, 1, 2, 3]);
         until_accounted(&bob, &ada).await;
@@ -173,9 +173,9 @@ async fn slow_decode_applies_backpressure_to_its_senders() {
             }
         });
         // A window of 16 MiB holds 16 messages, and one more message may exceed the window.
-        until("a window full", || ada.stats().tells_received >= 16).await;
+        until("the window to fill", || ada.stats().tells_received >= 16).await;
         assert_round_trip(&double).await;
-        assert!(ada.stats().tells_received <= 19, "{} came", ada.stats().tells_received);
+        assert!(ada.stats().tells_received <= 19, "{} tells arrived", ada.stats().tells_received);
         gate.open();
         assert_eq!(sequence_numbers(&messages.take(30).await), (0..30).collect::<Vec<_>>());
         within("the sender", sending).await.unwrap();
@@ -196,12 +196,12 @@ async fn message_being_decoded_survives_link_loss() {
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
         slow.tell(&Slow::new(1, OPEN_GATE, LARGE)).unwrap();
-        until("both to be there", || ada.stats().tells_received == 2).await;
+        until("both messages to arrive", || ada.stats().tells_received == 2).await;
         break_link(&links, &bob, &ada).await;
         assert_round_trip(&double).await;
         slow.tell(&Slow::new(2, OPEN_GATE, 10)).unwrap();
         slow.tell(&Slow::new(3, OPEN_GATE, LARGE)).unwrap();
-        until("the others to be there", || ada.stats().tells_received == 5).await;
+        until("the other messages to arrive", || ada.stats().tells_received == 5).await;
         assert!(messages.drain().is_empty());
         gate.open();
         assert_eq!(sequence_numbers(&messages.take(4).await), [0, 1, 2, 3]);
@@ -223,7 +223,7 @@ async fn actor_stop_dead_letters_messages_being_decoded() {
         let ask = Slow::new(1, gate.0, LARGE);
         let asking = async { slow.ask::<_, Slow>(&ask, LONG).await };
         let stopping = async {
-            until("both to be there", || ada.stats().tells_received == 2).await;
+            until("both messages to arrive", || ada.stats().tells_received == 2).await;
             actor.stop();
         };
         let (result, ()) = tokio::join!(asking, stopping);
@@ -247,10 +247,10 @@ async fn shutdown_accounts_for_messages_being_decoded() {
         let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
-        until("it to be decoded", || gate.is_reached()).await;
+        until("decoding to start", || gate.is_reached()).await;
         let stopping = async { ada.shutdown(Duration::from_millis(100)).await };
         let opening = async {
-            until("its end", || ada.stats().dead_letters_total() == 1).await;
+            until("the dead letter", || ada.stats().dead_letters_total() == 1).await;
             gate.open();
         };
         tokio::join!(stopping, opening);
@@ -344,7 +344,7 @@ async fn writer_yields_even_if_link_never_blocks() {
         max_burst = max_burst.max(bytes_written.swap(0, Ordering::SeqCst));
         tokio::task::yield_now().await;
     }
-    assert!(max_burst < LARGE / 2, "{max_burst} bytes at a stretch");
+    assert!(max_burst < LARGE / 2, "{max_burst} bytes were written without yielding");
 }
 
 /// Returns a TCP transport whose dialled links never block their writer, and a counter of the bytes

@@ -92,7 +92,10 @@ async fn nodes_discover_each_other_through_current_srv_records() {
         nodes.push(node(server).await);
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(nodes.iter().all(|node| node.cluster().members().is_empty()), "they wait");
+    assert!(
+        nodes.iter().all(|node| node.cluster().members().is_empty()),
+        "no node joins before the records exist"
+    );
     let ports: Vec<_> = nodes.iter().map(|node| node.listens_on().port()).collect();
     *records.lock().unwrap() = ports.iter().map(|port| (1, *port)).collect();
     for node in &nodes {
@@ -109,7 +112,7 @@ async fn nodes_discover_each_other_through_current_srv_records() {
 async fn srv_records_are_limited_by_priority_and_a_failed_lookup_is_reported() {
     let (server, records) = server().await;
     let srv = Srv::new(NAME).at(server);
-    assert_eq!(srv.find().await, Ok(vec![]), "no records are no error");
+    assert_eq!(srv.find().await, Ok(vec![]), "an empty record set is not an error");
     *records.lock().unwrap() = (1_000..1_500).map(|port| (port / 1_499, port)).collect();
     records.lock().unwrap()[7].0 = 0;
     let found = srv.find().await.unwrap();

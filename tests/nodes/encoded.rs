@@ -158,7 +158,7 @@ async fn encoded_send_waits_for_slow_actor() {
     };
     let receiving = async {
         for _ in 0..sent + 100 {
-            within("what was sent", inbox.recv()).await.unwrap();
+            within("a sent message", inbox.recv()).await.unwrap();
         }
     };
     tokio::join!(sending, receiving);
@@ -204,10 +204,10 @@ async fn shutdown_waits_for_busy_mailboxes() {
     let probe = IdleProbe::default();
     register_encoded(&ada, &bob, probe.clone());
     let shutdown = tokio::spawn(async move { ada.shutdown(LONG).await });
-    until("ten looks", || probe.0.1.load(Ordering::SeqCst) >= 10).await;
-    assert!(!shutdown.is_finished(), "it has not waited");
+    until("ten idle checks", || probe.0.1.load(Ordering::SeqCst) >= 10).await;
+    assert!(!shutdown.is_finished(), "the shutdown did not wait for the mailbox");
     probe.0.0.store(true, Ordering::SeqCst);
-    assert!(within("the end", shutdown).await.unwrap().in_time);
+    assert!(within("the shutdown", shutdown).await.unwrap().in_time);
 }
 
 const DOUBLE: &str = "bincode:test.v1.Double";

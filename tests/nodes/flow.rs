@@ -66,7 +66,7 @@ fn tell_until_full(target: &RemoteRef, from: u64) -> u64 {
             true
         }
     });
-    first_rejected.expect("no bound in sight") - from
+    first_rejected.expect("`tell` never returned `Full`") - from
 }
 
 /// Receives messages from `inbox`, and asserts that their sequence numbers match `numbers`.
@@ -91,7 +91,10 @@ async fn slow_actor_receives_all_messages_of_fast_sender_in_order() {
         let (slow, handled, out_of_order) = SlowActor::new();
         let path = ada.spawn::<Note, _>("/user/slow", slow).unwrap().path().clone();
         send(&bob.resolve(path).unwrap(), 0..MESSAGE_COUNT).await;
-        until("the actor to be through", || handled.load(Ordering::Relaxed) == MESSAGE_COUNT).await;
+        until("the actor to handle all messages", || {
+            handled.load(Ordering::Relaxed) == MESSAGE_COUNT
+        })
+        .await;
         assert_eq!(out_of_order.load(Ordering::Relaxed), 0);
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
@@ -106,7 +109,7 @@ async fn slow_local_actor_applies_backpressure() {
     let (slow, handled, out_of_order) = SlowActor::new();
     let path = ada.spawn::<Note, _>("/user/slow", slow).unwrap().path().clone();
     send(&ada.resolve(path).unwrap(), 0..50_000).await;
-    until("the actor to be through", || handled.load(Ordering::Relaxed) == 50_000).await;
+    until("the actor to handle all messages", || handled.load(Ordering::Relaxed) == 50_000).await;
     assert_eq!(out_of_order.load(Ordering::Relaxed), 0);
     assert_eq!(ada.stats().dead_letters_total(), 0);
 }
@@ -133,7 +136,7 @@ async fn target_without_credit_does_not_block_others_on_same_link() {
         let seen: Vec<u64> = fast_notes.take(10_000).await.iter().map(|note| note.seq).collect();
         assert_eq!(seen, (0..10_000).collect::<Vec<_>>());
         let limit = 10 + (256 + 20) + 100;
-        assert!((256 + 100..=limit).contains(&sent), "{sent} were taken");
+        assert!((256 + 100..=limit).contains(&sent), "{sent} tells were accepted");
         assert!(association(&bob, &ada.address()).held.frames >= 100);
 
         // A waiting sender resumes as the actor drains its mailbox.
@@ -169,7 +172,7 @@ async fn backlog_of_many_senders_stays_within_documented_bound() {
                 sent += tell_until_full(slow, 0);
             }
             let held = ada.stats().tells_received - (round + 1) * 8;
-            assert!(held <= 64 + 64 + 8 * 256, "{held} are held");
+            assert!(held <= 64 + 64 + 8 * 256, "{held} messages are buffered");
         }
         let mut received = 0;
         while received < sent {
@@ -212,7 +215,7 @@ async fn broken_links_do_not_leak_credit() {
                 received += u64::from(matches!(next, Ok(Some(_))));
             }
         };
-        within("the rest", drain).await;
+        within("the remaining messages", drain).await;
         // The full credit window must still be available. If the broken links had leaked credit,
         // the initial grant would have been used up long ago.
         let first = bob.stats().tells_sent;
@@ -282,8 +285,10 @@ async fn tells_to_unknown_path_never_wait_for_credit() {
         let (ada, bob) = net.pair().await;
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
         send(&unknown, 0..20_000).await;
-        until("all to have ended", || ada.stats().dead_letters_for(Reason::UnknownPath) == 20_000)
-            .await;
+        until("all tells to become dead letters", || {
+            ada.stats().dead_letters_for(Reason::UnknownPath) == 20_000
+        })
+        .await;
     })
     .await;
 }
@@ -301,7 +306,7 @@ async fn ask_waits_for_full_mailbox_until_timeout() {
         }
         // Wait for the link. Without a link, the ask would fail with `Unreached` instead of
         // `Timeout`.
-        until("the first to arrive", || ada.stats().tells_received > 0).await;
+        until("the first tell to arrive", || ada.stats().tells_received > 0).await;
         let timeout = Duration::from_millis(30);
         let late = target.ask::<_, Doubled>(&Double(999), timeout).await;
         assert_eq!(late, Err(AskError::Timeout(timeout)));
@@ -332,14 +337,14 @@ async fn messages_waiting_for_credit_fail_when_peer_stops() {
         let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         (0..600).for_each(|seq| target.tell(&note(seq)).unwrap());
         let asking = tokio::spawn(async move { target.ask::<_, Note>(&note(600), LONG).await });
-        until("all that has credit to arrive", || {
+        until("all messages with credit to arrive", || {
             let held = association(&bob, &ada.address()).queued_frames as u64;
             let arrived = ada.stats().tells_received;
             arrived > 0 && held > 300 && arrived + held == 601
         })
         .await;
         // The deadline leaves the node time to send its final frames, even on a busy machine.
-        within("the end", ada.shutdown(Duration::from_secs(3))).await;
+        within("the shutdown", ada.shutdown(Duration::from_secs(3))).await;
         // The shutdown discards the backlog, so some of the held messages may still get credit. The
         // reason for the ask's failure therefore varies.
         let result = within("the answer", asking).await.unwrap();
@@ -348,7 +353,7 @@ async fn messages_waiting_for_credit_fail_when_peer_stops() {
         // possibly of the ask.
         let refused = || bob.stats().refused_by_peers.iter().map(|(_, count)| count).sum::<u64>();
         let undelivered = || refused() + bob.stats().dead_letters_total();
-        until("the sender to learn of them", || undelivered() >= 599).await;
+        until("the sender to learn of the undelivered messages", || undelivered() >= 599).await;
         assert_eq!(association(&bob, &ada.address()).queued_frames, 0);
         assert_eq!(ada.stats().delivered, 1);
         assert!(undelivered() <= 600, "{:?}", bob.stats());
@@ -397,10 +402,10 @@ async fn custom_mailbox_that_returns_full_applies_backpressure() {
         (0..200).for_each(|seq| slot_ref.tell(&note(seq)).unwrap());
         (0..2000).for_each(|seq| channel_ref.tell(&note(seq)).unwrap());
         for seq in 0..2000 {
-            assert_eq!(within("the next", notes.recv()).await, Some(note(seq)));
+            assert_eq!(within("the next message", notes.recv()).await, Some(note(seq)));
         }
         for seq in 0..200 {
-            until("the hatch", || slot.0.lock().unwrap().is_some()).await;
+            until("the slot to be filled", || slot.0.lock().unwrap().is_some()).await;
             assert_eq!(slot.0.lock().unwrap().take(), Some(seq));
         }
         assert_eq!(ada.stats().dead_letters_total(), 0);
@@ -452,7 +457,7 @@ async fn backpressure_applies_to_targets_outside_dictionary() {
         let (mailbox, mut inbox) = bounded::<Note>(4);
         let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         let sent = tell_until_full(&target, 0);
-        assert!((500 + 256..=500 + 256 + 8 + 4).contains(&sent), "{sent} were taken");
+        assert!((500 + 256..=500 + 256 + 8 + 4).contains(&sent), "{sent} tells were accepted");
         let sending = tokio::spawn(async move { send(&target, sent..sent + 3000).await });
         expect_notes(&mut inbox, 0..sent + 3000).await;
         sending.await.unwrap();
@@ -466,7 +471,7 @@ async fn fill_dictionary(from: &Node, to: &Node) {
         let unknown = from.resolve(to.path(format!("/user/n{number}"))).unwrap();
         unknown.send(&note(0)).await.unwrap();
     }
-    until("all to have ended", || to.stats().dead_letters_total() == 1100).await;
+    until("all tells to become dead letters", || to.stats().dead_letters_total() == 1100).await;
 }
 
 const MESSAGE_COUNT: u64 = 200_000;
@@ -489,7 +494,10 @@ async fn backlog_from_short_lived_clients_is_bounded() {
     }
     // The mailbox holds the first message. The next 14 fill the node-wide backlog limit of 2 MiB
     // (eight times `max_held_bytes`), so the last 5 are refused.
-    until("the rest", || node.stats().dead_letters_for(Reason::MailboxFull) == 5).await;
+    until("the excess messages to be refused", || {
+        node.stats().dead_letters_for(Reason::MailboxFull) == 5
+    })
+    .await;
     tell("/user/well").await;
-    within("the actor that has room", inbox.recv()).await.unwrap();
+    within("a message to the actor with free capacity", inbox.recv()).await.unwrap();
 }

@@ -64,7 +64,7 @@ async fn all_nodes_see_group_members_until_they_leave_or_stop() {
     }
     let mut joined = Vec::new();
     while joined.len() < 3 {
-        joined.extend(within("who is there", changes.next()).await);
+        joined.extend(within("a `Joined` change", changes.next()).await);
     }
     assert!(paths.iter().all(|path| joined.contains(&GroupChange::Joined(path.clone()))));
     // The first actor leaves the group, the second stops, and the third stops with its node.
@@ -77,11 +77,14 @@ async fn all_nodes_see_group_members_until_they_leave_or_stop() {
     for group in &groups {
         wait_for_members(group, &[&paths[2]]).await;
     }
-    let left = [within("an end", changes.next()).await, within("an end", changes.next()).await];
+    let left = [
+        within("a `Left` change", changes.next()).await,
+        within("a `Left` change", changes.next()).await,
+    ];
     assert!(paths[..2].iter().all(|path| left.contains(&Some(GroupChange::Left(path.clone())))));
     nodes.remove(2).shutdown(LONG).await;
     wait_for_members(&groups[0], &[]).await;
-    assert_eq!(within("the end", changes.next()).await, None);
+    assert_eq!(within("the stream to end", changes.next()).await, None);
     wait_for_members(&groups[1], &[]).await;
     // A new actor at the same path does not inherit the group membership.
     nodes[1].spawn("/user/a", async |_: u32, _: &mut Context| {}).unwrap();
@@ -174,7 +177,7 @@ async fn slow_member_is_skipped_and_does_not_block_group() {
         within("room", group.send_any(&Text(number.to_string()))).await.unwrap();
     }
     for _ in 0..1_500 {
-        within("the fast one", received.recv()).await.unwrap();
+        within("a message at the fast actor", received.recv()).await.unwrap();
     }
     let mut refused = None;
     for _ in 0..200 {
@@ -184,7 +187,8 @@ async fn slow_member_is_skipped_and_does_not_block_group() {
         }
         tokio::task::yield_now().await;
     }
-    let BroadcastError { told, refused, .. } = refused.expect("the slow one has no room");
+    let BroadcastError { told, refused, .. } =
+        refused.expect("the slow actor's queue should be full");
     assert!(told <= 1 && refused.contains(&(node.path("/user/slow").unwrap(), TellError::Full)));
 }
 
@@ -241,7 +245,7 @@ async fn retried_ask_refused_by_next_member_reports_may_have_run() {
     nodes[0].spawn("/user/texts", async |_: Text, _: &mut Context| {}).unwrap();
     nodes[0].group("g").join("/user/texts").unwrap();
     nodes[1].shutdown(Duration::ZERO).await;
-    let error = within("its end", asking).await.unwrap().unwrap_err();
+    let error = within("the ask to fail", asking).await.unwrap().unwrap_err();
     assert!(error.may_have_run(), "{error}");
 }
 
@@ -335,7 +339,11 @@ async fn node_removes_any_number_of_forged_entries_about_its_actors() {
     let observer = group.clone();
     let observer = tokio::spawn(async move { observer.when_members(1).await.map(|_| ()) });
     let result = ask_service((&nodes[1], &nodes[0]), ("state", "State"), &update, LONG).await;
-    assert_eq!(result, Err(AskError::Failed(Reason::NoReply)), "it is told, and not asked");
-    assert_eq!(within("a ghost", observer).await.unwrap(), Ok(()));
-    until("the ghosts to be gone", || group.members().is_empty()).await;
+    assert_eq!(
+        result,
+        Err(AskError::Failed(Reason::NoReply)),
+        "the update is a tell and gets no reply"
+    );
+    assert_eq!(within("a forged member", observer).await.unwrap(), Ok(()));
+    until("the forged members to be removed", || group.members().is_empty()).await;
 }

@@ -1,6 +1,6 @@
 //! Tests of the standard traits of a node's handles: references as map keys, subscriptions as
 //! `Stream`s, and errors returned from `main`.
-#![expect(clippy::mutable_key_type, reason = "the hash of a ref is that of its path")]
+#![expect(clippy::mutable_key_type, reason = "a reference is hashed by its path")]
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -99,7 +99,7 @@ async fn node_with_unlimited_handshakes_accepts_peers() {
 #[tokio::test]
 async fn start_error_debug_output_includes_remedy() {
     let start = Node::builder("Handles").listen("tcp://0.0.0.0:0").start();
-    let Err(error) = start.await else { panic!("plain TCP left the loopback") };
+    let Err(error) = start.await else { panic!("plain TCP was allowed on a non-loopback address") };
     assert!(matches!(error, StartError::Plaintext { .. }));
     assert!(format!("{error:?}").contains("call `allow_plaintext`"), "{error:?}");
 }

@@ -79,7 +79,7 @@ async fn remote_follower_receives_each_record_once_in_order() {
             assert_eq!(numbers.append(&number).await, Ok(number));
         }
         expect_records(&mut inbox, 5_001..=5_100).await;
-        assert!(within("the last one", follower.when_confirmed(5_100)).await);
+        assert!(within("the last confirmation", follower.when_confirmed(5_100)).await);
         // A stopped follower resumes from its offset.
         follower.stop();
         numbers.append(&5_101).await.unwrap();
@@ -110,12 +110,12 @@ async fn slow_follower_confirms_progress_within_batch() {
         numbers.append_all(&(1..=5_000).collect::<Vec<_>>()).await.unwrap();
         let follower =
             numbers.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
-        assert!(within("the fast ones", follower.when_confirmed(FAST)).await);
+        assert!(within("the fast records to be confirmed", follower.when_confirmed(FAST)).await);
         let mut handled = 0;
         while inbox.try_recv().is_ok() {
             handled += 1;
         }
-        assert!(handled < FAST + 300, "it was told after {handled}");
+        assert!(handled < FAST + 300, "the confirmation came only after {handled} records");
     })
     .await;
 }
@@ -138,7 +138,7 @@ async fn failing_record_is_retried_then_parked() {
         for expected in [1, 2, 2, 2, 3] {
             assert_eq!(within("a record", inbox.recv()).await, Some(expected));
         }
-        assert!(within("the last one", follower.when_confirmed(3)).await);
+        assert!(within("the last confirmation", follower.when_confirmed(3)).await);
         let letter = within("a dead letter", letters.next()).await;
         let Some(Observed::Item(letter)) = letter else { panic!("{letter:?}") };
         let detail = "record 2 was set aside after 3 tries: two is too much";
@@ -317,17 +317,17 @@ async fn running_actor_receives_all_records_again_after_forget() {
         let mut follower = numbers.follow(&listener).start().unwrap();
         for _ in 0..2 {
             expect_records(&mut inbox, 1..=3).await;
-            assert!(within("the last one", follower.when_confirmed(3)).await);
+            assert!(within("the last confirmation", follower.when_confirmed(3)).await);
             assert_eq!(numbers.forget(follower.name()).await, Ok(true));
             follower = numbers.follow(&listener).start().unwrap();
         }
         expect_records(&mut inbox, 1..=3).await;
-        assert!(within("the last one", follower.when_confirmed(3)).await);
+        assert!(within("the last confirmation", follower.when_confirmed(3)).await);
         // Without `forget`, the follower resumes from its offset.
         follower.stop();
         let follower = numbers.follow(&listener).start().unwrap();
         numbers.append(&4).await.unwrap();
-        assert!(within("the next one", follower.when_confirmed(4)).await);
+        assert!(within("the next confirmation", follower.when_confirmed(4)).await);
         expect_records(&mut inbox, 4..=4).await;
     })
     .await;
@@ -344,7 +344,7 @@ async fn records_are_retained_for_follower_without_confirmations() {
         let absent = numbers.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
         numbers.append(&0).await.unwrap();
-        until("it to be tried", || absent.last_error().is_some()).await;
+        until("the first delivery attempt", || absent.last_error().is_some()).await;
         let follower = numbers.follow(&listener).start().unwrap();
         numbers.keep(Retention::UntilConfirmed).await.unwrap();
         for _ in 0..3 {
@@ -357,7 +357,7 @@ async fn records_are_retained_for_follower_without_confirmations() {
         assert_eq!(first().await, Some(1));
         assert!(!numbers.forget("nobody").await.unwrap());
         assert!(numbers.forget(absent.name()).await.unwrap());
-        assert!(!absent.when_confirmed(1).await, "it follows no more");
+        assert!(!absent.when_confirmed(1).await, "the forgotten follower is still running");
         numbers.append_all(&[0; 3_000]).await.unwrap();
         until_async(async || first().await > Some(1)).await;
     })
@@ -397,7 +397,7 @@ async fn group_shares_records_and_takes_over_from_dead_member() {
         let lost = held.message;
         drop((held, dying));
         assert_eq!(
-            within("the lost one", inbox.recv()).await.map(|(_, number)| number),
+            within("the lost record", inbox.recv()).await.map(|(_, number)| number),
             Some(lost)
         );
         assert!(within("all", follower.when_confirmed(1_000)).await);
@@ -428,7 +428,7 @@ async fn group_handles_other_records_while_some_keep_failing() {
         let follower = numbers.share(&workers).max_attempts(u32::MAX).start().unwrap();
         let mut handled = BTreeSet::new();
         while handled.len() < 96 {
-            assert!(handled.insert(within("a good one", inbox.recv()).await.unwrap()));
+            assert!(handled.insert(within("a valid record", inbox.recv()).await.unwrap()));
         }
         let error = follower.last_error().unwrap();
         assert!(error.contains(": it is a bad one ("), "{error}");
@@ -485,7 +485,7 @@ async fn last_attempt_goes_to_healthy_member_when_several_fail() {
         let parked = numbers.parked().await.unwrap();
         assert!(
             parked.iter().all(|record| record.number < failing),
-            "{failing} sick ones: {parked:?}"
+            "{failing} failing workers: {parked:?}"
         );
     }
 }
@@ -535,11 +535,11 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
     until_async(async || numbers.parked().await.unwrap()[1].time > time).await;
     is_fixed.store(true, Ordering::Relaxed);
     assert_eq!(numbers.retry(follower.name(), ..).await, Ok(2));
-    assert_eq!(within("the first", inbox.recv()).await, Some(2));
-    assert_eq!(within("the second", inbox.recv()).await, Some(4));
+    assert_eq!(within("the first retried record", inbox.recv()).await, Some(2));
+    assert_eq!(within("the second retried record", inbox.recv()).await, Some(4));
     until_async(async || numbers.parked().await.unwrap().is_empty()).await;
     assert_eq!(numbers.append(&5).await, Ok(5));
-    assert_eq!(within("the next", inbox.recv()).await, Some(5));
+    assert_eq!(within("the next record", inbox.recv()).await, Some(5));
     assert!(within("it", follower.when_confirmed(5)).await);
 }
 
@@ -550,7 +550,7 @@ async fn until_async(condition: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within("it to be so", polling).await;
+    within("the condition to hold", polling).await;
 }
 
 #[tokio::test]
@@ -606,7 +606,10 @@ async fn records_after_failing_record_are_not_redelivered_on_restart() {
             expected = last + 1;
             // Wait until the follower has processed the last confirmation before stopping the
             // follower.
-            until("it to know", || format!("{follower:?}").ends_with("waiting: 1 }")).await;
+            until("the follower to process the last confirmation", || {
+                format!("{follower:?}").ends_with("waiting: 1 }")
+            })
+            .await;
             follower.stop();
         }
         assert!(inbox.try_recv().is_err());
@@ -628,7 +631,7 @@ async fn shut_down_under_load(node: Node, numbers: Journal<u64>) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    let report = within("the end", node.shutdown(LONG)).await;
+    let report = within("the shutdown", node.shutdown(LONG)).await;
     assert!(report.is_whole(), "{report}");
     appending.abort();
     assert!(appending.await.is_err());
@@ -706,9 +709,9 @@ async fn only_records_in_flight_at_shutdown_deadline_are_redelivered() {
         append_next(&numbers, 100).await.unwrap();
         let held = within("a record", stuck.recv()).await.unwrap();
         for _ in 0..99 {
-            assert_ne!(within("another one", inbox.recv()).await, Some(held.message));
+            assert_ne!(within("another record", inbox.recv()).await, Some(held.message));
         }
-        within("the end", here.shutdown(Duration::from_secs(2))).await;
+        within("the shutdown", here.shutdown(Duration::from_secs(2))).await;
         workers.leave("/user/stuck").unwrap();
         let (_here, _numbers, follower) = start(1).await;
         assert!(within("all", follower.when_confirmed(100)).await);
@@ -742,7 +745,10 @@ async fn graceful_shutdown_persists_follower_offset() {
         while let Ok(number) = inbox.try_recv() {
             last = number;
         }
-        assert!(last < FAST + 300, "it had a long batch, and was to end with one record: {last}");
+        assert!(
+            last < FAST + 300,
+            "the follower should stop after its current record, not finish the batch: {last}"
+        );
         // Stop the follower's node, so that the offset can only come from the store.
         there.shutdown(LONG).await;
         let here = node().await;
@@ -750,7 +756,7 @@ async fn graceful_shutdown_persists_follower_offset() {
         let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
         // With PostgreSQL, the follower's task loads the offset asynchronously. Until then,
         // `confirmed` returns the last cached value.
-        until("its position", || follower.confirmed() >= last).await;
+        until("the offset to be loaded", || follower.confirmed() >= last).await;
         assert_eq!(follower.confirmed(), last);
     })
     .await;
@@ -765,7 +771,7 @@ async fn unreachable_follower_does_not_delay_shutdown() {
         there.shutdown(LONG).await;
         numbers.append(&0).await.unwrap();
         let _follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-        within("the end", here.shutdown(Duration::from_secs(3_600))).await;
+        within("the shutdown", here.shutdown(Duration::from_secs(3_600))).await;
     })
     .await;
 }
@@ -791,7 +797,7 @@ async fn follower_on_stopped_node_reports_os_error() {
         there.shutdown(LONG).await;
         numbers.append(&2).await.unwrap();
         let last_error = || follower.last_error().unwrap_or_default();
-        until("the reason", || last_error().to_lowercase().contains("refused")).await;
+        until("the follower's error", || last_error().to_lowercase().contains("refused")).await;
         assert!(last_error().starts_with("record 2: cannot reach tcp://"), "{}", last_error());
     }
 }
@@ -922,7 +928,7 @@ async fn misuse_returns_specific_errors() {
     let follower = numbers.follow(&reader).start().unwrap();
     let twice = numbers.follow(&reader).start().err();
     assert_eq!(twice, Some(FollowError::Twice { follower: reader.path().to_string() }));
-    until("the reason", || follower.last_error().is_some()).await;
+    until("the follower's error", || follower.last_error().is_some()).await;
     assert_eq!(follower.last_error().unwrap(), "record 1: not accepted by the actor");
 
     let elsewhere = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
@@ -946,11 +952,11 @@ async fn members_only_actor_refuses_records_from_former_member() {
         numbers.append_all(&[1, 2]).await.unwrap();
         let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
         let first = within("a record", inbox.recv()).await.unwrap();
-        within("it to be out", here.cluster().leave()).await.unwrap();
-        until("the other to know", || there.cluster().members().len() == 1).await;
+        within("the node to leave", here.cluster().leave()).await.unwrap();
+        until("the other node to remove the member", || there.cluster().members().len() == 1).await;
         // The second record arrived in the same batch as the first, before the node left.
         first.envelope.reply.unwrap().confirm();
-        until("the reason", || follower.last_error().is_some()).await;
+        until("the follower's error", || follower.last_error().is_some()).await;
         let reason = "record 2: it takes messages of members only";
         assert_eq!((follower.last_error().as_deref(), follower.confirmed()), (Some(reason), 1));
         assert!(inbox.try_recv().is_err());
@@ -973,7 +979,7 @@ async fn remote_journal_cannot_deliver_terminated() {
         let terminations = here.journal::<Terminated>("ends", &store).unwrap();
         terminations.append(&terminated).await.unwrap();
         let follower = terminations.follow(&here.resolve(path).unwrap()).start().unwrap();
-        until("the reason", || follower.last_error().is_some()).await;
+        until("the follower's error", || follower.last_error().is_some()).await;
         let reason = "record 1: it takes such messages of its own node only";
         assert_eq!(follower.last_error().as_deref(), Some(reason));
         assert!(inbox.try_recv().is_err());

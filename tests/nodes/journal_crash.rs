@@ -99,5 +99,5 @@ async fn records_after_slow_record_are_not_all_redelivered() {
         redelivered += 1;
     }
     kill(killable);
-    assert!((1..11).contains(&redelivered), "{redelivered} of {last} came again");
+    assert!((1..11).contains(&redelivered), "{redelivered} of {last} records were redelivered");
 }

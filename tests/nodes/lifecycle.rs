@@ -79,11 +79,11 @@ async fn every_tell_during_restart_is_received_or_dead_letter() {
             let letters = bob.stats().dead_letters_total() + ada.stats().dead_letters_total();
             received.load(Ordering::SeqCst) + letters + old_letter_count
         };
-        until("every tell to end", || accounted() >= 20_000).await;
+        until("every tell to be accounted for", || accounted() >= 20_000).await;
         // Frames that the old incarnation received but did not acknowledge are counted twice: as
         // received and as possibly lost.
         let certain = accounted() - bob.stats().possibly_lost;
-        assert!(certain <= 20_000, "{certain} ends of 20000 tells");
+        assert!(certain <= 20_000, "{certain} outcomes for 20000 tells");
         assert_eq!(bob.stats().tells_sent, 20_000);
     })
     .await;
@@ -284,8 +284,8 @@ async fn streams_end_with_their_node() {
         ada.shutdown(LONG).await;
         drop(ada);
         drop(bob);
-        assert_eq!(within("the end", letters.next()).await, None);
-        assert_eq!(within("the end", events.next()).await, None);
+        assert_eq!(within("the stream to end", letters.next()).await, None);
+        assert_eq!(within("the stream to end", events.next()).await, None);
     })
     .await;
 }
@@ -322,7 +322,7 @@ async fn start_fails_on_invalid_endpoint() {
         assert!(matches!(error, StartError::Address(_)), "{bad}: {error:?}");
     }
     let node = Net::Tcp.builder_at("127.0.0.1:0").start().await.unwrap();
-    assert_eq!(node.address().scheme(), "tcp", "host and port are clear enough");
+    assert_eq!(node.address().scheme(), "tcp", "the scheme should default to tcp");
     let error = Node::builder("two words").listen("tcp://127.0.0.1:0").start().await.unwrap_err();
     assert!(matches!(error, StartError::Address(_)), "{error:?}");
     let error = Node::builder("Test").start().await.unwrap_err();
@@ -502,7 +502,7 @@ async fn tells_resume_after_graceful_peer_restart() {
         if ada.register("/user/texts", mailbox).is_ok() {
             target.tell(&Text("three".into())).unwrap();
         }
-        until("both tells to end", || {
+        until("both tells to be accounted for", || {
             ada.stats().delivered + ada.stats().dead_letters_total() == 2
         })
         .await;
@@ -546,7 +546,7 @@ async fn links_are_replaced_at_max_age_without_loss() {
         }
         assert_eq!(doubler.ask::<_, Doubled>(&Double(sent), LONG).await, Ok(Doubled(2 * sent)));
         tokio::time::sleep(Duration::from_millis(500)).await;
-        assert!(sent < 100_000, "links go on for ever");
+        assert!(sent < 100_000, "the link was never replaced");
     }
     for seq in 0..sent {
         assert_eq!(seen.next().await, note(seq));

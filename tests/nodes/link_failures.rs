@@ -82,7 +82,8 @@ async fn tls_client_learns_that_node_has_no_tls_transport() {
     });
     let advice = "127.0.0.1: no transport for scheme `tls`: call `transport(Tls::new(identity))`, of the feature `tls`; it is a client";
     assert_eq!(host_reason.await, advice);
-    until("the reason", || association(&client, &host.address()).last_failure.is_some()).await;
+    until("the link failure", || association(&client, &host.address()).last_failure.is_some())
+        .await;
     let client_reason = association(&client, &host.address()).last_failure.unwrap();
     assert!(client_reason.contains("has no transport for `tls`"), "{client_reason}");
 }
@@ -134,7 +135,7 @@ async fn accept_failure_is_logged_with_the_os_error() {
     let errors = Mutex::new(vec![std::io::Error::other("Too many open files")]);
     let transport = FailingAccept(InProcessNetwork::new(), errors);
     let host = Node::builder(SYSTEM).listen("mem://host:1").transport(transport).start().await;
-    until("the line", || !log.lines_with(Code::NodeAcceptFailed).is_empty()).await;
+    until("the log line", || !log.lines_with(Code::NodeAcceptFailed).is_empty()).await;
     let lines = log.lines_with(Code::NodeAcceptFailed);
     let [line] = &lines[..] else { panic!("{lines:?}") };
     assert!(line.contains("Too many open files") && line.contains("mem://host:1"), "{line}");
@@ -175,7 +176,7 @@ async fn dial_timeout_error_lists_resolved_addresses() {
     let client = Node::builder(SYSTEM).client().transport(HangingDial);
     let client = client.settings(tellwire::Settings::local()).start().await.unwrap();
     let target = client.resolve("mem://Test@web.shop:1/user/x").unwrap();
-    let result = within("the reason", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
+    let result = within("the ask to fail", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
     let reason = result.unwrap_err().to_string();
     assert!(reason.contains("`web.shop` leads to 10.0.0.7, 10.0.0.8"), "{reason}");
 }
@@ -193,7 +194,8 @@ async fn ask_reports_a_listener_that_accepts_and_never_answers() {
     let node = Net::Tcp.builder().seeds([hung_address.clone()]).start().await.unwrap();
     for (address, expected) in [(&hung_address, "it stands still"), (&proxy_address, "")] {
         let target = node.resolve(format!("{address}/user/x")).unwrap();
-        let result = within("the reason", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
+        let result =
+            within("the ask to fail", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
         let Err(AskError::Unreached { why: reason }) = result else { panic!("{result:?}") };
         assert!(
             reason.contains(expected) && association(&node, address).last_failure.is_some(),

@@ -1,6 +1,6 @@
 //! Tests of LZ4 frame compression, which is used only if both nodes enable compression.
 
-#[allow(dead_code, reason = "each test binary uses its part of this file")]
+#[allow(dead_code, reason = "each test binary uses only part of this module")]
 #[path = "../common/raw.rs"]
 mod raw;
 
@@ -54,9 +54,9 @@ async fn malformed_compressed_frame_closes_link() {
     for (number, (name, bytes)) in (1..).zip([
         ("no length", frame(FrameKind::PACKED, &[0, 0])),
         ("4 GiB", compressed(u32::MAX, &unknown)),
-        ("another length", compressed(6, &unknown)),
+        ("wrong length", compressed(6, &unknown)),
         ("half a frame", compressed(4, &[0x40, 0, 0, 0, 9])),
-        ("a pack in a pack", compressed(u32::try_from(inner.len()).unwrap(), &nested)),
+        ("nested compressed frame", compressed(u32::try_from(inner.len()).unwrap(), &nested)),
     ]) {
         let mut raw = RawLink::join(&node, chooser(number)).await;
         raw.send(&compressed(5, &unknown)).await;

@@ -2,7 +2,7 @@
 //!
 //! The tests form a single binary, because building and linking twenty binaries would take longer
 //! than running the tests. Message type names must therefore be unique across all files.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 mod access_control;
 #[cfg(all(feature = "page", feature = "store", feature = "tls"))]

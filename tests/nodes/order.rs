@@ -308,7 +308,7 @@ async fn send_works_outside_node_runtime() {
             seen.iter().partition(|seq| **seq < TELLS_PER_THREAD);
         assert!(first.is_sorted() && second.is_sorted());
         until_accounted(&bob, &ada).await;
-        within("the end", bob.shutdown(LONG)).await;
+        within("the shutdown", bob.shutdown(LONG)).await;
     })
     .await;
 }

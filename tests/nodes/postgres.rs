@@ -57,7 +57,11 @@ impl OpenTransaction {
     }
 
     async fn end(self) {
-        assert_eq!(self.query_activity("pg_terminate_backend(pid)"), "t", "it was open until now");
+        assert_eq!(
+            self.query_activity("pg_terminate_backend(pid)"),
+            "t",
+            "the transaction should still be open"
+        );
         assert!(self.session.await.unwrap().is_err());
     }
 
@@ -101,7 +105,11 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
         };
         assert_eq!(record.number, expected);
         let writer = usize::try_from(record.message / per_writer).unwrap();
-        assert_eq!(record.message % per_writer, next[writer], "each once, and in order");
+        assert_eq!(
+            record.message % per_writer,
+            next[writer],
+            "each record should appear once, in order"
+        );
         next[writer] += 1;
     }
     while let Some(result) = writers.join_next().await {

@@ -206,7 +206,7 @@ fn killed_node_is_reachable_again_after_restart() {
     drop(runtime);
     let (_runtime, restarted) = killable_node(ada.endpoint().to_string(), identity());
     assert_eq!(restarted, ada);
-    survivor.block_on(within("an answer of the next life", async {
+    survivor.block_on(within("a reply from the restarted node", async {
         while ask(&bob, &path).await != Ok(Doubled(8)) {}
     }));
 }

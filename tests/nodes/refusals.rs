@@ -20,7 +20,7 @@ async fn sender_sees_refused_message_with_reason() {
         assert_eq!(letter.refused_by, Some(ada.address()));
         assert_eq!(letter.target, Some(ada.path("/user/nobody").unwrap()));
         assert!(letter.manifest.is_some_and(|name| name.starts_with("bincode:")));
-        assert_eq!(bob.stats().dead_letters, [], "it is a dead letter there, not here");
+        assert_eq!(bob.stats().dead_letters, [], "only the receiving node counts the dead letter");
     })
     .await;
 }
@@ -34,7 +34,7 @@ async fn many_refusals_are_aggregated_and_link_stays_up() {
             unknown.send(&Text("lost".into())).await.unwrap();
         }
         let refused = || bob.stats().refused_by_peers.first().map_or(0, |(_, count)| *count);
-        until("the peer's sums", || refused() == 1000).await;
+        until("the peer's refusal counts", || refused() == 1000).await;
         assert_eq!(ada.stats().dead_letters, [(Reason::UnknownPath, 1000)]);
         assert_eq!(association(&bob, &ada.address()).activations, 1);
     })

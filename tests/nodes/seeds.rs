@@ -65,7 +65,7 @@ async fn first_seed_with_members_file_forms_no_cluster_alone() {
     wait_for_cluster(&nodes.iter().collect::<Vec<_>>()).await;
     let is_written =
         |n| std::fs::read_to_string(path(n)).is_ok_and(|text| text.lines().count() == 4);
-    until("all remember", || (0..3).all(is_written)).await;
+    until("all members files to be written", || (0..3).all(is_written)).await;
     drop(nodes);
 
     let ada = start(0).await;
@@ -91,7 +91,7 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     wait_for_cluster(&[&ada, &bob]).await;
     // An unreachable member prevents convergence, so no joining node becomes `Up`.
     let _bob = crash_and_reserve_port(bob).await;
-    until("it to be missed", || !ada.cluster().state().unreachable().is_empty()).await;
+    until("bob to become unreachable", || !ada.cluster().state().unreachable().is_empty()).await;
 
     let (file, cy) = (tempfile::NamedTempFile::new().unwrap(), tcp().start().await.unwrap());
     let (endpoint, seeds) = (format!("tcp://{}", host_port(&cy)), [cy.address(), ada.address()]);
@@ -102,7 +102,7 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     };
     let cy = start().await;
     let names_ada = || std::fs::read_to_string(&file).unwrap().contains(seeds[1].as_str());
-    until("it to remember", names_ada).await;
+    until("the members file to list ada", names_ada).await;
     drop(cy);
     let _ada = crash_and_reserve_port(ada).await;
     let cy = start().await;
@@ -128,7 +128,7 @@ async fn failed_members_file_write_is_retried() {
     assert!(!file.exists());
     std::fs::remove_dir(blocker).unwrap();
     let is_written = || std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == 3);
-    until("both are remembered", is_written).await;
+    until("the members file to list both nodes", is_written).await;
 }
 
 #[tokio::test]
@@ -137,7 +137,7 @@ async fn moved_node_does_not_wait_for_former_members() {
     let file = TempFile::new("moved", &format!("# tellwire members 1 of 1\n{}\n", gone.address));
     let endpoint = format!("tcp://{}", host_port(&tcp().start().await.unwrap()));
     let ada = start_at(&endpoint, |node| node.seeds([&endpoint]).members_file(&file.0)).await;
-    within("its own cluster", ada.cluster().when_up()).await.unwrap();
+    within("the node to form a cluster", ada.cluster().when_up()).await.unwrap();
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
             let double = double.clone();
             tokio::spawn(async move { double.ask::<_, Doubled>(&Double(4), LONG).await })
         };
-        until("all to arrive", || ada.stats().delivered == 51).await;
+        until("all messages to arrive", || ada.stats().delivered == 51).await;
 
         let stopping = tokio::spawn({
             let ada = ada.clone();
@@ -74,10 +74,10 @@ async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
         let refusal = Err(AskError::Failed(Reason::NodeStopped));
         within("a refusal", async { while late().await != refusal {} }).await;
         notes.tell(&Note { from: 1, seq: 0 }).unwrap();
-        until("the sender to hear", || refused_count(&bob) == 1).await;
+        until("the sender to see the refusal", || refused_count(&bob) == 1).await;
 
         permits.add_permits(1_000);
-        let report = within("the end", stopping).await.unwrap();
+        let report = within("the shutdown", stopping).await.unwrap();
         assert!(report.in_time && report.has_left);
         assert_eq!((report.unhandled, report.unflushed), (0, 0));
         assert_eq!(within("the reply", pending_ask).await.unwrap(), Ok(Doubled(8)));
@@ -97,7 +97,7 @@ async fn messages_left_by_stuck_actor_are_reported_to_senders() {
                 return;
             }
         }
-        panic!("no deadline is kept");
+        panic!("the shutdown missed every deadline");
     })
     .await;
 }
@@ -118,17 +118,27 @@ async fn check_unhandled_reports(net: &Net, deadline: Duration) -> bool {
     let in_progress = ask();
     until("the first ask", || ada.stats().delivered == 51).await;
     let waiting = ask();
-    until("all to arrive", || ada.stats().delivered == 52).await;
+    until("all messages to arrive", || ada.stats().delivered == 52).await;
 
     let report = within("the deadline", ada.shutdown(deadline)).await;
     if !report.in_time {
         return false;
     }
-    assert_eq!((report.unhandled, report.unflushed), (52, 0), "the ask that it had begun, too");
+    assert_eq!(
+        (report.unhandled, report.unflushed),
+        (52, 0),
+        "the ask in progress should count as unhandled"
+    );
     let failed = |reason| Err(AskError::Failed(reason));
-    assert_eq!(within("its end", in_progress).await.unwrap(), failed(Reason::NoReply));
-    assert_eq!(within("its end", waiting).await.unwrap(), failed(Reason::ActorStopped));
-    until("the sender to hear", || refused_count(&bob) == 50).await;
+    assert_eq!(
+        within("the ask in progress to fail", in_progress).await.unwrap(),
+        failed(Reason::NoReply)
+    );
+    assert_eq!(
+        within("the queued ask to fail", waiting).await.unwrap(),
+        failed(Reason::ActorStopped)
+    );
+    until("the sender to see the refusals", || refused_count(&bob) == 50).await;
     true
 }
 
@@ -161,9 +171,9 @@ async fn actor_can_forward_to_local_actors_during_shutdown() {
         .unwrap();
         let first = bob.resolve(ada.path("/user/first").unwrap()).unwrap();
         (0..20).for_each(|seq| first.tell(&Note { from: 0, seq }).unwrap());
-        until("all to arrive", || ada.stats().delivered == 20).await;
+        until("all messages to arrive", || ada.stats().delivered == 20).await;
         permits.add_permits(20);
-        let report = within("the end", ada.shutdown(LONG)).await;
+        let report = within("the shutdown", ada.shutdown(LONG)).await;
         assert_eq!((report.unhandled, report.unflushed), (0, 0));
         assert_eq!(seen.remaining().await.len(), 20);
     })
@@ -197,11 +207,11 @@ async fn every_message_sent_during_shutdown_is_accounted_for() {
                 }
                 sent
             });
-            let report = within("the end", ada.shutdown(LONG)).await;
+            let report = within("the shutdown", ada.shutdown(LONG)).await;
             assert!(report.in_time && report.unhandled == 0, "{report:?}");
-            let sent = within("the teller", sending).await.unwrap();
-            within("the end", bob.shutdown(Duration::from_millis(50))).await;
-            let error = within("the asker", asking).await.unwrap();
+            let sent = within("the sending task", sending).await.unwrap();
+            within("the shutdown", bob.shutdown(Duration::from_millis(50))).await;
+            let error = within("the asking task", asking).await.unwrap();
             let not_processed = [Reason::NodeStopped, Reason::PeerStopped];
             assert!(
                 not_processed.iter().any(|reason| error == AskError::Failed(*reason)),
@@ -228,7 +238,7 @@ async fn every_message_is_accounted_for_in_simultaneous_shutdown() {
             let (notes, arrived) = count_notes(&ada);
             let notes = bob.resolve(notes).unwrap();
             notes.send(&Note { from: 0, seq: 0 }).await.unwrap();
-            until("the first to arrive", || arrived.load(Ordering::Relaxed) == 1).await;
+            until("the first message to arrive", || arrived.load(Ordering::Relaxed) == 1).await;
             let sending = tokio::spawn(async move {
                 let mut sent = 1;
                 while notes.tell(&Note { from: 0, seq: sent }).is_ok() {
@@ -238,8 +248,8 @@ async fn every_message_is_accounted_for_in_simultaneous_shutdown() {
                 sent
             });
             let both = async { tokio::join!(ada.shutdown(LONG), bob.shutdown(LONG)) };
-            within("both ends", both).await;
-            let sent = within("the teller", sending).await.unwrap();
+            within("both shutdowns", both).await;
+            let sent = within("the sending task", sending).await.unwrap();
             let undelivered = refused_count(&bob) + bob.stats().dead_letters_total();
             let arrived = arrived.load(Ordering::Relaxed);
             assert_eq!(arrived + undelivered, sent, "{arrived}, {:?}", bob.stats());
@@ -262,7 +272,7 @@ async fn actor_can_shut_down_its_own_node() {
         let stop = bob.resolve(ada.path("/user/stop").unwrap()).unwrap();
         let result = within("an answer", stop.ask::<_, Doubled>(&Double(1), LONG)).await;
         assert_eq!(result, Err(AskError::Failed(Reason::NoReply)));
-        within("the end", async { while events.next().await.is_some() {} }).await;
+        within("the event stream to end", async { while events.next().await.is_some() {} }).await;
     })
     .await;
 }
@@ -375,7 +385,7 @@ async fn node_that_already_left_shuts_down_immediately() {
     bob.state::<u64>("prices").set("tea", &250).unwrap();
     bob.cluster().leave().await.unwrap();
     let prices = ada.state::<u64>("prices");
-    assert_eq!(prices.get("tea"), Ok(Some(250)), "who has left has handed over");
+    assert_eq!(prices.get("tea"), Ok(Some(250)), "leaving should hand off the state");
     // Wait until the members have quarantined the node.
     tokio::time::sleep(Duration::from_secs(10)).await;
     bob.state::<u64>("prices").set("tea", &260).unwrap();
@@ -396,7 +406,7 @@ async fn cluster_shutdown_does_not_wait_for_stopped_nodes() {
             nodes.push(net.builder().seeds(seeds).start().await.unwrap());
         }
         for node in &nodes {
-            until("all to be up", || node.cluster().members().len() == 5).await;
+            until("all nodes to be up", || node.cluster().members().len() == 5).await;
             within("a member", node.cluster().when_up()).await.unwrap();
             node.state::<u64>("prices").set(&node.address().to_string(), &1).unwrap();
         }
@@ -434,10 +444,10 @@ async fn ask_with_reported_failure_does_not_count_as_unfinished() {
                 }));
             }
             let both = async { tokio::join!(ada.shutdown(LONG), bob.shutdown(LONG)) };
-            let (one, other) = within("both ends", both).await;
+            let (one, other) = within("both shutdowns", both).await;
             assert!(one.is_whole() && other.is_whole(), "{one:?}, {other:?}");
             for asker in asking {
-                within("the asker", asker).await.unwrap();
+                within("the asking task", asker).await.unwrap();
             }
         }
     })
@@ -452,11 +462,11 @@ async fn ask_to_stopped_peer_does_not_count_as_unfinished() {
         let echo = ada.spawn("/user/echo", echo).unwrap().path().clone();
         let echo = bob.resolve(echo).unwrap();
         assert_eq!(echo.ask(&Double(0), LONG).await, Ok(Double(0)));
-        assert!(within("the end", ada.shutdown(LONG)).await.is_whole());
+        assert!(within("the shutdown", ada.shutdown(LONG)).await.is_whole());
         let pending_ask =
             tokio::spawn(async move { echo.ask::<_, Double>(&Double(1), LONG).await });
         until("the ask to wait", || association(&bob, &ada.address()).waiting_asks == 1).await;
-        let report = within("the end", bob.shutdown(LONG)).await;
+        let report = within("the shutdown", bob.shutdown(LONG)).await;
         assert!(report.is_whole(), "{report:?}");
         assert_eq!(pending_ask.await.unwrap(), Err(AskError::Failed(Reason::NodeStopped)));
     })
@@ -497,7 +507,7 @@ async fn on_actor_end_and_before_leaving_hooks_are_called() {
         async move { notes.tell(&Note { from: 0, seq: 7 }).unwrap() }
     });
 
-    ada.before_leaving(|_| async { panic!("a service with a fault") });
+    ada.before_leaving(|_| async { panic!("intentional panic in a hook") });
     let idle = ada.spawn("/user/idle", async |_: Note, _: &mut Context| {}).unwrap();
     ada.spawn("/user/wild", async |note: Note, _: &mut Context| assert_eq!(note.seq, 0)).unwrap();
     idle.stop();

@@ -32,8 +32,11 @@ struct Billing {
 
 impl Billing {
     fn new(run: &Run, tracker: &Arc<RunTracker>, sender: &mpsc::UnboundedSender<u32>) -> Self {
-        assert!(!tracker.is_running.swap(true, Ordering::SeqCst), "two run at once");
-        assert!(tracker.last.swap(run.number, Ordering::SeqCst) < run.number, "numbers rise");
+        assert!(!tracker.is_running.swap(true, Ordering::SeqCst), "two runs are active at once");
+        assert!(
+            tracker.last.swap(run.number, Ordering::SeqCst) < run.number,
+            "run numbers must increase"
+        );
         Self { tracker: Arc::clone(tracker), sender: sender.clone() }
     }
 }
@@ -47,7 +50,7 @@ impl Drop for Billing {
 impl Actor<u32> for Billing {
     async fn receive(&mut self, number: u32, cx: &mut Context) {
         if number == u32::MAX {
-            panic!("as asked");
+            panic!("intentional panic");
         }
         self.sender.send(number).unwrap();
         if cx.is_ask() {
@@ -121,13 +124,13 @@ impl Fleet {
                 }
             }
         };
-        within("all to know the same", converging).await;
+        within("the cluster to converge", converging).await;
     }
 
     /// Waits until the singleton runs on the node with index `index`.
     async fn wait_for_run_on(&self, index: usize) {
         let runs = || self.nodes[index].1.runs_here().is_some();
-        until("the singleton to run there", runs).await;
+        until("the singleton to run on the node", runs).await;
     }
 }
 
@@ -224,10 +227,11 @@ async fn leaving_node_waits_to_deliver_tells_to_starting_singleton() {
         async move { node.shutdown(LONG).await }
     });
     let is_leaving = |member: &Member| member.status() != MemberStatus::Up;
-    until("it to leave", || nodes[0].cluster().members().iter().any(is_leaving)).await;
+    until("the node to start leaving", || nodes[0].cluster().members().iter().any(is_leaving))
+        .await;
     may_run.store(true, Ordering::SeqCst);
     assert_eq!(within("the tell", inbox.recv()).await, Some(7));
-    assert!(within("the end", leaving).await.unwrap().is_whole());
+    assert!(within("the shutdown", leaving).await.unwrap().is_whole());
 }
 
 #[tokio::test]
@@ -241,7 +245,7 @@ async fn singleton_fails_over_and_receives_buffered_tells() {
     // The node must see the singleton first, in order to notice its loss.
     within("it", group.when_members(1)).await.unwrap();
     drop(crashed);
-    until("the others to miss it", || group.members().is_empty()).await;
+    until("the other nodes to lose the singleton", || group.members().is_empty()).await;
     for number in 0..10_u32 {
         group.tell_any(&number).unwrap();
     }

@@ -33,7 +33,7 @@ impl<F: Fn(ReceivedTell) + Send + Sync + 'static> RemoteMessageSink for CustomSi
     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
         match tell.target {
             "/user/refuses" => return Err(DeliverError::new(Reason::SinkRefused)),
-            "/user/panics" => panic!("as the test wants it"),
+            "/user/panics" => panic!("intentional panic"),
             _ => {}
         }
         if let Some(reply_to) = tell.reply {
@@ -140,7 +140,7 @@ struct GossipCallback<F>(F);
 
 impl<F: Fn((UniqueAddress, Vec<u8>)) + Send + Sync + 'static> GossipSink for GossipCallback<F> {
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
-        assert_ne!(pdu, b"panic", "as the test wants it");
+        assert_ne!(pdu, b"panic", "intentional panic");
         (self.0)((from.clone(), pdu.to_vec()));
     }
 }
@@ -209,7 +209,7 @@ async fn gossip_queue_for_unreachable_peer_is_bounded() {
         let absent = net.unused_address();
         let pdu = [0; 1024];
         let sent = (0..1000).take_while(|_| bob.gossip(&absent.address, &pdu).is_ok()).count();
-        assert!((200..300).contains(&sent), "{sent} PDUs were taken");
+        assert!((200..300).contains(&sent), "{sent} PDUs were accepted");
         assert_eq!(bob.gossip(&absent.address, &pdu), Err(GossipError::Full));
     })
     .await;

@@ -16,7 +16,7 @@ async fn messages_sent_during_restart_reach_actors_from_builder() {
         let (ada, bob) = net.pair().await;
         let address = ada.address();
         let notes = bob.resolve(ada.path("/user/notes").unwrap()).unwrap();
-        within("the end", ada.shutdown(LONG)).await;
+        within("the shutdown", ada.shutdown(LONG)).await;
         drop(ada);
         (0..100).for_each(|seq| notes.tell(&Note { from: 0, seq }).unwrap());
         let arrived = Arc::<AtomicU64>::default();
@@ -29,7 +29,7 @@ async fn messages_sent_during_restart_reach_actors_from_builder() {
                 })
             })
             .await;
-        until("all to arrive", || arrived.load(Ordering::Relaxed) == 100).await;
+        until("all tells to arrive", || arrived.load(Ordering::Relaxed) == 100).await;
         assert!(bob.stats().refused_by_peers.is_empty());
         drop(ada);
     })
@@ -56,7 +56,7 @@ async fn closed_node_neither_accepts_peers_nor_joins_until_opened() {
         assert_eq!(within("the reply", pending_ask).await.unwrap(), Ok(Doubled(8)));
         within("the cluster", late.cluster().when_up()).await.unwrap();
         let closed = net.builder().closed().start().await.unwrap();
-        assert!(within("its end", closed.shutdown(LONG)).await.in_time);
+        assert!(within("the shutdown", closed.shutdown(LONG)).await.in_time);
         assert_eq!(closed.cluster().phase(), Phase::Idle);
     })
     .await;

@@ -16,7 +16,7 @@ pub(crate) async fn cluster(size: usize) -> Vec<Node> {
         nodes.push(join(&nodes[0]).await);
     }
     for node in &nodes {
-        until("all to be members", || node.cluster().members().len() == size).await;
+        until("all nodes to be members", || node.cluster().members().len() == size).await;
     }
     nodes
 }
@@ -44,7 +44,7 @@ async fn writes_and_removals_replicate_to_all_members() {
     }
     let Some(Observed::Item(Change { key, value, .. })) = within("news", changes.next()).await
     else {
-        panic!("a change was due")
+        panic!("expected a change")
     };
     assert_eq!((key.as_str(), value), ("tea", Ok(Some(5))));
     // A write from a node that has seen the earlier write wins.
@@ -93,7 +93,7 @@ async fn write_reports_members_that_acknowledged_it() {
             timeout *= 2;
         }
     };
-    within("who lacks it", lacking).await;
+    within("the stopped member to be reported as missing", lacking).await;
     // Ignore the error, because the member may already have been removed.
     drop(nodes[0].cluster().down(address.address()).await);
     assert_eq!(written.reached(Members::All, LONG).await.unwrap().members.len(), 2);
@@ -111,7 +111,7 @@ async fn new_member_receives_large_state_and_contributes_its_entries() {
     late_stock.set("brought along", &7).unwrap();
     let started = Instant::now();
     late.cluster().join([nodes[0].address()]).await.unwrap();
-    until("all to be there", || late_stock.entries().count() == 20_001).await;
+    until("all entries to arrive", || late_stock.entries().count() == 20_001).await;
     wait_for_value(&nodes[1].state("stock"), "brought along", Some(7)).await;
     assert!(started.elapsed() < LONG);
     assert_eq!(late_stock.get("item 19999"), Ok(Some(19_999)));
@@ -172,7 +172,7 @@ async fn misuse_returns_specific_errors() {
     let mut changes = notes.changes();
     node.shutdown(LONG).await;
     assert_eq!(refused(notes.set("a", &short)), StateError::Stopped);
-    assert_eq!(within("the end", changes.next()).await, None);
+    assert_eq!(within("the stream to end", changes.next()).await, None);
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn change_stream_ends_on_shutdown_despite_pending_items() {
     let mut changes = stock.changes();
     (0..100).for_each(|number| drop(stock.set(&format!("tea {number}"), &number).unwrap()));
     assert!(matches!(within("a change", changes.next()).await, Some(Observed::Item(_))));
-    within("the end", node.shutdown(LONG)).await;
+    within("the shutdown", node.shutdown(LONG)).await;
     assert_eq!(within("the end of the stream", changes.next()).await, None);
-    assert_eq!(stock.entries().count(), 100, "what is there can still be read");
+    assert_eq!(stock.entries().count(), 100, "existing entries should remain readable");
 }

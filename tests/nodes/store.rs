@@ -291,7 +291,7 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
     wait_for_append_error(&journal, "No such file").await;
     follow("/user/late");
     let is_logged = || log.lines_with(Code::JournalFollowerStalled).concat().contains("/user/late");
-    until("a line about the follower that lacks a record", is_logged).await;
+    until("a log line about the stalled follower", is_logged).await;
     assert!(!log.text().contains("/user/done"), "{}", log.text());
     assert_eq!(done.last_error(), None);
 }
@@ -323,7 +323,7 @@ async fn dangling_symlink_is_refused_and_preserved() {
     let error = Store::open(&link).unwrap_err().to_string();
     assert!(error.contains(file.to_str().unwrap()), "{error}");
     fs::create_dir(folder.path().join("disk")).unwrap();
-    assert!(Store::open(&link).is_err(), "that may be where it is to be mounted");
+    assert!(Store::open(&link).is_err(), "the directory may be an empty mount point");
     fill(&file).await;
     assert_eq!(numbers(&node().await, &open(&link).await).await.len(), 100);
     assert!(link.is_symlink());
@@ -372,7 +372,7 @@ async fn wait_for_first_record<M: RemoteMessage>(journal: &Journal<M>, min: u64)
             }
         }
     };
-    within("the old ones to go", trimmed).await
+    within("the old records to be deleted", trimmed).await
 }
 
 #[tokio::test]
@@ -393,7 +393,11 @@ async fn retention_deletes_records_during_appends() {
         for _ in 0..3 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
-        assert_eq!(wait_for_first_record(&logs, 15_000).await, 15_000, "the last one stays");
+        assert_eq!(
+            wait_for_first_record(&logs, 15_000).await,
+            15_000,
+            "the last record should be retained"
+        );
     })
     .await;
 }
@@ -420,7 +424,7 @@ async fn records_are_retained_as_soon_as_follower_starts() {
             let numbers = node.journal::<u64>(name, &store).unwrap();
             numbers.append_all(&[1, 2, 3, 4, 5]).await.unwrap();
             let old = numbers.follow(&node.resolve("/user/old").unwrap()).start().unwrap();
-            assert!(within("the old one", old.when_confirmed(5)).await);
+            assert!(within("the old follower", old.when_confirmed(5)).await);
             old.stop();
             assert!(!old.when_confirmed(6).await);
             numbers

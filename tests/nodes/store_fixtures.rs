@@ -24,7 +24,7 @@ pub(crate) fn server() -> Option<&'static Postgres> {
     static SERVER: OnceLock<Option<Postgres>> = OnceLock::new();
     let server = SERVER.get_or_init(|| Postgres::start().unwrap());
     if server.is_none() {
-        eprintln!("there is no PostgreSQL on this machine: nothing is tested with one");
+        eprintln!("PostgreSQL is not installed; skipping the PostgreSQL tests");
     }
     server.as_ref()
 }

@@ -86,7 +86,7 @@ impl Site {
         self.visits.keep(Retention::Bytes(0)).await.unwrap();
         let last = self.visits.newest().await.unwrap();
         let first = async || self.visits.records(1).next().await.unwrap().unwrap().number;
-        within("the others to go", async { while first().await < last {} }).await;
+        within("the older records to be deleted", async { while first().await < last {} }).await;
     }
 
     async fn sorted(&self) -> Vec<String> {
@@ -209,7 +209,7 @@ async fn sync_stops_at_byte_limit_and_next_sync_resumes() {
             }
             assert!(
                 synced.sent > 0 && synced.received > 0,
-                "both directions have their share: {synced:?}"
+                "both directions should make progress: {synced:?}"
             );
         }
         assert_eq!((sent, received), (500, 500));
@@ -333,7 +333,7 @@ async fn restored_store_supports_concurrent_syncs_and_writes() {
             let all = site.sorted().await;
             assert_eq!(all.len(), 102, "{all:?}");
             for site in [&site, &other, &hub] {
-                site.check_order(&seen, "all at once").await;
+                site.check_order(&seen, "concurrent syncs").await;
             }
             assert!(all == other.sorted().await && all == hub.sorted().await);
         })
@@ -388,7 +388,11 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     assert_eq!(text.matches("a sync was refused").count(), 1, "{text}");
     let unknown = here.node.journal::<String>("made-up", &store).unwrap();
     unknown.sync(&peer).await.unwrap_err();
-    assert_eq!(log.text().matches("a sync was refused").count(), 1, "it had a line before");
+    assert_eq!(
+        log.text().matches("a sync was refused").count(),
+        1,
+        "the refusal should be logged only once"
+    );
     assert!(
         ["a sync was refused", "journal=\"closed\"", &initiator]
             .iter()

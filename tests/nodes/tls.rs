@@ -177,7 +177,7 @@ async fn cluster_migrates_from_tcp_to_tls_node_by_node() {
         let builder = Node::builder(SYSTEM).listen(format!("{scheme}://127.0.0.1:0"));
         let builder = builder.preset(Preset::Local).transport(tls());
         let node = builder.seeds(seeds.iter().map(|seed| seed.address())).start().await.unwrap();
-        within("it to be up", node.cluster().when_up()).await.unwrap();
+        within("the node to be up", node.cluster().when_up()).await.unwrap();
         node
     };
     let first = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").preset(Preset::Local);
@@ -198,7 +198,7 @@ async fn cluster_migrates_from_tcp_to_tls_node_by_node() {
         let members = node.cluster().members();
         members.len() == 3 && members.iter().all(|member| member.node().address().scheme() == "tls")
     };
-    until("all to be members over TLS", || nodes.iter().all(is_migrated)).await;
+    until("all members to use TLS", || nodes.iter().all(is_migrated)).await;
 }
 
 #[tokio::test]
@@ -256,7 +256,7 @@ async fn long_stream_of_sends_arrives_in_order() {
     for seq in 0..50_000 {
         assert_eq!(seen.next().await.seq, seq);
     }
-    until("all to be counted", || ada.stats().delivered == 50_000).await;
+    until("all deliveries to be counted", || ada.stats().delivered == 50_000).await;
 }
 
 const DAY_SECS: u64 = 24 * 60 * 60;

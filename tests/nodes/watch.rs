@@ -89,7 +89,10 @@ async fn wait_for_watches(watcher: &Node, watched: &Node) {
     // A new watch request is sent and answered after all earlier requests.
     let unknown = watcher.resolve(watched.path("/user/nobody").unwrap()).unwrap();
     let termination = unknown.watch().unreachable_after(LONG).into_future();
-    assert_eq!(within("the watches to stand", termination).await.unwrap().cause, Cause::Unknown);
+    assert_eq!(
+        within("the watches to be confirmed", termination).await.unwrap().cause,
+        Cause::Unknown
+    );
 }
 
 #[tokio::test]
@@ -141,7 +144,7 @@ async fn task_can_await_local_or_remote_termination() {
             wait_for_watches(from, &ada).await;
             assert!(!termination.is_finished());
             actor.stop();
-            let termination = within("the end", termination).await.unwrap().unwrap();
+            let termination = within("the termination", termination).await.unwrap().unwrap();
             assert_eq!(
                 (termination.path, termination.cause),
                 (ada.path(path).unwrap(), Cause::Stopped)
@@ -195,7 +198,10 @@ async fn watches_survive_broken_links() {
         }
     }
     for termination in terminations {
-        assert_eq!(within("an end", termination).await.unwrap().unwrap().cause, Cause::Stopped);
+        assert_eq!(
+            within("a termination", termination).await.unwrap().unwrap().cause,
+            Cause::Stopped
+        );
     }
 }
 
@@ -207,12 +213,15 @@ async fn node_shutdown_terminates_watched_actors() {
         let termination = tokio::spawn(target.watch().into_future());
         wait_for_watches(&bob, &ada).await;
         ada.shutdown(LONG).await;
-        assert_eq!(within("the end", termination).await.unwrap().unwrap().cause, Cause::NodeLeft);
+        assert_eq!(
+            within("the termination", termination).await.unwrap().unwrap().cause,
+            Cause::NodeLeft
+        );
         // A watch does not keep waiting after the watcher's own node has stopped.
         let (_actor, local) = idle(&bob, &bob, "/user/two");
         let termination = tokio::spawn(local.watch().into_future());
         bob.shutdown(LONG).await;
-        let termination = within("the end", termination).await.unwrap();
+        let termination = within("the termination", termination).await.unwrap();
         assert!(
             matches!(
                 &termination,
@@ -253,11 +262,13 @@ fn watch_on_killed_node_ends_on_restart_or_timeout() {
     // Simulate a crash: the runtime drops all tasks and sockets without notifying peers.
     runtime.shutdown_background();
     std::mem::forget(ada);
-    let short_watch = survivor.block_on(within("a time", short_watch)).unwrap().unwrap();
+    let short_watch =
+        survivor.block_on(within("the watch to time out", short_watch)).unwrap().unwrap();
     assert_eq!(short_watch.cause, Cause::Unreachable);
     assert!(!long_watch.is_finished());
     let restarted = survivor.block_on(Net::Tcp.restart(&address));
-    let long_watch = survivor.block_on(within("the next life", long_watch)).unwrap().unwrap();
+    let long_watch =
+        survivor.block_on(within("the restart to be detected", long_watch)).unwrap().unwrap();
     assert_eq!(long_watch.cause, Cause::NodeRestarted);
     drop(restarted);
 }
@@ -277,7 +288,7 @@ async fn watch_on_member_ends_with_downing_decision() {
     let termination = target.watch().unreachable_after(Duration::ZERO).into_future();
     wait_for_watches(&bob, &cleo).await;
     ada.cluster().down(&cleo.address()).await.unwrap();
-    assert_eq!(within("the end", termination).await.unwrap().cause, Cause::NodeDowned);
+    assert_eq!(within("the termination", termination).await.unwrap().cause, Cause::NodeDowned);
 }
 
 #[tokio::test]
@@ -286,16 +297,19 @@ async fn ten_thousand_watches_end_without_leaks() {
     let (actor, target) = idle(&ada, &bob, "/user/one");
     let terminations: Vec<_> =
         (0..10_000).map(|_| tokio::spawn(target.watch().into_future())).collect();
-    until("all to stand", || bob.stats().tells_received >= 10_000).await;
+    until("all watches to be confirmed", || bob.stats().tells_received >= 10_000).await;
     // Cancelled watches are removed on both nodes.
     let (cancelled, waiting) = terminations.split_at(5_000);
     let before = ada.stats().tells_received;
     cancelled.iter().for_each(tokio::task::JoinHandle::abort);
-    until("half to be forgotten", || ada.stats().tells_received >= before + 5_000).await;
+    until("the cancelled watches to be removed", || ada.stats().tells_received >= before + 5_000)
+        .await;
     let before = ada.stats().tells_sent;
     actor.stop();
-    until("the others to be told", || waiting.iter().all(tokio::task::JoinHandle::is_finished))
-        .await;
+    until("the remaining watchers to be notified", || {
+        waiting.iter().all(tokio::task::JoinHandle::is_finished)
+    })
+    .await;
     assert_eq!(ada.stats().tells_sent, before + 5_000);
 }
 
@@ -338,9 +352,9 @@ async fn quarantine_ends_watch_as_node_downed() {
     let mut events = bob.events();
     bob.quarantine(&ada.unique_address()).await.unwrap();
     event(&mut events, |event| matches!(event, NodeEvent::Quarantined { .. }).then_some(())).await;
-    assert_eq!(within("the end", termination).await.unwrap().cause, Cause::NodeDowned);
+    assert_eq!(within("the termination", termination).await.unwrap().cause, Cause::NodeDowned);
     assert_eq!(
-        within("at once", target.watch().into_future()).await.unwrap().cause,
+        within("an immediate termination", target.watch().into_future()).await.unwrap().cause,
         Cause::NodeDowned
     );
 }
@@ -348,13 +362,14 @@ async fn quarantine_ends_watch_as_node_downed() {
 #[tokio::test]
 async fn panic_and_dropped_receiver_terminate_actor() {
     let (ada, bob) = Net::Tcp.pair().await;
-    let panicking = async |Note { seq, .. }: Note, _: &mut Context| assert_eq!(seq, 0, "as told");
+    let panicking =
+        async |Note { seq, .. }: Note, _: &mut Context| assert_eq!(seq, 0, "intentional panic");
     ada.spawn("/user/falls", panicking).unwrap();
     let target = bob.resolve(ada.path("/user/falls").unwrap()).unwrap();
     let termination = target.watch().into_future();
     wait_for_watches(&bob, &ada).await;
     target.tell(&Note { from: 0, seq: 1 }).unwrap();
-    assert_eq!(within("the end", termination).await.unwrap().cause, Cause::Panicked);
+    assert_eq!(within("the termination", termination).await.unwrap().cause, Cause::Panicked);
 
     for _ in 0..3 {
         let (sender, receiver) = tokio::sync::mpsc::channel::<Note>(10);
@@ -365,7 +380,10 @@ async fn panic_and_dropped_receiver_terminate_actor() {
         drop(receiver);
         // The node detects a dropped receiver only when the mailbox is next used.
         drop(target.tell(&Note { from: 0, seq: 1 }));
-        assert_eq!(within("the end", termination).await.unwrap().unwrap().cause, Cause::Stopped);
+        assert_eq!(
+            within("the termination", termination).await.unwrap().unwrap().cause,
+            Cause::Stopped
+        );
         assert_eq!(target.watch().await.unwrap().cause, Cause::Unknown);
     }
 }
@@ -380,7 +398,7 @@ async fn watch_of_former_member_does_not_wait_for_downing_decision() {
     wait_for_watches(&bob, &ada).await;
     bob.cluster().leave().await.unwrap();
     // The members no longer communicate with the node that has left.
-    let termination = within("the end", termination).await.unwrap();
+    let termination = within("the termination", termination).await.unwrap();
     assert!(matches!(termination.cause, Cause::Unreachable | Cause::NodeDowned), "{termination:?}");
 }
 
@@ -421,10 +439,13 @@ async fn watcher_that_lost_access_does_not_learn_termination_cause() {
     let termination = tokio::spawn(target.watch().into_future());
     wait_for_watches(&bob, &ada).await;
     assert!(!termination.is_finished());
-    within("it to be out", bob.cluster().leave()).await.unwrap();
-    until("the other to know", || ada.cluster().members().len() == 1).await;
+    within("bob to leave", bob.cluster().leave()).await.unwrap();
+    until("ada to remove the member", || ada.cluster().members().len() == 1).await;
     actor.stop();
-    assert_eq!(within("an end", termination).await.unwrap().unwrap().cause, Cause::Unknown);
+    assert_eq!(
+        within("the termination", termination).await.unwrap().unwrap().cause,
+        Cause::Unknown
+    );
 }
 
 #[tokio::test]
@@ -436,7 +457,7 @@ async fn watch_fails_when_watchers_own_node_stops() {
             let watching = tokio::spawn(target.watch().into_future());
             wait_for_watches(&bob, &ada).await;
             if !is_dropped {
-                within("the end", bob.shutdown(LONG)).await;
+                within("the shutdown", bob.shutdown(LONG)).await;
             }
             drop(bob);
             let result = within("the end of the watch", watching).await.unwrap();

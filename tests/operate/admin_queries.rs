@@ -31,7 +31,10 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
         assert!(refused.to_string().contains("is no member"), "{refused}");
     }
     let links = shop.nodes[0].associations();
-    assert!(!links.iter().any(|link| link.address == stranger.address()), "it was dialled");
+    assert!(
+        !links.iter().any(|link| link.address == stranger.address()),
+        "the non-member was dialled"
+    );
     assert!(stranger.cluster().members().is_empty());
 
     // Queries are forwarded to members, including unreachable members.
@@ -39,7 +42,7 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
     member.ping().await.unwrap();
     shop.mesh.split(&[1], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
-    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    until("the member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let error = member.ping().await.unwrap_err();
     assert!(!error.to_string().contains("is no member"), "{error}");
 }

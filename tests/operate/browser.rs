@@ -32,7 +32,7 @@ struct Pipe {
 pub(crate) fn is_installed() -> bool {
     let is_installed = std::process::Command::new("chromium").arg("--version").output().is_ok();
     if !is_installed {
-        eprintln!("skipped: there is no chromium");
+        eprintln!("skipped: chromium is not installed");
     }
     is_installed
 }
@@ -105,7 +105,7 @@ impl Browser {
             }
         };
         if timeout(PAGE_TIMEOUT, polling).await.is_err() {
-            panic!("the page does not say {expected:?}, but:\n{seen}");
+            panic!("the page does not contain {expected:?}; its text is:\n{seen}");
         }
     }
 }
@@ -123,7 +123,7 @@ impl Pipe {
             let mut response = Vec::new();
             let read =
                 within("the browser", self.stdout.read_until(0, &mut response)).await.unwrap();
-            assert!(read > 0, "the browser has ended; is chromium installed?");
+            assert!(read > 0, "the browser has exited; is chromium installed?");
             response.pop();
             let response: Value = serde_json::from_slice(&response).unwrap();
             if response["id"] == self.last_id {

@@ -72,7 +72,10 @@ async fn cluster_commands_print_text_and_json() {
     let second = shop.address(1);
     for command in ["down", "leave"] {
         let (code, stderr) = run_err(&["-n", &first, command, &format!("{second}#1")]).await;
-        assert!(code == 4 && stderr.contains("is no member"), "that incarnation is gone: {stderr}");
+        assert!(
+            code == 4 && stderr.contains("is no member"),
+            "the command should be refused for an outdated UID: {stderr}"
+        );
     }
     let output = run_ok(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
     assert!(
@@ -103,7 +106,7 @@ async fn join_command_forms_and_joins_cluster() {
     run_ok(&["-n", &address, "join", &address]).await;
     within("the cluster", first.cluster().when_up()).await.unwrap();
     run_ok(&["-n", &other, "join", &address, &other]).await;
-    within("the second", second.cluster().when_up()).await.unwrap();
+    within("the second node to be up", second.cluster().when_up()).await.unwrap();
     assert_eq!(second.cluster().members().len(), 2);
     let seen: Value =
         serde_json::from_str(&run_ok(&["-n", &other, "members", "--json"]).await).unwrap();
@@ -300,7 +303,11 @@ async fn member_that_refuses_queries_is_named_but_no_problem() {
     assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{output}");
     assert!(!output.contains("certificate"), "{output}");
     let top = run_ok(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
-    assert_eq!(top.matches(r#""dead_letters":null"#).count(), 2, "nobody knows: {top}");
+    assert_eq!(
+        top.matches(r#""dead_letters":null"#).count(),
+        2,
+        "unknown counts should be null: {top}"
+    );
     // A refusal counts as a problem if the member is named on the command line.
     let result = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;
     assert_eq!(result.status.code(), Some(1), "{}", text(&result.stdout));
@@ -331,7 +338,7 @@ async fn node_is_reached_at_given_endpoint_despite_advertised_address() {
         }
         let ask = ["-n", &endpoint, "ask", "/user/double", "operate.v1.AddItem", item];
         assert_eq!(run_ok(&ask).await, "42\n");
-        assert_eq!(node.stats().handshakes_refused, 0, "nobody was refused");
+        assert_eq!(node.stats().handshakes_refused, 0, "no handshake should be refused");
     }
     // The same applies to a node given as an argument in addition to `--node`.
     let host_port = pod.listens_on().to_string().replace("tcp://", "");

@@ -129,15 +129,15 @@ async fn command_with_unknown_outcome_reports_uncertainty() {
     // No member can finish leaving while another member is unreachable.
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
-    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let (first, second) = (shop.address(0), shop.address(1));
     let command = tokio::spawn(async move { run_err(&["-n", &first, "leave", &second]).await });
     let leaving = shop.nodes[1].cluster();
     let is_leaving =
         || leaving.self_member().is_some_and(|member| member.status() == MemberStatus::Leaving);
-    until("the order to arrive", is_leaving).await;
+    until("the leave command to arrive", is_leaving).await;
     shop.mesh.cut(0, 1, Cut::Reset);
-    let (code, stderr) = within("the answer", command).await.unwrap();
+    let (code, stderr) = within("the command to finish", command).await.unwrap();
     assert_eq!(code, 5, "{stderr}");
     assert!(
         stderr.contains("the order may have been taken; look at `tellwire members`"),
@@ -151,7 +151,7 @@ async fn leave_command_reports_blocking_member() {
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
-    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let (mut command, mut stderr) = spawn_leave_command(&shop, 1);
     for needle in ["waiting for".to_owned(), format!("declared dead: {}", shop.address(2))] {
         let line = within("a line", stderr.next_line()).await.unwrap().unwrap();
@@ -159,8 +159,8 @@ async fn leave_command_reports_blocking_member() {
     }
     command.kill().await.unwrap();
     cluster.down(&shop.nodes[2].address()).await.unwrap();
-    let cause = within("its end", shop.nodes[1].cluster().when_stopped()).await;
-    assert_eq!(cause, Ok(StopCause::Left), "the order outlasts the command");
+    let cause = within("the member to stop", shop.nodes[1].cluster().when_stopped()).await;
+    assert_eq!(cause, Ok(StopCause::Left), "the member keeps leaving after the command is killed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,13 +180,13 @@ async fn leave_command_reports_progress_of_exiting_member() {
     let stuck = |_| async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     let _stuck = shop.nodes[1].singleton::<u64, _>("stuck", stuck).start().unwrap();
     let group = shop.nodes[1].group("stuck");
-    within("its start", group.when_members(1)).await.unwrap();
+    within("the singleton to start", group.when_members(1)).await.unwrap();
     group.tell_any(&1_u64).unwrap();
     let (_command, mut stderr) = spawn_leave_command(&shop, 1);
     wait_for_line(&mut stderr, "hands over").await;
     shop.mesh.split(&[1], Cut::Silent);
     wait_for_line(&mut stderr, "it may have left already").await;
-    until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
+    until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     shop.mesh.split(&[1], Cut::Reset);
     wait_for_line(&mut stderr, "is no member any more").await;
 }
@@ -219,7 +219,7 @@ async fn former_member_cannot_be_queried_or_told_to_leave() {
     shop.when_up(2).await;
     let (first, second) = (shop.address(0), shop.address(1));
     assert!(tellwire(&["-n", &first, "leave", &second]).await.status.success());
-    until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
+    until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, stderr) = run_err(&["-n", &first, "leave", &second]).await;
     assert!(code == 4 && stderr.contains("is no member"), "{code}: {stderr}");
     let not_member = format!("{second}: not a member, as {first} sees it");
@@ -245,7 +245,7 @@ async fn join_command_overtaken_by_leave_is_refused() {
     assert!(ready.contains("it is joining; `tellwire explain`"), "{ready}");
     let address = node.address().to_string();
     let leave = async {
-        until("the order", || !logged_commands(&log, "join").is_empty()).await;
+        until("the join command", || !logged_commands(&log, "join").is_empty()).await;
         node.cluster().leave().await.unwrap();
     };
     let args = ["-n", &address, "join", &address];
@@ -265,7 +265,7 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
     };
     let (node, other) = (start().await, start().await);
     let leave = async {
-        until("the order", || !logged_commands(&log, "join").is_empty()).await;
+        until("the join command", || !logged_commands(&log, "join").is_empty()).await;
         node.cluster().leave().await.unwrap();
     };
     let args = ["-n", &node.address().to_string(), "join", &other.address().to_string()];
@@ -281,8 +281,8 @@ async fn join_command_fails_if_node_shuts_down_meanwhile() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
     let shutdown = async {
-        until("the order", || !logged_commands(&log, "join").is_empty()).await;
-        until("the search", || node.cluster().phase() == Phase::Joining).await;
+        until("the join command", || !logged_commands(&log, "join").is_empty()).await;
+        until("the node to start joining", || node.cluster().phase() == Phase::Joining).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
         node.shutdown(Duration::ZERO).await;
     };
@@ -309,9 +309,9 @@ async fn node_waiting_for_dead_seed_accepts_successive_join_commands() {
         run_ok(&["-n", node, "join", &mistyped]).await;
     }
     run_ok(&["-n", &address, "join", &address]).await;
-    within("the cluster", first.cluster().when_up()).await.unwrap();
+    within("the cluster to form", first.cluster().when_up()).await.unwrap();
     run_ok(&["-n", &other, "join", &address]).await;
-    within("the second", second.cluster().when_up()).await.unwrap();
+    within("the second node to join", second.cluster().when_up()).await.unwrap();
     assert_eq!(second.cluster().members().len(), 2);
 }
 
@@ -361,9 +361,11 @@ async fn node_removed_before_shutdown_reports_that_it_left() {
     let admin = Admin::new(&client_node, &shop.nodes[0].address()).unwrap();
     admin.down(&shop.nodes[1].address()).await.unwrap();
     shop.when_up(1).await;
-    until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
+    until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     shop.mesh.heal();
-    within("the news", shop.nodes[1].cluster().when_stopped()).await.unwrap();
+    within("the node to learn of its removal", shop.nodes[1].cluster().when_stopped())
+        .await
+        .unwrap();
     let report = shop.nodes[1].shutdown(LONG).await;
     assert!(report.has_left, "{report}");
 }
@@ -376,12 +378,12 @@ async fn downed_member_is_one_line_and_is_not_queried() {
     // No member is removed while another member is unreachable.
     shop.mesh.split(&[3], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
-    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let (first, dead) = (shop.address(0), shop.address(2));
     let (args, downed_cluster) = (["-n", &first, "down", &dead], shop.nodes[2].cluster());
     // Start waiting before the command runs, because the node rejoins soon after being downed.
     let stopped = async { tokio::join!(biased; downed_cluster.when_stopped(), tellwire(&args)) };
-    let (cause, output) = within("its end", stopped).await;
+    let (cause, output) = within("the downed member to stop", stopped).await;
     assert!(cause.is_ok() && output.status.success());
     let stdout = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     let is_subject = |line: &&String| line.split(": ").next().unwrap().contains(&dead);
@@ -390,7 +392,7 @@ async fn downed_member_is_one_line_and_is_not_queried() {
     assert!(about.count() == 1 && !stdout.contains(" no questions"), "{stdout}");
     let refused = shop.nodes[2].stats().dead_letters;
     let is_refused_query = |(reason, _): &(Reason, u64)| *reason == Reason::NotAccepted;
-    assert!(!refused.iter().any(is_refused_query), "it was asked in vain: {refused:?}");
+    assert!(!refused.iter().any(is_refused_query), "the downed member was queried: {refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -417,7 +419,7 @@ async fn unreachable_member_is_logged_with_its_observers() {
     let message = format!("WARN message={second}");
     let lines = || warnings(&log, Code::MemberUnreachable);
     let line = || lines().into_iter().find(|line| line.starts_with(&message));
-    until("the line", || line().is_some()).await;
+    until("the log line", || line().is_some()).await;
     assert!(line().unwrap().contains(&format!("according_to=\"{first}\"")), "{:?}", line());
 }
 
@@ -430,7 +432,7 @@ async fn unreachable_leaving_member_is_not_logged_as_warning() {
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     let silent = shop.nodes[2].cluster();
-    until("the silence to be noticed on both sides", || {
+    until("both sides to detect the partition", || {
         cluster.state().unreachable().len() == 1 && silent.state().unreachable().len() == 2
     })
     .await;
@@ -443,12 +445,13 @@ async fn unreachable_leaving_member_is_not_logged_as_warning() {
         let member = state.member(&leaving.unique_address());
         member.is_some_and(|member| member.status() == MemberStatus::Leaving)
     };
-    until("the first to know that it leaves", is_known).await;
+    until("the first node to see the member leaving", is_known).await;
     leaving.shutdown(Duration::ZERO).await;
-    until("its end to be noticed", || cluster.state().unreachable().len() == 2).await;
+    until("the stopped member to become unreachable", || cluster.state().unreachable().len() == 2)
+        .await;
     let message = format!("{} cannot be reached", leaving.unique_address());
     let lines = || log.lines().into_iter().skip(before).filter(|line| line.contains(&message));
-    until("the line", || lines().next().is_some()).await;
+    until("the log line", || lines().next().is_some()).await;
     assert!(lines().all(|line| line.starts_with("INFO")), "{:#?}", Vec::from_iter(lines()));
 }
 

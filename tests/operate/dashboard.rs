@@ -196,7 +196,10 @@ async fn readiness_probe_fails_while_joining_or_shutting_down() {
     let alone = builder(0).start().await.unwrap();
     let page = alone.page_address().unwrap();
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
-    assert!(get(page, "/readyz", "10.0.0.1").await.contains("200 OK"), "alone by choice");
+    assert!(
+        get(page, "/readyz", "10.0.0.1").await.contains("200 OK"),
+        "a node without seeds is ready"
+    );
 
     let unused = crate::common::Net::Tcp.unused_address();
     let joining = builder(0).seeds([unused.address.endpoint()]).start().await.unwrap();
@@ -213,7 +216,7 @@ async fn readiness_probe_fails_while_joining_or_shutting_down() {
     });
     let unready = async { while !get(page, "/readyz", "x").await.contains("503") {} };
     within("the node to be unready", unready).await;
-    assert!(!shutdown.is_finished(), "its actor still works");
+    assert!(!shutdown.is_finished(), "the actor should still be working");
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
     shutdown.abort();
 }
@@ -259,10 +262,14 @@ async fn idle_connections_do_not_block_probes_or_open_dashboard() {
         let mut bytes = vec![0; 1 << 16];
         // Read several times, because data sent before a close could still be buffered.
         for _ in 0..3 {
-            assert_ne!(open.read(&mut bytes).await.unwrap(), 0, "the page was closed");
+            assert_ne!(
+                open.read(&mut bytes).await.unwrap(),
+                0,
+                "the dashboard connection was closed"
+            );
         }
     };
-    within("news of the page", updates).await;
+    within("dashboard updates", updates).await;
 }
 
 #[tokio::test]
@@ -283,15 +290,15 @@ async fn oldest_dashboard_connection_is_evicted_to_admit_probes() {
 
     let mut bytes = vec![0; 1 << 16];
     let closed = async { while open[0].read(&mut bytes).await.is_ok_and(|read| read > 0) {} };
-    within("the end of the oldest", closed).await;
+    within("the oldest connection to close", closed).await;
     let newest = open.last_mut().unwrap();
     for _ in 0..3 {
-        let read = within("news of the page", newest.read(&mut bytes)).await.unwrap();
-        assert_ne!(read, 0, "the newest was closed");
+        let read = within("dashboard updates", newest.read(&mut bytes)).await.unwrap();
+        assert_ne!(read, 0, "the newest connection was closed");
     }
     let lines = log.lines();
     let lines = lines.iter().filter(|line| line.contains("as many connections as may be"));
-    assert_eq!(lines.count(), 1, "a line a minute is enough");
+    assert_eq!(lines.count(), 1, "the message is throttled to once a minute");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -341,7 +348,11 @@ async fn dashboard_reports_silent_node() {
     browser.evaluate(watch).await;
     tunnel.handle().reset();
     browser.wait_for_text(&["connected anew"]).await;
-    assert_ne!(browser.evaluate("window.said").await, true, "as when it gives way to another page");
+    assert_ne!(
+        browser.evaluate("window.said").await,
+        true,
+        "a brief reconnect must not be shown as an outage"
+    );
     tunnel.handle().stall(Direction::FromTarget);
     browser.wait_for_text(&["The node does not answer"]).await;
     tunnel.handle().pass();

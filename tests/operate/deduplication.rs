@@ -44,11 +44,11 @@ async fn member_restarted_on_new_port_before_detection_is_not_missing() {
         let events = admin.events(None, Duration::ZERO).await.unwrap().entries;
         events.iter().any(|event| event.kind == "downed" && event.text.contains(&killed))
     };
-    within("its end", async { while !is_downed().await {} }).await;
+    within("the killed member to be downed", async { while !is_downed().await {} }).await;
     shop.when_up(3).await;
     let is_healthy =
         async || tellwire(&["-n", &shop.address(0), "explain"]).await.status.code() == Some(0);
-    within("nothing to be wrong", async { while !is_healthy().await {} }).await;
+    within("all problems to be resolved", async { while !is_healthy().await {} }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +57,7 @@ async fn member_that_returns_with_other_settings_is_one_line() {
     shop.when_up(3).await;
     kill(&shop, 2).await;
     drop(shop.nodes.pop());
-    until("its removal", || shop.nodes[0].cluster().members().len() == 2).await;
+    until("the killed member to be removed", || shop.nodes[0].cluster().members().len() == 2).await;
     shop.mesh.heal();
     let mut settings = ClusterSettings::local();
     settings.downing.unstable = Unstable::Wait;

@@ -34,7 +34,7 @@ async fn start() -> (Shop, Vec<Entities>) {
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     let hosts: Vec<_> = shop.nodes.iter().map(|node| host(node, 16)).collect();
-    until("an even share", || hosts.iter().all(|host| host.shards().len() == 8)).await;
+    until("the shards to be balanced", || hosts.iter().all(|host| host.shards().len() == 8)).await;
     (shop, hosts)
 }
 
@@ -54,7 +54,7 @@ async fn entity_is_reachable_through_any_host_and_counted_by_its_owner() {
         // handed off.
         let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
         let known = async { while admin.location("cart", key).await.unwrap().is_none() {} };
-        crate::common::within("a home", known).await;
+        crate::common::within("the entity's location", known).await;
         let location = run_ok(&["-n", &addresses[0], "where", "cart", "--", key]).await;
         counts[addresses.iter().position(|node| location == format!("{node}\n")).unwrap()] += 1;
         let entity = format!("--entity={key}");
@@ -85,7 +85,7 @@ async fn misdirected_entity_request_is_redirected_or_explained() {
     // The second node soon learns the entity's location, although its program never uses the kind.
     let admin = Admin::new(&shop.nodes[1], &shop.nodes[1].address()).unwrap();
     let located = async { while admin.location("cart", "ada").await != Ok(Some(owner.clone())) {} };
-    within("the home", located).await;
+    within("the entity's location", located).await;
     assert_eq!(run_ok(&["-n", &other, "entities"]).await.lines().count(), 2);
 
     let ask = ["ask", "/entity/cart", "operate.v1.AddItem", TEA];
@@ -111,11 +111,11 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     let key = (0..).map(|key| key.to_string()).find(is_on_old).unwrap();
     let entity = new.entity("cart", &key);
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
-    until("it to begin", || hosts[0].here() == 1).await;
+    until("the entity to start", || hosts[0].here() == 1).await;
 
     let leaving = tokio::spawn(hosts.remove(0).stop(LONG));
     let moving = async { while carts(old).await.moving != 1 {} };
-    within("the others to have moved", moving).await;
+    within("the other shards to move", moving).await;
     let has_metric = async |line: &str| {
         let metrics = get(new.page_address().unwrap(), "/metrics", "x").await;
         metrics.lines().any(|found| found == line)
@@ -124,8 +124,8 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     within("the other shards to arrive", arrived).await;
     assert!(has_metric("tellwire_all_entity_shards{kind=\"cart\"} 16").await);
     GATE.add_permits(1);
-    within("the last one to move", leaving).await.unwrap();
-    until("it to be there", || entity.location() == Some(new.address())).await;
+    within("the last shard to move", leaving).await.unwrap();
+    until("the entity to reach the new host", || entity.location() == Some(new.address())).await;
 
     // Senders buffer their tells while the last host works through its queues.
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
@@ -141,7 +141,7 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     GATE.add_permits(1);
     within("the last host to stop", leaving).await.unwrap();
     let _next = host(old, 16);
-    within("what waited", async { while carts(new).await.waiting != 0 {} }).await;
+    within("the buffered tell to be sent", async { while carts(new).await.waiting != 0 {} }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +170,7 @@ async fn entity_kinds_with_one_cause_share_a_line() {
         let idle = async |_: &mut u32, _: AddItem, _: &mut Context| {};
         hosts.push(node.entities_with(&kind.to_string(), 0, idle).shards(16).start().unwrap());
     }
-    until("an even share", || hosts.iter().all(|host| host.shards().len() == 8)).await;
+    until("the shards to be balanced", || hosts.iter().all(|host| host.shards().len() == 8)).await;
     shop.mesh.deafen(0, 1);
     shop.mesh.deafen(1, 0);
     let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();

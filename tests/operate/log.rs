@@ -134,10 +134,15 @@ async fn refused_join_command_leaves_no_association_or_problem() {
     ] {
         let error = admin.join([seed.endpoint().to_string()]).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
-        assert_eq!(admin.associations().await.unwrap().len(), 0, "it goes on dialling {seed}");
+        assert_eq!(
+            admin.associations().await.unwrap().len(),
+            0,
+            "the node is still dialling {seed}"
+        );
     }
     assert_eq!((member.stats().dead_letters, member.stats().handshakes_refused), (vec![], 2));
-    until("the other side to hear why", || open.stats().handshakes_refused == 1).await;
+    until("the peer to record the refused handshake", || open.stats().handshakes_refused == 1)
+        .await;
     assert_eq!(count(&log, "an operator's order was refused"), 3);
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     let itself = format!("localhost:{}", member.address().port());
@@ -255,7 +260,10 @@ async fn node_with_empty_seeds_file_forms_no_cluster() {
     assert_eq!(lines.iter().filter(|line| line.contains("seeds file")).count(), 1, "{lines:#?}");
     std::fs::write(file.path(), format!("{} {}", first.address(), second.address())).unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(first.cluster().self_member().is_some(), "it need not wait for silence");
+    assert!(
+        first.cluster().self_member().is_some(),
+        "the node should join without waiting for the seed timeout"
+    );
     network.members().all_up(2).await;
 }
 

@@ -114,7 +114,7 @@ impl Shop {
             state.members().iter().filter(|member| up(member.status())).count() == count
                 && state.unreachable().is_empty()
         };
-        until("the cluster to be whole", || {
+        until("all members to be up and reachable", || {
             let members = self.nodes[0].cluster().members();
             let is_member =
                 |node: &Node| members.iter().any(|member| *member.node() == node.unique_address());

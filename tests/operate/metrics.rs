@@ -43,7 +43,8 @@ impl Recorder for TestRecorder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
-    metrics::set_global_recorder(TestRecorder).unwrap_or_else(|_| panic!("it is the only one"));
+    metrics::set_global_recorder(TestRecorder)
+        .unwrap_or_else(|_| panic!("a global recorder is already installed"));
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .page("127.0.0.1:0")
@@ -90,7 +91,7 @@ async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
     let second = second.metrics(Duration::from_millis(100)).start().await.unwrap();
     second.resolve("/user/nobody").unwrap().tell(&1_u32).unwrap();
     let ready = || f64::from_bits(recorded("tellwire_ready"));
-    until("the second node to count", || {
+    until("the second node's metrics", || {
         recorded("tellwire_tells_sent_total") == 4
             && recorded("tellwire_dead_letters_total unknown_path") == 2
             && ready() == 2.0
@@ -98,7 +99,7 @@ async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
     .await;
     second.shutdown(Duration::from_secs(5)).await;
     drop(second);
-    until("it to be left out", || ready() == 1.0).await;
+    until("the second node's gauges to be removed", || ready() == 1.0).await;
     assert_eq!(recorded("tellwire_tells_sent_total"), 4);
 
     // Every metric must be documented in the monitoring guide.

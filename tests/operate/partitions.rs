@@ -27,7 +27,7 @@ async fn isolated_first_seed_reports_unreachable_seeds() {
     shop.nodes.pop().unwrap().shutdown(Duration::ZERO).await;
     let seeds = [2, 0, 1].map(|node| shop.mesh.endpoint(node));
     shop.add(|builder| builder.seeds(seeds)).await;
-    within("a cluster of its own", shop.nodes[2].cluster().when_up()).await.unwrap();
+    within("a separate cluster", shop.nodes[2].cluster().when_up()).await.unwrap();
 
     let address = shop.address(2);
     let seeds = problem(Code::SeedUnreachable).about(shop.address(0)).about(shop.address(1));
@@ -41,7 +41,7 @@ async fn isolated_first_seed_reports_unreachable_seeds() {
     // meantime.
     let resolved =
         async { while !admin.problems().await.is_ok_and(|problems| problems.is_empty()) {} };
-    within("nothing to be wrong", resolved).await;
+    within("all problems to be resolved", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +69,7 @@ async fn separately_formed_clusters_report_each_others_seeds() {
     let resolved = async {
         while tellwire(&["-n", &shop.address(0), "explain"]).await.status.code() != Some(0) {}
     };
-    within("nothing to be wrong", resolved).await;
+    within("all problems to be resolved", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +77,7 @@ async fn lone_seed_reports_no_problem_after_peer_leaves() {
     let mut shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     shop.nodes.pop().unwrap().shutdown(Duration::from_secs(10)).await;
-    until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
+    until("the member's removal", || shop.nodes[0].cluster().members().len() == 1).await;
     let output = tellwire(&["-n", &shop.address(0), "explain"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }
@@ -90,7 +90,8 @@ async fn member_that_misses_several_others_is_one_line() {
         shop.mesh.deafen(healthy, 3);
     }
     let (third, deaf) = (shop.nodes[2].cluster(), shop.address(3));
-    until("its complaints", || third.state().unreachable().len() >= 3).await;
+    until("three members to be reported unreachable", || third.state().unreachable().len() >= 3)
+        .await;
     let output = text(&tellwire(&["-n", &shop.address(2), "explain"]).await.stdout);
     let lines = causes(output.as_bytes());
     let about = format!("- {deaf}: ");
@@ -122,7 +123,7 @@ async fn unreachable_member_suppresses_its_unresponsive_actors() {
         worker.ask::<_, u32>(&1_u32, Duration::from_millis(50)).await.unwrap_err();
     }
     let cluster = shop.nodes[0].cluster();
-    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    until("the member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     problem(Code::MemberUnreachable).about(shop.address(2)).assert_only(&admin.current().await);
 }
 
@@ -260,12 +261,12 @@ async fn join_command_on_member_reports_blockers() {
     let output = run_ok(&["-n", &address, "join", &by_name]).await;
     assert!(output.starts_with("it joins"), "{output}");
     until("one cluster", || first.cluster().members().len() == 2).await;
-    until("the same there", || second.cluster().members().len() == 2).await;
+    until("the second node to see both members", || second.cluster().members().len() == 2).await;
     let (code, stderr) = run_err(&["-n", &address, "join", &by_name]).await;
     assert!(code == 4 && stderr.contains("are in one cluster already"), "{code}: {stderr}");
 
     second.cluster().leave().await.unwrap();
-    until("its removal", || first.cluster().members().len() == 1).await;
+    until("the member's removal", || first.cluster().members().len() == 1).await;
     let output = run_ok(&["-n", &address, "join", &second.address().to_string()]).await;
     let line = format!("goes on trying:\n- {}: is in no cluster", second.address());
     assert!(output.contains(&line) && output.contains("left"), "{output}");
@@ -397,7 +398,7 @@ async fn disallowed_certificate_names_are_one_line_on_each_side() {
         let lines = text(&output.stdout);
         assert_eq!(output.status.code(), Some(1), "{lines}");
         assert_eq!(lines.lines().filter(|line| line.contains(" web-")).count(), 1, "{lines}");
-        crate::common::until("both to hear why", || {
+        crate::common::until("both nodes to record a refusal", || {
             nodes[1..].iter().all(|node| node.stats().handshakes_refused > 0)
         })
         .await;
@@ -450,7 +451,7 @@ async fn wait_for_all_up(nodes: &[Node]) {
     let up = || {
         nodes[0].cluster().members().iter().filter(|member| member.up_number().is_some()).count()
     };
-    crate::common::until("all to be up", || up() == nodes.len()).await;
+    crate::common::until("all nodes to be up", || up() == nodes.len()).await;
 }
 
 /// Writes a CA certificate, a certificate and its key to files, and returns their paths.
@@ -499,7 +500,10 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
     tellwire(&[&options[..], &["members"]].concat()).await;
     tellwire(&[&options[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
     let letter = format!("{:?}", within("a dead letter", letters.next()).await);
-    assert!(letter.contains("of operator only, not of laptop"), "who has tried: {letter}");
+    assert!(
+        letter.contains("of operator only, not of laptop"),
+        "the dead letter should name the sender: {letter}"
+    );
     assert!(letter.contains("/user/ear") && first.stats().dead_letters_total() == 1, "{letter}");
 }
 

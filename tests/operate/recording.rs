@@ -188,7 +188,7 @@ async fn slow_actor_receives_every_replayed_message() {
     let address = slow.address().to_string();
     let stdout = run_ok(&["--node", &address, "replay", file.to_str().unwrap(), "--fast"]).await;
     assert!(stdout.contains("tells: 5000, 0 of them refused"), "{stdout}");
-    until("all to be handled", || seen.load(Ordering::Relaxed) == 5_000).await;
+    until("all messages to be handled", || seen.load(Ordering::Relaxed) == 5_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,7 +217,9 @@ async fn replay_sends_entity_messages_to_recorded_key() {
     for host in [&recorded, &target] {
         host.cluster().join([host.address()]).await.unwrap();
         hosts.push(host.entities::<AddItem, _>("cart", move |_| measure).start().unwrap());
-        within("a home", host.entity("cart", "ada").wait_for_location()).await.unwrap();
+        within("the entity's location", host.entity("cart", "ada").wait_for_location())
+            .await
+            .unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("monday.jsonl");

@@ -104,8 +104,10 @@ async fn refusals_of_other_system_do_not_hide_other_errors_from_host() {
         let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&endpoint]);
         others.push(other.start().await.unwrap());
     }
-    until("their refusals", || others.iter().all(|other| other.stats().handshakes_refused > 0))
-        .await;
+    until("the other nodes to be refused", || {
+        others.iter().all(|other| other.stats().handshakes_refused > 0)
+    })
+    .await;
     let mut link = TcpStream::connect(("127.0.0.1", node.address().port())).await.unwrap();
     link.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     drop(link.read_to_end(&mut Vec::new()).await);
@@ -163,11 +165,11 @@ async fn expired_certificate_is_one_line_until_renewed() {
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
     let all_up =
         || first.cluster().state().members().iter().filter(|member| is_up(member)).count() == 3;
-    until("the third", all_up).await;
+    until("the third node to be up", all_up).await;
     third.cluster().when_up().await.unwrap();
     // `explain` also queries the second node, which may have no link to the third node yet.
     let resolved = async { while !causes(&tellwire(&explain).await.stdout).is_empty() {} };
-    within("nothing to be wrong", resolved).await;
+    within("all problems to be resolved", resolved).await;
 }
 
 /// Starts a member with a short-lived certificate, and waits until the certificate expires. The
@@ -198,7 +200,7 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
         }
         return (identity, node);
     }
-    panic!("no node has come up in time");
+    panic!("no node joined before its certificate expired");
 }
 
 fn over_tls(identity: Identity) -> NodeBuilder {
@@ -240,7 +242,7 @@ async fn joiner_blocked_by_expired_certificate_names_the_member() {
 
     write_certificate(folder.path(), &authority, 30);
     expired.reload().unwrap();
-    within("it to get in", third.cluster().when_up()).await.unwrap();
+    within("the third node to join", third.cluster().when_up()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -269,9 +271,12 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
     let all_up =
         || first.cluster().state().members().iter().filter(|member| is_up(member)).count() == 2;
-    until("the second", all_up).await;
+    until("the second node to be up", all_up).await;
     process.shutdown_background();
-    until("its end to be noticed", || !first.cluster().state().unreachable().is_empty()).await;
+    until("the crashed member to become unreachable", || {
+        !first.cluster().state().unreachable().is_empty()
+    })
+    .await;
     let all = admin.current().await;
     problem(Code::MemberUnreachable).about(missing).assert_only(&all);
     assert!(!all[0].cause.is_some_and(Code::is_authentication), "{all:#?}");
@@ -306,7 +311,7 @@ async fn hangup_after_client_hello_is_not_reported_as_plaintext() {
     stream.write_all(&hello).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut answer = Vec::new();
-    within("the end", stream.read_to_end(&mut answer)).await.unwrap();
+    within("the connection to close", stream.read_to_end(&mut answer)).await.unwrap();
     assert!(!answer.is_empty());
 
     let problems = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
@@ -333,7 +338,7 @@ async fn join_refusal_ends_when_node_is_admitted() {
 
     shop.add(|builder| builder).await;
     shop.when_up(2).await;
-    within("its own view", shop.nodes[1].cluster().when_up()).await.unwrap();
+    within("the new node to be up", shop.nodes[1].cluster().when_up()).await.unwrap();
     assert_eq!(["-n", &address, "explain"].current().await, []);
 }
 
@@ -356,7 +361,7 @@ async fn manually_downed_members_are_reported_until_they_return() {
     shop.nodes[1].cluster().down(&shop.nodes[0].address()).await.unwrap();
     shop.when_up(1).await;
     let others = [shop.nodes[1].cluster(), shop.nodes[2].cluster()];
-    until("the others to go on without it", || {
+    until("the other members to remove the first node", || {
         others
             .iter()
             .all(|cluster| cluster.members().len() == 2 && cluster.state().unreachable().is_empty())
@@ -403,11 +408,11 @@ async fn downed_member_is_resolved_by_replacement_on_another_port() {
         };
         lost.iter().filter(is_missing).count()
     };
-    within("their end", async { while missing().await < 3 {} }).await;
+    within("the members to be reported as downed", async { while missing().await < 3 {} }).await;
     let _first_replacement = another("till").await;
-    within("the place of one to be taken", async { while missing().await != 2 {} }).await;
+    within("the first member to be replaced", async { while missing().await != 2 {} }).await;
     let _second_replacement = another("till").await;
-    within("that of the other one", async { while missing().await != 1 {} }).await;
+    within("the second member to be replaced", async { while missing().await != 1 {} }).await;
     let downed = problem(Code::MemberDowned).about(lost[2].address()).mentioning("books");
     downed.assert_among(&admin.current().await);
 }
@@ -425,18 +430,18 @@ async fn downed_member_is_resolved_by_restart_under_other_name() {
     let second = process.spawn(builder(0).seeds([first.address()]).start()).await.unwrap().unwrap();
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
     let up = || first.cluster().state().members().iter().filter(|member| is_up(member)).count();
-    until("the second", || up() == 2).await;
+    until("the second node to be up", || up() == 2).await;
     let lost = second.address();
     process.shutdown_background();
     drop(first.cluster().down(&lost).await);
-    until("its end", || first.cluster().members().len() == 1).await;
+    until("the member's removal", || first.cluster().members().len() == 1).await;
 
     let restarted = builder(lost.port()).advertise(format!("tcp://localhost:{}", lost.port()));
     let restarted = restarted.seeds([first.address()]).start().await.unwrap();
     restarted.cluster().when_up().await.unwrap();
     let admin = Admin::new(&first, &first.address()).unwrap();
     let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("nothing to be wrong", resolved).await;
+    within("all problems to be resolved", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -453,11 +458,11 @@ async fn downed_member_stays_reported_when_its_address_leads_to_another_member()
     // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let lost = process.spawn(builder().seeds([first.address()]).start()).await.unwrap().unwrap();
-    until("the one to be lost", || first.cluster().members().len() == 3).await;
+    until("the third node to join", || first.cluster().members().len() == 3).await;
     let lost = lost.address();
     process.shutdown_background();
     drop(first.cluster().down(&lost).await);
-    until("its end", || first.cluster().members().len() == 2).await;
+    until("the member's removal", || first.cluster().members().len() == 2).await;
 
     let listener = TcpListener::bind(("127.0.0.1", lost.port())).await.unwrap();
     let port = other.address().port();
@@ -503,13 +508,15 @@ async fn graceful_shutdown_is_not_reported_as_problem() {
     let shutdown = tokio::spawn(async move { stopping.shutdown(LONG).await });
     let not_ready =
         async { while !crate::dashboard::get(page, "/readyz", "x").await.contains("503") {} };
-    within("the end to begin", not_ready).await;
+    within("the shutdown to start", not_ready).await;
 
     let output = tellwire(&["-n", &address, "explain"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
     let refused = || async { tellwire(&["-n", &shop.address(1), "explain"]).await.stderr };
-    within("its refusal", async { while !text(&refused().await).contains("shutting down") {} })
-        .await;
+    within("the query to be refused", async {
+        while !text(&refused().await).contains("shutting down") {}
+    })
+    .await;
     GATE.notify_one();
     shutdown.await.unwrap();
 }
@@ -571,7 +578,7 @@ async fn missing_store_file_is_reported_until_restored() {
     unwritable.mentioning(path.display()).assert_only(&admin.current().await);
     std::fs::rename(&moved, &path).unwrap();
     let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("the store to go on", resolved).await;
+    within("the store to recover", resolved).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -590,7 +597,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
     let echo = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
     let second = shop.nodes[1].singleton::<u32, _>("billing", echo).start().unwrap();
     let billing = shop.nodes[1].group("billing");
-    within("its group", billing.when_members(1)).await.unwrap();
+    within("the singleton's group", billing.when_members(1)).await.unwrap();
     let late = billing.ask_any::<_, u32>(&1_u32, Duration::from_millis(200)).await;
     late.unwrap_err();
     let operator = client().await;
@@ -599,7 +606,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
     silent.assert_among(&admin.current().await);
 
     admin.down(&shop.nodes[0].address()).await.unwrap();
-    until("the other one", || second.runs_here().is_some()).await;
+    until("the singleton to fail over", || second.runs_here().is_some()).await;
     GATE.notify_one();
     // Wait until the first node has rejoined and is reachable again.
     shop.when_up(2).await;
@@ -620,11 +627,11 @@ async fn singleton_on_unreachable_host_adds_no_problem() {
     until("the singleton", || runs.iter().any(|singleton| singleton.runs_here().is_some())).await;
     let host = runs.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
     let other = &shop.nodes[(host + 1) % 3];
-    within("its group", other.group("billing").when_members(1)).await.unwrap();
+    within("the singleton's group", other.group("billing").when_members(1)).await.unwrap();
     let operator = client().await;
     let admin = Admin::new(&operator, &other.address()).unwrap();
     let resolved = async { while !admin.problems().await.unwrap().is_empty() {} };
-    within("nothing to be wrong", resolved).await;
+    within("all problems to be resolved", resolved).await;
     shop.mesh.split(&[host], tellwire::testkit::proxy::Cut::Silent);
     let singleton_line = async {
         loop {
@@ -795,7 +802,11 @@ async fn lone_member_detects_address_conflict() {
     conflict.clone().mentioning(other.address()).wait_among(&first).await;
     forward_to(&proxy, &first);
     wait_for(&first, |all| !conflict.is_among(all)).await;
-    assert_eq!(first.stats().handshakes_refused, 0, "its own look is no refusal");
+    assert_eq!(
+        first.stats().handshakes_refused,
+        0,
+        "the node's own address check should not count as a refusal"
+    );
 }
 
 #[tokio::test]
@@ -850,7 +861,7 @@ async fn peer_with_unresolvable_name_is_reported_by_ip_address() {
     let _impostor = with_seed(node.address()).advertise(gone).start().await.unwrap();
     let is_named =
         |line: &String| line.contains(" subject=127.0.0.1 ") && line.contains("localhost:1");
-    until("its refusal", || warnings(&log, Code::HandshakeRefused).iter().any(is_named)).await;
+    until("the refusal", || warnings(&log, Code::HandshakeRefused).iter().any(is_named)).await;
 }
 
 #[tokio::test]
@@ -919,13 +930,13 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     // The duplicate is not treated as a restart of the original member, even after the original has
     // left.
     member.shutdown(LONG).await;
-    until("it to be removed", || seed.cluster().members().len() == 1).await;
+    until("the member's removal", || seed.cluster().members().len() == 1).await;
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
     proxy.handle().pass();
     forward_to(&proxy, &copy);
     let copy_is_up = |member: &Member| *member.node() == copy.unique_address();
-    until("its turn", || seed.cluster().members().iter().any(copy_is_up)).await;
+    until("the duplicate to join", || seed.cluster().members().iter().any(copy_is_up)).await;
 }
 
 #[tokio::test]
@@ -1003,7 +1014,7 @@ async fn refused_clients_are_one_line_with_their_host() {
     }
     let member = with_seed(host.address()).shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let member = member.start().await.unwrap();
-    within("a node on their machine", member.cluster().when_up()).await.unwrap();
+    within("a member on the clients' host", member.cluster().when_up()).await.unwrap();
     secret_refused("127.0.0.1").wait_only(&host).await;
     assert_eq!(host.current().await[0].subject.kind, SubjectKind::Client);
     let mut lines = warnings(&log, Code::HandshakeRefused);
@@ -1031,7 +1042,7 @@ async fn resolved_refusal_does_not_return_after_node_leaves() {
     let corrected = start(misnamed.address().endpoint().to_string(), "127.0.0.1", seeds).await;
     within("a member", corrected.cluster().when_up()).await.unwrap();
     corrected.shutdown(LONG).await;
-    until("its removal", || seed.cluster().members().len() == 1).await;
+    until("the member's removal", || seed.cluster().members().len() == 1).await;
     assert_eq!(Admin::new(&seed, &seed.address()).unwrap().problems().await.unwrap(), [""; 0]);
 }
 
@@ -1053,7 +1064,7 @@ async fn node_without_reachable_seeds_reports_each_reason_once() {
             }
         }
     };
-    let problems = within("the reason", all_tried).await;
+    let problems = within("all seeds to be tried", all_tried).await;
     problem(Code::NodeNotJoined).caused_by(Code::LinkConnect).assert_only(&admin.current().await);
     assert!(
         matches!(&problems[..], [line] if line.matches("refused").count() == 1),
@@ -1061,7 +1072,7 @@ async fn node_without_reachable_seeds_reports_each_reason_once() {
     );
     assert!(
         !problems[0].contains("billing"),
-        "that it runs nowhere comes from that: {problems:#?}"
+        "the singleton problem is a consequence and should be suppressed: {problems:#?}"
     );
 }
 
@@ -1199,7 +1210,7 @@ async fn downed_newcomers_are_resolved_by_one_replacement() {
     within("a member", up.cluster().when_up()).await.unwrap();
     up.shutdown(Duration::ZERO).await;
     let newcomer = another().await;
-    until("it to join", || first.cluster().members().len() == 3).await;
+    until("the newcomer to join", || first.cluster().members().len() == 3).await;
     newcomer.shutdown(Duration::ZERO).await;
     for node in [&newcomer, &up] {
         first.cluster().down(&node.address()).await.unwrap();
@@ -1260,7 +1271,7 @@ async fn repeated_entity_panics_are_throttled_and_one_line() {
     let fail = async |number: u32, _: &mut Context| assert_eq!(number, u32::MAX);
     let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();
     let ada = node.entity("k", "ada");
-    within("a home", ada.wait_for_location()).await.unwrap();
+    within("a shard owner", ada.wait_for_location()).await.unwrap();
     (0..500).for_each(|number: u32| ada.tell(&number).unwrap());
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
     let lines = log.lines().iter().filter(|line| line.contains("an entity panicked")).count();

@@ -43,7 +43,7 @@ async fn child_without_cluster() {
     let node = builder.start().await.unwrap();
     // `run_until_signal` is polled first, so the parent may send the signal after reading the line.
     let (report, ()) = tokio::join!(biased; node.run_until_signal(Duration::from_secs(20)), async {
-        until("its questions", || !has_seeds || !node.associations().is_empty()).await;
+        until("the node to contact its seeds", || !has_seeds || !node.associations().is_empty()).await;
         eprintln!("{READY}");
     });
     assert!(report.is_whole(), "{report}");
@@ -82,7 +82,7 @@ async fn program_exits_by_deadline_despite_blocked_threads() {
     let assert_exits = async |blocking_site: &str, is_clean: bool| {
         let (mut program, mut stderr) = start_blocked(blocking_site, 4).await;
         terminate(&program).await;
-        let status = within("the program to end", program.wait()).await.unwrap();
+        let status = within("the program to exit", program.wait()).await.unwrap();
         let stderr = read_remaining(&mut stderr).await;
         assert_eq!(status.code(), Some(i32::from(!is_clean)), "{blocking_site}: {stderr}");
         assert_eq!(stderr.contains("nothing was left undone"), is_clean, "{stderr}");
@@ -107,7 +107,7 @@ async fn second_signal_terminates_program_immediately() {
                 }
             }
         };
-        let status = within("the program to end", exit).await;
+        let status = within("the program to exit", exit).await;
         let stderr = read_remaining(&mut stderr).await;
         // The child program does not return the shutdown report, so the exit code may come from the
         // test harness.
@@ -123,7 +123,7 @@ async fn program_with_closed_stderr_exits_normally() {
     let (mut program, stderr) = start_blocked("pool", 2).await;
     drop(stderr);
     terminate(&program).await;
-    let status = within("the program to end", program.wait()).await.unwrap();
+    let status = within("the program to exit", program.wait()).await.unwrap();
     assert_eq!(status.code(), Some(0));
 }
 
@@ -140,7 +140,7 @@ async fn program_without_cluster_shuts_down_cleanly() {
         let variables = [("SHOP_IN_VAIN", seeds.clone())];
         let (mut program, mut stderr) = start_child("child_without_cluster", variables).await;
         send_signal(&program, signal).await;
-        let status = within("the program to end", program.wait()).await.unwrap();
+        let status = within("the program to exit", program.wait()).await.unwrap();
         let stderr = read_remaining(&mut stderr).await;
         assert!(status.success(), "{signal} with the seeds `{seeds}`: {stderr}");
         assert!(stderr.contains("nothing was left undone"), "{stderr}");
@@ -176,7 +176,7 @@ async fn start_child<const N: usize>(
     while !line.contains(READY) {
         line.clear();
         let read = within("the program to be ready", stderr.read_line(&mut line)).await;
-        assert_ne!(read.unwrap(), 0, "it has ended");
+        assert_ne!(read.unwrap(), 0, "the program exited before it was ready");
     }
     (program, stderr)
 }
@@ -231,20 +231,20 @@ async fn program_leaves_cluster_on_sigterm() {
     let mut updates = cluster.subscribe();
 
     terminate(&program).await;
-    let status = within("the program to end", program.wait()).await.unwrap();
+    let status = within("the program to exit", program.wait()).await.unwrap();
     let mut stderr = String::new();
     program.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
     assert!(status.success(), "{stderr}");
     assert!(stderr.contains("nothing was left undone"), "{stderr}");
     // The node left gracefully, so the member is removed without ever being unreachable.
     loop {
-        match within("its removal", updates.next()).await.unwrap() {
+        match within("the member to be removed", updates.next()).await.unwrap() {
             ClusterUpdate::Event(ClusterEvent::Removed { previous, .. }) => {
                 assert_eq!(previous, MemberStatus::Exiting);
                 return;
             }
             ClusterUpdate::Event(ClusterEvent::Unreachable(member)) => {
-                panic!("{member:?} is missed")
+                panic!("{member:?} became unreachable")
             }
             _ => {}
         }

@@ -157,7 +157,8 @@ async fn failed_handler_sets_span_status_to_error() {
     stock
         .spawn("/user/sold-out", async |_: AddItem, cx: &mut Context| cx.fail("there is no more"))
         .unwrap();
-    let panics = async |item: AddItem, _: &mut Context| assert_eq!(item.count, 0, "as wanted");
+    let panics =
+        async |item: AddItem, _: &mut Context| assert_eq!(item.count, 0, "intentional panic");
     stock.spawn("/user/broken", panics).unwrap();
     for path in ["/user/sold-out", "/user/broken"] {
         let actor = till.resolve(stock.path(path)).unwrap();

@@ -77,7 +77,7 @@ async fn one_way_partition_names_both_members() {
     shop.when_up(5).await;
     shop.mesh.deafen(3, 1);
     let cluster = shop.nodes[0].cluster();
-    until("somebody to be missed", || !cluster.state().unreachable().is_empty()).await;
+    until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let (first, one, other) = (shop.address(0), shop.address(1), shop.address(3));
     let unreachable = problem(Code::MemberUnreachable).mentioning(&one).mentioning(&other);
     unreachable.wait_among(["-n", &first, "explain"]).await;
@@ -92,7 +92,7 @@ async fn panicked_actor_is_reported_until_replaced() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, address) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
-        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
+        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "intentional panic");
         node.spawn("/user/cart", cart).unwrap()
     };
     let cart = spawn();
@@ -112,7 +112,7 @@ async fn panic_is_resolved_after_replacement_stops_normally() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, address) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
-        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
+        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "intentional panic");
         node.spawn("/user/cart", cart).unwrap()
     };
     node.resolve(spawn().path()).unwrap().tell(&0_u32).unwrap();
@@ -181,8 +181,10 @@ async fn group_member_that_fails_every_record_is_reported() {
     let mentions =
         async |needle| text(&tellwire(&["-n", &address, "explain"]).await.stdout).contains(needle);
     tills.leave("/user/sick-too").unwrap();
-    within("who has left not to be named", async { while mentions("/user/sick-too").await {} })
-        .await;
+    within("the departed member to disappear from the report", async {
+        while mentions("/user/sick-too").await {}
+    })
+    .await;
     while mentions("/user/sick").await {
         orders.append(&100).await.unwrap();
     }
@@ -195,7 +197,8 @@ async fn node_that_left_during_partition_reports_no_unreachable_members() {
     shop.mesh.deafen(0, 1);
     shop.mesh.deafen(1, 0);
     let (cluster, page) = (shop.nodes[1].cluster(), shop.nodes[1].page_address().unwrap());
-    until("the other to be missed", || !cluster.state().unreachable().is_empty()).await;
+    until("the other node to become unreachable", || !cluster.state().unreachable().is_empty())
+        .await;
     let metrics = async || crate::dashboard::get(page, "/metrics", "x").await;
     assert!(metrics().await.contains("tellwire_unreachable_members 1"));
     cluster.leave().await.unwrap();

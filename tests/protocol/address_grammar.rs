@@ -56,8 +56,9 @@ fn unique_address() -> impl Strategy<Value = UniqueAddress> {
 }
 
 fn segment() -> impl Strategy<Value = String> {
-    "[A-Za-z0-9*$+:@&=,!~'_.-]{1,30}"
-        .prop_filter("dots lead elsewhere", |segment| !matches!(segment.as_str(), "." | ".."))
+    "[A-Za-z0-9*$+:@&=,!~'_.-]{1,30}".prop_filter("dot segments are not allowed", |segment| {
+        !matches!(segment.as_str(), "." | "..")
+    })
 }
 
 fn local() -> impl Strategy<Value = ActorPath> {

@@ -82,7 +82,10 @@ fn sparse_lists_are_bounded<C: Codec<Vec<Sparse>> + Codec<SparseMaps>>() {
     let list = |length| -> Vec<Sparse> { vec![None; length] };
     let mut few = Vec::new();
     <C as Codec<Vec<Sparse>>>::encode(&list(15_000), &mut few).expect("a list");
-    assert!(<C as Codec<Vec<Sparse>>>::decode(&few) == Ok(list(15_000)), "an honest list");
+    assert!(
+        <C as Codec<Vec<Sparse>>>::decode(&few) == Ok(list(15_000)),
+        "a list within the limit must decode"
+    );
 
     let mut many = Vec::new();
     <C as Codec<Vec<Sparse>>>::encode(&list(200_000), &mut many).expect("a list");
@@ -90,14 +93,21 @@ fn sparse_lists_are_bounded<C: Codec<Vec<Sparse>> + Codec<SparseMaps>>() {
     let mut fault = None;
     let peak = peak_heap(&mut || fault = <C as Codec<Vec<Sparse>>>::decode(&many).err());
     assert_eq!(fault, Some(CodecFault::TooMuchMemory { limit }));
-    assert!(peak <= 3 * limit, "{peak} bytes held, not three times {limit}");
+    assert!(
+        peak <= 3 * limit,
+        "peak usage of {peak} bytes exceeds three times the limit of {limit}"
+    );
 
     let mut maps = Vec::new();
     let pairs = vec![BTreeMap::from([(7, None)]); 100_000];
     <C as Codec<SparseMaps>>::encode(&pairs, &mut maps).expect("a list");
     let outcome = <C as Codec<SparseMaps>>::decode(&maps);
     let limit = 64 * maps.len() + (4 << 20);
-    assert_eq!(outcome.err(), Some(CodecFault::TooMuchMemory { limit }), "the values of maps");
+    assert_eq!(
+        outcome.err(),
+        Some(CodecFault::TooMuchMemory { limit }),
+        "the limit also applies to map values"
+    );
 }
 
 #[test]

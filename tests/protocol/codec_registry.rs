@@ -385,7 +385,7 @@ impl From<&Price> for PriceV2 {
 
 impl From<&Price> for PriceV1 {
     fn from(new: &Price) -> Self {
-        Self(u32::try_from(new.cents / 100).expect("no such price before"))
+        Self(u32::try_from(new.cents / 100).expect("the price does not fit in version 1"))
     }
 }
 

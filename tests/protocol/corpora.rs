@@ -2,7 +2,7 @@
 //! inputs found by fuzzing.
 
 #[path = "../fuzz/src/lib.rs"]
-#[expect(unreachable_pub, reason = "a library where the fuzz targets use it")]
+#[expect(unreachable_pub, reason = "the fuzz targets use this module as a library")]
 mod fuzz;
 
 use std::path::{Path, PathBuf};
@@ -31,7 +31,10 @@ fn every_seed_is_in_its_corpus() {
         let inputs = corpus(name);
         for (number, seed) in seeds(name).iter().enumerate() {
             let is_present = inputs.iter().any(|(_, bytes)| bytes == seed);
-            assert!(is_present, "seed {number} of {name}: `cargo run --bin seeds` in tests/fuzz");
+            assert!(
+                is_present,
+                "seed {number} of {name} is missing; run `cargo run --bin seeds` in tests/fuzz"
+            );
         }
     }
 }
@@ -65,7 +68,7 @@ fn fuzzed_node_keeps_accepting_new_links() {
     let links: Vec<_> = links.iter().filter(|link| link.first() == Some(&0)).collect();
     for round in 0..500 {
         let is_accepted = |link: &&&Vec<u8>| run(*target, link) == Verdict::Accepted;
-        assert!(links.iter().filter(is_accepted).count() > 5, "turn {round}");
+        assert!(links.iter().filter(is_accepted).count() > 5, "round {round}");
     }
 }
 

@@ -116,7 +116,7 @@ fn stateful_strategy_is_detected() {
 #[test]
 fn panicking_strategy_is_reported_with_its_view() {
     let fragile = FnStrategy("fragile", |view: &View| {
-        assert!(!view.members().is_empty(), "nobody is there");
+        assert!(!view.members().is_empty(), "the view has no members");
         Decision::DownAll
     });
     let failure = conformance_failure(&fragile, &[]);
@@ -132,5 +132,5 @@ fn declared_gap_that_does_not_occur_fails_conformance() {
 /// Returns the panic message with which the conformance suite rejects a strategy.
 fn conformance_failure(strategy: &dyn DowningStrategy, gaps: &[Gap]) -> String {
     let run = catch_unwind(AssertUnwindSafe(|| conforms(strategy, &[], gaps)));
-    *run.expect_err("it conforms").downcast::<String>().unwrap()
+    *run.expect_err("the strategy should not conform").downcast::<String>().unwrap()
 }

@@ -446,7 +446,7 @@ proptest! {
         target in 1_u16..=1024,
         manifest in 1_u16..=1024,
         correlation: u64,
-        records in any_records().prop_filter("an ask says how long it waits", |r| !r.is_empty()),
+        records in any_records().prop_filter("an ask carries its timeout", |r| !r.is_empty()),
         payload in vec(any::<u8>(), 0..300),
     ) {
         let (mut pieces, mut whole) = (before.clone(), before);

@@ -47,14 +47,14 @@ async fn timed_out_barrier_stays_failed_for_late_arrivals() {
     }
     let mut c = join(&controller, "c").await;
     let (arrived, missing) = timed_out(with_timeout(c.barrier("up", LONG)).await);
-    assert_eq!((arrived.as_str(), missing.as_str()), ("a,b", "c"), "no false pass");
+    assert_eq!((arrived.as_str(), missing.as_str()), ("a,b", "c"), "a late arrival must not pass");
     let (.., missing) = timed_out(with_timeout(controller.wait("up", LONG)).await);
     assert_eq!(missing, "c");
     let (a, b, c) = with_timeout(async {
         tokio::join!(a.barrier("2", LONG), b.barrier("2", LONG), c.barrier("2", LONG))
     })
     .await;
-    assert!(a.is_ok() && b.is_ok() && c.is_ok(), "another label is not touched");
+    assert!(a.is_ok() && b.is_ok() && c.is_ok(), "other labels are unaffected");
 }
 
 #[tokio::test]
@@ -187,7 +187,7 @@ async fn malformed_input_closes_only_its_own_link() {
         a.stream.write_all(garbage).await.unwrap();
         let reply = a.read_line().await;
         assert!(reply.starts_with("0 malformed "), "{reply:?} for {garbage:?}");
-        assert_eq!(a.read_line().await, "", "the link ends");
+        assert_eq!(a.read_line().await, "", "the link is closed");
         wait_for_disconnect(&controller, "a").await;
     }
     let mut early = RawClient::connect(&controller).await;
@@ -216,8 +216,12 @@ async fn controller_enforces_all_limits() {
     assert_eq!(a.read_line().await, "7 refused too many requests wait");
     let mut silent = RawClient::connect(&controller).await;
     let mut excess = RawClient::connect(&controller).await;
-    assert_eq!(excess.read_line().await, "", "one link too many is closed at once");
-    assert_eq!(silent.read_line().await, "", "whoever does not join is closed in time");
+    assert_eq!(excess.read_line().await, "", "a link beyond the limit is closed immediately");
+    assert_eq!(
+        silent.read_line().await,
+        "",
+        "a link that does not join is closed after the timeout"
+    );
 }
 
 #[tokio::test]
@@ -242,7 +246,7 @@ async fn commands_reach_the_node_and_its_proxy() {
     let proxy = FaultProxy::to(target.local_addr().unwrap()).await.unwrap();
     let mut a = join(&controller, "a").await;
     let (commands, handle) = (a.commands().unwrap(), proxy.handle().clone());
-    assert!(a.commands().is_none(), "there is one who obeys");
+    assert!(a.commands().is_none(), "the command receiver can be taken only once");
     let obeying = tokio::spawn(async move { commands.obey(&handle).await });
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();
     let (mut far, _) = with_timeout(target.accept()).await.unwrap();
@@ -266,7 +270,7 @@ async fn controller_shutdown_fails_all_waits_immediately() {
     let waiting = tokio::spawn(async move { a.barrier("up", LONG).await });
     let mut c = RawClient::join(&controller, "c").await;
     c.send("2 barrier up 60000\n3 put key value").await;
-    assert_eq!(c.read_line().await, "3 stored", "so it waits at the barrier");
+    assert_eq!(c.read_line().await, "3 stored", "the earlier barrier request is now pending");
     controller.shutdown();
     assert_eq!(c.read_line().await, "");
     assert!(matches!(with_timeout(waiting).await.unwrap(), Err(BarrierError::ControllerDown)));
@@ -367,7 +371,8 @@ async fn join(controller: &Controller, name: &str) -> Participant {
 }
 
 async fn wait_for_disconnect(controller: &Controller, name: &str) {
-    eventually("it is gone", LONG, || !controller.present().contains(name)).await;
+    eventually("the participant has disconnected", LONG, || !controller.present().contains(name))
+        .await;
 }
 
 /// Returns the arrived and the missing participants of a timeout error, as comma-separated lists.
@@ -379,12 +384,12 @@ fn timed_out<T: std::fmt::Debug>(result: Result<T, BarrierError>) -> (String, St
             };
             (list(arrivals.arrived), list(arrivals.missing))
         }
-        other => panic!("a time-out was due, not {other:?}"),
+        other => panic!("expected a timeout, got {other:?}"),
     }
 }
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.expect("it happens in time")
+    tokio::time::timeout(Duration::from_secs(30), future).await.expect("the operation timed out")
 }
 
 /// A timeout that tests expect to expire.

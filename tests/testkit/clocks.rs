@@ -53,14 +53,14 @@ async fn assert_removals_propagate(nodes: &[Node], index: usize, node: &Node) {
     prices[(index + 1) % 3].set(&key, &1).unwrap();
     let worker = node.spawn("/user/worker", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("workers").join("/user/worker").unwrap();
-    eventually("all to know it", Duration::from_secs(20), || {
+    eventually("all nodes to see the value and the group member", Duration::from_secs(20), || {
         prices.iter().all(|state| state.get(&key) == Ok(Some(1)))
             && groups.iter().all(|group| group.members().len() == 1)
     })
     .await;
     prices[index].remove(&key).unwrap();
     worker.stop();
-    eventually("all to know that it is gone", Duration::from_secs(20), || {
+    eventually("all nodes to see the removals", Duration::from_secs(20), || {
         prices.iter().all(|state| state.get(&key) == Ok(None))
             && groups.iter().all(|group| group.members().is_empty())
     })
@@ -72,11 +72,12 @@ async fn assert_removals_propagate(nodes: &[Node], index: usize, node: &Node) {
         node.singleton::<u32, _>(&name, run).start().unwrap()
     };
     let first = start(node);
-    eventually("it to run", Duration::from_secs(20), || first.runs_here().is_some()).await;
+    eventually("the singleton to start", Duration::from_secs(20), || first.runs_here().is_some())
+        .await;
     let second = start(&nodes[(index + 1) % 3]);
     sleep(Duration::from_secs(5)).await;
     first.stop();
-    eventually("it to run elsewhere", Duration::from_secs(20), || second.runs_here().is_some())
+    eventually("the singleton to move", Duration::from_secs(20), || second.runs_here().is_some())
         .await;
 }
 

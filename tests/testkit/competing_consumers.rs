@@ -29,7 +29,7 @@ impl Attempts {
 
 async fn work(attempts: &mut Attempts, job: u64, _: &mut Context) -> Result<(), &'static str> {
     attempts.0.lock().unwrap().push(job);
-    assert!(job < POISON, "it is poison");
+    assert!(job < POISON, "poison job");
     if job >= BAD {
         return Err("it is a bad one");
     }

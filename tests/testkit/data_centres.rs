@@ -71,7 +71,7 @@ async fn leave_during_partition_is_reported_by_both_sides() {
     let [first, leaver] = [0, 2].map(|node| network.node(node).unwrap());
     let admin = |node: &tellwire::Node| tellwire::admin::Admin::new(node, &node.address()).unwrap();
     let reply = admin(&leaver).leave().await.unwrap();
-    assert!(!reply.contains("heard"), "the other one there has: {reply}");
+    assert!(!reply.contains("heard"), "the other member of the data centre saw the leave: {reply}");
     let last = network.node(3).unwrap();
     let reply = admin(&last).leave().await.unwrap();
     assert!(reply.contains("no member that stays is known to have heard of it"), "{reply}");

@@ -63,9 +63,9 @@ async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
         let shop = Shop::after_first_order(1).await;
         let mut total = shop.orders.fold(0_u64, |total, order| *total += order.message);
         assert_eq!(*total.state().await.unwrap(), 1);
-        assert_eq!(shop.problems_after(60).await, [], "nothing waits");
+        assert_eq!(shop.problems_after(60).await, [], "no records are waiting");
         shop.orders.append_all(&[2, 3]).await.unwrap();
-        assert_eq!(shop.problems_after(9).await, [], "its program may be about to start");
+        assert_eq!(shop.problems_after(9).await, [], "the follower may be about to start");
         let all = shop.problems_after(16).await;
         assert_eq!(summary(&all), [(Code::JournalFollowerStalled, "orders")]);
         for value in [shop.printer.as_str(), "record 2:", "2 records", "`tellwire forget`"] {

@@ -87,13 +87,14 @@ async fn closure_invariant_sees_every_step_and_fails_with_seed_and_trace() {
     assert_eq!(network.verify(), Ok(()));
     tell(&network, 0, 1, 1);
     let node = network.node(1).unwrap();
-    eventually("it is delivered", Duration::from_secs(5), || node.stats().delivered == 1).await;
+    eventually("the message is delivered", Duration::from_secs(5), || node.stats().delivered == 1)
+        .await;
     let violation = network.verify().unwrap_err();
     assert!(steps[0].load(Ordering::Relaxed) > 3, "a handshake and a tell");
     assert_eq!((violation.seed, violation.invariant.as_str()), (9, "nothing is delivered"));
     assert!(violation.trace.iter().any(|line| line.contains("0>1 #1 kind")), "{violation}");
     assert!(violation.to_string().contains("seed 9") && violation.to_string().contains("1 are"));
-    assert_eq!(network.verify().unwrap_err(), violation, "the first one stays");
+    assert_eq!(network.verify().unwrap_err(), violation, "the first violation is retained");
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,7 +107,7 @@ async fn unchecked_violation_panics_when_network_is_dropped() {
     assert!(checked.verify().is_err());
     drop(checked);
     let late = |snapshot: &Look<'_>| match snapshot.nodes().count() {
-        0 => Err("nobody is left".to_owned()),
+        0 => Err("no node is left".to_owned()),
         _ => Ok(()),
     };
     let checked_earlier = Network::builder(1).invariant_that("late", late).start().await.unwrap();
@@ -123,7 +124,10 @@ async fn swapped_and_duplicated_messages_violate_order() {
         network.nodes().iter().for_each(|node| listen(node, &order));
         numbers.iter().for_each(|number| tell(&network, 0, 1, *number));
         let node = network.node(1).unwrap();
-        eventually("all have come", Duration::from_secs(5), || node.stats().delivered == 3).await;
+        eventually("all messages have arrived", Duration::from_secs(5), || {
+            node.stats().delivered == 3
+        })
+        .await;
         let violation = network.verify().unwrap_err();
         assert!(violation.why.contains("/user/counter"), "{violation}");
     }

@@ -43,7 +43,7 @@ async fn follower_reports_silent_node_before_link_times_out() {
     assert_eq!(errors[0], "record 2: nothing is heard of its node", "{errors:?}");
     assert!(
         !errors.iter().any(|error| error.contains("ask")),
-        "nobody has asked anything: {errors:?}"
+        "the errors must not mention an ask: {errors:?}"
     );
     network.recover();
     assert!(follower.when_confirmed(2).await);

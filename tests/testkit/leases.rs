@@ -73,12 +73,12 @@ async fn exactly_one_half_survives_even_split() {
         let is_decided = || {
             assert!(
                 !(side_survives([0, 1]) && side_survives([2, 3])),
-                "both go on with seed {seed}"
+                "both halves survive with seed {seed}"
             );
             side_survives([0, 1]) && side_is_downed([2, 3])
                 || side_survives([2, 3]) && side_is_downed([0, 1])
         };
-        until("one half to go on", is_decided).await;
+        until("one half to survive", is_decided).await;
         cluster.network.recover();
         cluster.network.members().all_up(4).await;
     }
@@ -89,11 +89,11 @@ async fn half_is_downed_when_lease_is_eventually_refused() {
     let cluster = LeasedCluster::start(4, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
     cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
-    until("the others to go on", || cluster.survives(2, 2) && cluster.survives(3, 2)).await;
+    until("the other half to survive", || cluster.survives(2, 2) && cluster.survives(3, 2)).await;
     sleep(Duration::from_secs(120)).await;
-    assert!(cluster.survives(0, 4), "it waits for an answer");
+    assert!(cluster.survives(0, 4), "the half must wait for the lease backend");
     cluster.connections[..2].iter().for_each(|connection| connection.set_away(false));
-    until("it to end", || cluster.was_downed(0) && cluster.was_downed(1)).await;
+    until("the waiting half to be downed", || cluster.was_downed(0) && cluster.was_downed(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +104,7 @@ async fn majority_survives_without_lease() {
     let is_decided = || {
         (2..5).all(|node| cluster.survives(node, 3)) && (0..2).all(|node| cluster.was_downed(node))
     };
-    until("the larger side to go on", is_decided).await;
+    until("the majority to survive", is_decided).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,10 +122,10 @@ async fn younger_of_two_survives_crash_of_older_once_the_lease_answers() {
                 expect_one(&all, Code::ClusterTieUnresolved, ""),
                 "of the test are away",
             );
-            assert_eq!(explanation.downing, None, "nobody knows what will be decided");
+            assert_eq!(explanation.downing, None, "the downing outcome is unknown");
             cluster.connections[1].set_away(false);
         }
-        let elapsed = until("it to go on", || cluster.survives(1, 1)).await;
+        let elapsed = until("the younger member to survive", || cluster.survives(1, 1)).await;
         assert!(!is_unavailable || elapsed < Duration::from_secs(5), "{elapsed:?}");
     }
 }
@@ -140,28 +140,29 @@ async fn leased_singleton_moves_when_lease_cannot_be_renewed() {
     let cluster = LeasedCluster::start(3, 1).await;
     let singletons: Vec<_> = cluster.network.nodes().iter().map(start_leased).collect();
     let runs = |node: usize| singletons[node].runs_here();
-    until("it to run", || (0..3).any(|node| runs(node).is_some())).await;
+    until("the singleton to start", || (0..3).any(|node| runs(node).is_some())).await;
     let first = (0..3).find(|node| runs(*node).is_some()).unwrap();
     let token = runs(first);
     cluster.connections[first].set_away(true);
     sleep(Duration::from_secs(4)).await;
     cluster.connections[first].set_away(false);
     sleep(Duration::from_secs(20)).await;
-    assert_eq!(runs(first), token, "a short cut is none");
+    assert_eq!(runs(first), token, "a short outage has no effect");
 
     cluster.connections[first].set_away(true);
-    let stop_delay = until("it to stop", || runs(first).is_none()).await;
+    let stop_delay = until("the singleton to stop", || runs(first).is_none()).await;
     assert!((5..=11).contains(&stop_delay.as_secs()), "{stop_delay:?}");
     assert!((0..3).all(|node| runs(node).is_none()));
     let start_delay =
-        until("it to run elsewhere", || (0..3).any(|node| runs(node).is_some())).await;
+        until("the singleton to start on another node", || (0..3).any(|node| runs(node).is_some()))
+            .await;
     assert!(stop_delay + start_delay < Duration::from_secs(18), "{start_delay:?}");
     let next = (0..3).find_map(runs);
     assert!(next > token && runs(first).is_none());
     sleep(Duration::from_secs(60)).await;
-    assert_eq!((0..3).find_map(runs), next, "who cannot ask takes it from nobody");
+    assert_eq!((0..3).find_map(runs), next, "a node without access to the lease cannot take over");
     cluster.connections[first].set_away(false);
-    until("it to be back with the oldest", || runs(first) > next).await;
+    until("the singleton to return to the oldest member", || runs(first) > next).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -182,7 +183,7 @@ async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
         nodes.push(network);
     }
     let running = || singletons.iter().filter(|singleton| singleton.runs_here().is_some()).count();
-    until("it to run", || running() == 1).await;
+    until("the singleton to start", || running() == 1).await;
     for _ in 0..600 {
         sleep(Duration::from_millis(100)).await;
         assert_eq!(running(), 1);
@@ -190,7 +191,8 @@ async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
     let first = singletons.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
     let token = singletons[first].runs_here();
     singletons[first].stop();
-    until("the other one to run", || singletons[1 - first].runs_here() > token).await;
+    until("the other cluster to start the singleton", || singletons[1 - first].runs_here() > token)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +206,7 @@ async fn only_one_of_two_partitioned_first_seeds_forms_a_cluster() {
             node.cluster().join([node.address()]).await.unwrap();
         }
         let members = |node: usize| network.node(node).unwrap().cluster().members().len();
-        until("one to form a cluster", || members(0) + members(1) == 1).await;
+        until("one node to form a cluster", || members(0) + members(1) == 1).await;
         sleep(Duration::from_secs(60)).await;
         assert_eq!(members(0) + members(1), 1, "seed {seed}");
         let waiting = network.node(usize::from(members(0) == 1)).unwrap();
@@ -273,7 +275,7 @@ async fn leased_singleton_reports_the_latest_lease_error() {
     let network = network.start().await.unwrap();
     let node = network.node(0).unwrap();
     let singleton = start_leased(&node);
-    until("it to run", || singleton.runs_here().is_some()).await;
+    until("the singleton to start", || singleton.runs_here().is_some()).await;
     for message in ["nobody listens", "wrong password"] {
         *backend.0.lock().unwrap() = Some(message);
         sleep(Duration::from_secs(30)).await;

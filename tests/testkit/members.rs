@@ -66,7 +66,7 @@ async fn member_is_reachable_again_if_healed_before_downing() {
 async fn until_waits_for_arbitrary_condition() {
     let network = cluster(2).await;
     let mut members = network.members();
-    members.until("both have a number", |state| all_numbered(state.members())).await;
+    members.until("both members have an up number", |state| all_numbered(state.members())).await;
     let message = fails(members.within(SECOND), async |members| {
         members.until("pigs fly", |_| false).await;
     });
@@ -125,7 +125,7 @@ async fn expectation_about_non_member_fails_immediately() {
         });
         assert!(message.await.contains("never a member"));
     }
-    assert_eq!(start.elapsed(), Duration::ZERO, "it is said at once");
+    assert_eq!(start.elapsed(), Duration::ZERO, "the expectation fails immediately");
 }
 
 #[tokio::test(start_paused = true)]

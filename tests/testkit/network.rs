@@ -60,7 +60,7 @@ async fn crash_invalidates_handles_and_restart_is_new_incarnation() {
     tokio::task::yield_now().await;
 
     network.crash(0).await.unwrap();
-    assert!(!network.is_live(0) && network.is_live(1), "a crash is that node's alone");
+    assert!(!network.is_live(0) && network.is_live(1), "a crash affects only the crashed node");
     assert!(matches!(network.node(0), Err(NetworkError::Crashed { node: 0 })));
     let reason = until(&mut events, |event| match event {
         NodeEvent::AssociationDown { why: reason, .. } => Some(reason),
@@ -105,7 +105,7 @@ async fn in_flight_message_is_lost_in_crash_and_accounted_for() {
     assert_eq!(
         received,
         Some(Count(3)),
-        "and not what was on the broken link: {}",
+        "the message on the broken link must be lost: {}",
         network.trace()
     );
     match with_timeout(letters.next()).await {
@@ -167,7 +167,7 @@ async fn isolation_and_splits_cut_only_specified_links() {
     network.recover();
     network.split(&[&[0, 1], &[2]]).unwrap();
     assert_eq!(reachability(&network).await, ["01", "01", "2", "34", "34"]);
-    assert!((0..5).all(|node| network.is_live(node)), "cut off is not dead");
+    assert!((0..5).all(|node| network.is_live(node)), "partitioned nodes keep running");
     network.recover();
     // A partial partition, which turns the mesh into a line.
     for (one, other) in [(0, 2), (0, 3), (0, 4), (1, 3), (1, 4), (2, 4)] {
@@ -186,7 +186,7 @@ async fn reconnecting_leaves_crashed_peers_and_other_cuts_alone() {
     network.restart(3).await.unwrap();
     assert_eq!(reachability(&network).await, ["012", "01", "02", "3"]);
     assert_eq!(network.reconnect(3).unwrap(), [0, 1, 2]);
-    assert_eq!(network.reconnect(3).unwrap(), [0, 1, 2], "once more is harmless");
+    assert_eq!(network.reconnect(3).unwrap(), [0, 1, 2], "reconnecting is idempotent");
     assert_eq!(reachability(&network).await, ["0123", "013", "023", "0123"]);
 }
 
@@ -336,7 +336,7 @@ async fn nodes_reconnect_once_corruption_stops() {
             let target = target.path();
             assert!(
                 delivery.is_ok(),
-                "seed {seed}: {target} is not heard: {counts:?} {associations:#?}"
+                "seed {seed}: no message reaches {target}: {counts:?} {associations:#?}"
             );
         }
     }
@@ -446,7 +446,7 @@ async fn invalid_faults_are_rejected_with_specific_errors() {
     assert!(matches!(twice, Err(NetworkError::InTwoGroups { node: 1 })));
     network.crash(1).await.unwrap();
     assert!(matches!(network.reconnect(1), Err(NetworkError::Crashed { node: 1 })));
-    assert_eq!(reachability(&network).await, ["0"], "no refused fault did anything");
+    assert_eq!(reachability(&network).await, ["0"], "rejected faults have no effect");
 }
 
 #[tokio::test(start_paused = true)]
@@ -534,7 +534,7 @@ async fn reachability(network: &Network) -> Vec<String> {
 
 /// Awaits `future`, and panics if `LONG` elapses first.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, future).await.expect("it comes in time")
+    tokio::time::timeout(LONG, future).await.expect("the operation timed out")
 }
 
 fn is_down(event: NodeEvent) -> Option<()> {
@@ -549,7 +549,7 @@ async fn until<T>(events: &mut EventStream, pick: impl Fn(NodeEvent) -> Option<T
                     return picked;
                 }
             }
-            other => panic!("no event but {other:?}"),
+            other => panic!("expected an event, got {other:?}"),
         }
     }
 }

@@ -52,8 +52,10 @@ async fn probe_accepts_expected_messages_and_fails_otherwise() {
     })
     .await;
     assert!(message.contains("unexpected") && message.contains("other"), "{message}");
-    eventually("the second has come", SECOND, || network.node(0).unwrap().stats().delivered == 4)
-        .await;
+    eventually("the second message has arrived", SECOND, || {
+        network.node(0).unwrap().stats().delivered == 4
+    })
+    .await;
     probe = fails(probe, async |probe| probe.expect_none(SECOND).await).await;
     probe = fails(probe, async |probe| drop(probe.expect(&text("never")).await)).await;
     probe = fails(probe, async |probe| drop(probe.receive_within(SECOND).await)).await;
@@ -74,7 +76,7 @@ async fn expect_none_waits_for_full_duration() {
 #[tokio::test(start_paused = true)]
 async fn eventually_reports_unmet_condition_and_location() {
     let mut polls = 0;
-    eventually("it was looked at thrice", SECOND, || {
+    eventually("the condition was polled three times", SECOND, || {
         polls += 1;
         polls == 3
     })
@@ -163,7 +165,7 @@ fn mailbox_that_violates_contract_fails_conformance() {
         let run = std::panic::catch_unwind(|| {
             mailbox::conforms(|capacity| Flawed::new(flaw, capacity), |number| number);
         });
-        assert!(run.is_err(), "{flaw:?} was not found");
+        assert!(run.is_err(), "{flaw:?} was not detected");
     }
     mailbox::conforms(|capacity| Flawed::new(Flaw::None, capacity), |number| number);
 }

@@ -60,7 +60,7 @@ async fn stalled_writer_eventually_gets_backpressure() {
     let write_timeout = Duration::from_millis(200);
     while let Ok(written) = tokio::time::timeout(write_timeout, near.write(&chunk)).await {
         taken += written.unwrap();
-        assert!(taken < 64 << 20, "nothing bounds what the proxy holds");
+        assert!(taken < 64 << 20, "the proxy's buffer is unbounded");
     }
     proxy.handle().pass();
     assert!(read(&mut far, taken).await.iter().all(|byte| *byte == 7));
@@ -336,7 +336,7 @@ async fn assert_refused(proxy: &FaultProxy) {
 }
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it happens in time")
+    tokio::time::timeout(TIMEOUT, future).await.expect("the operation timed out")
 }
 
 /// A short timeout for receiving a message that may have been lost.

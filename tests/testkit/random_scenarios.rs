@@ -590,7 +590,7 @@ impl Scenario {
         let (issuer, target) = self.pair();
         let Ok(node) = self.network.node(issuer) else { return };
         let result = node.cluster().down(&self.network.address(target).unwrap()).await;
-        self.history.push(format!("{issuer} declares {target} dead: {result:?}"));
+        self.history.push(format!("{issuer} downs {target}: {result:?}"));
     }
 
     async fn crash(&mut self) {
@@ -641,7 +641,7 @@ impl Scenario {
     /// Gives the singleton six seconds of work.
     fn keep_busy(&mut self) {
         let Some((number, node)) = self.staying().pop_first() else { return };
-        self.history.push(format!("{number} keeps it busy"));
+        self.history.push(format!("{number} keeps the singleton busy"));
         (0..6).for_each(|_| drop(node.group("only").tell_any(&SLOW)));
     }
 
@@ -674,7 +674,10 @@ impl Scenario {
         for (number, (is_shutdown, command)) in &self.departures {
             let phase = self.network.node(*number).ok().map(|node| node.cluster().phase());
             let is_out = *is_shutdown || matches!(phase, None | Some(Phase::Stopped(_)));
-            self.require(command.is_finished() && is_out, &("is not out", number, phase));
+            self.require(
+                command.is_finished() && is_out,
+                &("the node has not left", number, phase),
+            );
         }
         let staying = self.staying();
         if self.centres > 1 {
@@ -739,7 +742,10 @@ impl Scenario {
                 let (each, started) = (node.group("each").members(), node.state::<u32>("started"));
                 self.require(each.len() == staying.len(), &(each, &explanation));
                 let is_known = |number: &usize| started.get(&number.to_string()).unwrap().is_some();
-                self.require(staying.keys().all(is_known), &("lacks a state", &explanation));
+                self.require(
+                    staying.keys().all(is_known),
+                    &("a shared state entry is missing", &explanation),
+                );
             }
             let has_first_centre = staying.keys().any(|number| number % self.centres == 0);
             for kind in self.kinds.iter().take(1 + usize::from(has_first_centre)) {
@@ -752,7 +758,7 @@ impl Scenario {
         }
         let runs = staying.keys().filter(|node| self.singletons[*node].runs_here().is_some());
         let runs = Vec::from_iter(runs);
-        self.require(runs.len() == 1, &("it runs on", &runs));
+        self.require(runs.len() == 1, &("the singleton runs on", &runs));
     }
 
     /// Checks that the nodes that have left know no members of remote groups, and make no further
@@ -764,7 +770,7 @@ impl Scenario {
         let refused = || departed.iter().map(|node| node.stats().handshakes_refused).sum::<u64>();
         let before = refused();
         sleep(Duration::from_secs(20)).await;
-        self.require(refused() == before, &"one that is out is refused again and again");
+        self.require(refused() == before, &"handshakes of a departed node keep being refused");
         for node in &departed {
             let known = node.group("only").members();
             self.require(known.is_empty(), &(node.address(), known));

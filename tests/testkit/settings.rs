@@ -130,7 +130,7 @@ async fn larger_side_below_minimum_survives_whichever_node_shuts_down() {
         sleep(LONG).await;
         let node = network.node(2).unwrap();
         assert_eq!((node.unique_address(), node.cluster().members().len()), (before, staying));
-        assert!(leaver == 4 || !report.has_left, "those that go on have not heard of it");
+        assert!(leaver == 4 || !report.has_left, "the surviving side has not seen the leave");
     }
 }
 
@@ -310,7 +310,11 @@ async fn stuck_actors_and_entities_are_reported_without_asks() {
         node.entity("k", "ada").tell(&minutes).unwrap();
     }
     sleep(LONG / 4 + Duration::from_millis(500)).await;
-    assert_eq!(problems(&network, 0).await, [], "this question is no ask that waits for them");
+    assert_eq!(
+        problems(&network, 0).await,
+        [],
+        "the admin query must not count as an ask that waits for the actors"
+    );
     sleep(LONG * 3 / 4).await;
     let all = problems(&network, 0).await;
     let [entity, actor] = &all[..] else { panic!("{all:#?}") };

@@ -34,10 +34,10 @@ impl CheckedSingleton {
             checker.violations.lock().unwrap().push(format!("{description}: {run:?}"))
         };
         if checker.is_running.swap(true, Ordering::SeqCst) {
-            record_violation("two run at once");
+            record_violation("two instances are running at once");
         }
         if checker.last_token.swap(run.number, Ordering::SeqCst) >= run.number {
-            record_violation("the number is not higher");
+            record_violation("the fencing token has not increased");
         }
         Self(Arc::clone(checker))
     }
@@ -216,7 +216,11 @@ async fn nodes_restarting_in_turn_form_single_cluster() {
         let before = incarnations();
         sleep(Duration::from_secs(20)).await;
         network.members().all_up(3).await;
-        assert_eq!(incarnations(), before, "a cluster has given itself up, after {delay} ms");
+        assert_eq!(
+            incarnations(),
+            before,
+            "a second cluster formed and dissolved, with a delay of {delay} ms"
+        );
     }
 }
 
@@ -502,7 +506,7 @@ async fn exiting_node_is_reported_only_once_it_is_isolated() {
     while cluster.phase() != Phase::Exiting {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(!is_reported().await, "nothing is wrong with that");
+    assert!(!is_reported().await, "exiting alone must not be reported");
     network.isolate(0).unwrap();
     while cluster.state().unreachable().is_empty() {
         sleep(Duration::from_millis(10)).await;
@@ -586,7 +590,10 @@ async fn wait_for_host(
         if let Some(node) = nodes.clone().find(|node| singletons[*node].runs_here().is_some()) {
             return node;
         }
-        assert!(started_at.elapsed() < Duration::from_secs(90), "it runs nowhere");
+        assert!(
+            started_at.elapsed() < Duration::from_secs(90),
+            "the singleton is not running on any of the nodes"
+        );
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -725,10 +732,10 @@ async fn buffered_tells_become_dead_letters_when_their_node_leaves() {
     tokio::spawn(async move { cluster.leave().await });
     let started_at = Instant::now();
     while group.tell_any(&1_u32).is_ok() {
-        assert!(started_at.elapsed() < Duration::from_secs(20), "it goes on taking tells");
+        assert!(started_at.elapsed() < Duration::from_secs(20), "the node still accepts tells");
         sleep(Duration::from_millis(20)).await;
     }
-    assert!(node.stats().dead_letters_total() > 0, "those that have waited");
+    assert!(node.stats().dead_letters_total() > 0, "the buffered tells should be dead letters");
 }
 
 #[tokio::test(start_paused = true)]

@@ -46,7 +46,7 @@ fn members_converge_after_random_writes_and_partitions() {
         // The members that are still partitioned count as crashed. The remaining members are a
         // majority.
         members.run_for(Duration::from_secs(60));
-        assert!(members.agree(), "after a minute");
+        assert!(members.agree(), "the members should agree after a minute");
         let survivor = (0..count).find(|member| !cut.contains(member)).unwrap();
         for (key, version) in acknowledged {
             // A concurrent write on another member may have won.
@@ -67,7 +67,7 @@ fn many_members_agree_on_a_group_within_a_minute() {
     }
     let before = members.bytes();
     members.run_for(Duration::from_secs(60));
-    assert!((members.bytes() - before) / 60 / 200 < 200, "a round with nothing new is small");
+    assert!((members.bytes() - before) / 60 / 200 < 200, "idle gossip rounds should be small");
 }
 
 /// The time at which a key is removed, relative to a three-second period of clock skew.
@@ -206,7 +206,7 @@ fn tombstones_expire_on_all_members_and_leave_gossip() {
         assert!((0..MEMBERS).all(|member| members.kept(member) == 0), "{ahead} {behind}");
         let before = members.bytes();
         members.run_for(60 * SECOND);
-        assert!((members.bytes() - before) / 60 < 200, "rounds with nothing new are small");
+        assert!((members.bytes() - before) / 60 < 200, "idle gossip rounds should be small");
     }
 }
 

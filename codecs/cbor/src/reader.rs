@@ -53,7 +53,10 @@ impl<'de> Reader<'de> {
         if number.fract() != 0.0 || number.abs() > MAX_SAFE_INTEGER {
             return visitor.visit_f64(number);
         }
-        #[expect(clippy::cast_possible_truncation, reason = "it is whole, and small enough")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the value is a whole number within the safe range"
+        )]
         visitor.visit_i64(number as i64)
     }
 }
@@ -177,7 +180,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         let remaining = if has_content { self.0.decoder_mut().map()? } else { Some(1) };
         let mut items = Items { reader: self, remaining };
         if items.advance_or_end() {
-            return Err(Error::custom("an enum needs the name of its variant"));
+            return Err(Error::custom("missing enum variant name"));
         }
         visitor.visit_enum(Variant { items, has_content })
     }
@@ -226,7 +229,7 @@ impl Items<'_, '_> {
         if self.advance_or_end() {
             Ok(())
         } else {
-            Err(Error::custom("more items than the type has"))
+            Err(Error::custom("more items than the type expects"))
         }
     }
 }
@@ -274,7 +277,7 @@ impl<'de> Variant<'_, 'de> {
     #[inline]
     fn content<T>(mut self, read: impl FnOnce(&mut Reader<'de>) -> Result<T>) -> Result<T> {
         if !self.has_content {
-            return Err(Error::custom("the variant needs content"));
+            return Err(Error::custom("missing content for enum variant"));
         }
         let content = read(self.items.reader)?;
         self.items.end()?;
@@ -298,7 +301,11 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
 
     #[inline]
     fn unit_variant(self) -> Result<()> {
-        if self.has_content { Err(Error::custom("the variant has no content")) } else { Ok(()) }
+        if self.has_content {
+            Err(Error::custom("unexpected content for unit variant"))
+        } else {
+            Ok(())
+        }
     }
 
     #[inline]

@@ -83,7 +83,7 @@ fn floats_are_read_from_every_kind_of_number() {
         (&b"\x611"[..], "text"),
         (b"\xf5", "true"),
         (b"\xf6", "null"),
-        (b"\xfb\x7e\x37\xe4\x3c\x88\0\x75\x9c", "1e300, which no f32 holds"),
+        (b"\xfb\x7e\x37\xe4\x3c\x88\0\x75\x9c", "1e300, out of range for f32"),
     ] {
         assert!(read(invalid).is_err(), "{case}");
     }
@@ -100,8 +100,8 @@ fn integers_are_read_from_whole_floats_only() {
     for (bytes, case) in [
         (&b"\xf9\x3e\0"[..], "1.5"),
         (b"\xf9\x7c\0", "infinity"),
-        (b"\xf9\x7e\0", "no number"),
-        (b"\xfb\x43\x40\0\0\0\0\0\0", "2^53, which 2^53 + 1 is rounded to"),
+        (b"\xf9\x7e\0", "NaN"),
+        (b"\xfb\x43\x40\0\0\0\0\0\0", "2^53, indistinguishable from 2^53 + 1"),
     ] {
         assert!(<Cbor as Codec<i64>>::decode(bytes).is_err(), "{case}");
     }
@@ -126,9 +126,9 @@ fn tuples_of_indefinite_length_are_read() {
     for (bytes, case) in [
         (&b"\x9f\x01\xff"[..], "too short"),
         (b"\x9f\x01\x02\x03\xff", "too long"),
-        (b"\x9f\x01\x02", "without an end"),
-        (b"\x81\x01", "too short, with its length"),
-        (b"\x83\x01\x02\x03", "too long, with its length"),
+        (b"\x9f\x01\x02", "missing break marker"),
+        (b"\x81\x01", "too short, definite length"),
+        (b"\x83\x01\x02\x03", "too long, definite length"),
     ] {
         assert!(<Cbor as Codec<(u8, u8)>>::decode(bytes).is_err(), "{case}");
     }
@@ -148,10 +148,10 @@ fn nested_values_follow_same_decoding_rules() {
     assert_eq!(Cbor::decode(shapes), Ok(expected));
     for (bytes, case) in [
         (&b"\x66Circle"[..], "no content"),
-        (b"\xa1\x63Dot\x01", "content for a variant without"),
+        (b"\xa1\x63Dot\x01", "content for a unit variant"),
         (b"\xbf\x66Circle\x01\x63Dot\x01\xff", "two variants"),
         (b"\xbf\xff", "no variant"),
-        (b"\xa0", "no variant, with its length"),
+        (b"\xa0", "no variant, definite length"),
     ] {
         assert!(<Cbor as Codec<Shape>>::decode(bytes).is_err(), "{case}");
     }

@@ -122,13 +122,13 @@ fn computed_hash(input: &DeriveInput) -> TokenStream {
 
 fn set<T>(slot: &mut Option<T>, value: T, key: &ParseNestedMeta<'_>) -> Result<()> {
     if slot.replace(value).is_some() {
-        return Err(key.error("this key was given already"));
+        return Err(key.error("duplicate key"));
     }
     Ok(())
 }
 
-const GENERIC_TYPE: &str = "a generic type travels as concrete types; register each with a line of \
-                       `tellwire::remote_messages!` instead";
+const GENERIC_TYPE: &str = "generic types are not supported; register each concrete type with a line of \
+     `tellwire::remote_messages!` instead";
 
 const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a version: \
                            `#[remote(manifest = \"shop.v1.AddItem\", codec = Bincode)]`";
@@ -136,7 +136,7 @@ const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a
 const NO_CODEC: &str = "a remote message needs a codec: add `codec = tellwire::codec::Bincode`, or \
                         another, to `#[remote(…)]`";
 
-const INVALID_SCHEMA: &str = "a schema is a hash, as in `schema = 0x1f3a`, or `schema = none`";
+const INVALID_SCHEMA: &str = "expected a hash, as in `schema = 0x1f3a`, or `schema = none`";
 
-const UNKNOWN_KEY: &str = "unknown key; there are `manifest`, `codec`, `codecs(…)`, `into`, `schema` \
-                           and `until_understood(\"…\" => …)`";
+const UNKNOWN_KEY: &str = "unknown key; expected `manifest`, `codec`, `codecs(…)`, `into`, `schema` or \
+     `until_understood(\"…\" => …)`";

@@ -47,7 +47,7 @@ fn encoded<M: tellwire::codec::RemoteMessage>(message: &M) -> Vec<u8> {
 
 fn decode_error<M: DeserializeOwned + Serialize>(bytes: &[u8]) -> CodecFault {
     match <Json as Codec<M>>::decode(bytes) {
-        Ok(_) => panic!("hostile bytes were accepted"),
+        Ok(_) => panic!("malicious input was accepted"),
         Err(fault) => fault,
     }
 }
@@ -103,7 +103,7 @@ fn unpaired_surrogate_is_rejected() {
 fn error_length_is_bounded_for_large_input() {
     let text = format!(r#"{{"kind":"{}"}}"#, "x".repeat(100_000));
     let CodecFault::Decode(reason) = decode_error::<Line>(text.as_bytes()) else {
-        panic!("not refused")
+        panic!("expected a decode error")
     };
     assert!(reason.len() < 300, "{} bytes", reason.len());
 }

@@ -99,7 +99,7 @@ fn describe_error(error: &str) -> String {
     let (head, fields) = error.rsplit_once(", stack: [").unwrap_or_default();
     let kind = head.rsplit_once("description: ").map_or("", |(_, kind)| kind);
     let kind = kind.split(|letter: char| !letter.is_ascii_alphanumeric()).next();
-    let kind = kind.filter(|kind| !kind.is_empty()).unwrap_or("wrong bytes");
+    let kind = kind.filter(|kind| !kind.is_empty()).unwrap_or("invalid data");
     let names: Vec<_> = fields.split('"').skip(1).step_by(2).collect();
     let fields: Vec<_> = names.chunks(2).map(|field| field.join(".")).collect();
     match fields.is_empty() {

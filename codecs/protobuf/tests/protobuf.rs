@@ -94,7 +94,7 @@ fn nested(levels: usize) -> Vec<u8> {
     let mut length = 0;
     for _ in 0..levels {
         let mut header = vec![0x0a];
-        prost::encode_length_delimiter(length, &mut header).expect("a buffer grows");
+        prost::encode_length_delimiter(length, &mut header).expect("a Vec has unlimited capacity");
         length += header.len();
         headers.push(header);
     }
@@ -103,7 +103,7 @@ fn nested(levels: usize) -> Vec<u8> {
 
 fn decode_error<M: prost::Message + Default>(bytes: &[u8]) -> CodecFault {
     match <Protobuf as Codec<M>>::decode(bytes) {
-        Ok(_) => panic!("hostile bytes were accepted"),
+        Ok(_) => panic!("malicious input was accepted"),
         Err(fault) => fault,
     }
 }

@@ -10,7 +10,7 @@ use std::fmt;
 #[non_exhaustive]
 pub enum AddressError {
     /// The input exceeds the length limit and was not parsed.
-    #[error("{length} bytes are too long, at most {limit} are allowed")]
+    #[error("input is too long: {length} bytes, at most {limit} are allowed")]
     TooLong {
         /// The length of the input in bytes.
         length: usize,
@@ -33,7 +33,7 @@ pub enum AddressError {
     #[error("system {0} is not `[A-Za-z0-9][A-Za-z0-9_-]{{0,63}}`")]
     SystemInvalid(Excerpt),
     /// The host is not an IPv4 address, an IPv6 address in brackets, or a host name.
-    #[error("host {0} is no IPv4, `[IPv6]` or host name")]
+    #[error("host {0} is not an IPv4 address, `[IPv6]` address or host name")]
     HostInvalid(Excerpt),
     /// The `:port` suffix is missing. There is no default port.
     #[error("{0} has no `:port`")]
@@ -42,7 +42,7 @@ pub enum AddressError {
     #[error("port {0} is not a plain decimal number up to 65535")]
     PortInvalid(Excerpt),
     /// An address has port 0. Use the port that was assigned to the listener.
-    #[error("{0} has port 0, which nobody can dial")]
+    #[error("{0} has port 0, which cannot be dialled")]
     PortZero(Excerpt),
     /// The `#uid` suffix is missing: the input is an address, but a unique address is required.
     #[error("{0} has no `#uid`")]

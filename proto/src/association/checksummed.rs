@@ -30,7 +30,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     if checksum(&node) == expected {
         Ok(node)
     } else {
-        Err(de::Error::custom("the node's address and uid do not match their check sum"))
+        Err(de::Error::custom("checksum mismatch in the node's address and UID"))
     }
 }
 

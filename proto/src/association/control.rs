@@ -232,7 +232,7 @@ pub struct Standing {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The two nodes have no protocol version in common.
-    #[error("no common version: this node speaks {min} to {max}")]
+    #[error("no common protocol version: this node supports {min} to {max}")]
     Version {
         /// The lowest version that the refusing node supports.
         min: u8,
@@ -240,7 +240,7 @@ pub enum Refusal {
         max: u8,
     },
     /// The dialler belongs to another actor system.
-    #[error("another system: this node belongs to `{system}`")]
+    #[error("system name mismatch: this node belongs to `{system}`")]
     System {
         /// The refusing node's system name.
         system: String,
@@ -252,31 +252,32 @@ pub enum Refusal {
         address: Address,
     },
     /// The dialler claims the refusing node's own address.
-    #[error("the dialler claims this node's own address")]
+    #[error("the dialling node claims this node's own address")]
     OwnAddress,
     /// Another incarnation holds the dialler's address. The other incarnation is newer, or still
     /// answers at the address.
     #[error(
-        "another node has this address, or had it last: the one that dials is older, or does not answer there"
+        "another node has this address, or had it last: the dialling node is older, or does not \
+         answer at the address"
     )]
     StaleIncarnation,
     /// The dialler's incarnation is quarantined.
-    #[error("the node that dials is quarantined until it begins anew, or is started again")]
+    #[error("the dialling node is quarantined until it rejoins or is restarted")]
     Quarantined,
     /// The refusing node is shutting down.
     #[error("the node is shutting down")]
     Stopping,
     /// The refusing node has reached its limit of peers.
-    #[error("the node knows as many peers as it may (`inbound.max_peers`, or `ulimit -n`)")]
+    #[error("the node has reached its peer limit (`inbound.max_peers`, or `ulimit -n`)")]
     TooManyPeers,
     /// A live node at another address has the same UID.
-    #[error("a live node at another address has the same uid")]
+    #[error("a live node at another address has the same UID")]
     UidTaken,
     /// A node claims an address that its certificate does not cover.
     ///
     /// This variant is sent only on links with certificates, which the first release did not
     /// support.
-    #[error("the certificate of the node that calls itself {claimed} names {names}")]
+    #[error("a node claims the address {claimed}, but its certificate names {names}")]
     Certificate {
         /// The address that the node claims.
         claimed: Address,
@@ -305,18 +306,23 @@ impl Refusal {
             // A node also sends `TooManyPeers` if it has no transport for dialling the caller's
             // address.
             Self::TooManyPeers if peer.scheme() != local.scheme() => format!(
-                "the node either has no transport for `{}`, the scheme of the one that dials, or no \
-                 room for another peer (`inbound.max_peers`, `ulimit -n`): its log says which",
+                "the node either has no transport for the dialling node's scheme `{}`, or has \
+                 reached its peer limit (`inbound.max_peers`, `ulimit -n`); see its log for the \
+                 cause",
                 local.scheme()
             ),
             Self::OwnAddress => format!(
-                "the address of {peer} leads back to this node, or to another one that is \
-                 {local}, too"
+                "the address of {peer} leads back to this node, or to another node that also uses \
+                 {local}"
             ),
             // The `Display` texts say "this node", which would be read as the dialler here.
-            Self::Version { min, max } => format!("no common version: it speaks {min} to {max}"),
-            Self::System { system } => format!("another system: it belongs to `{system}`"),
-            Self::WrongTarget { address } => format!("wrong target: it is {address}"),
+            Self::Version { min, max } => {
+                format!("no common protocol version: the peer supports {min} to {max}")
+            }
+            Self::System { system } => {
+                format!("system name mismatch: the peer belongs to `{system}`")
+            }
+            Self::WrongTarget { address } => format!("wrong target: the peer is {address}"),
             _ => self.to_string(),
         }
     }
@@ -327,9 +333,9 @@ impl Refusal {
         let reason = self.of_peer(peer, local);
         match self {
             Self::Certificate { claimed, .. } if claimed != local => {
-                format!("it is refused: {reason:?}, which this side does not `allow`")
+                format!("this side refused the peer: {reason:?}, which is not listed in `allow`")
             }
-            _ => format!("it refuses: {reason:?}"),
+            _ => format!("the peer refused the handshake: {reason:?}"),
         }
     }
 
@@ -431,19 +437,19 @@ pub fn decode_pdu<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ControlPduErro
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ControlPduError {
     /// The PDU could not be encoded, and was not sent.
-    #[error("a message of the node itself could not be encoded")]
+    #[error("failed to encode a control message")]
     Encode,
     /// The PDU exceeds `MAX_PDU`.
-    #[error("a message of the node itself has {length} bytes, and may have {MAX_PDU}")]
+    #[error("control message is too large: {length} bytes (limit {MAX_PDU})")]
     TooLarge {
         /// The length of the PDU in bytes.
         length: usize,
     },
     /// The bytes are not a valid PDU in this protocol version.
-    #[error("the bytes are no message of a node")]
+    #[error("malformed control message")]
     Malformed,
     /// The PDU is followed by trailing bytes.
-    #[error("{extra} bytes follow the message")]
+    #[error("{extra} trailing bytes after the control message")]
     Trailing {
         /// The number of trailing bytes.
         extra: usize,

@@ -23,13 +23,13 @@ impl Association {
             .outgoing_mut(link)
             .filter(|outgoing| matches!(outgoing.phase, DialPhase::HelloSent));
         let Some(known_before) = outgoing.map(|outgoing| outgoing.known_before) else {
-            return self.close_for_violation(now, link, "an answer that nobody has asked for");
+            return self.close_for_violation(now, link, "unsolicited handshake response");
         };
         if welcome.from.address() != &self.remote {
             return self.close_for_violation(
                 now,
                 link,
-                "the node that answered has another address",
+                "the node that answered has a different address",
             );
         }
         let uid = welcome.from.uid();
@@ -43,7 +43,11 @@ impl Association {
         }
         let is_later = known_before == self.peer.map(|peer| peer.uid);
         if !is_later && !self.is_known(uid) {
-            return self.close_for_violation(now, link, "two nodes have answered at one address, and it is unknown which of them started later");
+            return self.close_for_violation(
+                now,
+                link,
+                "two nodes answered at the same address, and it is unknown which started later",
+            );
         }
         self.record_incarnation(now, uid);
         if let Some(outgoing) = self.outgoing_mut(link) {
@@ -54,7 +58,7 @@ impl Association {
 
     pub(super) fn on_refuse(&mut self, now: Instant, link: LinkId, refusal: Refusal) {
         if self.outgoing_mut(link).is_none() {
-            return self.close_for_violation(now, link, "a refusal that nobody has asked for");
+            return self.close_for_violation(now, link, "unsolicited handshake refusal");
         }
         self.actions.push_back(Action::Refused { uid: None, why: refusal.clone() });
         self.close(link, "the peer refused the handshake");
@@ -79,7 +83,11 @@ impl Association {
         if self.is_chooser() {
             let is_echo = self.active_link() == Some(link) && generation == self.generation();
             if !is_echo {
-                return self.close_for_violation(now, link, "the peer chose a link out of turn");
+                return self.close_for_violation(
+                    now,
+                    link,
+                    "unexpected link selection by the peer",
+                );
             }
         } else {
             self.confirm_peer(now, link);
@@ -88,9 +96,13 @@ impl Association {
             // this node and restarted its count, or this node may have accepted a corrupted number
             // earlier.
             let Some(terms) = self.candidate_terms(link).filter(|_| generation > 0) else {
-                return self.close_for_violation(now, link, "the peer chose a link out of turn");
+                return self.close_for_violation(
+                    now,
+                    link,
+                    "unexpected link selection by the peer",
+                );
             };
-            self.fence(now, "the peer chose another link");
+            self.fence(now, "the peer selected another link");
             self.activate(now, link, terms, generation);
         }
         // Both sides have agreed to the link.
@@ -134,7 +146,7 @@ impl Association {
             State::Draining(_) => Some(incoming),
         };
         if let Some(earlier) = earlier {
-            self.close(earlier.id, "replaced by a later link");
+            self.close(earlier.id, "replaced by a newer link");
         }
     }
 
@@ -266,7 +278,7 @@ impl Association {
         let outgoing = pending.outgoing.take().map(|link| link.id);
         let incoming = pending.incoming.take().map(|link| link.id);
         for link in outgoing.into_iter().chain(incoming).filter(|link| *link != chosen) {
-            self.close(link, "the other link was chosen");
+            self.close(link, "the other link was selected");
         }
     }
 
@@ -315,14 +327,15 @@ pub fn quarantined_peer() -> LinkError {
 
 /// The close reason for the links of a quarantined incarnation.
 #[doc(hidden)]
-pub const QUARANTINED: &str = "the peer is quarantined until it begins anew, or is started again";
+pub const QUARANTINED: &str = "the peer is quarantined until it rejoins or is restarted";
 /// The error message for a quarantined incarnation that has answered or dialled.
 #[doc(hidden)]
-pub const STAYS_OUT: &str = "it runs, and is quarantined until it begins anew, or is started again";
+pub const STAYS_OUT: &str =
+    "the peer is running, but is quarantined until it rejoins or is restarted";
 /// The close reason for a link to an incarnation that still answers although another incarnation
 /// has replaced it.
-const REPLACED: &str = "a node answered that another one has replaced at its address: if that was \
-                        one with a copy of the address, stop it, and start this one again";
+const REPLACED: &str = "the node that answered has been replaced by another node at its address; if the replacement \
+     uses a duplicate address, stop the replacement and restart the original node";
 /// The nonce of the `Ping` that asks for proof of life on a pending link. The nonces of `liveness`
 /// start at 1.
 pub const PROOF_NONCE: u64 = 0;

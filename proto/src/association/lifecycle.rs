@@ -33,11 +33,11 @@ impl Association {
         match &mut self.state {
             State::Up(up) if up.link == link => {
                 self.actions.push_back(Action::Transmit { link, pdu: ControlPdu::Goodbye });
-                self.fence(now, "the peer said goodbye");
-                self.close_pending("the peer said goodbye");
+                self.fence(now, "the peer disconnected gracefully");
+                self.close_pending("the peer disconnected gracefully");
                 self.state = State::Idle;
                 self.disconnected_since = None;
-                let message = "the peer said goodbye".to_owned();
+                let message = "the peer disconnected gracefully".to_owned();
                 self.actions
                     .push_back(Action::GiveUp { reason: Reason::PeerStopped, why: message });
                 if self.is_stopping {
@@ -53,7 +53,7 @@ impl Association {
             | State::Up(_)
             | State::Draining(_)
             | State::Backoff { .. } => {
-                self.close_for_violation(now, link, "a goodbye out of turn");
+                self.close_for_violation(now, link, "unexpected disconnect message");
             }
         }
     }
@@ -114,14 +114,14 @@ impl Association {
         let outgoing = pending.outgoing.as_ref().filter(|link| now >= link.until);
         let outgoing = outgoing.map(|link| (link.id, matches!(link.phase, DialPhase::Dialing)));
         if let Some(link) = incoming {
-            self.close(link, "the handshake took too long");
+            self.close(link, "handshake timed out");
         }
         if let Some((link, was_dialling)) = outgoing {
-            let reason = if was_dialling { "dialling took too long" } else { HANDSHAKE_UNANSWERED };
+            let reason = if was_dialling { "dial timed out" } else { HANDSHAKE_UNANSWERED };
             self.close(link, reason);
             self.on_outgoing_failed(now, timeout_error(reason));
         } else if incoming.is_some() {
-            self.last_error = timeout_error("the handshake took too long");
+            self.last_error = timeout_error("handshake timed out");
             self.retry_without_links(now);
         }
     }
@@ -134,7 +134,7 @@ impl Association {
             (self.settings.ping_interval, self.settings.liveness_timeout);
         let action = up.liveness.check(now, ping_interval, liveness_timeout);
         if let Some(expired) = expired {
-            self.close(expired, "the handshake took too long");
+            self.close(expired, "handshake timed out");
         }
         match action {
             LivenessAction::Wait => {}
@@ -143,8 +143,11 @@ impl Association {
                 self.actions.push_back(Action::Transmit { link, pdu });
             }
             LivenessAction::Dead => {
-                self.close(link, "the peer was silent for too long");
-                self.on_active_link_lost(now, timeout_error("the peer was silent for too long"));
+                self.close(link, "liveness timeout: the peer was silent for too long");
+                self.on_active_link_lost(
+                    now,
+                    timeout_error("liveness timeout: the peer was silent for too long"),
+                );
             }
         }
     }
@@ -157,7 +160,7 @@ impl Association {
     }
 
     pub(super) fn give_up(&mut self, reason: Reason) {
-        self.close_pending("given up");
+        self.close_pending("gave up connecting to the peer");
         self.state = State::Idle;
         (self.disconnected_since, self.give_up_after_pending) = (None, false);
         self.backoff.reset();
@@ -171,7 +174,7 @@ impl Association {
         let State::Up(up) = &mut self.state else { return };
         let (link, incoming) = (up.link, up.incoming.take());
         if let Some(incoming) = incoming {
-            self.close(incoming.id, "this node stops");
+            self.close(incoming.id, "this node is shutting down");
         }
         let until = deadline(now, self.settings.drain_timeout);
         self.state =
@@ -184,7 +187,7 @@ impl Association {
         if draining.goodbye_sent && draining.goodbye_received {
             let link = draining.link;
             self.has_drained = true;
-            self.close(link, "both sides said goodbye");
+            self.close(link, "both sides disconnected gracefully");
             self.finish_stop();
         }
     }
@@ -234,7 +237,7 @@ pub(super) fn deadline(start: Instant, wait: Duration) -> Instant {
 /// The error message for a peer that accepts a connection but does not answer the `Hello`. The
 /// small packets that open a connection may get through a path that drops the larger handshake
 /// packets.
-const HANDSHAKE_UNANSWERED: &str = "the node has taken the link and not answered in time: it stands still, or \
-    large packets are lost on the way (MTU)";
+const HANDSHAKE_UNANSWERED: &str = "the node accepted the connection but did not answer the handshake in time: its process is \
+     paused, or large packets are dropped in transit (MTU)";
 /// The substitute for an unlimited wait: 30 years, which is longer than any node runs.
 const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);

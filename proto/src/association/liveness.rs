@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(
             liveness.check(at(6), INTERVAL, TIMEOUT),
             LivenessAction::Ping(1),
-            "for the round trip"
+            "a busy link is pinged to measure the round-trip time"
         );
         liveness.record_frame(at(9));
         assert_eq!(liveness.check(at(10), INTERVAL, TIMEOUT), LivenessAction::Wait);

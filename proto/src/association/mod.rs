@@ -92,7 +92,7 @@ pub struct LinkId(u64);
 
 /// An action that the driver must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are named after what they hold")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Action {
     /// Dial the peer, and report the result under this link id.
     Dial { link: LinkId, timeout: Duration },
@@ -195,7 +195,7 @@ impl Association {
             disconnected_since: None,
             give_up_after_pending: false,
             dial_at: None,
-            last_error: LinkError::new(LinkErrorKind::Other, "nobody has answered yet"),
+            last_error: LinkError::new(LinkErrorKind::Other, "no response from the peer yet"),
             is_refused: false,
             next_link: 0,
             is_stopping: false,
@@ -253,7 +253,7 @@ impl Association {
                 let hello = self.identity.hello(self.remote.clone(), seen);
                 self.actions.push_back(Action::Greet { link, hello });
             }
-            Some(_) | None => self.close(link, "the dial is no longer wanted"),
+            Some(_) | None => self.close(link, "the dial is no longer needed"),
         }
     }
 
@@ -381,7 +381,7 @@ impl Association {
             State::Up(_) => self.drain(now),
             State::Pending(_) if queued > 0 => {}
             State::Pending(_) => {
-                self.close_pending("this node stops");
+                self.close_pending("this node is shutting down");
                 self.finish_stop();
             }
             State::Idle | State::Backoff { .. } => self.finish_stop(),
@@ -451,7 +451,7 @@ impl Association {
             State::Draining(draining) => {
                 if now >= draining.until {
                     let link = draining.link;
-                    self.close(link, "the peer did not say goodbye in time");
+                    self.close(link, "timed out waiting for the peer to confirm the disconnect");
                     self.finish_stop();
                 }
             }
@@ -563,7 +563,7 @@ impl fmt::Display for AssociationState {
 }
 
 /// The close reason for links when this node rejoins as a new incarnation.
-const REJOINING: &str = "this node begins anew";
+const REJOINING: &str = "this node is rejoining with a new UID";
 
 #[cfg(test)]
 mod tests;

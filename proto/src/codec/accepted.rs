@@ -24,13 +24,13 @@ pub struct Accepted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ListFault {
     /// A line is not `codec:manifest` with an optional hash.
-    #[error("a line of the registry is malformed")]
+    #[error("malformed line in the codec registry list")]
     Malformed,
     /// A line is out of order or repeats a name.
-    #[error("the registry is out of order or names something twice")]
+    #[error("the codec registry list is out of order or contains a duplicate name")]
     OutOfOrder,
     /// The list exceeds the limit on names or bytes.
-    #[error("the registry has more than {MAX_NAMES} names or {MAX_LIST_BYTES} bytes")]
+    #[error("the codec registry list has more than {MAX_NAMES} names or {MAX_LIST_BYTES} bytes")]
     TooLong,
 }
 

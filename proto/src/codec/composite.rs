@@ -316,7 +316,8 @@ fn encode<M: Composite>(message: &M, index: usize, out: &mut Vec<u8>) -> Result<
 
 fn decode_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFault> {
     let version = version_cache::<M>().and_then(|cache| cache.versions.get(index));
-    let version = version.ok_or_else(|| CodecFault::decode("there is no such version"))?;
+    let version =
+        version.ok_or_else(|| CodecFault::decode("unknown version of the composite message"))?;
     Values::decode(bytes, &*version.read)
 }
 
@@ -473,7 +474,7 @@ const fn composite_name(kind: &str, parts: &[&str]) -> Name {
 const fn name_as_str(name: &Name) -> &str {
     match std::str::from_utf8(name) {
         Ok(name) => name,
-        Err(_) => panic!("digits are text"),
+        Err(_) => panic!("composite manifests are ASCII"),
     }
 }
 
@@ -535,7 +536,10 @@ mod tests {
             <Option<u8>>::MANIFEST,
             <Vec<u8>>::MANIFEST,
         ];
-        assert_eq!(names[0], "tellwire.v1.made.0d537324c82037b6", "goes over the wire");
+        assert_eq!(
+            names[0], "tellwire.v1.made.0d537324c82037b6",
+            "the manifest is part of the wire format"
+        );
         for (index, name) in names.iter().enumerate() {
             assert!(name.starts_with(MADE) && !names[..index].contains(name), "{name}");
         }

@@ -53,7 +53,7 @@ impl<M: 'static> Encoding<M> {
         let part: Option<Write<M>> = match C::PART {
             Some(_) => Some(|message, out| match C::PART {
                 Some(part) => (part.write)(&O::from(message), out),
-                None => Err(CodecFault::encode("it is no part of others")),
+                None => Err(CodecFault::encode("the format does not support composite messages")),
             }),
             None => None,
         };

@@ -263,7 +263,7 @@ macro_rules! __remote_message {
 macro_rules! __words {
     () => {
         |message| {
-            #[allow(unused_imports, reason = "a type with words does not need it")]
+            #[allow(unused_imports, reason = "unused if the type implements `Display`")]
             use $crate::__private::Wordless as _;
             $crate::__private::Said(message).words()
         }

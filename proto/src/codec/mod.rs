@@ -185,7 +185,9 @@ pub enum CodecFault {
     ///
     /// The error occurs when many elements are tiny on the wire but have a large Rust type. Either
     /// the sender is faulty, or the large parts of the type should be put in a `Box`.
-    #[error("elements of more than {limit} bytes of memory, too many for the length of the input")]
+    #[error(
+        "the elements need more than {limit} bytes of memory, too much for the length of the input"
+    )]
     TooMuchMemory {
         /// The memory limit for this input, in bytes.
         limit: usize,

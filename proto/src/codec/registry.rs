@@ -234,7 +234,8 @@ pub enum RegistryError {
     },
     /// The caller passed a string that is not a valid wire name.
     #[error(
-        "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
+        "`{}` is not a valid wire name: expected a format and a manifest, as in \
+         `json:shop.v1.AddItem`",
         crate::event::OneLine(wire_name)
     )]
     WireName {
@@ -242,7 +243,7 @@ pub enum RegistryError {
         wire_name: String,
     },
     /// The process has reached the limit on types [added by name](CodecRegistry::with_names).
-    #[error("{limit} types are known by name, as many as may be")]
+    #[error("too many types are registered by name (limit {limit})")]
     TooManyNames {
         /// The maximum number of names.
         limit: usize,
@@ -265,7 +266,8 @@ pub enum DecodeError {
     /// The reply is a `Result`, `Option` or `Vec` that does not match the requested type. The
     /// caller and the actor disagree on the reply type.
     #[error(
-        "`{asked}` was asked for, and the reply is a `Result`, `Option` or `Vec` of something else"
+        "expected a reply of type `{asked}`, but the reply is a `Result`, `Option` or `Vec` of a \
+         different type"
     )]
     OtherReply {
         /// The requested Rust type.
@@ -414,7 +416,7 @@ mod tests {
         assert_eq!((registry.len(), registry.find("json:a.v1.B").unwrap().schema()), (2, Some(7)));
         assert!(
             registry.find(&typed.wire_name()).unwrap().is_same_registration(typed),
-            "it keeps its type"
+            "the typed entry is kept"
         );
         let again = CodecRegistry::from_tables(&[]).unwrap().with_names(names).unwrap();
         assert!(std::ptr::eq(

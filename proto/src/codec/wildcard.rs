@@ -16,11 +16,11 @@ impl<const FORMAT: usize> Codec<Wildcard<FORMAT>> for FormatName {
     const NAME: &'static str = NAMES[FORMAT].0;
 
     fn encode(_: &Wildcard<FORMAT>, _: &mut Vec<u8>) -> Result<(), CodecFault> {
-        Err(CodecFault::encode("it stands for others"))
+        Err(CodecFault::encode("a wildcard manifest cannot be encoded"))
     }
 
     fn decode(_: &[u8]) -> Result<Wildcard<FORMAT>, CodecFault> {
-        Err(CodecFault::decode("it stands for others"))
+        Err(CodecFault::decode("a wildcard manifest cannot be decoded"))
     }
 }
 

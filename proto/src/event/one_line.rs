@@ -25,7 +25,7 @@ impl<T: fmt::Display> fmt::Display for OneLine<T> {
 }
 
 /// Implements `Display` by calling a closure.
-#[expect(missing_debug_implementations, reason = "a closure")]
+#[expect(missing_debug_implementations, reason = "closures do not implement `Debug`")]
 pub struct Words<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result>(pub F);
 
 impl<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result> fmt::Display for Words<F> {
@@ -103,7 +103,7 @@ mod tests {
         let hostile = "a\nb\r\t\u{1b}[1A\u{85}\u{2028}\u{202e}c\u{feff}\u{e0041}";
         let shown = OneLine(hostile).to_string();
         assert_eq!(shown, r"a\nb\r\t\u{1b}[1A\u{85}\u{2028}\u{202e}c\u{feff}\u{e0041}");
-        assert_eq!(OneLine(&shown).to_string(), shown, "it is a line already");
+        assert_eq!(OneLine(&shown).to_string(), shown, "escaping must be idempotent");
     }
 
     #[test]

@@ -224,11 +224,11 @@ mod tests {
     fn centre_is_unreachable_when_half_of_monitors_reach_no_member() {
         let mut state = three_centres();
         report(&mut state, 1, &[11, 12], Unreachable);
-        assert_eq!(lost(&state), [], "one of three may have trouble with its own link");
+        assert_eq!(lost(&state), [], "one of three observers may have a problem with its own link");
         report(&mut state, 2, &[11, 12], Unreachable);
         assert_eq!(lost(&state), [("moon".to_owned(), vec![1, 2])]);
         report(&mut state, 2, &[12], Reachable);
-        assert_eq!(lost(&state), [], "one that answers is enough");
+        assert_eq!(lost(&state), [], "one reachable member is enough");
     }
 
     #[test]
@@ -264,9 +264,9 @@ mod tests {
         report(&mut state, 2, &[21, 1], Unreachable);
         report(&mut state, 3, &[21], Unreachable);
         report(&mut state, 1, &[2, 3], Unreachable);
-        assert_eq!(lost(&state), [], "those that are cut off themselves");
+        assert_eq!(lost(&state), [], "unreachable observers do not count");
         report(&mut state, 1, &[21], Unreachable);
-        assert_eq!(lost(&state), [("mars".to_owned(), vec![1])], "this node hears itself");
+        assert_eq!(lost(&state), [("mars".to_owned(), vec![1])], "this node's own report counts");
     }
 
     #[test]

@@ -186,9 +186,9 @@ mod tests {
         ] {
             let mut state = gossip_of(&[(1, Up), (2, status)]);
             mark_seen(&mut state, &[1]);
-            assert_eq!(is_converged(&state, &[]), !must_see, "without the mark of a {status}");
+            assert_eq!(is_converged(&state, &[]), !must_see, "not yet seen by a {status} member");
             mark_seen(&mut state, &[2]);
-            assert!(is_converged(&state, &[]), "with the mark of a {status}");
+            assert!(is_converged(&state, &[]), "seen by a {status} member");
         }
     }
 
@@ -197,7 +197,7 @@ mod tests {
         let mut state = gossip_of(&[(1, Up), (2, Up), (3, Exiting)]);
         report_unreachable(&mut state, 3, 2);
         mark_seen(&mut state, &[1, 2]);
-        assert!(!is_converged(&state, &[]), "it may still take that back");
+        assert!(!is_converged(&state, &[]), "the observer may still withdraw its report");
         report_unreachable(&mut state, 1, 3);
         assert!(is_converged(&state, &[]));
     }
@@ -271,7 +271,7 @@ mod tests {
         join_other_centre(&mut state, 2, Up);
         mark_seen(&mut state, &[1, 3]);
         report_unreachable(&mut state, 2, 3);
-        assert!(is_converged(&state, &[]), "an observer elsewhere does not count");
+        assert!(is_converged(&state, &[]), "an observer in another data centre does not count");
     }
 
     #[test]
@@ -280,9 +280,9 @@ mod tests {
             let mut state = gossip_of(&[(1, Joining)]);
             join_other_centre(&mut state, 2, status);
             mark_seen(&mut state, &[1]);
-            assert!(!is_converged(&state, &[]), "without the mark of a {status}");
+            assert!(!is_converged(&state, &[]), "not yet seen by a {status} member");
             mark_seen(&mut state, &[2]);
-            assert!(is_converged(&state, &[]), "with the mark of a {status}");
+            assert!(is_converged(&state, &[]), "seen by a {status} member");
         }
     }
 

@@ -156,43 +156,55 @@ impl fmt::Display for ClusterEvent {
             Self::WeaklyUp(member) => write!(f, "{} is weakly up", member.node()),
             Self::Up(member) => write!(f, "{} is up", member.node()),
             Self::Leaving(member) => write!(f, "{} is leaving", member.node()),
-            Self::Exited(member) => write!(f, "{} hands over its duties and goes", member.node()),
+            Self::Exited(member) => {
+                write!(f, "{} is exiting and handing over its work", member.node())
+            }
             Self::Downed(member) => write!(f, "{} was declared dead", member.node()),
             Self::Removed { member, previous: MemberStatus::Exiting } => {
                 write!(f, "{} has left the cluster", member.node())
             }
             Self::Removed { member, previous } => {
-                write!(f, "{} was removed, and was {previous} before", member.node())
+                write!(f, "{} was removed; its previous status was {previous}", member.node())
             }
             Self::Unreachable(member) if member.status() == MemberStatus::Exiting => {
-                write!(f, "{} is exiting, and has disconnected", member.node())
+                write!(f, "{} is exiting and has disconnected", member.node())
             }
-            Self::Unreachable(member) => write!(f, "{} cannot be reached", member.node()),
+            Self::Unreachable(member) => write!(f, "{} is unreachable", member.node()),
             // The observers that reported the member may be `Down` too, so that their reports no
             // longer count.
             Self::Reachable(member) if member.status() == MemberStatus::Down => {
-                write!(f, "{} is Down, and no member waits for it any more", member.node())
+                write!(f, "{} is Down and is no longer reported as unreachable", member.node())
             }
-            Self::Reachable(member) => write!(f, "{} can be reached again", member.node()),
-            Self::DataCentreUnreachable(name) => write!(f, "data centre {name} cannot be reached"),
+            Self::Reachable(member) => write!(f, "{} is reachable again", member.node()),
+            Self::DataCentreUnreachable(name) => write!(f, "data centre {name} is unreachable"),
             Self::DataCentreReachable(name) => {
-                write!(f, "data centre {name} can be reached again")
+                write!(f, "data centre {name} is reachable again")
             }
-            Self::LeaderChanged(Some(leader)) => write!(f, "{leader} leads this data centre"),
-            Self::LeaderChanged(None) => f.write_str("nobody leads this data centre"),
+            Self::LeaderChanged(Some(leader)) => {
+                write!(f, "{leader} is the leader of this data centre")
+            }
+            Self::LeaderChanged(None) => f.write_str("this data centre has no leader"),
             Self::JoinRefused { joiner, by, why: reason } => {
-                write!(f, "{by} does not let {joiner} in: {reason}")
+                write!(f, "{by} refused the join request of {joiner}: {reason}")
             }
             Self::Island { cluster, member } => {
                 write!(f, "{member} belongs to another cluster, {cluster}")
             }
             Self::Starved { silent_for } => {
                 let seconds = silent_for.as_secs_f64();
-                write!(f, "this process stood still for {seconds:.1} s, and trusts no silence yet")
+                write!(
+                    f,
+                    "process pause of {seconds:.1} s detected; failure detection is temporarily \
+                     suspended"
+                )
             }
             Self::Stopped(cause) => cause.fmt(f),
             Self::Renewed { previous, own: current } => {
-                write!(f, "{previous} begins anew as {}, and looks for a cluster", current.uid())
+                write!(
+                    f,
+                    "{previous} is rejoining with the UID {} and is looking for a cluster",
+                    current.uid()
+                )
             }
         }
     }
@@ -206,13 +218,14 @@ impl fmt::Display for JoinRefusal {
                 let names = names.iter().map(Label::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
-                    "it must have the same settings as the cluster, and differs in {names}{hint}"
+                    "the joining node's settings must match the cluster's, but differ in \
+                     {names}{hint}"
                 )
             }
             Self::WasRemoved => {
-                f.write_str("it was a member and was removed; it may join once it has begun anew")
+                f.write_str("the node was removed from the cluster; it can rejoin with a new UID")
             }
-            Self::Full => f.write_str("the cluster is full; it goes on asking"),
+            Self::Full => f.write_str("the cluster is full; the joining node keeps retrying"),
         }
     }
 }
@@ -221,7 +234,7 @@ impl fmt::Display for JoinRefusal {
 /// downing strategy.
 fn lease_hint(names: &[Label]) -> &'static str {
     let is_strategy = names.last().is_some_and(|name| name.as_str() == "downing.strategy");
-    if is_strategy { ", or in having a lease" } else { "" }
+    if is_strategy { ", or in whether a lease is configured" } else { "" }
 }
 
 impl fmt::Display for StopCause {
@@ -230,7 +243,7 @@ impl fmt::Display for StopCause {
             Self::Left => "this node has left the cluster",
             Self::Downed => "this node was declared dead",
             Self::Removed => "the other members have removed this node",
-            Self::Merged => "the cluster has given itself up for another one",
+            Self::Merged => "the cluster has dissolved to merge into another cluster",
         })
     }
 }
@@ -245,9 +258,10 @@ mod tests {
         let reason =
             JoinRefusal::Settings { names: vec![label("detector"), label("downing.strategy")] };
         let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why: reason };
-        let text = "mem://Test@node:1#0000000100000000 does not let mem://Test@node:2#0000000200000000 \
-                    in: it must have the same settings as the cluster, and differs in detector, \
-                    downing.strategy, or in having a lease";
+        let text = "mem://Test@node:1#0000000100000000 refused the join request of \
+             mem://Test@node:2#0000000200000000: the joining node's settings must match the \
+             cluster's, but differ in detector, downing.strategy, or in whether a lease is \
+             configured";
         assert_eq!(event.to_string(), text);
         let stopped = ClusterEvent::Stopped(StopCause::Downed);
         assert_eq!(stopped.to_string(), "this node was declared dead");

@@ -271,7 +271,7 @@ impl Receiver<'_> {
 pub enum Refusal {
     /// The gossip is addressed to another incarnation. This is harmless: the peer has not learned
     /// of this incarnation yet.
-    #[error("the gossip is for {to}")]
+    #[error("the gossip is addressed to {to}")]
     NotForMe {
         /// The intended recipient.
         to: UniqueAddress,
@@ -279,33 +279,35 @@ pub enum Refusal {
     /// The sender is not a member in the local state: the sender was removed, or is known only to
     /// other members so far. In the latter case, the sender's gossip is accepted once this node has
     /// learned of the sender from other members.
-    #[error("{from} is no member")]
+    #[error("{from} is not a member")]
     UnknownSender {
         /// The sender.
         from: UniqueAddress,
     },
     /// This node considers the sender unreachable. This is harmless: the sender's gossip is
     /// accepted again once its heartbeats resume.
-    #[error("{from} is unreachable from here")]
+    #[error("{from} is unreachable from this node")]
     UnreachableSender {
         /// The sender.
         from: UniqueAddress,
     },
     /// The state does not contain this node. This is harmless: the peer has not learned of the join
     /// yet.
-    #[error("the state does not have this node")]
+    #[error("the received state does not contain this node")]
     WithoutMe,
     /// The state contains a tombstone for this node. Either the cluster has removed this
     /// incarnation, or the peer is lying. This node accepts the removal once two members, or all
     /// reachable members, have reported it.
-    #[error("this node was removed in the state")]
+    #[error("the received state lists this node as removed")]
     BuriesMe,
     /// The state is malformed, which indicates a faulty peer.
     #[error(transparent)]
     Form(#[from] FormError),
     /// The clock counts more changes by this node than this node has made, which indicates a faulty
     /// peer.
-    #[error("the state counts {claimed} changes of this node, which has made {made}")]
+    #[error(
+        "the received state attributes {claimed} changes to this node, which has made only {made}"
+    )]
     ForgedChanges {
         /// The number of changes according to the peer's clock.
         claimed: u64,
@@ -314,7 +316,10 @@ pub enum Refusal {
     },
     /// The state contains reachability reports that this node has not made, which indicates a
     /// faulty peer.
-    #[error("the state counts {claimed} statements of this node, which has made {made}")]
+    #[error(
+        "the received state attributes {claimed} reachability reports to this node, which has \
+         made only {made}"
+    )]
     ForgedStatements {
         /// The number of reports according to the peer's state.
         claimed: u64,
@@ -323,7 +328,7 @@ pub enum Refusal {
     },
     /// The merged state would exceed the limit on known members. This can happen without a faulty
     /// peer, after a partition of an oversized cluster. Retry after members have left.
-    #[error("{count} members are too many, at most {MAX_KNOWN_MEMBERS} are allowed")]
+    #[error("too many members ({count}, limit {MAX_KNOWN_MEMBERS})")]
     TooManyMembers {
         /// The number of members in the merged state.
         count: usize,
@@ -472,7 +477,10 @@ mod tests {
         remote.remove(&unique(3), NOW).unwrap();
         remote.stamp(&unique(2), OwnMark::Give);
         let received = receive(&local, &remote).unwrap();
-        assert!(received.gossip.clock() > remote.clock(), "else two states share a version");
+        assert!(
+            received.gossip.clock() > remote.clock(),
+            "two different states must not share a version"
+        );
     }
 
     #[test]

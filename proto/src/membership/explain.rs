@@ -259,10 +259,12 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Blocks => AccusationEffect::Blocks.fmt(f),
-            Self::Harmless => f.write_str("between data centres nobody is downed for that"),
+            Self::Harmless => {
+                f.write_str("members are not downed for unreachability between data centres")
+            }
             Self::Undecided => f.write_str(
-                "no full member of that data centre is reached from here, so nobody decides on \
-                 this side; down by hand only who is gone for good",
+                "no full member of that data centre is reachable from here, so this side makes no \
+                 downing decision; manually down only members that are permanently gone",
             ),
         }
     }
@@ -324,8 +326,8 @@ impl fmt::Display for Explanation {
         match self.cluster {
             None if self.phase == Phase::Idle => writeln!(
                 f,
-                "cluster: none; without seeds it waits until a node that names it as a seed asks, or \
-                 until it is told to join"
+                "cluster: none; this node has no seeds, and waits to be contacted by a node that \
+                 lists it as a seed, or for a `join` command"
             )?,
             None => writeln!(f, "cluster: none")?,
             Some(id) => writeln!(f, "cluster: {id}, members: {}", self.members)?,
@@ -334,7 +336,7 @@ impl fmt::Display for Explanation {
             writeln!(f, "{progress}")?;
         }
         if let Some((by, reason)) = &self.refused {
-            writeln!(f, "{by} does not let it in: {reason}")?;
+            writeln!(f, "{by} refused the join request: {reason}")?;
         }
         for SilentSeed { address, why: reason } in self.silent.iter().take(MAX_LISTED) {
             writeln!(f, "  {address}: {}", OneLine(reason))?;
@@ -356,13 +358,13 @@ impl fmt::Display for Explanation {
             more += lines.saturating_sub(MAX_LISTED);
         }
         if more > 0 {
-            writeln!(f, "{more} more lines like these are not shown")?;
+            writeln!(f, "{more} similar lines omitted")?;
         }
         for (reason, count) in self.refusals.iter() {
-            writeln!(f, "refused messages about the cluster: {count} {reason}")?;
+            writeln!(f, "refused membership messages: {count} {reason}")?;
         }
         let detection = seconds(self.detection_time);
-        write!(f, "a crash is found within {detection}")
+        write!(f, "a crash is detected within {detection}")
     }
 }
 
@@ -442,56 +444,66 @@ impl fmt::Display for JoinProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Asking { seeds, forms_in: None, .. } if seeds.is_empty() => f.write_str(
-                "has no seeds to ask, unless a seeds file, `seeds_from` or `join` names some later",
+                "has no seeds; a seeds file, `seeds_from` or `join` may supply seeds later",
             ),
             Self::Asking { seeds, refused, attempt, forms_in } => {
-                write!(f, "asks the seeds {} (attempt {attempt}); ", list(seeds))?;
+                write!(f, "is contacting the seeds {} (attempt {attempt}); ", list(seeds))?;
                 if *refused > 0 {
                     let are = if *refused == 1 { "is" } else { "are" };
-                    write!(f, "{refused} of them {are} in no cluster; ")?;
+                    write!(f, "{refused} of them {are} not in a cluster; ")?;
                 }
                 match forms_in {
                     Some(time) => {
-                        write!(f, "forms a cluster in {} unless a member answers", seconds(*time))
+                        write!(
+                            f,
+                            "this node forms a cluster in {} unless a member answers",
+                            seconds(*time)
+                        )
                     }
                     None => write!(
                         f,
-                        "waits for one that is a member; the first seed forms a cluster once it \
-                         knows that no other seed is in one; {JOIN_REMEDY}",
+                        "waiting for a seed that is a member; the first seed forms a cluster once \
+                         it has confirmed that no other seed is in a cluster; {JOIN_REMEDY}",
                     ),
                 }
             }
             Self::Returning { asked, free, out_of_reach } => {
-                write!(f, "was a member before, and asks {}; ", list(asked))?;
+                write!(f, "was previously a member, and is contacting {}; ", list(asked))?;
                 match (free.as_slice(), out_of_reach.as_slice()) {
                     (_, [_, ..]) => {
-                        write!(f, "joins once it reaches {} too", list(out_of_reach))
+                        write!(f, "this node joins once it also reaches {}", list(out_of_reach))
                     }
                     ([], _) => {
                         write!(
                             f,
-                            "none of them lets it in, or says that it is in no cluster; \
-                             {JOIN_REMEDY}"
+                            "none of them has offered admission or reported that it is not in a \
+                             cluster; {JOIN_REMEDY}"
                         )
                     }
                     (free, _) => write!(
                         f,
-                        "{} {} in no cluster either; forms one with them once they are enough, and \
-                         all others are in none, or have had their time to answer",
+                        "{} {} not in a cluster either; this node forms a cluster with them once \
+                         there are enough of them, and every other node is outside a cluster or \
+                         has timed out",
                         list(free),
                         if free.len() == 1 { "is" } else { "are" }
                     ),
                 }
             }
             Self::Barred { out_of_reach } => {
-                write!(f, "reaches a member, and joins once it reaches {} too", list(out_of_reach))
+                write!(
+                    f,
+                    "has reached a member, and joins once it also reaches {}",
+                    list(out_of_reach)
+                )
             }
             Self::Requested { of: member, gives_up_in } => {
                 write!(
                     f,
-                    "waits for {member} to let it in, and asks the seeds anew in {}; if it ran \
-                     before, the members first remove that run, for which they have to reach each \
-                     other, and after a crash loop it has to run for a while",
+                    "is waiting for {member} to accept the join request, and retries the seeds in \
+                     {}; after a restart, the members must first remove this node's previous UID, \
+                     which requires them to reach each other, and after a crash loop this node \
+                     must stay up for a while",
                     seconds(*gives_up_in)
                 )
             }
@@ -502,12 +514,12 @@ impl fmt::Display for JoinProgress {
 /// Describes why other nodes that are in no cluster do not count toward forming a cluster with this
 /// node.
 pub(super) fn describe_uncounted(nodes: &[&Address], reason: &str) -> String {
-    format!("it does not count {}: {reason}", list(nodes))
+    format!("this node does not count {} toward forming a cluster: {reason}", list(nodes))
 }
 
 /// The remedy for a node that is waiting for other nodes.
 const JOIN_REMEDY: &str =
-    "only if these are gone for good, tell one node to `join` with its own address";
+    "only if those nodes are permanently gone, tell one node to `join` with its own address";
 
 impl fmt::Display for Island {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -524,28 +536,34 @@ impl fmt::Display for IslandOutlook {
         match self {
             Self::Reuniting => f.write_str(phrase::ABOUT_TO_MERGE),
             Self::Unsettled => f.write_str(
-                "they become one once the members of this one agree and reach each other",
+                "the clusters merge once this cluster has converged and all of its members are \
+                 reachable",
             ),
             Self::OtherUnsettled => f.write_str(
-                "they become one once the members of that one agree and reach each other",
+                "the clusters merge once the other cluster has converged and all of its members \
+                 are reachable",
             ),
             Self::Settings { names } => write!(
                 f,
-                "they stay apart, because these settings differ: {}; restart the nodes of one with \
-                 the settings of the other",
+                "the clusters stay separate because these settings differ: {}; restart the nodes \
+                 of one cluster with the settings of the other",
                 list(names)
             ),
             Self::KeptApart => {
-                write!(f, "they stay apart, as one of them is set to {}", phrase::KEPT_APART)
+                write!(
+                    f,
+                    "the clusters stay separate because one of them is set to {}",
+                    phrase::KEPT_APART
+                )
             }
             Self::FirstVersion => f.write_str(
-                "they stay apart, because both have members of the first version; restart one of \
-                 them as a newer one",
+                "the clusters stay separate because both have members of the first release; \
+                 upgrade one of the clusters to a newer release",
             ),
             Self::Unsought => f.write_str(
-                "their nodes have talked, and neither looks for the other; `tellwire join` makes \
-                 them one if their settings are alike, and if they are meant to be two, set \
-                 `islands` to keep them apart",
+                "the clusters have exchanged messages, but neither is looking for the other; run \
+                 `tellwire join` to merge them if their settings match, or set `islands` to keep \
+                 them separate",
             ),
         }
     }
@@ -554,8 +572,8 @@ impl fmt::Display for IslandOutlook {
 impl fmt::Display for LostDataCentre {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self { name, observers, .. }, members) = (self, self.addresses.len());
-        write!(f, "data centre {name} cannot be reached by {}: ", list(observers))?;
-        write!(f, "its members ({members}) stay until they answer or are downed by hand")
+        write!(f, "data centre {name} is unreachable from {}: ", list(observers))?;
+        write!(f, "its members ({members}) remain until they answer or are downed manually")
     }
 }
 
@@ -570,7 +588,7 @@ impl fmt::Display for AccusationEffect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Blocks => "blocks convergence",
-            Self::Harmless => "blocks nothing",
+            Self::Harmless => "does not block convergence",
         })
     }
 }
@@ -590,33 +608,36 @@ impl fmt::Display for Waiting {
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotConverged => f.write_str("it waits for convergence"),
-            Self::TooFewMembers => f.write_str("there are too few members for the setting `minimum`"),
+            Self::NotConverged => f.write_str("waiting for convergence"),
+            Self::TooFewMembers => {
+                f.write_str("there are too few members for the setting `minimum`")
+            }
             Self::OtherDataCentre => f.write_str(
-                "the leader of its data centre decides; down the members there by hand if they are gone",
+                "the leader of its data centre is responsible for the promotion; manually down \
+                 the members of that data centre if they are gone",
             ),
-            Self::Leader(Some(leader)) => write!(f, "{leader} is about to move it to Up"),
-            Self::Leader(None) => f.write_str("nobody leads"),
+            Self::Leader(Some(leader)) => write!(f, "{leader} is about to promote it to Up"),
+            Self::Leader(None) => f.write_str("there is no leader"),
         }
     }
 }
 
 impl fmt::Display for Forecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "downing decides in {}: ", seconds(self.due_in))?;
+        write!(f, "downing decision in {}: ", seconds(self.due_in))?;
         match &self.by {
             Some(leader) => write!(f, "{leader} will ")?,
             None if self.decision == Decision::DownSelf => {
                 return write!(
                     f,
-                    "this node will down itself, because by then {}; so will each other one, \
-                     unless enough of them could be reached all the time",
+                    "this node will down itself once {}; every other node will do the same, \
+                     unless enough of them stayed reachable throughout",
                     self.cause
                 );
             }
             None => write!(f, "every node will ")?,
         }
-        write!(f, "{} ({}), because by then {}", self.decision, list(&self.nodes), self.cause)
+        write!(f, "{} ({}) once {}", self.decision, list(&self.nodes), self.cause)
     }
 }
 

@@ -579,17 +579,18 @@ impl Joiner {
             }
         }
         if let (Some(node), true) = (self.incompatible.first(), incompatible.is_empty()) {
-            messages.push(format!("{node} had other settings, so more than half are needed"));
+            messages
+                .push(format!("{node} had different settings, so a strict majority is required"));
         }
         let settings_reason = match &self.settings_diff {
             Some((node, diff)) if incompatible.contains(&node) => {
-                format!("other settings ({node} has {diff})")
+                format!("different settings ({node} has {diff})")
             }
-            _ => "other settings".to_owned(),
+            _ => "different settings".to_owned(),
         };
         for (nodes, reason) in &[
             (incompatible, settings_reason.as_str()),
-            (from_later_cluster, "last in a cluster without this node"),
+            (from_later_cluster, "previously in a cluster without this node"),
         ] {
             if !nodes.is_empty() {
                 messages.push(describe_uncounted(nodes, reason));
@@ -627,11 +628,13 @@ impl Joiner {
                 silent.push(seed);
             }
         }
-        let settings_clause = if self.is_first_seed() { ", and have its settings" } else { "" };
+        let settings_clause =
+            if self.is_first_seed() { " and have the same settings as this node" } else { "" };
         (self.needs_all_seeds() && !silent.is_empty()).then(|| {
             format!(
-                "members with other settings have refused it, so however many are there, all \
-                 seeds have to say that they are in no cluster{settings_clause} (not yet: {})",
+                "members with different settings refused this node, so regardless of how many \
+                 nodes are present, all seeds must report that they are in no \
+                 cluster{settings_clause} (waiting for: {})",
                 list(&silent)
             )
         })
@@ -649,8 +652,8 @@ impl Joiner {
                     _ => String::new(),
                 };
                 return Some(format!(
-                    "{seed} waits for the cluster that it was in, and has other settings{diff}: \
-                     no cluster is formed until the two have the same"
+                    "{seed} is waiting for its former cluster and has different settings{diff}: \
+                     no cluster is formed until the settings match"
                 ));
             }
         }
@@ -671,14 +674,14 @@ impl Joiner {
         if self.rejoin.is_some() {
             let remaining = seconds(self.answers().cluster_assumed_for(now)?);
             return Some(format!(
-                "it has lately heard of a cluster that may still be there, so it forms none for \
-                 {remaining}, or longer if it hears of that again"
+                "a recently seen cluster may still be running, so formation is delayed for \
+                 {remaining}, or longer if that cluster is seen again"
             ));
         }
         (!rejoining.is_empty() && !self.has_formation_command).then(|| {
             format!(
-                "it leaves the forming of a cluster to who is in none either, but was in one before \
-                 ({}): `explain` there says what that waits for",
+                "cluster formation is left to former members that are also in no cluster ({}): \
+                 run `explain` on those nodes to see what they are waiting for",
                 list(&rejoining)
             )
         })
@@ -941,7 +944,7 @@ mod tests {
         let mut all = steps(joiner);
         let mut now = from;
         while let Some(due) = joiner.poll_timeout().filter(|due| *due <= until) {
-            assert!(due >= now, "the past is due");
+            assert!(due >= now, "the timeout is in the past");
             now = due;
             joiner.handle_timeout(now);
             all.extend(steps(joiner));
@@ -1064,7 +1067,7 @@ mod tests {
             2
         );
         joiner.handle_nack(now, &unique(2));
-        assert_eq!(steps(&mut joiner), [JoinStep::Form], "it was listed by its own address");
+        assert_eq!(steps(&mut joiner), [JoinStep::Form], "the node is listed by its own address");
     }
 
     #[test]
@@ -1080,7 +1083,7 @@ mod tests {
     fn first_ack_wins_until_join_times_out() {
         let (mut joiner, now) = start(3, &[1, 2]);
         joiner.handle_ack(now, &unique(2), CLUSTER);
-        assert_eq!(joiner.pending_join(), None, "what it says of itself may be lost");
+        assert_eq!(joiner.pending_join(), None, "the cluster summary may have been lost");
         joiner.handle_ack(now, &unique(2), CLUSTER);
         joiner.handle_ack(now, &unique(1), CLUSTER);
         assert_eq!(joiner.pending_join(), Some((&unique(2), CLUSTER)));

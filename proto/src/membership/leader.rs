@@ -296,7 +296,11 @@ mod tests {
         report_unreachable(&mut state, 2, 1);
         report_unreachable(&mut state, 3, 1);
         assert_eq!(leader_of(&state, 2), Some(unique(2)));
-        assert_eq!(leader_of(&state, 1), Some(unique(1)), "it is within its own reach");
+        assert_eq!(
+            leader_of(&state, 1),
+            Some(unique(1)),
+            "a node always considers itself reachable"
+        );
     }
 
     #[test]
@@ -315,7 +319,11 @@ mod tests {
         join(&mut state, 1, moon(), Up);
         assert_eq!(leader_of(&state, 3), Some(unique(2)));
         report_unreachable(&mut state, 1, 2);
-        assert_eq!(leader_of(&state, 3), Some(unique(2)), "an observer elsewhere does not count");
+        assert_eq!(
+            leader_of(&state, 3),
+            Some(unique(2)),
+            "an observer in another data centre does not count"
+        );
     }
 
     #[test]
@@ -409,7 +417,7 @@ mod tests {
             |state: &Gossip, done: &[u16]| planned(state, done, &Minimum::default()).remove.len();
         assert_eq!(removed(&state, &[2]), 2);
         report_unreachable(&mut state, 1, 2);
-        assert_eq!(removed(&state, &[]), 1, "its own leader knows better");
+        assert_eq!(removed(&state, &[]), 1, "the leader of its own data centre is responsible");
         state.advance(&unique(4), Exiting).unwrap();
         assert_eq!(removed(&state, &[]), 2);
     }

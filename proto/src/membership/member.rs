@@ -288,7 +288,7 @@ impl Member {
 pub enum MemberError {
     /// The transition is not allowed, either because of a caller error or because the member's
     /// status has advanced in the meantime. Retrying the same transition fails again.
-    #[error("a member cannot go from {from} to {to}")]
+    #[error("invalid member status transition from {from} to {to}")]
     Forbidden {
         /// The current status.
         from: MemberStatus,
@@ -296,7 +296,7 @@ pub enum MemberError {
         to: MemberStatus,
     },
     /// The given status and up number do not describe a valid member.
-    #[error("no member is {status} {}", describe_up_number(*up_number))]
+    #[error("a member cannot be {status} {}", describe_up_number(*up_number))]
     Inconsistent {
         /// The given status.
         status: MemberStatus,

@@ -300,16 +300,16 @@ pub fn says_no_member(bytes: &[u8]) -> bool {
 pub enum PduError {
     /// The PDU exceeds the maximum size. When decoding, the peer is at fault. When encoding, the
     /// cluster has grown too large, and nothing was sent.
-    #[error("a message of {length} bytes is longer than {MAX_PDU}")]
+    #[error("membership message of {length} bytes exceeds the limit of {MAX_PDU} bytes")]
     TooLong {
         /// The length of the PDU in bytes.
         length: usize,
     },
     /// The PDU could not be serialized because of a local error. Nothing was sent.
-    #[error("the message cannot be written: {0}")]
+    #[error("failed to encode membership message: {0}")]
     Unsendable(#[source] CodecFault),
     /// The peer sent bytes that are not exactly one PDU of this protocol version.
-    #[error("the bytes are no message of a cluster: {0}")]
+    #[error("malformed membership message: {0}")]
     Malformed(#[source] CodecFault),
 }
 

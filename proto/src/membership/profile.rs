@@ -193,13 +193,16 @@ impl Default for Profile {
 #[non_exhaustive]
 pub enum ProfileError {
     /// The string is not a valid label. Use 1 to 64 bytes of `[A-Za-z0-9._+-]`.
-    #[error("a label of {length} bytes is not 1 to {MAX_LABEL_BYTES} bytes of `[A-Za-z0-9._+-]`")]
+    #[error(
+        "invalid label of {length} bytes; expected 1 to {MAX_LABEL_BYTES} bytes of \
+         `[A-Za-z0-9._+-]`"
+    )]
     LabelInvalid {
         /// The length of the rejected string, in bytes.
         length: usize,
     },
     /// More than 32 roles were given. Configure fewer roles.
-    #[error("{count} roles are too many, at most {MAX_ROLES} are allowed")]
+    #[error("too many roles: {count} (limit {MAX_ROLES})")]
     TooManyRoles {
         /// The number of distinct roles given.
         count: usize,

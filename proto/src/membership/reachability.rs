@@ -51,7 +51,7 @@ impl fmt::Display for ReachabilityStatus {
         f.write_str(match self {
             Self::Reachable => "reachable",
             Self::Unreachable => "unreachable",
-            Self::Terminated => "gone for good",
+            Self::Terminated => "terminated",
         })
     }
 }
@@ -360,7 +360,11 @@ mod tests {
     #[test]
     fn withdrawing_last_failure_report_keeps_only_version() {
         let mut table = table(&[(1, 2, Unreachable), (1, 3, Unreachable), (1, 2, Reachable)]);
-        assert_eq!(table.records().count(), 2, "rows go when all of them are Reachable");
+        assert_eq!(
+            table.records().count(),
+            2,
+            "rows are removed only when all of them are Reachable"
+        );
         assert!(change(&mut table, 1, 3, Reachable));
         assert_eq!(table.records().count(), 0);
         assert_eq!(table.version_of(&unique(1)), 4);

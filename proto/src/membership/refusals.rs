@@ -45,19 +45,21 @@ pub enum RefusedPdu {
 impl fmt::Display for RefusedPdu {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Impostor => "named another sender than the peer that sent them",
+            Self::Impostor => "named a sender other than the peer that sent them",
             Self::OtherSystem => "came from nodes of another system",
             Self::OtherCluster => "came from members of another cluster",
-            Self::UnknownSender => "came from nodes that are no members",
+            Self::UnknownSender => "came from nodes that are not members",
             Self::UnreachableSender => "came from members that this node cannot reach",
-            Self::NotForMe => "were meant for this node as it was before it began anew",
-            Self::Unasked => "came unasked or too late",
-            Self::NoMember => "came while this node was no member",
+            Self::NotForMe => {
+                "were addressed to this node as it was before it restarted or rejoined"
+            }
+            Self::Unasked => "were unsolicited or arrived too late",
+            Self::NoMember => "arrived while this node was not a member",
             Self::WithoutMe => "carried a state without this node",
             Self::BuriesMe => "carried a state in which this node was removed",
-            Self::Malformed => "carried a state that is not well formed",
+            Self::Malformed => "carried a malformed state",
             Self::Forged => "claimed changes that this node has not made",
-            Self::TooManyMembers => "carried more members than a cluster may have",
+            Self::TooManyMembers => "carried more members than the cluster's limit",
             Self::Client => "came from clients, which are never members",
         })
     }

@@ -198,11 +198,7 @@ mod tests {
         assert_eq!(node.answers.unreached_contacts(now), BTreeSet::from([&address(1)]));
         node.answers.handle_answer(now, &address(1), member(1, NEW));
         assert!(node.answers.join_target(now).is_some_and(|(_, cluster)| cluster == NEW));
-        assert_eq!(
-            node.answers.join_target(now + 3 * SECOND),
-            None,
-            "an old answer proves nothing"
-        );
+        assert_eq!(node.answers.join_target(now + 3 * SECOND), None, "the answers have expired");
     }
 
     #[test]
@@ -255,7 +251,7 @@ mod tests {
             assert_eq!(
                 node.answers.join_target(now),
                 None,
-                "one of the larger side has not answered"
+                "a contact of the larger side has not answered"
             );
         }
         node.answers.handle_answer(now, &address(3), member(3, OLD));
@@ -269,7 +265,11 @@ mod tests {
         assert_eq!(node.answers.reachable_summary(now), None);
         node.answers.handle_answer(now, &address(1), member(1, NEW));
         assert!(node.answers.reachable_summary(now).is_some_and(|summary| summary.cluster == NEW));
-        assert_eq!(node.answers.reachable_summary(now + 3 * SECOND), None, "that may have ended");
+        assert_eq!(
+            node.answers.reachable_summary(now + 3 * SECOND),
+            None,
+            "the cluster may no longer exist"
+        );
     }
 
     #[test]
@@ -310,7 +310,11 @@ mod tests {
         assert_eq!(with_first.formation_group(now, &[]), group(&[1, 2, 3], 1, 3));
         let mut with_summary = node.clone();
         with_summary.answers.handle_summary(now, summary(NEW, 3, &[1]));
-        assert_eq!(with_summary.formation_group(now, &[]), None, "it was sent to that cluster");
+        assert_eq!(
+            with_summary.formation_group(now, &[]),
+            None,
+            "the node was redirected to that cluster"
+        );
         node.answers.handle_answer(now, &address(4), member(4, NEW));
         assert_eq!(node.formation_group(now, &[]), None);
     }

@@ -154,7 +154,7 @@ mod tests {
             let unreachable = "ade".chars().map(node).collect();
             let selected = select_monitored(clockwise.iter(), clockwise.len(), &unreachable, 3);
             let golden: Vec<_> = golden.chars().map(node).collect();
-            assert_eq!(selected, golden.iter().collect::<Vec<_>>(), "of {observer}");
+            assert_eq!(selected, golden.iter().collect::<Vec<_>>(), "observer {observer}");
         }
     }
 

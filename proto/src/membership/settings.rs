@@ -394,7 +394,7 @@ impl Default for JoinSettings {
 #[non_exhaustive]
 pub enum ClusterSettingsError {
     /// A time outside of its range.
-    #[error("{knob} is {value:?}, which is not within {least:?} and {most:?}")]
+    #[error("{knob} is {value:?}; expected a value from {least:?} to {most:?}")]
     OutOfRange {
         /// The name of the setting.
         knob: &'static str,
@@ -406,7 +406,7 @@ pub enum ClusterSettingsError {
         most: Duration,
     },
     /// A queue in which not even one round has room.
-    #[error("max_queued is {length}, which is less than {MIN_QUEUED}")]
+    #[error("max_queued is {length}; expected at least {MIN_QUEUED}")]
     QueueTooShort {
         /// PDUs that could wait.
         length: usize,
@@ -439,7 +439,9 @@ fn label(text: &str) -> Label {
         sanitized.truncate(MAX_LABEL_BYTES - 17);
         sanitized = format!("{sanitized}-{hash:016x}");
     }
-    sanitized.parse().unwrap_or_else(|_| unreachable!("only allowed characters are left"))
+    sanitized
+        .parse()
+        .unwrap_or_else(|_| unreachable!("the sanitized label contains only allowed characters"))
 }
 
 /// Least time between rounds: shorter ones would only make load.

@@ -132,7 +132,7 @@ impl From<SharedSettings> for BTreeMap<Label, Label> {
 /// The error returned for a list of more than 32 shared settings. The sender must list fewer
 /// settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{count} shared settings are too many, at most {MAX_SETTINGS} are allowed")]
+#[error("too many shared settings: {count} (limit {MAX_SETTINGS})")]
 pub struct TooManySettings {
     /// The number of settings in the list.
     pub count: usize,

@@ -275,14 +275,18 @@ impl Cluster {
                 Ok(received) => received,
                 Err(refusal) => return assert!(is_benign(&refusal), "{refusal}"),
             };
-            assert_ne!(received.outcome, Outcome::Corrected, "no node here lies");
+            assert_ne!(
+                received.outcome,
+                Outcome::Corrected,
+                "no node forges its state in this test"
+            );
             self.set(to, received.gossip);
             if received.reply == Exchange::Nothing {
                 return;
             }
             (from, to) = (to, from);
         }
-        panic!("{from} and {to} answer each other for ever");
+        panic!("the gossip exchange between {from} and {to} does not terminate");
     }
 
     fn set(&mut self, n: u16, after: Gossip) {
@@ -351,11 +355,14 @@ fn assert_monotonic(before: &Gossip, after: &Gossip) {
             Some(current) => {
                 assert!(current.status() >= member.status(), "a status went backwards")
             }
-            None => assert!(after.has_tombstone(member.node()), "a member got lost"),
+            None => assert!(
+                after.has_tombstone(member.node()),
+                "a member disappeared without a tombstone"
+            ),
         }
     }
     for (node, _) in before.tombstones() {
-        assert!(after.has_tombstone(node) && !after.contains(node), "a member came back");
+        assert!(after.has_tombstone(node) && !after.contains(node), "a removed member reappeared");
     }
 }
 

@@ -156,13 +156,13 @@ impl TryFrom<Vec<(NodeKey, u64)>> for VectorClock {
 #[non_exhaustive]
 pub enum ClockError {
     /// The clock has more entries than a cluster may have members.
-    #[error("{count} nodes in a version are too many, at most {MAX_NODES} are allowed")]
+    #[error("vector clock has too many nodes: {count} (limit {MAX_NODES})")]
     TooManyNodes {
         /// The number of entries in the clock.
         count: usize,
     },
     /// A counter is zero, or too large to have been reached by incrementing.
-    #[error("a count of {count} for node {node} is not from 1 to {MAX_COUNT}")]
+    #[error("invalid counter {count} for node {node}; expected 1 to {MAX_COUNT}")]
     CountOutOfRange {
         /// The node whose counter is invalid.
         node: NodeKey,
@@ -170,7 +170,7 @@ pub enum ClockError {
         count: u64,
     },
     /// The entries contain duplicate nodes or are not sorted.
-    #[error("the nodes of a version are not in ascending order")]
+    #[error("vector clock entries are not in ascending order")]
     NotAscending,
 }
 

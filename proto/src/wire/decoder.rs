@@ -428,7 +428,7 @@ mod tests {
         assert_eq!(
             offsets,
             [0, FRONT_GAP, FRONT_GAP],
-            "the first came into a small buffer that grew"
+            "the first frame was read into a small buffer that then grew"
         );
     }
 

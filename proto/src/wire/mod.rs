@@ -266,7 +266,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The peer sent a body that ends in the middle of a field.
-    #[error("body ends inside {what}")]
+    #[error("frame body is truncated in {what}")]
     Truncated {
         /// The name of the truncated field.
         what: &'static str,
@@ -278,19 +278,19 @@ pub enum FrameError {
         flags: u8,
     },
     /// The peer sent a string that is not valid UTF-8.
-    #[error("{what} is not UTF-8")]
+    #[error("{what} is not valid UTF-8")]
     NotUtf8 {
         /// The name of the invalid field.
         what: &'static str,
     },
     /// A string from the peer or the caller is empty or longer than `TEXT_LIMIT`.
-    #[error("text of {len} bytes, allowed are 1 to {TEXT_LIMIT}")]
+    #[error("invalid text length of {len} bytes; expected 1 to {TEXT_LIMIT}")]
     TextLength {
         /// The length of the string, in bytes.
         len: usize,
     },
     /// The peer sent a dictionary id that is 0 or above `DICTIONARY_ENTRIES`.
-    #[error("text id {id} is not in 1 to {DICTIONARY_ENTRIES}")]
+    #[error("text id {id} is out of range; expected 1 to {DICTIONARY_ENTRIES}")]
     IdOutOfRange {
         /// The invalid id.
         id: u16,
@@ -302,14 +302,14 @@ pub enum FrameError {
         id: u16,
     },
     /// The peer redefined a dictionary id with a different string. Close the link.
-    #[error("text id {id} is already defined as another text")]
+    #[error("text id {id} is already defined with a different text")]
     Redefined {
         /// The id, which stays bound to its first string.
         id: u16,
     },
     /// A definition from the peer would make the dictionary exceed `DICTIONARY_BYTES`. Close the
     /// link.
-    #[error("dictionary holds its {DICTIONARY_BYTES} bytes of text")]
+    #[error("dictionary is full (limit {DICTIONARY_BYTES} bytes of text)")]
     DictionaryFull,
     /// A `HELLO` does not start with the magic bytes, so the peer is using another protocol. Close
     /// the link.
@@ -327,7 +327,7 @@ pub enum FrameError {
         max: u8,
     },
     /// The caller's extensions are too large for their length field. Send fewer extensions.
-    #[error("extensions of {len} bytes, allowed are {EXTENSIONS_LIMIT}")]
+    #[error("extensions of {len} bytes exceed the limit of {EXTENSIONS_LIMIT}")]
     ExtensionsLength {
         /// The size of the record, or of all records, in bytes.
         len: usize,
@@ -345,12 +345,13 @@ fn too_large_message(length: usize, limit: usize) -> String {
 #[must_use]
 pub fn other_protocol(length: usize) -> Option<&'static str> {
     Some(match u32::try_from(length).unwrap_or_default().to_be_bytes() {
-        _ if is_tls_record(length) => "the peer speaks TLS, and this side plain text",
+        _ if is_tls_record(length) => "the peer speaks TLS, but this node uses plain text",
         first if HTTP_PREFIXES.contains(&&first) => {
-            "the peer speaks HTTP, and this side the protocol of nodes"
+            "the peer speaks HTTP, but this node expects the tellwire protocol"
         }
         first if PROXY_PREFIXES.contains(&&first) => {
-            "a proxy in between begins with the PROXY protocol, which has to be turned off there"
+            "a proxy between the nodes uses the PROXY protocol; disable the PROXY protocol in the \
+             proxy"
         }
         _ => return None,
     })

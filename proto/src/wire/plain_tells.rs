@@ -96,7 +96,7 @@ impl<'a> PlainTells<'a> {
 const HEADER_BYTES: usize = 6;
 
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
+#[expect(clippy::indexing_slicing, reason = "a panic is acceptable in tests")]
 mod tests {
     use super::*;
     use crate::wire::{FrameDecoder, begin, finish};

@@ -132,7 +132,7 @@ mod tests {
         type Reply = ();
 
         async fn handle(&mut self, Close(should_panic): Close, cx: &mut Context<Self, ()>) {
-            assert!(!should_panic, "as told");
+            assert!(!should_panic, "intentional panic");
             cx.stop();
         }
     }

@@ -327,12 +327,13 @@ impl Failure {
             Self::Downed { member, .. } => member,
             Self::Panicked(path) => {
                 let subject = Subject::new(SubjectKind::Actor, path);
-                let message = "panicked, and no other actor has taken its place";
+                let message = "panicked and has not been replaced";
                 return Diagnostic::new(Code::ActorPanicked, subject, message);
             }
         };
         let address = member.node().address();
-        let mut downed = Diagnostic::new(Code::MemberDowned, address, "downed, and not back");
+        let mut downed =
+            Diagnostic::new(Code::MemberDowned, address, "was downed and has not rejoined");
         let roles = Vec::from_iter(member.profile().roles().map(ToString::to_string));
         if !roles.is_empty() {
             downed = downed.with_detail(format_args!("roles: {}", roles.join(", ")));
@@ -388,10 +389,11 @@ fn is_live_at(member: &Member, node: &Address) -> bool {
 }
 
 /// The detail for a downed member whose process has been in contact since the downing.
-const PROCESS_RUNNING: &str = "the process runs; `explain` there says why it stays away";
+const PROCESS_RUNNING: &str =
+    "the process is running; run `explain` on it to see why it has not rejoined";
 /// The detail for a downed member that has not been dialled since its link was closed.
-const PROCESS_MAY_BE_RUNNING: &str =
-    "not heard since; if the process runs, `explain` there says why it stays away";
+const PROCESS_MAY_BE_RUNNING: &str = "no contact since; if the process is running, run `explain` on it to see why it has not \
+     rejoined";
 /// The maximum number of retained failures.
 const MAX_FAILURES: usize = 32;
 /// How long an unresolved failure is reported. The period is long enough for an on-call operator to

@@ -34,7 +34,7 @@ impl StreamSlots {
     /// Limits live streams to half of `connections`. The other half stays available for page loads
     /// and orchestrator probes.
     pub(super) fn new(connections: usize, log_lines: u32) -> Self {
-        Self(ConnectionSlots::new("the page", connections / 2, "open pages", log_lines))
+        Self(ConnectionSlots::new("the dashboard", connections / 2, "open dashboards", log_lines))
     }
 }
 

@@ -104,8 +104,9 @@ impl HttpClient {
             String::new()
         };
         format!(
-            "This page is for browsers on its own machine. Forward the port: ssh -L {port}:{target} HOST{kubectl_hint}. \
-             Then open http://127.0.0.1:{port}/\n"
+            "This dashboard is available only to browsers on the node's machine. Forward the \
+             port: ssh -L {port}:{target} HOST{kubectl_hint}. Then open \
+             http://127.0.0.1:{port}/\n"
         )
     }
 }
@@ -130,9 +131,9 @@ fn serve(node: &Node, address: &str) -> std::io::Result<()> {
         .with_state(Arc::new(overviews));
     let log_lines = node.core().settings.observe.log_lines_per_second;
     let (max_connections, limit_name) =
-        cap_to_fd_limit((MAX_CONNECTIONS, "connections to the page"));
+        cap_to_fd_limit((MAX_CONNECTIONS, "connections to the dashboard"));
     let router = router.layer(Extension(StreamSlots::new(max_connections, log_lines)));
-    let slots = ConnectionSlots::new("the page", max_connections, limit_name, log_lines);
+    let slots = ConnectionSlots::new("the dashboard", max_connections, limit_name, log_lines);
     let (weak, log) = (node.downgrade(), Throttle::each_minute(log_lines));
     node.core().tasks.spawn(async move { accept(&weak, &listener, &router, &slots, &log).await });
     Ok(())
@@ -154,7 +155,7 @@ async fn accept(
             Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(held_back) = log.admit() {
-                    tracing::error!(%error, held_back, "the page cannot accept a connection");
+                    tracing::error!(%error, held_back, "dashboard failed to accept a connection");
                 }
                 drop(node);
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -178,7 +179,7 @@ async fn accept(
                 () = slot.evicted() => return,
             };
             if let Err(error) = result {
-                tracing::trace!(%from, %error, "a browser has gone");
+                tracing::trace!(%from, %error, "dashboard connection closed with an error");
             }
         });
     }
@@ -252,13 +253,13 @@ async fn ready(State(overviews): State<Arc<OverviewCache>>) -> (StatusCode, Stri
         // This response is public, so the response must not reveal seeds or their errors.
         let is_joining = node.cluster().phase() == Phase::Joining && !node.core().is_stopping();
         let hint =
-            if is_joining { "; `tellwire explain`, asked of this node, says why" } else { "" };
+            if is_joining { "; run `tellwire explain` on this node for the reason" } else { "" };
         return unready(&(not_ready_reason(&node) + hint));
     }
     // All shared states are synchronized together, so any name will do.
     match timeout(STATE_SYNC_TIMEOUT, node.state::<()>("any").when_ready()).await {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
-        Err(_) => unready("it has not compared its shared states with another member yet"),
+        Err(_) => unready("the node has not synchronized its shared state with another member yet"),
     }
 }
 

@@ -223,12 +223,12 @@ impl ConnectOptions {
     /// Returns what helps if no node answers a command, and this is why.
     pub(crate) fn hint(&self, command: &Command, cause: Option<Code>) -> &'static str {
         if self.ca.is_none() && cause == Some(Code::TlsMismatch) {
-            "; to ask it over TLS, give --ca, and mostly --cert and --key too, or TELLWIRE_CA, \
+            "; to connect over TLS, pass --ca and usually --cert and --key, or set TELLWIRE_CA, \
              TELLWIRE_CERT and TELLWIRE_KEY"
         } else if cause == Some(Code::TlsNameMismatch) {
-            "; to trust such a name, give --allow NAME, or TELLWIRE_ALLOW"
+            "; to trust this name, pass --allow NAME or set TELLWIRE_ALLOW"
         } else if command.address().is_none() && self.node == DEFAULT_NODE {
-            "; if the node listens at another address, name it: --node HOST:PORT, or TELLWIRE_NODE"
+            "; if the node listens on another address, pass --node HOST:PORT or set TELLWIRE_NODE"
         } else {
             ""
         }
@@ -256,7 +256,7 @@ impl MessageArgs {
             _ if !local.starts_with("/entity/") => "",
             None if lacks_entity_key(text) => ": add --entity KEY",
             Some(_) if reason == Some(Reason::UnknownPath) => {
-                "; ask a node that runs entities of this kind: `tellwire where` names one"
+                "; connect to a node that hosts entities of this kind: `tellwire where` shows one"
             }
             _ => "",
         }
@@ -281,7 +281,7 @@ pub(crate) fn split_address(path: &str) -> Option<(&str, &str)> {
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let number = text.trim().trim_end_matches('s').trim_end();
-    let seconds = number.parse().map_err(|_| "write a number of seconds")?;
+    let seconds = number.parse().map_err(|_| "expected a number of seconds")?;
     Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())
 }
 

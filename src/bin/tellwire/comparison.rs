@@ -129,11 +129,13 @@ impl Comparison {
         }
         match self.refused + self.missing {
             _ if self.is_cut_short => Err(CliError::NoAnswer(
-                "the node was gone, or stuck, before it had taken all".to_owned(),
+                "the node became unavailable or stalled before it accepted all messages".to_owned(),
             )),
             0 if self.changed > 0 => Err(CliError::ProblemsFound),
             0 => Ok(()),
-            lost => Err(CliError::Refused(format!("messages without effect that had one: {lost}"))),
+            lost => Err(CliError::Refused(format!(
+                "messages that were refused or unanswered, unlike in the recording: {lost}"
+            ))),
         }
     }
 
@@ -143,14 +145,16 @@ impl Comparison {
         let (ms, before) = (average(self.ms), average(self.ms_before));
         line(&format!("tells: {tells}, {refused} of them refused"))?;
         line(&format!(
-            "asks:  {asks}, {same} as before, {changed} changed, {missing} without a reply; {ms} ms each, \
-             {before} ms before"
+            "asks:  {asks}, {same} unchanged, {changed} changed, {missing} without a reply; {ms} \
+             ms on average, {before} ms in the recording"
         ))?;
         if *unknown > 0 {
             line(&format!("asks whose reply is not in the file: {unknown}"))?;
         }
         if *left_out > 0 {
-            line(&format!("not in the file, or without what they say: {left_out}"))?;
+            line(&format!(
+                "messages missing from the file or recorded without a payload: {left_out}"
+            ))?;
         }
         Ok(())
     }

@@ -181,7 +181,7 @@ pub(crate) async fn with_retry<T>(
                 | AdminError::Unknown { .. }),
             ) if start.elapsed() < RETRY_TIMEOUT => {
                 if !retried {
-                    notice(&format!("trying again for {RETRY_TIMEOUT:?}: {error}"));
+                    notice(&format!("retrying for {RETRY_TIMEOUT:?}: {error}"));
                     retried = true;
                 }
                 sleep(Duration::from_secs(1)).await;
@@ -250,7 +250,11 @@ impl Credentials {
             (Some(ca), Some(cert), Some(key)) => Some(Identity::from_pem_files(cert, key, ca)),
             (Some(ca), None, None) => Some(Identity::anonymous(ca)),
             (None, None, None) => None,
-            _ => return Err(CliError::usage("--cert and --key need each other, and --ca as well")),
+            _ => {
+                return Err(CliError::usage(
+                    "--cert and --key must be given together, and require --ca",
+                ));
+            }
         };
         let identity = identity.transpose().map_err(CliError::usage)?;
         let allowed = options.allow.as_deref().unwrap_or_default().split(',').map(str::trim);
@@ -273,7 +277,7 @@ impl Credentials {
 /// passed the secret instead of a path.
 fn read_secret(file: &Path) -> Result<SharedSecret, CliError> {
     let describe = |error| {
-        format!("--secret-file, or TELLWIRE_SECRET_FILE, names no file that can be read: {error}")
+        format!("cannot read the file named by --secret-file or TELLWIRE_SECRET_FILE: {error}")
     };
     Ok(std::fs::read(file).map_err(|error| CliError::usage(describe(error)))?.into())
 }

@@ -57,8 +57,8 @@ impl From<AdminError> for CliError {
     fn from(error: AdminError) -> Self {
         match (error.kind(), &error) {
             (AdminErrorKind::Stopping, AdminError::Ask { node, .. }) => Self::NoAnswer(format!(
-                "{node} is shutting down, and takes no more questions; if that takes long, \
-                 another member knows whom it waits for"
+                "{node} is shutting down and no longer accepts queries; if the shutdown takes \
+                 long, query another member to see what the node is waiting for"
             )),
             (AdminErrorKind::Stopping | AdminErrorKind::Unreached, _) => {
                 Self::NoAnswer(error.to_string())
@@ -92,9 +92,9 @@ impl From<AskError> for CliError {
         match error {
             AskError::Tell(error) => error.into(),
             AskError::Timeout(_) | AskError::Unreached { .. } => Self::NoAnswer(error.to_string()),
-            AskError::Failed(Reason::LinkLost | Reason::NewIncarnation) => Self::Indeterminate(
-                format!("{error}; the actor may have done what it was asked for"),
-            ),
+            AskError::Failed(Reason::LinkLost | Reason::NewIncarnation) => {
+                Self::Indeterminate(format!("{error}; the actor may have handled the request"))
+            }
             _ => Self::Refused(error.to_string()),
         }
     }

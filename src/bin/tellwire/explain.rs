@@ -120,7 +120,9 @@ pub(crate) async fn explain(
             lines(MISSING_NODE_HINT)?;
         }
         if skipped > 0 {
-            lines(&format!("\nmembers that were not asked: {skipped}; `explain NODE…` asks any"))?;
+            lines(&format!(
+                "\nmembers not queried: {skipped}; use `explain NODE…` to query specific members"
+            ))?;
         }
     }
     if findings.is_empty() { Ok(()) } else { Err(CliError::ProblemsFound) }
@@ -159,7 +161,7 @@ async fn query_node(
     let reason = match timeout(DIRECT_QUERY_TIMEOUT, direct_query).await {
         Ok(Some(response)) => return Ok(response),
         Ok(None) => "this command cannot dial such an address".to_owned(),
-        Err(_) => format!("no answer in {DIRECT_QUERY_TIMEOUT:?}"),
+        Err(_) => format!("no answer within {DIRECT_QUERY_TIMEOUT:?}"),
     };
     let failure = QueryFailure::Closed(query_refused(&admin.address(), &reason));
     Ok((admin, Err(failure)))
@@ -180,12 +182,15 @@ fn separation(first: &NodeReport, other: &NodeReport) -> Option<Diagnostic> {
         None
     } else if other.cluster.is_some() {
         let local = first.address();
-        let message = format!("in another cluster than {local}: `tellwire join` makes them one");
+        let message = format!(
+            "in a different cluster from {local}: use `tellwire join` to merge the clusters"
+        );
         Some(node_diagnostic(Code::ClusterSeparate, node, &message))
     } else if other.diagnostics.iter().any(|problem| problem.is_about(node)) {
         None
     } else {
-        let message = "not in a cluster, and looking for none: give it seeds, or `tellwire join`";
+        let message =
+            "not in a cluster, and not trying to join one: configure seeds, or run `tellwire join`";
         Some(node_diagnostic(Code::NodeNotJoined, node, message))
     }
 }
@@ -196,7 +201,7 @@ fn local_problems(report: &NodeReport, expect: Option<usize>) -> Vec<Diagnostic>
     let mut problems = report.diagnostics.clone();
     let up = report.members_up();
     if let Some(expected) = expect.filter(|expected| *expected != up) {
-        let message = format!("{expected} members are expected to be up, and {up} are");
+        let message = format!("expected {expected} members to be up, but found {up}");
         problems
             .insert(0, Diagnostic::new(Code::ClusterUnexpectedSize, Subject::cluster(), message));
     }
@@ -248,7 +253,7 @@ fn has_partial_partition(node: &NodeReport) -> bool {
 fn print_headline(report: &NodeReport) -> Result<(), CliError> {
     let local = report.address();
     if report.members.is_empty() {
-        return line(&format!("{local} is in no cluster: {}", report.phase));
+        return line(&format!("{local} is not in a cluster: {}", report.phase));
     }
     let count_suffix = |label: &str, is_counted: fn(&MemberReport) -> bool| match report
         .members
@@ -261,13 +266,13 @@ fn print_headline(report: &NodeReport) -> Result<(), CliError> {
     };
     let others = count_suffix("weakly up", |member| member.status == "WeaklyUp")
         + &count_suffix("leaving", is_leaving);
-    let state = if has_partial_partition(report) { "up and reached by all" } else { "up" };
+    let state = if has_partial_partition(report) { "up and reachable by all" } else { "up" };
     let (up, total) = (report.members_up(), report.members.len());
-    line(&format!("{up} of {total} members are {state}{others}, as {local} sees it"))?;
+    line(&format!("{up} of {total} members are {state}{others}, as seen by {local}"))?;
     report.downing.iter().try_for_each(|downing| {
         let seconds = downing.due_in_ms.div_ceil(1_000);
         let nodes = tellwire::membership::explain::list(&downing.nodes);
-        line(&format!("downing decides in {seconds} s, and would down {nodes}"))
+        line(&format!("the downing decision is due in {seconds} s, and would down {nodes}"))
     })
 }
 
@@ -278,21 +283,23 @@ fn print_findings(
     refusals: &[Diagnostic],
 ) -> Result<(), CliError> {
     if findings.is_empty() {
-        let scope = if refusals.is_empty() { "" } else { " with those that answer" };
-        line(&format!("nothing is wrong{scope}"))?;
+        let scope = if refusals.is_empty() { "" } else { " on the nodes that answered" };
+        line(&format!("no problems found{scope}"))?;
     }
     let groups = group(findings);
     for (index, answer) in answers.iter().enumerate() {
         let mut reported =
             groups.iter().filter(|group| findings[group.first].reporter == index).peekable();
         if reported.peek().is_some() {
-            lines(&format!("\n{} says:", answer.node))?;
+            lines(&format!("\n{} reports:", answer.node))?;
         }
         reported.try_for_each(|group| line(&format!("- {} [{}]", group.text, group.code)))?;
         answer.explanation.iter().try_for_each(|explanation| lines(&format!("\n{explanation}")))?;
     }
     diagnostic::lines(refusals).iter().try_for_each(|text| {
-        lines(&format!("\n{text}; it takes no questions that are passed on, so what is wrong there is not known"))
+        lines(&format!(
+            "\n{text}; the node does not accept forwarded queries, so its problems are unknown"
+        ))
     })
 }
 
@@ -308,7 +315,7 @@ const MAX_QUERIED_MEMBERS: usize = 32;
 /// The timeout for a direct query to a member, which may not be reachable from this machine at all.
 const DIRECT_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const MISSING_NODE_HINT: &str =
-    "\na node that is missing here knows why; on that machine: tellwire --node HOST:PORT explain";
+    "\nto see why a node is missing, run on its machine: tellwire --node HOST:PORT explain";
 
 #[cfg(test)]
 mod tests {
@@ -324,7 +331,7 @@ mod tests {
             has_partial_partition(&node.unwrap())
         };
         assert!(is_partial([&["c", "d"], &["c", "d"], &["a", "b"], &["a", "b"]]));
-        assert!(!is_partial([&[], &[], &["a", "b"], &["a", "b"]]), "two are lost");
+        assert!(!is_partial([&[], &[], &["a", "b"], &["a", "b"]]), "two members are lost");
         assert!(!is_partial([&["b"], &["a"], &[], &[]]), "all count as up");
     }
 

@@ -33,10 +33,14 @@ pub(crate) async fn join(
     let (state, blockers) = match wait_for_change(admin, &before).await? {
         // A node whose membership has ended still reports its former cluster, so the member list is
         // checked instead.
-        Some(report) if !report.members.is_empty() => {
-            ("it stays in its cluster", seed_blockers(connection, seeds, &report).await?)
-        }
-        report => ("it is not in yet", report.map(|report| report.diagnostics).unwrap_or_default()),
+        Some(report) if !report.members.is_empty() => (
+            "the node is still in its previous cluster",
+            seed_blockers(connection, seeds, &report).await?,
+        ),
+        report => (
+            "the node has not joined yet",
+            report.map(|report| report.diagnostics).unwrap_or_default(),
+        ),
     };
     // The node may have been told to leave in the meantime.
     let latest = admin.node().await.ok();
@@ -49,11 +53,13 @@ pub(crate) async fn join(
     }
     if blockers.is_empty() {
         if latest.is_some_and(|report| report.cluster != before.cluster && is_founder(&report)) {
-            return line("it has formed a cluster of its own; `tellwire members` shows who joins");
+            return line(
+                "the node has formed a new cluster; `tellwire members` shows which nodes join",
+            );
         }
-        return line("it joins; `tellwire members` shows how far it is");
+        return line("the node is joining; `tellwire members` shows its progress");
     }
-    line(&format!("{state}, and goes on trying:"))?;
+    line(&format!("{state}, and keeps trying:"))?;
     lines(&blockers).iter().try_for_each(|reason| line(&format!("- {reason}")))?;
     let is_first_seed = seeds.first().is_some_and(|seed| matches_address(seed, before.address()));
     let may_form =
@@ -65,9 +71,10 @@ pub(crate) async fn join(
     }
 }
 
-const FIRST_SEED_NOTICE: &str = "unless a member would let it in, it forms a cluster of its own within \
-    seconds, also beside one that refuses it; if it has a lease, only if it gets that within 20 s, \
-    and its log says if not; `tellwire join` with another node takes that back";
+const FIRST_SEED_NOTICE: &str = "unless a member is willing to admit it, the node forms a new cluster within seconds, even \
+     alongside a cluster that refuses it; if a lease is configured, the node must first acquire \
+     the lease within 20 s, and logs a failure to do so; to cancel, run `tellwire join` with \
+     another node";
 
 /// Returns whether a node formed its cluster. Other nodes may have joined immediately afterwards.
 fn is_founder(node: &NodeReport) -> bool {
@@ -103,8 +110,8 @@ async fn wait_for_change(
 /// Returns the error for a command that was accepted but whose outcome is unknown.
 fn unknown_outcome(node: &NodeReport, error: &AdminError) -> CliError {
     CliError::Indeterminate(format!(
-        "{} has taken the order, and has not answered since ({error}); if it was started again, \
-         give the order again",
+        "{} accepted the command, but has not answered since ({error}); if the node has \
+         restarted, repeat the command",
         node.address()
     ))
 }
@@ -137,8 +144,11 @@ async fn seed_blockers(
     }
     let blockers = deduplicate(blockers);
     if blockers.is_empty() {
-        let reason =
-            format!("{} and {} are in one cluster already", member.address(), seeds.join(", "));
+        let reason = format!(
+            "{} and {} are already in the same cluster",
+            member.address(),
+            seeds.join(", ")
+        );
         return Err(CliError::Refused(reason));
     }
     if blockers.iter().all(|blocker| blocker.code == Code::ClusterKeptApart) {
@@ -161,7 +171,7 @@ fn blockers_for_seed(
             return Vec::new();
         }
         if seed.members.is_empty() {
-            let message = format!("is in no cluster; it says: {}", seed.phase);
+            let message = format!("is not in a cluster; it reports: {}", seed.phase);
             return vec![node_diagnostic(Code::NodeNotJoined, name, &message)];
         }
     }
@@ -179,7 +189,7 @@ fn blockers_for_seed(
             vec![node_diagnostic(
                 Code::SeedUnreachable,
                 name,
-                "has told neither it nor this command of a cluster",
+                "has not reported a cluster to the joining node or to this command",
             )]
         }
     }

@@ -29,17 +29,18 @@ pub(crate) async fn leave(
     let outcome = match result {
         // The member responds only after leaving, which can take longer than the timeout.
         Err(AdminError::Unknown { .. }) if reports_leaving(&leaver).await => {
-            let reason = "has taken the order, and has not left yet; `tellwire explain` says why";
+            let reason = "accepted the command, but has not left yet; `tellwire explain` shows why";
             return Err(CliError::Indeterminate(format!("{member} {reason}")));
         }
         Err(error @ AdminError::Unknown { .. }) => {
             let hint = match confirm_absence(&connection.admin, member).await {
                 Some(local) => format!(
-                    "{member} is no member any more, as {local} sees it; if it was declared dead \
-                     without the order, it may come back"
+                    "{member} is no longer a member, as seen by {local}; if it was downed without \
+                     receiving the command, it may rejoin"
                 ),
                 None => format!(
-                    "if it was not, {member} stays a member, or comes back as one: give it again"
+                    "if the command did not run, {member} remains a member or rejoins: repeat the \
+                     command"
                 ),
             };
             return Err(CliError::Indeterminate(format!("{error}; {hint}")));
@@ -66,7 +67,7 @@ async fn confirm_absence(admin: &Admin, member: &str) -> Option<String> {
 /// Prints the reason why a member has not left after `EXPECTED_LEAVE_TIME`, and again whenever the reason changes.
 async fn report_progress(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
     sleep(EXPECTED_LEAVE_TIME).await;
-    notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
+    notice(&format!("waiting for {member} to leave; Ctrl-C does not cancel the command"));
     let mut last_printed = None;
     loop {
         // Errors are ignored here, because the response to the command reports a silent node.
@@ -97,7 +98,7 @@ fn blocking_reason(name: &str, report: &NodeReport) -> Option<String> {
         Vec::from_iter(report.members.iter().filter(blocks).map(MemberReport::address));
     (!unreachable.is_empty()).then(|| {
         format!(
-            "nobody leaves until these are reached again, or declared dead: {}",
+            "no member can leave until these members are reachable again or downed: {}",
             list(&unreachable)
         )
     })
@@ -112,7 +113,7 @@ pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(
     if as_json {
         return json(&true);
     }
-    line(&format!("{address} is declared dead"))?;
+    line(&format!("{address} is downed"))?;
     warnings.iter().try_for_each(|warning| line(&format!("- {warning}")))
 }
 
@@ -122,12 +123,13 @@ fn check_can_leave(name: &str, report: &NodeReport) -> Result<(), CliError> {
     let member = report.members.iter().find(|member| matches_node(name, &member.node));
     match member.map(|member| &*member.status) {
         Some("Exiting") => Err(CliError::Refused(format!(
-            "{name} is Exiting already: it goes when it has handed over its work; see `tellwire \
+            "{name} is already Exiting, and leaves once it has handed off its work; see `tellwire \
              members`"
         ))),
         Some("Down") => Err(CliError::Refused(format!(
-            "{name} is Down already; see `tellwire members`. One that was declared dead may come \
-             back: it takes the order itself, with `--node`, as does a new process there"
+            "{name} is already Down; see `tellwire members`. A downed node may rejoin: to prevent \
+             that, send the command directly to the node, or to a new process at its address, \
+             with `--node`"
         ))),
         // The connected node is exempt, because it may still be looking for its cluster.
         None if !matches_node(name, &report.node) => Err(not_a_member(name, report)),
@@ -139,18 +141,21 @@ fn not_a_member(name: &str, report: &NodeReport) -> CliError {
     let (local, name) = (report.address(), Excerpt::before_secrets(name));
     CliError::Refused(match report.members.iter().find(|member| member.node == report.node) {
         Some(member) if member.status != "Down" && report.cluster.is_some() => {
-            format!("{name} is no member, as {local} sees it; see `tellwire members`")
+            format!("{name} is not a member, as seen by {local}; see `tellwire members`")
         }
-        _ => format!("{local} is in no cluster, and cannot tell whether {name} is: ask a member"),
+        _ => format!(
+            "{local} is not in a cluster, and cannot tell whether {name} is a member; connect to \
+             a member instead"
+        ),
     })
 }
 
 /// The message for an `Exiting` member that is still handing off its work.
-const HANDING_OFF: &str = "it hands over states and entities, lets its singletons finish, and waits \
-    until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
+const HANDING_OFF: &str = "the member is handing off states and entities, letting its singletons finish, and waiting \
+     until singletons on other nodes accept its messages, for at most `cluster.leave_timeout`";
 /// The message for an `Exiting` member that does not answer.
-const NOT_ANSWERING: &str =
-    "the others have let it go, but it does not answer: it may have left already";
+const NOT_ANSWERING: &str = "the other members have allowed the member to exit, but it does not answer; it may have left \
+     already";
 /// The time within which a member leaves if there is no obstacle.
 const EXPECTED_LEAVE_TIME: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for the member to leave.

@@ -84,13 +84,13 @@ async fn retry_parked(
     match (count, number) {
         _ if as_json => json(&count),
         (0, None) => line(&format!(
-            "nothing is set aside in `{journal}` on this node; `tellwire parked` shows where \
-             something is"
+            "no records of `{journal}` are parked on this node; `tellwire parked` lists the \
+             parked records"
         )),
         (0, Some(number)) => {
-            line(&format!("record {number} of `{journal}` is not set aside on this node"))
+            line(&format!("record {number} of `{journal}` is not parked on this node"))
         }
-        _ => line(&format!("records that are tried again: {count}")),
+        _ => line(&format!("records to be retried: {count}")),
     }
 }
 
@@ -103,7 +103,7 @@ async fn forget(
     admin.forget(journal, follower).await?;
     match as_json {
         true => json(&true),
-        false => line(&format!("`{journal}` keeps nothing for `{follower}` any more")),
+        false => line(&format!("`{journal}` no longer retains records for `{follower}`")),
     }
 }
 
@@ -145,13 +145,13 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), CliError> {
         })
         .collect();
     match rows.is_empty() {
-        true => line(&format!("{} is in no cluster: {}", report.address(), report.phase))?,
+        true => line(&format!("{} is not in a cluster: {}", report.address(), report.phase))?,
         false => table(&["NODE", "STATUS", "", "ROLES", "VERSION", "DATA CENTRE"], &rows)?,
     }
     match report.problems.len() {
         0 => Ok(()),
         count => lines(&format!(
-            "\nwhat is wrong: {count}; see `tellwire explain`, which asks the others too"
+            "\nproblems: {count}; run `tellwire explain`, which also queries the other members"
         )),
     }
 }
@@ -227,7 +227,7 @@ async fn locate(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(
     match admin.location(kind, key).await? {
         location if as_json => json(&location),
         Some(location) => line(&location),
-        None => line(&format!("`{key}` has no home at the moment; see `tellwire explain`")),
+        None => line(&format!("`{key}` currently has no host; see `tellwire explain`")),
     }
 }
 

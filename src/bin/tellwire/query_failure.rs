@@ -32,8 +32,8 @@ impl QueryFailure {
     pub(crate) fn from_direct_query(admin: &Admin, error: &AdminError) -> Self {
         let node = admin.address();
         if error.kind() == AdminErrorKind::NotAllowed {
-            let reason = "`.admin(…)` there does not let this command ask, nor members, unless the \
-                          node that was asked is none of them any more";
+            let reason = "its `.admin(…)` setting allows queries neither from this command nor from \
+                 members, unless the connected node is no longer a member";
             return Self::Closed(query_refused(&node, reason));
         }
         let Some(link) = admin.link_error() else {
@@ -43,7 +43,8 @@ impl QueryFailure {
         // command-line tool.
         let reason = match link.code() {
             Code::TlsNameMismatch => {
-                "its certificate lacks its host, so --allow has to name it".into()
+                "its certificate does not name its host; pass the certificate's name with --allow"
+                    .into()
             }
             _ => link.summary().replace("this node", "this command"),
         };
@@ -65,7 +66,11 @@ pub(crate) fn node_diagnostic(code: Code, node: &str, message: &str) -> Diagnost
 }
 
 pub(crate) fn query_refused(node: &str, reason: &str) -> Diagnostic {
-    node_diagnostic(Code::NodeQueryRefused, node, &format!("this command cannot ask it: {reason}"))
+    node_diagnostic(
+        Code::NodeQueryRefused,
+        node,
+        &format!("this command cannot query the node: {reason}"),
+    )
 }
 
 /// Returns whether a node is not a member of the connected node's cluster.
@@ -77,8 +82,9 @@ pub(crate) fn is_non_member(name: &str, report: &NodeReport) -> bool {
 /// member, queries were forwarded to the node, so the lost membership is the more useful reason.
 pub(crate) fn refused_by_non_member(node: &str, report: &NodeReport) -> Diagnostic {
     let message = format!(
-        "not a member, as {} sees it, so no question is passed on to it; it runs, and takes none \
-         from here: on that machine, `tellwire --node HOST:PORT explain` says why it is out",
+        "not a member, as seen by {}, so queries are not forwarded to it; the node is running, \
+         but refuses queries from here: to see why it is not a member, run `tellwire --node \
+         HOST:PORT explain` on its machine",
         report.address()
     );
     node_diagnostic(Code::NodeQueryRefused, node, &message)

@@ -56,7 +56,7 @@ pub(crate) async fn record(
     write(file.as_mut(), [&header])?;
     match as_json {
         true => json(&header)?,
-        false => line(&format!("what {} exchanges with {}", header.address(), header.with))?,
+        false => line(&format!("messages between {} and {}", header.address(), header.with))?,
     }
     let state = "up".to_owned();
     let mut recorder = Recorder { admin, peer_address, payloads, file, as_json, last, state };

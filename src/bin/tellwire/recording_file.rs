@@ -36,12 +36,14 @@ impl RecordingFile {
         match header.recording {
             0 => {
                 return Err(file_error(
-                    "no recording; `tellwire record --to FILE` makes one".to_owned(),
+                    "not a recording; create one with `tellwire record --to FILE`".to_owned(),
                 ));
             }
             1 => {}
             version => {
-                return Err(file_error(format!("a recording of version {version}, and not of 1")));
+                return Err(file_error(format!(
+                    "unsupported recording version {version}; expected version 1"
+                )));
             }
         }
         let (mut messages, mut is_truncated) = (Vec::new(), false);
@@ -53,7 +55,7 @@ impl RecordingFile {
                 Err(error) => {
                     let (line, column) = (number + 1, error.column());
                     return Err(file_error(format!(
-                        "line {line} is no message, at column {column}"
+                        "invalid message at line {line}, column {column}"
                     )));
                 }
             }
@@ -66,10 +68,10 @@ impl RecordingFile {
         if as_json {
             return self.messages.iter().try_for_each(json);
         }
-        line(&format!("what {} exchanged with {}", self.header.address(), self.header.with))?;
+        line(&format!("messages between {} and {}", self.header.address(), self.header.with))?;
         self.messages.iter().try_for_each(|message| line(&format_message(message)))?;
         match self.is_truncated {
-            true => line("the last line of the file is cut off"),
+            true => line("the last line of the file is truncated"),
             false => Ok(()),
         }
     }
@@ -87,8 +89,8 @@ impl RecordingFile {
 pub(crate) fn format_message(message: &RecordedMessage) -> String {
     if message.kind == MessageKind::Gap {
         return match message.missed.unwrap_or_default() {
-            0 => "the node was away, and messages may be missing".to_owned(),
-            missed => format!("{missed} messages came too fast, and are missing"),
+            0 => "the node was unavailable; messages may be missing".to_owned(),
+            missed => format!("{missed} messages arrived too fast to be recorded"),
         };
     }
     let direction = if message.way == Direction::Sent { "sent    " } else { "received" };

@@ -50,7 +50,8 @@ pub(crate) async fn replay(
     connection.wait_for_link().await?;
     if !options.again && is_live_node(connection, &recording.header).await {
         return Err(CliError::Refused(format!(
-            "{} is the node that was recorded, or works in a cluster: start another one alone, or say --again",
+            "{} is the recorded node, or a member of a cluster with other members; start a \
+             standalone node, or pass --again",
             connection.address
         )));
     }
@@ -138,15 +139,18 @@ impl<'a> Script<'a> {
 /// Returns the error for a recording without any message to replay.
 fn nothing_to_send(recording: &RecordingFile, direction: Direction) -> CliError {
     let (direction, hint) = match direction {
-        Direction::Sent => ("sent", "without --sent, it sends what that node had received"),
-        Direction::Received => ("received", "with --sent, it sends what that node had sent"),
+        Direction::Sent => ("sent", "omit --sent to replay the messages that the node received"),
+        Direction::Received => {
+            ("received", "pass --sent to replay the messages that the node sent")
+        }
     };
     CliError::usage(match recording.messages.iter().any(is_for_actor) {
         true => format!(
-            "nothing that {} has {direction} can be sent again: record with --payloads; {hint}",
+            "none of the messages that {} has {direction} can be replayed; record with \
+             --payloads, or {hint}",
             recording.header.address()
         ),
-        false => "there are no messages to actors in the file".to_owned(),
+        false => "the file contains no messages to actors".to_owned(),
     })
 }
 

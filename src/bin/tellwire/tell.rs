@@ -21,7 +21,7 @@ pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<
     connection.wait_for_link().await?;
     actor.tell_encoded(&name, &message)?;
     if !connection.flush().await {
-        return Err(CliError::NoAnswer(format!("{} does not take the message", args.path)));
+        return Err(CliError::NoAnswer(format!("{} did not accept the message", args.path)));
     }
     // The node answers the ping only after reporting any refusal of earlier messages.
     connection.wait_for_link().await?;
@@ -74,10 +74,10 @@ fn resolve_actor(connection: &Connection, args: &MessageArgs) -> Result<RemoteRe
 fn non_json_reply_error(reply: &Encoded) -> CliError {
     let (name, size) = (&reply.wire_name, reply.payload.len());
     let remedy = match name.contains(".made.") {
-        true => "update that node, or build it with the feature `admin`",
+        true => "upgrade that node, or build it with the feature `admin`",
         false => "add Json to the `codecs` of that type",
     };
-    CliError::Refused(format!("the reply is no JSON, but {size} bytes of {name}: {remedy}"))
+    CliError::Refused(format!("the reply is not JSON, but {size} bytes of {name}: {remedy}"))
 }
 
 /// Returns the wire name and the encoded payload of a message. Primitive values use bincode,
@@ -109,5 +109,5 @@ fn read_json(message: &str) -> Result<Box<RawValue>, CliError> {
     }
     let text = text.trim_start_matches('\u{feff}').trim();
     serde_json::from_str(text)
-        .map_err(|error| CliError::usage(format!("the message is no JSON: {error}")))
+        .map_err(|error| CliError::usage(format!("the message is not valid JSON: {error}")))
 }

@@ -105,7 +105,7 @@ fn row(
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "it is not negative"
+            reason = "the rate is never negative"
         )]
         Some((increase as f64 / seconds.max(0.001)).round() as u64)
     };

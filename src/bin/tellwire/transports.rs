@@ -56,10 +56,10 @@ impl Transports {
         match scheme {
             "tcp" => Ok(()),
             "tls" if self.tls.is_some() => Ok(()),
-            "tls" => Err(CliError::usage("tls:// needs --ca, and mostly --cert and --key too")),
-            other => {
-                Err(CliError::usage(format!("no way to {other}://; there are tcp:// and tls://")))
-            }
+            "tls" => Err(CliError::usage("tls:// requires --ca, and usually --cert and --key")),
+            other => Err(CliError::usage(format!(
+                "unsupported scheme {other}://; expected tcp:// or tls://"
+            ))),
         }
     }
 

@@ -61,7 +61,7 @@ pub struct Context {
 pub enum ReplyError {
     /// The message has no recipient for a reply: the message is a tell without a sender, or the ask
     /// has already been answered.
-    #[error("nobody waits for a reply")]
+    #[error("the message has no recipient for a reply")]
     Nobody,
     /// The sender's path cannot be resolved.
     #[error(transparent)]
@@ -315,7 +315,7 @@ impl Context {
         self.core.observers.dead_letter(Reason::ActorStopped, 1, || {
             let mut letter = DeadLetter::new(Reason::ActorStopped);
             letter.target = Some(self.path.clone());
-            letter.detail = Some("an ask that the actor had begun to handle".to_owned());
+            letter.detail = Some("the actor was interrupted while handling this ask".to_owned());
             letter
         });
     }
@@ -334,7 +334,7 @@ impl Context {
             reply.fail_with(&error);
         }
         if let Some(held_back) = self.core.log.admit() {
-            tracing::warn!(path = %self.path, error, held_back, "an actor could not do its part");
+            tracing::warn!(path = %self.path, error, held_back, "actor handler returned an error");
         }
     }
 }

@@ -148,14 +148,20 @@ impl Context {
             };
             if has_panicked {
                 if let Some(held_back) = self.core().log.admit() {
-                    tracing::error!(entity = ?self.entity, held_back, "an entity panicked");
+                    tracing::error!(entity = ?self.entity, held_back, "entity panicked");
                 }
-                self.fail_current(Reason::Panicked, "the entity panicked while it handled it");
+                self.fail_current(
+                    Reason::Panicked,
+                    "the entity panicked while handling this message",
+                );
                 return Handled::Failed;
             }
             if std::mem::take(&mut self.is_unhandled) {
                 self.is_stopping = false;
-                self.fail_current(Reason::ActorStopped, "the actor has ended before it");
+                self.fail_current(
+                    Reason::ActorStopped,
+                    "the actor stopped before handling this message",
+                );
                 return Handled::Stops { deletes_state: false };
             }
             self.finish_message();
@@ -189,13 +195,16 @@ impl Context {
     #[cold]
     pub(crate) fn fail_unfinished(&mut self, has_started: bool) {
         if !has_started {
-            return self.fail_current(Reason::ActorStopped, "the entity has ended before it");
+            return self.fail_current(
+                Reason::ActorStopped,
+                "the entity stopped before handling this message",
+            );
         }
         if self.reply.is_none() && self.staged.open.as_ref().is_some_and(|open| open.is_ask) {
             self.report_interrupted();
         }
         self.fail_interrupted();
-        self.fail_current(Reason::ActorStopped, "the entity had begun to handle it");
+        self.fail_current(Reason::ActorStopped, "the entity stopped while handling this message");
     }
 
     /// Fails the current message as unhandled, and reports the reason to the sender.

@@ -88,7 +88,7 @@ struct StopSignal {
 /// A builder that collects the message types of an actor before the actor starts.
 ///
 /// The actor handles a single type `T`, and each accepted message type is converted into `T`.
-#[must_use = "the actor starts with `spawn`"]
+#[must_use = "the actor is not started until `spawn` is called"]
 pub struct ActorBuilder<T, A> {
     core: Arc<Core>,
     path: Result<ActorPath, RegisterError>,

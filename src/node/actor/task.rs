@@ -38,7 +38,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.registration.record_task();
         let interrupted = self.stop.interrupted.clone();
         if interrupted.run_until_cancelled(self.serve()).await.is_none() {
-            tracing::trace!(path = %self.context.path, "the node ended its actor");
+            tracing::trace!(path = %self.context.path, "actor interrupted by the node");
         }
         self.shut_down();
     }
@@ -169,8 +169,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(reply_to) = self.context.reply.take() {
             reply_to.fail(Reason::Panicked);
         }
-        tracing::error!(path = %self.context.path, "the actor panicked and is stopped");
-        self.reject_current(Reason::Panicked, "the actor panicked while it handled it");
+        tracing::error!(path = %self.context.path, "actor panicked and is stopped");
+        self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
         self.record_panic();
     }
 
@@ -193,8 +193,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if self.is_handling || self.context.is_unhandled {
             self.context.report_outcome(false);
             let detail = match self.is_handling {
-                true => "the actor had begun to handle it",
-                false => "the actor had ended before it got it",
+                true => "the actor stopped while handling this message",
+                false => "the actor stopped before receiving this message",
             };
             self.reject_current(Reason::ActorStopped, detail);
         }

@@ -494,7 +494,7 @@ mod tests {
         tokio::time::sleep(9 * WAIT).await;
         assert_eq!(long.try_recv(), Ok(Outcome::TimedOut));
         watching.await.unwrap();
-        assert!(open(&asks, WAIT).1.is_unwatched, "the watch is over");
+        assert!(open(&asks, WAIT).1.is_unwatched, "the deadline task has ended");
     }
 
     #[tokio::test(start_paused = true)]
@@ -512,7 +512,7 @@ mod tests {
         assert_eq!(
             waiting.try_recv(),
             Ok(Outcome::Failed(Reason::NodeStopped)),
-            "it had not begun"
+            "the task was dropped before its first poll"
         );
     }
 
@@ -533,7 +533,7 @@ mod tests {
         let (rx, Opened { correlation, .. }) = open(&asks, WAIT);
         asks.mark_sent(correlation, Position::Ordinary(1));
         assert_eq!(asks.mark_replied(correlation), Some(Some(Position::Ordinary(1))));
-        assert_eq!(asks.mark_replied(correlation), None, "one reply is enough");
+        assert_eq!(asks.mark_replied(correlation), None, "a second reply is ignored");
         // This order occurs when the caller is preempted between queueing the ask and calling
         // `mark_sent`.
         asks.mark_sent(correlation, Position::Ordinary(1));
@@ -541,7 +541,7 @@ mod tests {
         assert!(rx.try_recv().is_err());
         asks.complete(correlation, REPLY);
         assert_eq!(rx.try_recv(), Ok(Outcome::Replied));
-        assert_eq!(asks.mark_replied(correlation), None, "nobody waits any more");
+        assert_eq!(asks.mark_replied(correlation), None, "the ask is no longer pending");
     }
 
     #[test]

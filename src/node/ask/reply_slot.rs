@@ -122,7 +122,7 @@ mod tests {
         assert!(slot.complete(answer).is_some());
         match slot.poll_with(&Arc::default()) {
             Poll::Ready(result) => result,
-            Poll::Pending => panic!("an answer waits"),
+            Poll::Pending => panic!("the outcome should be ready"),
         }
     }
 

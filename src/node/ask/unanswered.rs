@@ -148,7 +148,11 @@ mod tests {
         asks.clear_unresponsive();
         assert_eq!(asks.unresponsive(now()), []);
         asks.record(&till, Answer::TimedOut);
-        assert_eq!(asks.unresponsive(now() + RETENTION), [], "nobody asks any more");
+        assert_eq!(
+            asks.unresponsive(now() + RETENTION),
+            [],
+            "the entry expires without further timeouts"
+        );
         assert_eq!(asks.counts(), UnansweredAsks { late: 5, ..UnansweredAsks::default() });
     }
 

@@ -32,14 +32,14 @@ impl NodeBuilder {
         for ((file, name), path) in files.iter_mut().zip(TLS_VARIABLES).zip(paths) {
             let path = path.ok_or((
                 name,
-                format!("it is missing beside the others of {}", TLS_VARIABLES.join(", ")),
+                format!("missing; {} must be set together", TLS_VARIABLES.join(", ")),
             ))?;
             // The error omits the value, because a value that is not a path may be the private key
             // itself.
             let metadata = std::fs::metadata(path);
             metadata.map_err(|error| match error.kind() {
-                ErrorKind::PermissionDenied => (name, format!("its file cannot be read: {error}")),
-                _ => (name, format!("it has the path of no file ({error})")),
+                ErrorKind::PermissionDenied => (name, format!("cannot read the file: {error}")),
+                _ => (name, format!("not the path of a file ({error})")),
             })?;
             *file = path;
         }

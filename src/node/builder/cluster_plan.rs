@@ -212,7 +212,7 @@ fn members_file_use(
             MembersFileUse::AlsoContact
         }
         true => {
-            tracing::info!(%address, "the members file was written on another host, so it is not used");
+            tracing::info!(%address, "members file was written on another host and is ignored");
             MembersFileUse::Ignore
         }
     }

@@ -15,10 +15,10 @@ use crate::transport::{TransportError, missing_transport_hint, with_causes};
 #[non_exhaustive]
 pub enum StartError {
     /// Neither `listen` nor `client` was called.
-    #[error("no endpoint to listen on: call `listen`, or `client` for a node that only calls out")]
+    #[error("no endpoint to listen on: call `listen`, or `client` for a node that only dials out")]
     NoEndpoint,
     /// A client was also configured to listen. This is a configuration error.
-    #[error("a client listens nowhere: leave out either `client`, or `listen` and `advertise`")]
+    #[error("a client cannot listen: remove either `client`, or `listen` and `advertise`")]
     ClientListens,
     /// An endpoint or the system name is malformed. This is a configuration error.
     #[error(transparent)]
@@ -38,7 +38,7 @@ pub enum StartError {
     },
     /// The node's address is unspecified, such as `0.0.0.0`, so peers cannot dial the node. Set a
     /// reachable address with `advertise`.
-    #[error("{address} is no address that peers can dial: call `advertise`")]
+    #[error("peers cannot dial {address}: call `advertise` with a reachable address")]
     NotDialable {
         /// The address that would have been advertised.
         address: Address,
@@ -46,7 +46,8 @@ pub enum StartError {
     /// The transport is unencrypted, and the endpoint is not on the loopback interface. Choose
     /// another transport, or accept the risk with `allow_plaintext`.
     #[error(
-        "{endpoint} is not on loopback and the transport does not encrypt: call `allow_plaintext` if that is meant"
+        "{endpoint} is not on loopback and the transport is unencrypted: call `allow_plaintext` \
+         if this is intended"
     )]
     Plaintext {
         /// The unencrypted endpoint.
@@ -63,13 +64,13 @@ pub enum StartError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// The shared secret is invalid, for example too short. This is a configuration error.
-    #[error("the shared secret is of no use: {why}")]
+    #[error("invalid shared secret: {why}")]
     Secret {
         /// The reason why the secret is invalid.
         why: String,
     },
     /// The [lease backend](crate::node::NodeBuilder::lease) refused the request or did not answer.
-    #[error("the lease cannot be asked for: {why}")]
+    #[error("the request to the lease backend failed: {why}")]
     Lease {
         /// The backend's error message.
         why: String,
@@ -88,7 +89,7 @@ pub enum StartError {
     Join(#[from] JoinError),
     /// Seeds were given to a client or to a node with a gossip sink, neither of which can join a
     /// cluster. This is a configuration error.
-    #[error("a client, or a node with a gossip sink of its own, joins no cluster")]
+    #[error("a client, or a node with a custom gossip sink, cannot join a cluster")]
     NoMembership,
     /// The codec registry cannot be built, or lacks a required entry.
     #[error(transparent)]
@@ -101,7 +102,7 @@ pub enum StartError {
     Transport(#[from] TransportError),
     /// The [dashboard](crate::node::NodeBuilder::page) cannot be served at the given address.
     #[cfg(feature = "page")]
-    #[error("no page at {at}: {why}")]
+    #[error("cannot serve the dashboard at {at}: {why}")]
     Page {
         /// The dashboard's address.
         at: String,
@@ -109,7 +110,7 @@ pub enum StartError {
         why: String,
     },
     /// The node was started outside a tokio runtime.
-    #[error("a node starts inside a tokio runtime")]
+    #[error("a node must be started inside a tokio runtime")]
     NoRuntime,
 }
 

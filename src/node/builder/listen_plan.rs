@@ -62,8 +62,8 @@ impl ListenPlan {
             // This is not an error, because a proxy in front of the node may terminate the
             // encryption.
             log_warning(
-                "this node listens in the clear, unlike what it advertises: who reaches \
-                 its port needs no certificate",
+                "this node advertises an encrypted address but listens in plaintext; anyone who \
+                 can reach its port can connect without a certificate",
             );
         }
         let mut listeners = vec![listener];

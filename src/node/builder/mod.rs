@@ -84,7 +84,7 @@ pub use self::variables::{SettingError, VariableError};
 ///     Ok(())
 /// }
 /// ```
-#[must_use = "the node starts with `start`"]
+#[must_use = "the node is not started until `start` is called"]
 pub struct NodeBuilder {
     system: String,
     listen_plan: ListenPlan,

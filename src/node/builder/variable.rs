@@ -24,7 +24,9 @@ impl<'a> Variable<'a> {
     pub(super) fn literal(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         match is_path(Path::new(value)) {
-            true => Err(format!("it has the path of a file, which {prefix}{name}_FILE takes")),
+            true => {
+                Err(format!("the value looks like a file path; use {prefix}{name}_FILE for a path"))
+            }
             false => Ok(value),
         }
     }
@@ -36,8 +38,7 @@ impl<'a> Variable<'a> {
         let Self { prefix, name, value } = self;
         if is_placeholder(value) {
             tracing::warn!(
-                "{prefix}{name} has the name of a variable, which nothing has replaced: anybody \
-                 can guess that secret"
+                "{prefix}{name} contains an unexpanded variable name; anyone can guess this secret"
             );
         }
         self.literal()
@@ -49,7 +50,8 @@ impl<'a> Variable<'a> {
         let Self { prefix, value, .. } = self;
         match value.len() >= MIN_SECRET_BYTES && !value.contains([':', '.', ',', ' ']) {
             true => Err(format!(
-                "it has no address, such as `tcp://host:2551`; {prefix}SECRET takes a secret"
+                "the value is not an address such as `tcp://host:2551`; use {prefix}SECRET for a \
+                 secret"
             )),
             false => Ok(value),
         }
@@ -59,10 +61,10 @@ impl<'a> Variable<'a> {
     pub(super) fn contents(self) -> Result<Vec<u8>, String> {
         let (prefix, literal_name) = (self.prefix, self.name.trim_end_matches("_FILE"));
         std::fs::read(self.value).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => format!("its file cannot be read: {error}"),
+            ErrorKind::PermissionDenied => format!("cannot read the file: {error}"),
             _ => format!(
-                "it has the path of no file ({error}); {prefix}{literal_name} takes the text \
-                 itself"
+                "the value is not the path of a file ({error}); use {prefix}{literal_name} to \
+                 give the text directly"
             ),
         })
     }
@@ -72,9 +74,10 @@ impl<'a> Variable<'a> {
         let port = self.value.rsplit(':').next().filter(|port| port.len() < self.value.len());
         let is_address = port.is_some_and(|port| port.parse::<u16>().is_ok());
         match is_address && !Path::new(self.value).exists() {
-            true => {
-                Err(format!("it has an address, and no path; {}SEEDS takes those", self.prefix))
-            }
+            true => Err(format!(
+                "the value is an address, not a path; use {}SEEDS for addresses",
+                self.prefix
+            )),
             false => Ok(self.value),
         }
     }
@@ -106,7 +109,7 @@ impl<'a> Variable<'a> {
         match self.value.to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(true),
             "false" | "0" | "no" | "off" => Ok(false),
-            _ => Err("it is neither true nor false".to_owned()),
+            _ => Err("the value is neither true nor false".to_owned()),
         }
     }
 }

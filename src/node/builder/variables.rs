@@ -97,7 +97,7 @@ impl NodeBuilder {
         if !is_known {
             let closest =
                 setting_paths().min_by_key(|known| distance(path, known)).unwrap_or_default();
-            return Err(invalid(format!("there is none of that name; `{closest}` is one")));
+            return Err(invalid(format!("unknown setting; the closest match is `{closest}`")));
         }
         Ok(self)
     }
@@ -117,12 +117,13 @@ impl NodeBuilder {
             .into_iter()
             .inspect(|(name, _)| warn_if_prefix_case_differs(name, &name_prefix));
         for (name, value) in environment.filter_map(strip_prefix) {
-            let reason = "it is no text".to_owned();
+            let reason = "the value is not valid UTF-8".to_owned();
             match value.into_string() {
                 Ok(value) => match unquote(&name, &value) {
                     "" if ["SECRET", "SECRET_FILE"].contains(&&*name) => {
                         tracing::warn!(
-                            "{name_prefix}{name} is empty, and protects the node by nothing"
+                            "{name_prefix}{name} is empty and is ignored; it does not configure a \
+                             shared secret"
                         );
                     }
                     "" => {}
@@ -211,13 +212,13 @@ impl NodeBuilder {
                 tracing::warn!(
                     name,
                     expected,
-                    "this variable changes nothing: write it in capital letters"
+                    "environment variable ignored: its name must be uppercase"
                 );
             } else if let Some(expected) = find_by_suffix(name) {
                 tracing::warn!(
                     name,
                     expected,
-                    "this variable changes nothing: the setting has a longer name"
+                    "environment variable ignored: the setting has a longer name"
                 );
             } else if is_security_related(name) {
                 let security_variables: Vec<_> = NON_SETTING_VARIABLES
@@ -227,10 +228,14 @@ impl NodeBuilder {
                 tracing::warn!(
                     name,
                     ?security_variables,
-                    "this variable protects the node by nothing: it is no setting"
+                    "environment variable ignored: it is not a setting, and does not secure the \
+                     node"
                 );
             } else {
-                tracing::info!(name, "a variable that is no setting of the node");
+                tracing::info!(
+                    name,
+                    "environment variable ignored: it is not a setting of the node"
+                );
             }
         }
         Ok(self)
@@ -241,8 +246,10 @@ impl NodeBuilder {
         mut self,
         change: impl FnOnce(SharedSecret) -> Result<SharedSecret, String>,
     ) -> Result<Self, String> {
-        let secret =
-            self.secret.take().ok_or("there is no secret beside which this could count")?;
+        let secret = self
+            .secret
+            .take()
+            .ok_or("this variable requires a shared secret, but none is configured")?;
         Ok(self.shared_secret(change(secret)?))
     }
 
@@ -292,9 +299,7 @@ fn reject_misspelt(name: &str) -> Result<(), String> {
     let similar =
         known_variables().filter(|known| distance(name, known) <= known.len().min(10) / 5);
     match similar.min_by_key(|known| distance(name, known)) {
-        Some(known) => {
-            Err(format!("there is none of that name: one that ends with {known} may be meant"))
-        }
+        Some(known) => Err(format!("unknown variable; the closest match ends with {known}")),
         None => Ok(()),
     }
 }
@@ -307,7 +312,7 @@ fn reject_embedded_variable(variable: Variable<'_>) -> Result<(), VariableError>
     if !variable.contains_assignment() {
         return Ok(());
     }
-    let reason = "its value has a further variable in it: give each one a line of its own";
+    let reason = "the value contains a further variable; put each variable on its own line";
     if known_variables().any(|known| known == name) {
         return Err(VariableError { name: format!("{prefix}{name}"), why: reason.to_owned() });
     }
@@ -321,11 +326,7 @@ fn reject_embedded_variable(variable: Variable<'_>) -> Result<(), VariableError>
 #[inline]
 fn warn_if_prefix_case_differs(name: &OsStr, name_prefix: &str) {
     if let Some(expected) = name.to_str().and_then(|name| correct_prefix_case(name, name_prefix)) {
-        tracing::warn!(
-            ?name,
-            expected,
-            "this variable changes nothing: its capital letters matter"
-        );
+        tracing::warn!(?name, expected, "environment variable ignored: its name is case-sensitive");
     }
 }
 
@@ -348,7 +349,8 @@ fn warn_if_two_secrets(variables: &[(String, String)], name_prefix: &str) {
     let is_set = |wanted: &str| variables.iter().any(|(name, _)| name == wanted);
     if is_set("SECRET") && is_set("SECRET_FILE") {
         tracing::warn!(
-            "{name_prefix}SECRET changes nothing: {name_prefix}SECRET_FILE is set too, and counts"
+            "{name_prefix}SECRET is ignored: {name_prefix}SECRET_FILE is also set, and takes \
+             precedence"
         );
     }
 }
@@ -561,8 +563,8 @@ mod tests {
         let stable_after = StableAfter::Fixed(Duration::from_secs(20));
         assert_eq!(node.cluster.settings.downing.stable_after, stable_after);
         let error = builder().setting("outbox.max_byte", "1").unwrap_err().to_string();
-        let expected =
-            "the setting `outbox.max_byte`: there is none of that name; `outbox.max_bytes` is one";
+        let expected = "the setting `outbox.max_byte`: unknown setting; the closest match is \
+             `outbox.max_bytes`";
         assert_eq!(error, expected);
         let error = builder().setting("outbox.max_bytes", "much").unwrap_err().to_string();
         assert!(error.starts_with("the setting `outbox.max_bytes`: "), "{error}");
@@ -571,22 +573,22 @@ mod tests {
     #[test]
     fn invalid_variable_error_gives_name_and_remedy() {
         for (name, value, expected) in [
-            ("SHOP_SEED", "a:1", "SHOP_SEED: there is none of that name: one that ends with SEEDS"),
-            ("SHOP_OUTBOX_MAX_BYTE", "1", "OUTBOX_MAX_BYTES may be meant"),
-            ("SHOP_SECRTE", "x", "one that ends with SECRET may"),
-            ("SHOP_SECERT", "x", "one that ends with SECRET may"),
-            ("SHOP_SERCET", "x", "one that ends with SECRET may"),
-            ("SHOP_LISTNE", "x", "one that ends with LISTEN may"),
-            ("SHOP_SEDES", "x", "one that ends with SEEDS may"),
+            ("SHOP_SEED", "a:1", "SHOP_SEED: unknown variable; the closest match ends with SEEDS"),
+            ("SHOP_OUTBOX_MAX_BYTE", "1", "closest match ends with OUTBOX_MAX_BYTES"),
+            ("SHOP_SECRTE", "x", "closest match ends with SECRET"),
+            ("SHOP_SECERT", "x", "closest match ends with SECRET"),
+            ("SHOP_SERCET", "x", "closest match ends with SECRET"),
+            ("SHOP_LISTNE", "x", "closest match ends with LISTEN"),
+            ("SHOP_SEDES", "x", "closest match ends with SEEDS"),
             ("SHOP_OUTBOX_MAX_BYTES", "many", "SHOP_OUTBOX_MAX_BYTES: `many` is no size"),
             ("SHOP_ASSOCIATION_PING_INTERVAL", "5", "write \"5s\""),
             ("SHOP_OUTBOX_MAX_FRAMES", "few", "few"),
             ("SHOP_PRESET", "moon", "`moon`"),
             ("SHOP_ALLOW_PLAINTEXT", "maybe", "neither true nor false"),
             ("SHOP_APP_VERSION", "1 0", "SHOP_APP_VERSION: "),
-            ("SHOP_SECRET_FILE", "/nowhere/at/all", "SHOP_SECRET takes the text itself"),
-            ("SHOP_SECRET_FORMER", "6f1ed002ab5595859014ebf0951522d9", "there is no secret beside"),
-            ("SHOP_DOWNING_STRATEGY", "keep-all", "write keep-majority"),
+            ("SHOP_SECRET_FILE", "/nowhere/at/all", "use SHOP_SECRET to give the text directly"),
+            ("SHOP_SECRET_FORMER", "6f1ed002ab5595859014ebf0951522d9", "requires a shared secret"),
+            ("SHOP_DOWNING_STRATEGY", "keep-all", "expected keep-majority"),
             ("SHOP_DOWNING_STRATEGY", "keep-oldest db", "role=db may follow"),
             ("SHOP_DOWNING_STRATEGY", "static-quorum=0", "static-quorum=3"),
         ] {
@@ -656,7 +658,7 @@ mod tests {
         }
         assert!(is_security_related("database_secret"));
         assert_eq!(find_by_suffix("MAX_LINK_AGE").as_deref(), Some("ASSOCIATION_MAX_LINK_AGE"));
-        assert_eq!(find_by_suffix("TIMEOUT"), None, "that is the program's own");
+        assert_eq!(find_by_suffix("TIMEOUT"), None, "a one-word name belongs to the application");
     }
 
     #[test]
@@ -765,6 +767,6 @@ mod tests {
             NodeBuilder::new("Shop".to_owned()).apply_variables("SHOP", variables).map(drop)
         };
         assert_eq!(apply("SHOP_SLOGAN"), Ok(()));
-        assert!(apply("SHOP_ROLES").unwrap_err().to_string().contains("no text"));
+        assert!(apply("SHOP_ROLES").unwrap_err().to_string().contains("not valid UTF-8"));
     }
 }

@@ -81,7 +81,7 @@ impl PendingJoiners {
                 Err(error) => {
                     // The failed task does not identify its node, so discard all state. The waiting
                     // nodes will repeat their requests.
-                    log_error(&error, "dialling a node that wants to be a member");
+                    log_error(&error, "address check of a joining node failed");
                     *self = Self::default();
                     continue;
                 }
@@ -117,13 +117,13 @@ pub(crate) fn join_advice(core: &Core, progress: Option<&JoinProgress>) -> Optio
     let is_encrypted =
         |address: &Address| core.privacy(address.scheme()) == Some(Privacy::Encrypted);
     if is_encrypted(own_address) {
-        let checks = "lets this node in once it has reached this one at";
+        let checks = "admits this node only after connecting to it at";
         return Some(format!("{member} {checks} {own_address}; {ADVICE}"));
     }
     is_encrypted(member).then(|| {
         format!(
-            "{member} lets nobody in whom it may not dial: if it is `encrypted_only`, or was not \
-             told to `allow_plaintext`, not this node at {own_address}"
+            "{member} admits only nodes that it may dial, and rejects this node at {own_address} \
+             if it is `encrypted_only` or lacks `allow_plaintext`"
         )
     })
 }
@@ -160,12 +160,10 @@ fn report_failure(core: &Core, node: &UniqueAddress, error: &LinkError) {
         // The node does answer; the problem is this node's own certificate.
         _ if error.kind() == LinkErrorKind::OwnCertificate => reason.to_owned(),
         Some(Privacy::Plaintext) => {
-            format!("it wants to be a member, and may not be dialled: {reason}")
+            format!("the peer asks to join, but may not be dialled: {reason}")
         }
         _ => {
-            format!(
-                "it wants to be a member, and does not answer at its address: {reason}; {ADVICE}"
-            )
+            format!("the peer asks to join, but does not answer at its address: {reason}; {ADVICE}")
         }
     };
     let described = error
@@ -176,7 +174,8 @@ fn report_failure(core: &Core, node: &UniqueAddress, error: &LinkError) {
 }
 
 /// Troubleshooting advice for the operator.
-const ADVICE: &str = "see the advertised address, firewalls in between, and whether the certificate is good for a server";
+const ADVICE: &str = "check the advertised address, the firewalls in between, and that the certificate is valid \
+     for server authentication";
 /// The maximum number of concurrent dials. The limit leaves capacity for other [identity
 /// checks](crate::node::link).
 const MAX_DIALS: usize = 8;

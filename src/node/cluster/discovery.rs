@@ -130,7 +130,7 @@ impl SeedDiscovery {
                         self.report_empty_source(result.as_ref().is_ok_and(Vec::is_empty));
                         self.store_seeds(result, Code::SeedLookupFailed, |parts| &mut parts.source_seeds);
                     }
-                    Err(error) => log_error(&error, "looking for seeds"),
+                    Err(error) => log_error(&error, "seed lookup task failed"),
                 },
                 () = sleep_until(timer) => self.begin_round(),
             }
@@ -232,7 +232,7 @@ impl SeedDiscovery {
                 self.rebuild_list();
             }
             Err(error) => {
-                let message = format!("{error}; the seeds stay as they were");
+                let message = format!("{error}; keeping the previous seeds");
                 self.core.diagnostics().raise(Diagnostic::new(code, self.core.address(), message));
             }
         }
@@ -243,7 +243,7 @@ impl SeedDiscovery {
         let mut list = self.parts.given_seeds.borrow_and_update().clone();
         for seed in self.parts.file_seeds.iter().chain(&self.parts.source_seeds) {
             if let Err(error) = add_seed(&mut list.begun, seed.clone()) {
-                tracing::warn!(%error, "some seeds that were read are left out");
+                tracing::warn!(%error, "ignoring some of the discovered seeds");
                 list.begun.pop();
                 break;
             }

@@ -143,7 +143,7 @@ impl FormationGuard {
         if now() <= since + FORM_COMMAND_TIMEOUT {
             self.blocked_since = Some(since);
         } else if let Some(reason) = self.conflict.as_ref().or(self.lease_error.as_ref()) {
-            log_warning(&format!("the order to form a cluster has ended in vain: {reason}"));
+            log_warning(&format!("the command to form a cluster timed out: {reason}"));
             machine.handle_order_lapsed(now());
         }
     }
@@ -161,9 +161,9 @@ impl FormationGuard {
         self.lease_error = match lease_result {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
-                Some(format!("the lease is with the cluster {holder}, or was just now"))
+                Some(format!("the lease is held, or was recently held, by cluster {holder}"))
             }
-            Some(Err(error)) => Some(format!("the lease cannot be asked for: {error}")),
+            Some(Err(error)) => Some(format!("the lease request failed: {error}")),
         };
         (self.conflict.is_none() && self.lease_error.is_none()).then_some(id)
     }
@@ -185,8 +185,8 @@ impl FormationGuard {
             Some(Ok(Taken::Others { holder })) => {
                 self.refused_since = Some(since);
                 let message = format!(
-                    "another cluster, {holder}, has the lease: there are two, or were until \
-                     {:?} ago",
+                    "the lease is held by another cluster, {holder}: two clusters exist, or \
+                     existed within the last {:?}",
                     TTL + RENEW_INTERVAL
                 );
                 // Until the lease expires, the holder may be a cluster that has merged into this
@@ -195,7 +195,7 @@ impl FormationGuard {
                     .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own_address, message))
             }
             Some(Err(error)) => {
-                let message = format!("the lease is out of reach for this node: {error}");
+                let message = format!("this node cannot reach the lease backend: {error}");
                 Some(Diagnostic::new(Code::ClusterLeaseUnavailable, own_address, message))
             }
         };
@@ -213,7 +213,9 @@ impl FormationGuard {
         let conflict = self.conflict.as_ref().map(|_| "another node answers at its address");
         let reason = conflict.or(self.lease_error.as_deref())?;
         if machine.is_order_held_up() {
-            return Some(format!("{reason}; its order ends within {FORM_COMMAND_TIMEOUT:?}"));
+            return Some(format!(
+                "{reason}; the command to form a cluster expires within {FORM_COMMAND_TIMEOUT:?}"
+            ));
         }
         Some(reason.to_owned())
     }
@@ -234,7 +236,7 @@ fn renewal_interval(machine: &Membership) -> Duration {
 fn describe_conflict(core: &Core, other_node: &str) -> String {
     let (bound, advertised) = (core.bound.first(), core.address().endpoint());
     let node = bound.map_or_else(String::new, |bound| format!(" that listens on {bound}"));
-    format!("the node{node} advertises {advertised}, where {other_node} answers")
+    format!("the node{node} advertises {advertised}, but {other_node} answers at that address")
 }
 
 /// How long a manual command to form a cluster waits for the lease.

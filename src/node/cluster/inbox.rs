@@ -133,7 +133,7 @@ mod tests {
         let taken: Vec<_> = std::iter::from_fn(|| inbox.pop()).map(|(from, _)| from).collect();
         assert_eq!(taken, [peer(1), peer(1), peer(2)]);
         inbox.receive(&peer(1), b"again");
-        assert_eq!(inbox.dropped(), 3, "what was taken makes room");
+        assert_eq!(inbox.dropped(), 3, "removing PDUs frees capacity");
     }
 
     #[test]

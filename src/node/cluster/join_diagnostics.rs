@@ -125,7 +125,7 @@ pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
         (view.state, view.is_client_only(), view.last_error.clone())
     })?;
     if state == AssociationState::Up {
-        let message = "a program with a certificate for clients alone calls itself so";
+        let message = "a peer with a client-only certificate claims this address";
         return is_outsider.then(|| LinkError::new(LinkErrorKind::Authentication, message));
     }
     let mut refusals = core.diagnostics().handshakes().into_iter().map(|(_, failure)| failure);
@@ -210,8 +210,8 @@ pub(crate) fn all_seeds_incompatible(
 }
 
 /// The error message for a node that has a link but does not answer queries about its cluster.
-const NO_ANSWER_MESSAGE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
-    that takes this one for a client";
+const NO_ANSWER_MESSAGE: &str = "connected, but no answer; the peer may have been told to leave, or may treat this node as a \
+     client";
 /// How long a link must have been up before a missing answer is reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the first report of a stalled search.

@@ -71,7 +71,7 @@ impl Cluster {
         };
         // The announcement may take half of the time; the other half is reserved for the work.
         if timeout(leave_timeout / 2, announcement).await.is_err() {
-            tracing::debug!("the members do not know yet that this node leaves");
+            tracing::debug!("the members do not know yet that this node is leaving");
         }
         work.await;
         drop(done_tx);

@@ -98,7 +98,8 @@ impl MembersFile {
         match self.read() {
             Ok(record) => record,
             Err(error) => {
-                tracing::warn!(%error, "this node starts as if it had never been a member, and leaves the file alone");
+                tracing::warn!(%error, "ignoring an invalid members file; this node starts without a record of its \
+                     last cluster and does not overwrite the file");
                 None
             }
         }
@@ -121,7 +122,7 @@ impl MembersFile {
             .trim()
             .strip_prefix(HEADER_PREFIX)
             .and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = id.ok_or_else(|| file_error("its first line is none of a members file"))?;
+        let id = id.ok_or_else(|| file_error("the first line is not a members file header"))?;
         let is_not_yet_up = text.lines().any(|line| line.trim() == self.not_yet_up_line());
         let members = file.read()?;
         let mut centres = vec![String::new(); members.len()];
@@ -195,7 +196,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let result = private_options().create_new(true).open(&temp).and_then(|mut file| {
         changes_owner = path.exists() && !copy_ownership(&file, path)?;
         if changes_owner && File::options().write(true).open(path).is_ok() {
-            return Err(io::Error::other("another file would not have its owner and group"));
+            return Err(io::Error::other("replacing the file would change its owner or group"));
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
@@ -203,7 +204,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     });
     if changes_owner && result.is_ok() {
         log_warning(&format!(
-            "{} is written anew, and cannot keep its owner and group",
+            "replaced {}, but could not preserve its owner and group",
             display_path(path)
         ));
     }
@@ -268,7 +269,7 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
             if let Some(Err(SeedError::File { why: reason, .. })) =
                 is_foreign.then(|| target.read())
             {
-                return Err(io::Error::other(format!("{reason}; it is left alone")));
+                return Err(io::Error::other(format!("{reason}; the file is not overwritten")));
             }
             record.map_or(Ok(()), |record| target.write(&record))
         };
@@ -285,7 +286,8 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
             }
             Err(error) => {
                 let path = display_path(&file.path);
-                let message = format!("this node cannot remember its cluster yet: {path}: {error}");
+                let message =
+                    format!("failed to write the members file, will retry: {path}: {error}");
                 let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), message);
                 core.diagnostics().raise(problem);
             }
@@ -479,11 +481,13 @@ mod tests {
                 _ => cluster.leave(2, 2),
             }
             cluster
-                .run_until("it goes", minute, |cluster| second_status(cluster) == Some(status))
+                .run_until("node 2 is exiting or down", minute, |cluster| {
+                    second_status(cluster) == Some(status)
+                })
                 .unwrap();
             assert_eq!(recorded_count(&cluster), 5, "{status}");
             cluster
-                .run_until("it is removed", minute, |cluster| second_status(cluster).is_none())
+                .run_until("node 2 is removed", minute, |cluster| second_status(cluster).is_none())
                 .unwrap();
             assert_eq!(recorded_count(&cluster), 4, "{status}");
         }
@@ -503,7 +507,7 @@ mod tests {
             is_not_yet_up: false,
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
-        assert!(file.write(&long).is_err(), "it was never made");
+        assert!(file.write(&long).is_err(), "a missing file cannot be overwritten");
         fs::write(&file.path, "\n").unwrap();
         for record in [long, members(&["tcp://Shop@b:2"])] {
             file.write(&record).unwrap();
@@ -550,11 +554,11 @@ mod tests {
         let file = file("other");
         std::fs::write(&file.path, "tcp://a:1\n").unwrap();
         let error = file.read().unwrap_err().to_string();
-        assert!(error.contains("its first line"), "{error}");
+        assert!(error.contains("the first line"), "{error}");
         assert_eq!(file.open(), None);
         std::fs::write(&file.path, "\n").unwrap();
         let read = file.read();
         std::fs::remove_file(&file.path).unwrap();
-        assert_eq!(read, Ok(None), "an empty one may be written");
+        assert_eq!(read, Ok(None), "an empty file may be overwritten");
     }
 }

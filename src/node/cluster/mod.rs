@@ -183,7 +183,9 @@ pub(crate) struct TaskChannels {
 ///
 /// The node has stopped, is a client, or has a custom gossip sink in place of its membership.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the node has stopped, is a client, or has a gossip sink in place of its membership")]
+#[error(
+    "membership is unavailable: the node has stopped, is a client, or uses a custom gossip sink"
+)]
 pub struct NoMembership;
 
 debug_in_words!(NoMembership);
@@ -222,7 +224,7 @@ pub enum ChangeRefused {
 pub enum UpError {
     /// The cluster refused the node. To join, the node needs a different configuration or different
     /// seeds.
-    #[error("{by} does not let the node in: {why}")]
+    #[error("{by} refused to admit this node: {why}")]
     Refused {
         /// The member that refused the node.
         by: UniqueAddress,
@@ -235,7 +237,7 @@ pub enum UpError {
     /// which this node has no transport, or may be dialled only with
     /// [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). The node keeps contacting
     /// the seeds, in case other nodes take over their addresses.
-    #[error("no seed will let this node in; {seed}: {}", OneLine(.why))]
+    #[error("all seeds are incompatible with this node; {seed}: {}", OneLine(.why))]
     Misfit {
         /// One of the incompatible seeds.
         seed: Address,
@@ -595,7 +597,7 @@ impl Cluster {
         {
             let source = self.shared.empty_source.borrow().clone();
             if let Some(source) = source {
-                let message = format!("it found no seeds in {source}");
+                let message = format!("no seeds found in {source}");
                 let own_address = explanation.own.address().clone();
                 explanation.report(Diagnostic::new(Code::SeedLookupFailed, &own_address, message));
             }

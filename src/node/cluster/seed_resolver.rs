@@ -174,7 +174,10 @@ mod tests {
         };
         assert_eq!(seeds.resolved(), resolved);
         assert!(!seeds.record_answer(&address("stranger"), address("evil")));
-        assert!(!seeds.record_answer(&address("a"), address("evil")), "answers are no spellings");
+        assert!(
+            !seeds.record_answer(&address("a"), address("evil")),
+            "an advertised address does not become a seed address"
+        );
         assert_eq!(seeds.resolved(), resolved);
     }
 
@@ -192,7 +195,7 @@ mod tests {
         seeds.record_answer(&address("10.0.0.2"), address("a"));
         assert_eq!(seeds.resolved().nodes, address_list(&["b", "a", "10.0.0.3"]));
         seeds.set_addresses(address("shop"), vec![]);
-        assert_eq!(seeds.resolved().nodes.len(), 3, "a silent name server changes nothing");
+        assert_eq!(seeds.resolved().nodes.len(), 3, "an empty DNS result must be ignored");
         seeds.set_addresses(address("shop"), address_list(&["10.0.0.2", "10.0.0.4"]));
         assert_eq!(seeds.resolved().nodes, address_list(&["a", "10.0.0.4"]));
         seeds.set_addresses(address("shop"), address_list(&["10.0.0.5"]));

@@ -14,10 +14,10 @@ use crate::transport::missing_transport_hint;
 #[non_exhaustive]
 pub enum SeedError {
     /// The text is neither an address nor an endpoint.
-    #[error("a seed is no address: {0}")]
+    #[error("invalid seed address: {0}")]
     Address(#[from] AddressError),
     /// The seed belongs to another actor system, and therefore to another cluster.
-    #[error("the seed {seed} is no node of the system `{ours}`")]
+    #[error("the seed {seed} does not belong to the system `{ours}`")]
     OtherSystem {
         /// The rejected seed.
         seed: Address,
@@ -37,7 +37,7 @@ pub enum SeedError {
         limit: usize,
     },
     /// The seeds file cannot be read, or has a line with an invalid seed.
-    #[error("the file `{}`: {why}", display_path(path))]
+    #[error("cannot use the file `{}`: {why}", display_path(path))]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -45,7 +45,7 @@ pub enum SeedError {
         why: String,
     },
     /// The [seed source](crate::seeds::Seeds) returned an error or timed out.
-    #[error("no seeds are found: {why}")]
+    #[error("seed lookup failed: {why}")]
     Source {
         /// A description of the failure.
         why: String,
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn error_names_input_and_cause() {
         let error = parse(&["tcp://a:1, web-1"]).unwrap_err().to_string();
-        assert_eq!(error, "a seed is no address: \"web-1\" has no `scheme://`");
+        assert_eq!(error, "invalid seed address: \"web-1\" has no `scheme://`");
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl SeedsFile {
                 let seed =
                     self.rules.parse([&item]).map_err(|error| match may_be_secret(&item) {
                         true => file_error(format!(
-                            "line {number} is no address, such as `tcp://host:2551`"
+                            "line {number} is not an address such as `tcp://host:2551`"
                         )),
                         false => file_error(with_line_number(number, &error)),
                     })?;
@@ -48,13 +48,13 @@ impl SeedsFile {
         let describe = |error: std::io::Error| error.to_string();
         // Reading from a pipe could block forever.
         if !std::fs::metadata(&self.path).map_err(describe)?.is_file() {
-            return Err("it is no regular file".to_owned());
+            return Err("not a regular file".to_owned());
         }
         let mut bytes = Vec::new();
         let file = File::open(&self.path).map_err(describe)?;
         file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(describe)?;
         if bytes.len() as u64 > MAX_FILE_BYTES {
-            return Err(format!("it has more than {MAX_FILE_BYTES} bytes"));
+            return Err(format!("larger than {MAX_FILE_BYTES} bytes"));
         }
         Ok(decode(&bytes))
     }
@@ -130,12 +130,12 @@ mod tests {
         assert!(error.contains("tellwire-seeds") && error.contains("line 2: "), "{error}");
         assert!(error.contains("\"b\" has no `:port`"), "{error}");
         let error = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
-        assert!(error.contains("line 1 is no address") && !error.contains("213a"), "{error}");
+        assert!(error.contains("line 1 is not an address") && !error.contains("213a"), "{error}");
         assert!(read("long", &[b'#'; 64 * 1024 + 1]).unwrap_err().contains("65536 bytes"));
         assert!(read("latin", b"tcp://a:1\ncaf\xe9:1").unwrap_err().contains("line 2: "));
         let rules =
             SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         let folder = SeedsFile { path: std::env::temp_dir(), rules };
-        assert!(folder.read().unwrap_err().to_string().contains("no regular file"));
+        assert!(folder.read().unwrap_err().to_string().contains("not a regular file"));
     }
 }

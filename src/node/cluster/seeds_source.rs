@@ -22,7 +22,7 @@ impl SeedsSource {
     pub(crate) async fn look_up(self) -> Result<Vec<Address>, SeedError> {
         let found = match timeout(LOOKUP_TIMEOUT, self.seeds.find()).await {
             Ok(found) => found.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("{:?} does not answer within {LOOKUP_TIMEOUT:?}", self.seeds)),
+            Err(_) => Err(format!("{:?} did not answer within {LOOKUP_TIMEOUT:?}", self.seeds)),
         };
         self.rules.parse(found.map_err(|reason| SeedError::Source { why: reason })?)
     }

@@ -63,7 +63,7 @@ impl TieBreaker {
     pub(crate) async fn next_result(&mut self, core: &Core) -> Option<(Halves, bool)> {
         match self.requests.join_next().await {
             Some(Ok((halves, Ok(won)))) => {
-                tracing::warn!(won, "the cluster is in halves, of which the lease has one go on");
+                tracing::warn!(won, "cluster split evenly; resolved by lease");
                 Some((halves, won))
             }
             Some(Ok((_, Err(error)))) => {

@@ -69,7 +69,7 @@ impl HandshakeFailure {
         let reason = match &self.caller {
             Caller::Known => error.to_string(),
             Caller::Unknown(host) => format!("{error}; it has called from {host}"),
-            Caller::Client(host) => format!("{host}: {error}; it is a client"),
+            Caller::Client(host) => format!("{host}: {error}; the peer is a client"),
             Caller::Anonymous(host) => format!("{host}: {error}"),
         };
         NodeEvent::HandshakeRefused { peer: self.peer.clone(), uid: self.uid, why: reason }

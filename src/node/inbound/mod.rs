@@ -362,11 +362,11 @@ impl Dispatcher {
             .is_none_or(|reported_at| now >= reported_at + OUTSIDER_REPORT_INTERVAL);
         if is_due && !says_no_member(pdu) {
             self.outsider_reported_at = Some(now);
-            let reason = "it wants to be a member, and has shown a certificate for clients alone: \
-                       a member needs one for serverAuth and clientAuth";
+            let reason = "the peer asks to join, but presented a client-only certificate; a member's \
+                 certificate must allow both serverAuth and clientAuth";
             let mut error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
             if let Some(caller) = self.from.peer.view().mismatched_source_ip(from.address()) {
-                let detail = format!("it calls from {caller}");
+                let detail = format!("connection from {caller}");
                 error = error
                     .with_message(format!("{reason}; {detail}"))
                     .with_summary(reason, Some(detail));

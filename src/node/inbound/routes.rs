@@ -357,7 +357,11 @@ mod tests {
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
         insert(&mut routes, (3, 5), "other type", &seen);
         assert_eq!(push(&mut routes, (3, 5), 6), "pushed");
-        assert_eq!(push(&mut routes, (3, 4), 5), "resolve", "and not only flushed");
+        assert_eq!(
+            push(&mut routes, (3, 4), 5),
+            "resolve",
+            "an ended route needs more than a flush"
+        );
         routes.flush(|_, _, _| unreachable!());
         seen.lock().clear();
         insert(&mut routes, (3, 4), "new", &seen);

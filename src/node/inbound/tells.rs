@@ -245,7 +245,7 @@ impl Tells {
             if tell.reason() == Reason::NotAccepted && is_for_service {
                 // A new member's service may send messages before this node has learned of the
                 // membership. Services repeat their messages, so nothing is lost.
-                tracing::debug!(peer = %peer.address, target = tell.target, "no member");
+                tracing::debug!(peer = %peer.address, target = tell.target, "dropped a service message from a peer that is not a member");
                 tell.fail_ask();
                 continue;
             }
@@ -258,7 +258,8 @@ impl Tells {
                 if let Some(held_back) = (!is_repeat).then(|| self.core.log.admit()).flatten() {
                     let (peer, target) = (&peer.address, &tell.target);
                     let reason = tell.rejected.error.detail.as_deref();
-                    tracing::info!(%peer, target, reason, held_back, "a peer may not ask this node, or not yet");
+                    tracing::info!(%peer, target, reason, held_back, "denied a query from a peer that is not allowed, or not yet allowed, to \
+                         send it");
                 }
                 tell.fail_ask();
                 continue;

@@ -73,7 +73,7 @@ pub(crate) async fn run(
             }
             Err(TransportError::Closed) => return,
             Err(error) => {
-                let message = format!("accepts no links: {}", with_causes(&error));
+                let message = format!("cannot accept connections: {}", with_causes(&error));
                 let problem = Diagnostic::new(Code::NodeAcceptFailed, core.address(), message);
                 core.diagnostics().raise(problem.with_detail(listener.endpoint()));
                 failed_at = Some(now());
@@ -150,7 +150,9 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
             }
             refuse(&core, &mut writer, (&hello, &remote), refusal).await;
         }
-        Err(HelloError::Silent) => tracing::trace!(remote, "a link ended without a word"),
+        Err(HelloError::Silent) => {
+            tracing::trace!(remote, "connection closed before the handshake started")
+        }
         // `ConnectionSlots` has already logged the eviction.
         Err(HelloError::Evicted) => Counters::add(&core.observers.counters.handshakes_refused, 1),
         Err(error) => {
@@ -209,9 +211,9 @@ fn check_hello(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<
     let conflict = if presented.is_client_only() && is_node_address() {
         // Without this check, the client would be taken for the next incarnation whenever the real
         // node is slow to answer.
-        ", but is for clients alone, and a member or seed has that address"
+        ", but is a client-only certificate, and a member or seed has that address"
     } else if belongs_to_other_client(core, claimed, &presented) {
-        ", but a client with other names has had that address"
+        ", but a client with different names has already used that address"
     } else {
         return Ok(());
     };
@@ -244,7 +246,7 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
     };
     let Some(inputs) = &peer.inputs else { return };
     if inputs.send(Input::Accepted(accepted, Arc::clone(&peer))).await.is_err() {
-        tracing::debug!(peer = %peer.address, "a link for an association that has ended");
+        tracing::debug!(peer = %peer.address, "dropped an accepted link because its association has ended");
     }
 }
 
@@ -283,7 +285,7 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(5);
 /// The error message for a client that is refused for lack of file descriptors, although the peer
 /// table has capacity.
 const FD_SHORTAGE_MESSAGE: &str =
-    "this node keeps the last files that it may open for nodes (`ulimit -n`)";
+    "this node reserves its remaining file descriptors for other nodes (`ulimit -n`)";
 
 #[cfg(test)]
 mod tests {

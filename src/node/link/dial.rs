@@ -46,8 +46,8 @@ async fn describe_resolution(transport: &dyn Transport, to: &Address) -> String 
     }
     let hosts: Vec<_> = addresses.iter().take(MAX_SHOWN_ADDRESSES).map(Address::host).collect();
     match hosts.as_slice() {
-        [] => format!(": no name server knows `{}`, or none has answered", to.host()),
-        hosts => format!(": `{}` leads to {}", to.host(), hosts.join(", ")),
+        [] => format!(": the DNS lookup of `{}` failed or timed out", to.host()),
+        hosts => format!(": `{}` resolves to {}", to.host(), hosts.join(", ")),
     }
 }
 

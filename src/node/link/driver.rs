@@ -203,7 +203,7 @@ impl Driver {
 
     /// Handles a dialler's report that this node has failed to authenticate itself.
     fn handle_dialler_refusal(&mut self, link: LinkId, refusal: &Refusal) {
-        let error = refusal.error(refusal.to_string()).context("it refuses this node");
+        let error = refusal.error(refusal.to_string()).context("the peer refused this node");
         let remote_host = self.links.get(&link).and_then(|link| link.remote_host.as_deref());
         self.reporter().refused_by_dialler(remote_host.unwrap_or_default(), &error);
         self.remove_lost_link(link, error);
@@ -412,7 +412,7 @@ impl Driver {
             let result = dial(&core, &peer.address, timeout).await;
             let Some(inputs) = &peer.inputs else { return };
             if inputs.send(Input::Dialled { link, result }).await.is_err() {
-                tracing::trace!(peer = %peer.address, "dialled for a driver that has ended");
+                tracing::trace!(peer = %peer.address, "dial finished after the driver stopped");
             }
         });
     }

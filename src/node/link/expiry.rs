@@ -59,9 +59,9 @@ impl LinkExpiry {
         }
         let LinkContext { peer, shared, .. } = context;
         if shared.close_reason.get().is_none() {
-            let message = format!("this node has ended the link {MAX_AGE_SUFFIX}");
+            let message = format!("this node closed the link {MAX_AGE_SUFFIX}");
             shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
-            tracing::info!(peer = %peer.address, "a link ends at `association.max_link_age`");
+            tracing::info!(peer = %peer.address, "closing a link that has reached `association.max_link_age`");
         }
         true
     }
@@ -132,7 +132,7 @@ pub(super) async fn watch_peer_certificate(context: &LinkContext) {
         }
     };
     let reason = format!("the certificate of the peer {fault}");
-    tracing::info!(peer = %context.peer.address, reason, "a link ends");
+    tracing::info!(peer = %context.peer.address, reason, "closing a link because the peer's certificate is no longer valid");
     let error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
     context.shared.close_reason.get_or_init(|| error.clone());
     context.shared.certificate_invalid_since.get_or_init(now);
@@ -163,8 +163,8 @@ pub(super) async fn watch_own_certificate(context: &LinkContext) {
     if !peer.view().dialled_as_client {
         return;
     }
-    tracing::info!(peer = %peer.address, "a link is made anew, with a certificate that is not for clients alone");
-    let message = "this node makes the link anew, as no client";
+    tracing::info!(peer = %peer.address, "reconnecting because this node's certificate is no longer client-only");
+    let message = "this node is reconnecting because it is no longer a client";
     shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
     shared.treated_as_client_since.get_or_init(now);
     shared.cork.wake();
@@ -187,7 +187,7 @@ async fn has_ended_within(duration: Duration, context: &LinkContext) -> bool {
     tokio::time::timeout(duration, context.closing.cancelled()).await.is_ok()
 }
 
-const MAX_AGE_SUFFIX: &str = "at the age of `association.max_link_age`";
+const MAX_AGE_SUFFIX: &str = "at its maximum age (`association.max_link_age`)";
 /// The divisor of `max_link_age` that gives the duration of a phase for a client's link. There are
 /// three phases: detecting the invalid certificate, finishing pending asks, and waiting for the
 /// peer to disconnect.
@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
         assert_eq!(
             next_down_reason(&mut server_events).await,
-            format!("this node has ended the link {MAX_AGE_SUFFIX}")
+            format!("this node closed the link {MAX_AGE_SUFFIX}")
         );
         assert_eq!(
             next_down_reason(&mut node_events).await,
@@ -285,13 +285,13 @@ mod tests {
         for links in 1..4 {
             assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
             tokio::time::sleep(10 * MINUTE).await;
-            assert!(is_up(&server, &client.address()), "nobody can dial a client");
+            assert!(is_up(&server, &client.address()), "a client's link must stay open");
             assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
             assert_eq!(client.associations()[0].activations, links);
 
             expired.store(links, Ordering::Relaxed);
             tokio::time::sleep(MINUTE).await;
-            assert!(!is_up(&server, &client.address()), "it outlives its certificate");
+            assert!(!is_up(&server, &client.address()), "the link outlived its certificate");
             assert_eq!(
                 next_down_reason(&mut events[0]).await,
                 "the certificate of the peer has expired"
@@ -324,7 +324,7 @@ mod tests {
                 return;
             }
         }
-        panic!("it goes on");
+        panic!("the link was not closed");
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,15 +54,19 @@ pub(super) async fn read_frame<T>(
 /// The reason why no valid Hello was read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HelloError {
-    #[error("no common version: it speaks {0} to {1}, and this node {VERSION}")]
+    #[error(
+        "no common protocol version: the peer supports {0} to {1}, and this node supports \
+         {VERSION}"
+    )]
     Version(u8, u8),
     /// The link ended before its first byte.
-    #[error("nothing was said")]
+    #[error("the peer closed the connection without sending data")]
     Silent,
-    #[error("it was silent while others wanted to connect")]
+    #[error("the idle connection was evicted in favor of new connections")]
     Evicted,
     #[error(
-        "it has not said who it is within {0:?}; if it is a node, large packets may be lost on the way (MTU)"
+        "the peer did not identify itself within {0:?}; if it is a node, the network may be \
+         dropping large packets (MTU)"
     )]
     Timeout(Duration),
     #[error("the link ended")]
@@ -126,4 +130,4 @@ impl From<HelloError> for LinkError {
 }
 
 /// The error message for a dialler whose frames are not part of a handshake.
-const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";
+const UNKNOWN_PROTOCOL: &str = "the peer does not speak the tellwire protocol";

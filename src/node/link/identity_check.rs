@@ -208,7 +208,8 @@ impl Core {
             return false;
         }
         if let Some(held_back) = self.log.admit() {
-            tracing::warn!(%holder, held_back, "a node cannot be dialled, and another has its uid");
+            tracing::warn!(%holder, held_back, "releasing the UID of a node that cannot be dialled, because another node has the \
+                 same UID");
         }
         self.peers.release_uid(holder);
         true
@@ -217,7 +218,7 @@ impl Core {
     /// Logs that a node was refused because `holder` has the same UID.
     pub(super) fn log_uid_taken(&self, holder: &UniqueAddress, refused: &UniqueAddress) {
         if let Some(held_back) = self.log.admit_once(format!("uid {holder} {refused}")) {
-            tracing::error!(%refused, %holder, held_back, "two live nodes have the same uid");
+            tracing::error!(%refused, %holder, held_back, "two live nodes have the same UID");
         }
     }
 
@@ -293,11 +294,12 @@ impl Core {
     ) -> Option<Result<(), LinkError>> {
         Some(match self.dial_back(node).await? {
             ProbeResult::Node(answered) if answered == *node => Ok(()),
-            ProbeResult::Node(other) => {
-                Err(LinkError::new(LinkErrorKind::Other, format!("{other} answers there")))
-            }
+            ProbeResult::Node(other) => Err(LinkError::new(
+                LinkErrorKind::Other,
+                format!("{other} answers at that address"),
+            )),
             ProbeResult::Refusal(refusal) => {
-                Err(refusal.error(refusal.to_string()).context("it refuses"))
+                Err(refusal.error(refusal.to_string()).context("the peer refused the handshake"))
             }
             ProbeResult::NoAnswer => Err(self.no_answer()),
             ProbeResult::Failure(error) => Err(error),

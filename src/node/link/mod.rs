@@ -227,7 +227,7 @@ fn io_error(operation: &str, error: &io::Error) -> LinkError {
 
 async fn report(context: &LinkContext, input: Input) {
     if context.inputs.send(input).await.is_err() {
-        tracing::trace!(peer = %context.peer.address, "the driver has ended");
+        tracing::trace!(peer = %context.peer.address, "the association driver has stopped");
     }
 }
 

@@ -268,7 +268,10 @@ mod tests {
         }
         let mut read_half = ReadHalf::new((Box::new(tokio::io::empty()), None), decoder, None);
         read_half.shrink();
-        assert!(read_half.decoder.capacity() > MAX_RETAINED_BYTES, "the frame is yet to be taken");
+        assert!(
+            read_half.decoder.capacity() > MAX_RETAINED_BYTES,
+            "the frame has not been consumed yet"
+        );
         assert!(read_half.decoder.next_frame().unwrap().is_some());
         read_half.shrink();
         assert!(read_half.decoder.capacity() <= MAX_RETAINED_BYTES);

@@ -176,12 +176,12 @@ impl<'a> Reader<'a> {
         let Self { context, read_half, dispatcher, ack_timer, .. } = self;
         let timeout = context.core.settings.association.liveness_timeout;
         if read_half.is_frame_overdue(now, timeout) {
-            return Err(LinkError::new(LinkErrorKind::Timeout, "a frame took too long"));
+            return Err(LinkError::new(LinkErrorKind::Timeout, "timed out reading a frame"));
         }
         if read_half.is_message_overdue(now, timeout, dispatcher.partial()) {
             return Err(LinkError::new(
                 LinkErrorKind::Timeout,
-                "a message in chunks took too long",
+                "timed out reading a chunked message",
             ));
         }
         let (has_waited, bytes) =
@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
 fn violation(context: &LinkContext, fault: FrameFault) -> LinkError {
     let peer = &context.peer.address;
     if context.peer.gate().active != Some(context.link) {
-        tracing::debug!(%peer, %fault, "no handshake");
+        tracing::debug!(%peer, %fault, "protocol violation during the handshake");
     } else if let Some(held_back) = context.core.log.admit_once(format!("violation {peer}")) {
         tracing::warn!(%peer, %fault, held_back, "protocol violation");
     }

@@ -43,7 +43,7 @@ pub(super) async fn refuse(
         // The peer is not authenticated, so do not attribute the failure to the claimed address.
         failure.caller = Caller::Anonymous(host.to_owned());
         if failure.error.detail().is_none() {
-            let claim = format!("it calls itself {}", hello.from.address());
+            let claim = format!("the peer claims to be {}", hello.from.address());
             failure.error = LinkError::new(refusal.error_kind(), format!("{refusal}; {claim}"))
                 .with_summary(refusal.to_string(), Some(claim));
         }
@@ -79,7 +79,7 @@ pub(super) async fn send_refusal(core: &Core, writer: &mut LinkWriter, refusal: 
     };
     let limit = core.settings.association.handshake_timeout;
     if !matches!(tokio::time::timeout(limit, send).await, Ok(Ok(()))) {
-        tracing::trace!("the refused peer did not listen");
+        tracing::trace!("failed to send the refusal to the peer");
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn report_anonymous_failure(core: &Core, remote: &str, error: HelloEr
             remote,
             reason,
             held_back,
-            "a link ended before the other side said who it is"
+            "connection ended before the peer identified itself"
         );
     }
     core.observers.publish_handshake(HandshakeFailure::of_host(host, error));
@@ -136,7 +136,7 @@ pub(super) fn report_anonymous_failure(core: &Core, remote: &str, error: HelloEr
 pub(super) fn warn_secret_mismatch(core: &Core, hello: &Hello, remote: &str) {
     let (code, from) = (Code::AuthSecretMismatch, host_of(remote));
     if let Some(held_back) = core.log.admit_once((code, from)) {
-        tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has another shared secret");
+        tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has a different shared secret");
     }
 }
 
@@ -151,9 +151,12 @@ pub(super) fn report_address_conflict(
     if hello.from != core.local() {
         let claimed = hello.from.address();
         let is_silent = matches!(conflict, IdentityConflict::NoAnswer);
-        let outcome =
-            if is_silent { "and does not answer there" } else { "where another node answers" };
-        let message = format!("it advertises {}, {outcome}", claimed.endpoint());
+        let outcome = if is_silent {
+            "but does not answer at that address"
+        } else {
+            "but another node answers at that address"
+        };
+        let message = format!("the peer advertises {}, {outcome}", claimed.endpoint());
         let error = LinkError::new(LinkErrorKind::Refused, message);
         let failure = HandshakeFailure::of_host(host_of(remote), error);
         let disputed = is_silent.then(|| claimed.clone());

@@ -95,7 +95,7 @@ impl Reporter<'_> {
         self.publish_link_event(event, short_links > MAX_LOGGED_SHORT_LINKS);
         let is_last_logged = short_links == MAX_LOGGED_SHORT_LINKS;
         if let Some(held_back) = is_last_logged.then(|| self.core.log.admit()).flatten() {
-            tracing::info!(%peer, held_back, "its links end at once; the next ones are not logged");
+            tracing::info!(%peer, held_back, "links to this peer keep closing immediately; further occurrences are not logged");
         }
     }
 
@@ -105,7 +105,7 @@ impl Reporter<'_> {
     /// have a single cause, and should not produce a log line each.
     fn publish_link_event(&self, event: NodeEvent, is_repeated: bool) {
         if is_repeated {
-            tracing::debug!("{event}, once more");
+            tracing::debug!("{event} (repeated)");
             self.core.observers.publish_event(event);
         } else {
             self.core.observers.event(event);

@@ -205,12 +205,12 @@ impl<'a> Writer<'a> {
                 bulk.shutdown().await?;
             }
             if has_written.send(()).is_err() {
-                tracing::trace!(peer = %context.peer.address, "nobody waits for the last frames");
+                tracing::trace!(peer = %context.peer.address, "no task is waiting for the final frames to be written");
             }
             writer.shutdown().await
         };
         if !matches!(tokio::time::timeout(LINGER, final_write).await, Ok(Ok(()))) {
-            tracing::trace!(peer = %context.peer.address, "the peer did not take the last frames");
+            tracing::trace!(peer = %context.peer.address, "failed to write the final frames");
         }
     }
 }

@@ -89,14 +89,14 @@ impl Peers {
         let view = peer.view();
         let detail = match (self, &view.peer_names) {
             (Self::Trusted, _) if view.is_local => format!(
-                "{self}, but not of one that it has dialled in the clear: any user of the machine \
-                 may have taken that port"
+                "{self}, but not from a node that was dialed without encryption, because any user \
+                 of the machine could have bound that port"
             ),
             (Self::Named(_), Some(names)) => {
-                format!("{self}, not of {}", OneLine(names.describe_owner()))
+                format!("{self}, not from {}", OneLine(names.describe_owner()))
             }
             (Self::Named(_), None) => {
-                format!("{self}, and has asked for no certificate or got none")
+                format!("{self}, and the peer's certificate was not requested or not presented")
             }
             _ => self.to_string(),
         };
@@ -107,15 +107,24 @@ impl Peers {
 impl fmt::Display for Peers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Any => f.write_str("it takes messages of all peers"),
-            Self::Members => f.write_str("it takes messages of members only"),
-            Self::Authenticated => f.write_str("it takes messages of authenticated peers only"),
-            Self::Local => f.write_str("it takes messages of nodes on its machine only"),
+            Self::Any => f.write_str("the actor accepts messages from all peers"),
+            Self::Members => f.write_str("the actor accepts messages only from members"),
+            Self::Authenticated => {
+                f.write_str("the actor accepts messages only from authenticated peers")
+            }
+            Self::Local => {
+                f.write_str("the actor accepts messages only from nodes on the same machine")
+            }
             Self::Trusted => f.write_str(
-                "it takes messages of members, authenticated peers and nodes on its machine only",
+                "the actor accepts messages only from members, authenticated peers and nodes on \
+                 the same machine",
             ),
-            Self::Named(names) => write!(f, "it takes messages of {} only", names.join(", ")),
-            Self::Nobody => f.write_str("it takes such messages of its own node only"),
+            Self::Named(names) => {
+                write!(f, "the actor accepts messages only from {}", names.join(", "))
+            }
+            Self::Nobody => {
+                f.write_str("the actor accepts this message type only from its own node")
+            }
         }
     }
 }

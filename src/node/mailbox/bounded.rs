@@ -246,7 +246,7 @@ impl<M> MailboxSender<M> {
     ///
     /// As long as the count does not change, the receiver is still busy with the messages that it
     /// took earlier.
-    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
+    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "used only by admin queries"))]
     pub(crate) fn swap_count_if_pending(&self) -> Option<u64> {
         let queue = self.0.queue.lock();
         (!queue.messages.is_empty()).then_some(queue.swap_count)
@@ -358,7 +358,7 @@ mod tests {
         let mut batch: VecDeque<_> = [400, 700, 1].map(sized).into();
         let mut refused = Vec::new();
         sender.try_deliver_batch(&mut batch, &mut refused);
-        assert_eq!(refused.len(), 1, "one may overshoot the bytes");
+        assert_eq!(refused.len(), 1, "one message may exceed the byte limit");
         let mut capacity = sender.room().unwrap();
         let poll = poll_once(&mut capacity).await;
         assert!(poll.is_pending());

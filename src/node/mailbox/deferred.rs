@@ -187,6 +187,9 @@ mod tests {
         decoders.work();
         decoders.work();
         assert_eq!(*done.lock(), [0, 1, 2, 3, 4]);
-        assert!(decoders.add(Box::new(|| {})), "the threads are gone");
+        assert!(
+            decoders.add(Box::new(|| {})),
+            "all threads have exited, so a new thread is needed"
+        );
     }
 }

@@ -99,16 +99,19 @@ pub enum RegisterError {
         path: ActorPath,
     },
     /// The path is already registered. Unregister the path first.
-    #[error("{path} is registered already")]
+    #[error("{path} is already registered")]
     Taken {
         /// The rejected path.
         path: ActorPath,
     },
     /// The actor, which belongs to another actor framework, has already stopped.
-    #[error("the actor has ended")]
+    #[error("the actor has already stopped")]
     Ended,
     /// The registration accepts no message types.
-    #[error("no message type is accepted: call `accept` for each that the actor takes")]
+    #[error(
+        "the registration accepts no message types; call `accept` for each type that the actor \
+         handles"
+    )]
     AcceptsNothing,
     /// An actor of another framework was configured to accept the same message type twice.
     #[error("`{manifest}` is accepted twice")]
@@ -118,7 +121,7 @@ pub enum RegisterError {
     },
     /// The node delivers all tells to a custom sink (`NodeBuilder::sink`), so actors cannot be
     /// registered.
-    #[error("the node's tells go to its sink, nothing can be registered")]
+    #[error("cannot register an actor: the node delivers all tells to a custom sink")]
     Sink,
     /// The node has stopped.
     #[error("the node has stopped")]

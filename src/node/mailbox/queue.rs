@@ -454,9 +454,12 @@ mod tests {
             assert_eq!(std::iter::from_fn(|| queue.pop_undecoded()).count(), messages);
             queue.encoded.capacity()
         };
-        assert!(capacity_after(5_000, &mut queue) <= RETAINED_BYTES, "more than may be kept");
+        assert!(
+            capacity_after(5_000, &mut queue) <= RETAINED_BYTES,
+            "capacity above the maximum must be released"
+        );
         let busy_capacity = capacity_after(500, &mut queue);
-        assert!(busy_capacity > RETAINED_BYTES, "a busy mailbox does not grow anew each time");
+        assert!(busy_capacity > RETAINED_BYTES, "a busy mailbox must retain its buffer");
         let mut other = MessageQueue::new();
         other.push_encoded(&decoder, &encoded(1));
         queue.append(&mut other);
@@ -464,6 +467,9 @@ mod tests {
             other.encoded.capacity() <= RETAINED_BYTES && queue.encoded.capacity() == busy_capacity
         );
         assert_eq!(decode_all(&mut queue), [1]);
-        assert!(capacity_after(1, &mut queue) <= RETAINED_BYTES, "a past burst");
+        assert!(
+            capacity_after(1, &mut queue) <= RETAINED_BYTES,
+            "the buffer must shrink after the burst"
+        );
     }
 }

@@ -93,11 +93,14 @@ impl Services {
             let future: LeaveFuture = Box::pin(async move { hook(timeout).await });
             tasks.spawn(future);
             let reason = match timeout_at(deadline, tasks.join_next()).await {
-                Ok(Some(Err(_))) => "it has panicked",
+                Ok(Some(Err(_))) => "the hook panicked",
                 Ok(_) => continue,
-                Err(_) => "it took too long",
+                Err(_) => "the hook timed out",
             };
-            tracing::warn!(reason, "a service has not handed over all before its node leaves");
+            tracing::warn!(
+                reason,
+                "a service did not complete its handoff before the node left the cluster"
+            );
             is_complete = false;
         }
         is_complete

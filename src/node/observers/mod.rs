@@ -38,7 +38,7 @@ pub(crate) fn log_error(error: &dyn std::fmt::Display, context: &str) {
 
 /// Logs that this node produced an invalid frame, which indicates a bug.
 pub(crate) fn log_invalid_own_frame(error: &dyn std::fmt::Display) {
-    log_error(error, "a frame of this node's own");
+    log_error(error, "this node produced an invalid frame; this is a bug");
 }
 
 /// Counts and publishes dead letters and events.
@@ -153,7 +153,7 @@ impl Observers {
         let count =
             self.dead_letter_throttle.take_held_back() + self.duplicate_throttle.take_held_back();
         if count > 0 && self.last_dead_letter_logged_at.lock().is_some() {
-            tracing::warn!("{count} more dead letters have had no line of their own");
+            tracing::warn!("{count} more dead letters were not logged individually");
         }
     }
 

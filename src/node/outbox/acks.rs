@@ -364,7 +364,11 @@ mod tests {
         acks.acknowledge(90);
         assert_eq!(acks.mark_unacked_lost(), 10);
         acks.begin_link();
-        assert_eq!(acks.reconcile(97), 0, "seven had arrived, the others are known to be lost");
+        assert_eq!(
+            acks.reconcile(97),
+            0,
+            "seven arrived, and the others were already reported as lost"
+        );
         acks.write_ordinary(50);
         acks.begin_link();
         assert_eq!(acks.reconcile(97 + 45), 5);
@@ -375,7 +379,7 @@ mod tests {
         let mut acks = written(100);
         acks.acknowledge(90);
         acks.begin_link();
-        assert_eq!(acks.reconcile(0), 10, "the end of the last ten is not known");
+        assert_eq!(acks.reconcile(0), 10, "the last ten frames were never acknowledged");
         for round in 1..4 {
             acks.write_ordinary(50);
             acks.begin_link();
@@ -423,7 +427,7 @@ mod tests {
         assert_eq!(
             (acks.mark_unacked_lost(), acks.take_handled_losses()),
             (0, 0),
-            "it is not written yet"
+            "the frame is not written yet"
         );
         acks.write_ordinary(3);
         assert_eq!((acks.mark_unacked_lost(), acks.take_handled_losses()), (3, 1));
@@ -436,7 +440,7 @@ mod tests {
                 LossAccounting::Ignored,
             );
         }
-        assert!(acks.loss_handled.capacity() < 100, "what has arrived is forgotten");
+        assert!(acks.loss_handled.capacity() < 100, "marks of received frames must be removed");
     }
 
     #[test]

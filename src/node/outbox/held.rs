@@ -253,7 +253,7 @@ mod tests {
         while let Some(item) = held.take_first(id(account)) {
             let (bytes, rest) = match item {
                 HeldItem::Chunks(chunks) => (chunks, None),
-                HeldItem::Undecided(_) => panic!("nothing is undecided here"),
+                HeldItem::Undecided(_) => panic!("unexpected undecided message"),
                 HeldItem::Frames { bytes, start } => {
                     let end = start + frame(0).len();
                     (bytes[start..end].to_vec(), HeldItem::remainder(bytes, end))

@@ -239,7 +239,11 @@ mod tests {
         let mut credit = SendWindow::default();
         assert_eq!(spend_all(&mut credit, id(0), 10), 256);
         assert_eq!(spend_all(&mut credit, id(1), 32 * 1024), 2);
-        assert_eq!(spend_all(&mut credit, id(2047), 1 << 30), 1, "one may overshoot");
+        assert_eq!(
+            spend_all(&mut credit, id(2047), 1 << 30),
+            1,
+            "a single message may exceed the byte credit"
+        );
     }
 
     #[test]
@@ -260,7 +264,7 @@ mod tests {
         credit.set_held(id(0), true);
         assert!(!credit.spend(id(0), 1));
         assert!(credit.spend_for_held(id(0), 1));
-        assert!(credit.spend(id(1), 1), "another target's go on");
+        assert!(credit.spend(id(1), 1), "other targets are unaffected");
     }
 
     #[test]
@@ -270,11 +274,11 @@ mod tests {
         assert_eq!(spend_all(&mut credit, id(1), 1), 256);
         // Account 0 has 6 tells in the lanes, and 200 of its 250 written tells have arrived.
         credit.begin_link((0..6).map(|_| (id(0), 1)));
-        assert!(!credit.spend(id(0), 1), "not before the receiver's word");
+        assert!(!credit.spend(id(0), 1), "no credit until the receiver reports its totals");
         credit.reconcile(&totals(0, 200, 256));
         credit.reconcile_unreported();
         assert_eq!(spend_all(&mut credit, id(0), 1), 50);
-        assert_eq!(spend_all(&mut credit, id(1), 1), 256, "nothing of it has come");
+        assert_eq!(spend_all(&mut credit, id(1), 1), 256, "none of this account's tells arrived");
     }
 
     #[test]

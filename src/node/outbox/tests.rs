@@ -31,7 +31,8 @@ fn offer_sized(outbox: &Outbox, size: usize) -> Result<Position, OfferError> {
 }
 
 fn tell(outbox: &Outbox, target: &str, size: usize) -> Result<Position, OfferError> {
-    offer_tell(outbox, target, size).map(|position| position.expect("all the credit it wants"))
+    offer_tell(outbox, target, size)
+        .map(|position| position.expect("the outbox has unlimited credit"))
 }
 
 fn offer_tell(outbox: &Outbox, target: &str, size: usize) -> Result<Option<Position>, OfferError> {
@@ -78,7 +79,7 @@ fn activate(outbox: &Outbox) {
 fn take(outbox: &Outbox, defined: &mut usize) -> Batch {
     let mut batch = Batch::default();
     outbox.take(LinkId::default(), &mut batch, defined);
-    assert!(!batch.is_empty(), "nothing to take from an outbox that is not empty");
+    assert!(!batch.is_empty(), "a non-empty outbox produced an empty batch");
     batch
 }
 
@@ -213,7 +214,7 @@ fn interrupted_large_message_restarts_and_is_counted_once() {
     activate(&outbox);
     take(&outbox, &mut 0);
     assert_eq!(outbox.deactivate(), LaneCounts::default());
-    outbox.rewind(|_| panic!("there is another link to come"));
+    outbox.rewind(|_| panic!("the message must be retried on the next link"));
     assert_eq!(outbox.mark_unacked_lost(), 0);
     let written: usize = write(&outbox).iter().map(|batch| batch.pieces().concat().len()).sum();
     assert_eq!(written, total_bytes);
@@ -339,7 +340,7 @@ fn tells_without_credit_are_held_without_blocking_other_targets() {
     while !outbox.is_drained() {
         take(&outbox, &mut 0);
     }
-    assert!(!outbox.is_empty(), "what is held is still to be told");
+    assert!(!outbox.is_empty(), "held tells are still pending");
     grant(&outbox, 0, 300);
     let mut batch = take(&outbox, &mut 0);
     let mut frames = 0;
@@ -428,7 +429,11 @@ fn queued_tells_wait_in_order_for_credit_from_new_incarnation() {
     let metrics = outbox.metrics();
     assert_eq!((metrics.held.frames, metrics.ordinary.frames, metrics.bulk.bytes), (7, 0, 0));
     activate_first(&outbox);
-    assert_eq!(written_payloads(&outbox), [1, 70_000], "the initial window, and one beyond it");
+    assert_eq!(
+        written_payloads(&outbox),
+        [1, 70_000],
+        "the initial window, plus one message that exceeds it"
+    );
     grant(&outbox, 0, 99);
     assert_eq!(written_payloads(&outbox), [2, 3, 80_000, 4, 5]);
     assert!(outbox.is_empty());
@@ -498,7 +503,7 @@ fn discard_manifests(outbox: &Outbox) -> Vec<String> {
     let mut names = Vec::new();
     outbox.discard(|undelivered| match undelivered {
         Undelivered::Tell { manifest, .. } => names.push(manifest.to_owned()),
-        Undelivered::Reply { .. } => panic!("nobody has replied"),
+        Undelivered::Reply { .. } => panic!("unexpected reply"),
     });
     names
 }

@@ -35,7 +35,11 @@ impl Peer {
         drop(view);
         let link = self.gate().active;
         if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_client_only) {
-            let error = LinkError::new(LinkErrorKind::Closed, "a client has had this address");
+            let error = LinkError::new(
+                LinkErrorKind::Closed,
+                "link closed because a client claimed an address that is used for cluster \
+                 discovery",
+            );
             // If the driver's queue is full, the next discovery round retries.
             drop(inputs.try_send(Input::Lost { link, error, is_fault: false }));
         }
@@ -124,7 +128,7 @@ mod tests {
         assert!(!is_client_only(1, None, false));
         assert!(
             !is_client_only(1, Some(&client_names), true),
-            "a member is not shut out by its name"
+            "claiming a member's address must not exclude the member"
         );
         assert!(is_client_only(1, Some(&client_names), false));
         assert!(is_client_only(1, None, false));
@@ -134,7 +138,7 @@ mod tests {
         assert!(is_client_only(2, Some(&client_names), false));
         view.peer_names = Some(node_names);
         view.record_dial_answer(&node(2));
-        assert!(!view.is_client_only(), "it has shown that of a node where it is dialled");
+        assert!(!view.is_client_only(), "the peer presented a node certificate when dialed");
     }
 
     #[tokio::test(start_paused = true)]
@@ -165,7 +169,7 @@ mod tests {
         }
         is_client.store(true, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(5 * 60)).await;
-        assert!(![&ada, &cyd].iter().any(knows_bob), "it is neither in nor out");
+        assert!(![&ada, &cyd].iter().any(knows_bob), "the member was not removed");
         assert!(ada.cluster().state().member(&cyd.unique_address()).is_some());
     }
 }

@@ -90,7 +90,7 @@ mod tests {
         let (acks, max_delay) =
             (DelayedAck::default(), u64::try_from(MAX_ACK_DELAY.as_nanos()).unwrap());
         let due = |now| [false, true].map(|is_standalone| acks.is_due(now, is_standalone));
-        assert_eq!(due(max_delay), [false, false], "there is nothing");
+        assert_eq!(due(max_delay), [false, false], "no messages are unacknowledged");
         acks.add(1);
         assert_eq!((due(max_delay - 1), due(max_delay)), ([false, false], [true, true]));
         assert_eq!(acks.take_ack(max_delay), 1);

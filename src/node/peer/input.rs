@@ -101,7 +101,7 @@ pub(crate) enum DialError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// The peer is a client, and clients cannot be dialed.
-    #[error("it is a client, which nobody can dial")]
+    #[error("the peer is a client, and clients cannot be dialed")]
     Client,
     /// This node has no transport for the address's scheme.
     #[error("no transport for scheme `{0}`: {how}", how = missing_transport_hint(.0))]
@@ -111,7 +111,7 @@ pub(crate) enum DialError {
     #[error("{0}")]
     Plaintext(String),
     /// The dial timed out.
-    #[error("dialling took longer than {limit:?}{resolution}")]
+    #[error("dial timed out after {limit:?}{resolution}")]
     Timeout {
         /// The dial timeout.
         limit: Duration,
@@ -192,7 +192,7 @@ impl Peer {
     pub(crate) fn redial_now(&self) {
         let Some(inputs) = &self.inputs else { return };
         if inputs.try_send(Input::RedialNow).is_err() {
-            tracing::trace!(peer = %self.address, "not asked to redial");
+            tracing::trace!(peer = %self.address, "redial request dropped; the driver's queue is full or closed");
         }
     }
 

@@ -653,9 +653,17 @@ mod tests {
         assert_eq!(is_provisional::<Item>(&negotiation), Some(false), "it is the same incarnation");
         negotiation.reset();
         assert!(negotiation.compare_fingerprints(7, 8));
-        assert_eq!(is_provisional::<Item>(&negotiation), Some(true), "its list is on the way");
+        assert_eq!(
+            is_provisional::<Item>(&negotiation),
+            Some(true),
+            "the peer's list has not arrived yet"
+        );
         assert_eq!(is_provisional::<u8>(&negotiation), Some(false), "there is only one form");
         assert!(!negotiation.compare_fingerprints(7, NO_FINGERPRINT));
-        assert_eq!(is_provisional::<Item>(&negotiation), Some(false), "it never says more");
+        assert_eq!(
+            is_provisional::<Item>(&negotiation),
+            Some(false),
+            "a peer without a fingerprint never sends a list"
+        );
     }
 }

@@ -166,7 +166,9 @@ mod tests {
             bob.resolve(ada.path(format!("/user/{number}"))).unwrap().tell(&1_u64).unwrap();
         }
         while counts.0 + counts.1 < 50 {
-            let Some(Observed::Item(letter)) = letters.next().await else { panic!("a letter") };
+            let Some(Observed::Item(letter)) = letters.next().await else {
+                panic!("expected a dead letter")
+            };
             if letter.target.is_some() {
                 assert_eq!(letter.count, 1, "{letter}");
                 counts.0 += 1;
@@ -216,14 +218,14 @@ mod tests {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        panic!("it never is");
+        panic!("timed out waiting for the condition");
     }
 
     #[tokio::test(start_paused = true)]
     async fn pending_refusals_are_reported_after_either_node_rejoins() {
         for rejoining in [0, 1] {
             let nodes = start_with_unreported_refusals(&InProcessNetwork::new()).await;
-            assert_eq!(refusals(&nodes[1]), 1, "it is told later");
+            assert_eq!(refusals(&nodes[1]), 1, "the remaining refusals are reported later");
             nodes[rejoining].core().new_incarnation().await;
             tell(&nodes, 1).await;
             until(|| refusals(&nodes[1]) == 6).await;

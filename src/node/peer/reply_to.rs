@@ -109,7 +109,7 @@ impl Unhandled {
     /// contents of the message.
     fn from_error<R: RemoteMessage>(error: &R) -> Self {
         let detail = R::WORDS(error).map(|text| OneLine(text).to_string());
-        let detail = detail.unwrap_or_else(|| "its actor has replied with an error".to_owned());
+        let detail = detail.unwrap_or_else(|| "the actor replied with an error".to_owned());
         Self { reason: Reason::NoReply, detail: Some(detail) }
     }
 }
@@ -335,7 +335,8 @@ impl ReplyTo {
             ) => {
                 let formats = Vec::from_iter(formats()).join(", ");
                 self.send_failure_text(&format_args!(
-                    "the asker does not accept the reply `{manifest}`, which travels as {formats} only"
+                    "the caller does not accept the reply `{manifest}`, which is available only \
+                     as {formats}"
                 ));
             }
             Err(error) => self.send_failure(error.reason()),
@@ -513,7 +514,7 @@ fn fail_ask(peer: &Peer, correlation: u64, reason: Reason) {
 
 fn log_if_unsent(peer: &Peer, result: Result<(), OfferError>) {
     if result.is_err() {
-        tracing::debug!(peer = %peer.address, "an asker could not be told; its deadline will");
+        tracing::debug!(peer = %peer.address, "could not notify the caller of a failed ask; the ask will time out");
     }
 }
 

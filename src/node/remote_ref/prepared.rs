@@ -76,7 +76,7 @@ impl Prepared {
     /// Sends the message as an ask. The reply or a refusal goes to `asker`.
     pub(crate) fn relay(self, asker: ReplyTo) {
         if self.to.relay_with(asker, |ask| self.offer(Some(ask))).is_err() {
-            tracing::debug!(to = %self.to, manifest = self.manifest, "an ask was not forwarded");
+            tracing::debug!(to = %self.to, manifest = self.manifest, "failed to forward ask");
         }
     }
 

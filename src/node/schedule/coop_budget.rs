@@ -102,10 +102,10 @@ mod tests {
         let mut budget = CoopBudget::default();
         assert!(!budget.consume());
         tokio::time::advance(Duration::from_micros(201)).await;
-        assert_eq!(remaining(budget), Some(1), "the first one took long");
+        assert_eq!(remaining(budget), Some(1), "the first message exceeded the time limit");
         let mut budget = CoopBudget::default();
         assert!((0..300).all(|_| !budget.consume()));
         tokio::time::advance(Duration::from_micros(201)).await;
-        assert_eq!(remaining(budget), Some(84), "the next look is after 384");
+        assert_eq!(remaining(budget), Some(84), "the next clock read is after 384 messages");
     }
 }

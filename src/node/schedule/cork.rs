@@ -149,7 +149,7 @@ mod tests {
             assert_eq!(count(), sent);
         }
         let full_batch = track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || BATCH_BYTES));
-        assert!(!full_batch.await.0, "that is worth a write already");
+        assert!(!full_batch.await.0, "a full batch is written without yielding");
     }
 
     #[tokio::test]
@@ -161,7 +161,7 @@ mod tests {
                 track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || 0)).await;
             yields += u32::from(has_waited);
         }
-        assert!((10..=15).contains(&yields), "{yields} tries");
+        assert!((10..=15).contains(&yields), "{yields} yields");
         cork.expect_asks();
         assert!(track_pending(backoff.maybe_yield(&cork, BATCH_BYTES, || 0)).await.0);
     }

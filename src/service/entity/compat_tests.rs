@@ -46,7 +46,9 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("too late: {description}"));
+    timeout(TIMEOUT, waiting)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for {description}"));
 }
 
 fn host(node: &Node) -> Entities {
@@ -66,7 +68,7 @@ async fn member_without_entity_support_does_not_delay_shard_moves() {
         let members = node.cluster().members();
         members.iter().filter(|member| member.status() == MemberStatus::Up).count() == 3
     };
-    wait_until("all to be up", || nodes.iter().chain([&old_node]).all(is_up)).await;
+    wait_until("all members to be up", || nodes.iter().chain([&old_node]).all(is_up)).await;
     let first = host(&nodes[0]);
     let started_at = Instant::now();
     wait_until("all shards", || first.shards().len() == 64).await;
@@ -80,7 +82,7 @@ async fn member_without_entity_support_does_not_delay_shard_moves() {
     let second = host(&nodes[1]);
     let started_at = Instant::now();
     first.stop(TIMEOUT).await;
-    wait_until("all to have moved", || second.shards().len() == 64).await;
+    wait_until("all shards to move", || second.shards().len() == 64).await;
     assert!(started_at.elapsed() < Duration::from_secs(3), "{:?}", started_at.elapsed());
     for key in 0..200 {
         assert_eq!(sum(&nodes[0], key, 1).await, 2);
@@ -108,7 +110,7 @@ async fn queue_is_drained_if_next_owner_does_not_accept_queues() {
     for _ in 0..500 {
         entity.send(&1_u64).await.unwrap();
     }
-    wait_until("the entity to begin", || leaving.here() == 1).await;
+    wait_until("the entity to start", || leaving.here() == 1).await;
     let _staying = host(&old_node);
     let started_at = Instant::now();
     leaving.stop(TIMEOUT).await;

@@ -25,7 +25,7 @@ use crate::service::singleton::{Run, Singleton, SingletonError};
 /// The actor of the coordinator singleton. The actor receives no messages, and the coordinator runs
 /// for as long as the actor exists.
 struct CoordinatorActor(
-    #[expect(dead_code, reason = "it ends the run when it is dropped")] DropGuard,
+    #[expect(dead_code, reason = "dropping the guard stops the coordinator")] DropGuard,
 );
 
 impl Actor<()> for CoordinatorActor {
@@ -82,7 +82,7 @@ async fn coordinate(
         coordinator.note_homeless(now(), kind.routes.read().has_unassigned());
         coordinator.look(now(), initial_epoch(&core), view, &mut asks);
         for ask in asks {
-            tracing::trace!(kind = %kind.name, ?ask, "entities are placed");
+            tracing::trace!(kind = %kind.name, ?ask, "sending shard coordinator request");
             let request = send(Arc::clone(&core), kind.name.to_string(), run, ask);
             answers.spawn_on(request, &core.tasks.runtime);
         }

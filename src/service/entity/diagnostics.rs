@@ -28,11 +28,11 @@ impl Kind {
         let Some(runtime) = self.runtime() else { return };
         let has_other_hosts = self.routes.read().has_other_hosts(core.address());
         let reason = match (has_other_hosts, is_in_time) {
-            (false, _) => "it is their last host",
-            (true, true) => "no other host can take them, as its shards or store differ",
-            (true, false) => {
-                "they were not given away in time; what is on its way may still arrive"
+            (false, _) => "this node is their last host",
+            (true, true) => {
+                "no other host can take them over, because its shard count or store differs"
             }
+            (true, false) => "the handoff timed out; states already in transit may still arrive",
         };
         // A kind ends with its last host, as a cluster ends with its last member. That loss does
         // not make the shutdown incomplete.
@@ -48,7 +48,7 @@ impl Kind {
         marks_incomplete: bool,
     ) {
         if states > 0 {
-            tracing::warn!(kind = %self.name, states, reason, "states of entities end on this node");
+            tracing::warn!(kind = %self.name, states, reason, "discarding in-memory entity states on this node");
             if marks_incomplete {
                 hooks::mark_handover_incomplete(core);
             }
@@ -75,18 +75,18 @@ impl Kind {
         } else if is_file_unused {
             add(
                 Code::EntityHostMismatch,
-                format!("the states in the file of {address} {FILE_UNUSED}"),
+                format!("the states in the file store of {address} {FILE_UNUSED}"),
             );
         } else if routes.database.is_some() && lacks_store {
-            let reason = "their states are in a database that it does not keep them in";
-            add(Code::EntityHostMismatch, format!("{address} runs none, since {reason}"));
+            let reason = "the states are in a database that the node does not use";
+            add(Code::EntityHostMismatch, format!("{address} hosts no entities, because {reason}"));
         } else if !routes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
             let placement = self.placement.lock();
             let placement =
                 if placement.is_empty() { String::new() } else { format!(" with {placement}") };
             add(
                 Code::EntityNoHost,
-                format!("this node wants one, and no member{placement} runs any"),
+                format!("this node sends to this kind, but no member{placement} hosts it"),
             );
         }
         if let Some((code, reason)) = standby_reason {
@@ -95,23 +95,29 @@ impl Kind {
         if let Some(offer) = routes.offer() {
             for (node, other) in routes.incompatible_hosts(offer) {
                 let reason = if offer.of == other.of {
-                    "keeps their states in another store than the others".to_owned()
+                    "persists the states in a different store than the other hosts".to_owned()
                 } else {
                     format!(
                         "was started with `shards({})`, and the others with `shards({})`",
                         other.of, offer.of
                     )
                 };
-                add(Code::EntityHostMismatch, format!("{node} runs none, since it {reason}"));
+                add(
+                    Code::EntityHostMismatch,
+                    format!("{node} hosts no entities, because it {reason}"),
+                );
             }
         }
         if let Some(FileStore { node, .. }) = &routes.file {
-            let location = format!("their states are in a file of {node}");
+            let location = format!("the states are in a file store on {node}");
             if routes.host(node).is_none() {
                 let message = format!("{location}, which is down or has not opened that file");
                 add(Code::EntityStoreUnreachable, message);
             } else if lacks_store {
-                add(Code::EntityHostMismatch, format!("{address} runs none, since {location}"));
+                add(
+                    Code::EntityHostMismatch,
+                    format!("{address} hosts no entities, because {location}"),
+                );
             }
         }
         problems
@@ -139,8 +145,9 @@ impl Kind {
         let (unreachable, hosts) = routes.unreachable_shards();
         if unreachable > 0 {
             let hosts = list(&Vec::from_iter(hosts));
-            let message =
-                format!("shards are on unreachable nodes, and their messages wait: {hosts}");
+            let message = format!(
+                "shards are on unreachable nodes, and their messages are buffered: {hosts}"
+            );
             add(self.problem(Code::EntityShardsUnreachable, message), unreachable);
         }
         let is_store_missing = match &routes.file {
@@ -171,7 +178,7 @@ impl Kind {
         let missing = self.missing.lock().clone();
         if !missing.is_empty() {
             return Some(waiting(format!(
-                "until these have answered, or are removed: {}",
+                "until these members answer or are removed: {}",
                 list(&missing)
             )));
         }
@@ -195,19 +202,21 @@ impl Kind {
         if !cluster.view().borrow().may_run_exclusive_work() {
             // Other members, if any are reachable, may have more accurate information.
             let status =
-                if state.self_member().is_some() { "may have to go" } else { "is in no cluster" };
-            return Some(
-                self.problem(Code::EntitySuspended, format!("this node {status}, so it runs none")),
-            );
+                if state.self_member().is_some() { "may be downed" } else { "is not in a cluster" };
+            return Some(self.problem(
+                Code::EntitySuspended,
+                format!("this node {status}, so it runs no entities"),
+            ));
         }
         if view.removed_at.is_some_and(|removed_at| now() < removed_at + cluster.detection_time()) {
             return Some(waiting(
-                "for some seconds, as a former member may still run them".to_owned(),
+                "for a few seconds, because a former member may still be running them".to_owned(),
             ));
         }
         let coordinator =
             not_running_reason(core, &format!("{INTERNAL_SINGLETON_PREFIX}{}", self.name))?;
-        let mut problem = waiting(format!("without their coordinator: {}", coordinator.message));
+        let mut problem =
+            waiting(format!("their coordinator is not running: {}", coordinator.message));
         if matches!(coordinator.code, Code::SingletonSuspended | Code::SingletonLeaseFailed) {
             problem.code = Code::EntitySuspended;
         }
@@ -216,10 +225,10 @@ impl Kind {
 }
 
 /// Describes the states in a local file when the cluster uses a different store.
-pub(super) const FILE_UNUSED: &str = "are not used: the entities have begun with another store. To go \
-    back to them, stop all nodes, and have only that one keep them";
-const UNASSIGNED: &str = "shards run nowhere";
+pub(super) const FILE_UNUSED: &str = "are not used, because the entities were started with another store; to use the file again, \
+     stop all nodes and configure it as the only store for this kind";
+const UNASSIGNED: &str = "shards are unassigned";
 
 /// Describes a node that has restarted with a store other than the file that the cluster uses.
-pub(super) const FILE_REPLACED: &str = "has restarted without the file that holds their states; restart \
-    it with that file, or stop all members to start with empty states";
+pub(super) const FILE_REPLACED: &str = "has restarted without the file that holds the entity states; restart it with that file, or \
+     stop all members to start with empty states";

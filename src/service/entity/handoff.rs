@@ -168,7 +168,7 @@ impl Kind {
     ) -> Result<(), TellError> {
         let to = RemoteRef::to_service(core, path, member.address()).ok_or(TellError::Stopped)?;
         to.tell(&EntityPdu { kind: self.name.to_string(), body }).inspect_err(|error| {
-            tracing::debug!(%member, %error, "a member was not told about entities");
+            tracing::debug!(%member, %error, "failed to send entity protocol message");
         })
     }
 
@@ -239,12 +239,12 @@ impl Kind {
                     true
                 }
                 Some(Err(error)) => {
-                    let detail = format!("a state cannot go to {to}: {error}");
+                    let detail = format!("cannot transfer a state to {to}: {error}");
                     report(
                         &core,
                         &self.name,
                         Code::EntityStateFailed,
-                        "a shard stays here",
+                        "a shard cannot be handed off",
                         detail,
                     );
                     self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));

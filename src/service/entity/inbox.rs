@@ -32,7 +32,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, mut envelope, .. } = delivery;
         let Some(key) = envelope.key.clone() else {
-            let detail = format!("this is a kind of entities, and the message {NO_ENTITY_KEY}");
+            let detail = format!("the target is an entity kind, and the message {NO_ENTITY_KEY}");
             refuse(envelope, Reason::NotAccepted, &detail);
             return Ok(());
         };
@@ -97,7 +97,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         }
         if !self.kind.routes.read().has_hosts() && has_left_cluster(&core) {
-            refuse(envelope, Reason::UnknownPath, "this node is no member any more");
+            refuse(envelope, Reason::UnknownPath, "this node is no longer a cluster member");
             return Ok(());
         }
         let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, &key);

@@ -64,7 +64,10 @@ pub(super) struct Kind {
     /// node.
     pub(super) missing: Mutex<Vec<UniqueAddress>>,
     /// Limits the concurrent store checks that run on behalf of other hosts.
-    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "no kind has a store"))]
+    #[cfg_attr(
+        not(feature = "store"),
+        expect(dead_code, reason = "only used with the `store` feature")
+    )]
     store_checks: Arc<Semaphore>,
     pub(super) hosting: Mutex<Hosting>,
 }
@@ -301,7 +304,7 @@ impl Kind {
         } else if let Some(hosted) = &hosting.hosted {
             let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
             let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
-            let reason = "it is no member any more, or others may have declared it dead";
+            let reason = "this node is no longer a member, or may have been downed";
             self.report_lost_states(core, (states, reason), hosted.is_leaving);
         }
         let overtaken = hosting.hosted.as_ref().map(|hosted| hosted.runtime.take_overtaken());
@@ -368,7 +371,7 @@ impl Kind {
                 return result;
             }
             for step in std::mem::take(&mut steps) {
-                tracing::trace!(kind = %self.name, ?step, "a host of entities");
+                tracing::trace!(kind = %self.name, ?step, "executing shard host step");
                 self.execute(core, hosting, step);
             }
             self.publish(core, hosting);
@@ -417,7 +420,13 @@ impl Kind {
         let states = hosting.incoming.remove(&transfer_id)?.states;
         let unpacked = runtime.unpack(from.address(), states);
         if let Err(error) = &unpacked {
-            report(core, &self.name, Code::EntityStateFailed, "states cannot move here", error);
+            report(
+                core,
+                &self.name,
+                Code::EntityStateFailed,
+                "transferred states cannot be decoded",
+                error,
+            );
         }
         let sender = unpacked.is_ok().then_some(from);
         let shards = &cargo.shards;
@@ -485,7 +494,9 @@ impl Kind {
         let entry_id = (&*self.state, core.address().as_str());
         match self.states.write(core, entry_id, content, None) {
             Ok(_) => hosting.published = status,
-            Err(error) => tracing::debug!(kind = %self.name, %error, "not said what is here"),
+            Err(error) => {
+                tracing::debug!(kind = %self.name, %error, "failed to publish host status")
+            }
         }
     }
 
@@ -508,7 +519,7 @@ impl Kind {
                     routes.has_hosts()
                 };
                 let cutoff = now().checked_sub(give_up_after).filter(|_| !has_hosts);
-                let detail = "no node runs entities of this kind any more";
+                let detail = "no node hosts this entity kind any more";
                 if cutoff.is_some()
                     && kind.pending.expire(core, cutoff, Reason::Unreachable, detail)
                 {

@@ -94,7 +94,7 @@ pub struct Entities {
 /// By default, an entity starts with its first message, stays in memory until its shard moves, and
 /// loses its state if its node crashes. Use `persist_in` to persist the state, and
 /// [`idle_after`](Self::idle_after) or [`at_most`](Self::at_most) to passivate idle entities.
-#[must_use = "it begins with `start`"]
+#[must_use = "the entities do not run until `start` is called"]
 pub struct EntitiesBuilder<T, A> {
     node: Node,
     kind: String,
@@ -126,23 +126,26 @@ struct InboxTarget<T, A> {
 #[non_exhaustive]
 pub enum EntitiesError {
     /// The kind has already been started on this node.
-    #[error("this node runs entities of the kind `{kind}` already")]
+    #[error("entity kind `{kind}` is already started on this node")]
     Taken {
         /// The name of the kind.
         kind: String,
     },
     /// The name of the kind is not a valid path segment.
-    #[error("the kind of the entities is no name of an actor: {0}")]
+    #[error("invalid entity kind name: {0}")]
     Name(#[from] PathError),
     /// The shard count is not a power of two from 16 to 16,384.
-    #[error("there cannot be {shards} shards: take a power of two from 16 to 16384")]
+    #[error("invalid shard count {shards}; expected a power of two from 16 to 16384")]
     Shards {
         /// The requested shard count.
         shards: u16,
     },
     /// `remembered` or `takes_over_after` was used without [`persist_in`](EntitiesBuilder::persist_in).
     /// Both options require a store.
-    #[error("nothing of the entities of the kind `{kind}` is kept: call `persist_in` as well")]
+    #[error(
+        "entity kind `{kind}` has no store, which `remembered` and `takes_over_after` require; \
+         call `persist_in` as well"
+    )]
     NotKept {
         /// The name of the kind.
         kind: String,

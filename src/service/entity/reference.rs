@@ -135,7 +135,7 @@ impl EntityRef {
         let located = path.ok().and_then(|path| Some(self.core.locate(path.at(host).ok()?)));
         let located = located.transpose().unwrap_or_else(|error| {
             if let Some(held_back) = self.core.log.admit_once(format!("via {host} {error}")) {
-                tracing::warn!(%host, %error, held_back, "no entity can be reached via this node");
+                tracing::warn!(%host, %error, held_back, "cannot route entity messages via this host");
             }
             None
         });

@@ -421,7 +421,7 @@ mod tests {
         let status =
             HostStatus::new(7, Offer { of: 16, store: 3 }, false).with_shards([(2, 9)].into_iter());
         let Content::Value { by: wire_name, bytes } = status.content() else {
-            panic!("nothing is said")
+            panic!("the status has no value")
         };
         let released: (u64, u16, u128, bool, Shards) = Bincode::decode(&bytes).unwrap();
         assert_eq!((&*wire_name, released), (HOST_STATUS, (7, 16, 3, false, vec![(9, vec![2])])));

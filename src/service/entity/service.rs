@@ -264,7 +264,7 @@ impl KindRegistry {
             return self.membership.confirm();
         }
         if self.membership.should_log_pause() {
-            tracing::warn!(code = %Code::NodePaused, "this node has stood still: its entities wait until it is known again");
+            tracing::warn!(code = %Code::NodePaused, "process pause detected; entities are suspended until membership is confirmed");
         }
         // Do not ask after a long loss of contact, because members on the same side of a partition
         // would confirm the membership.

@@ -190,7 +190,7 @@ pub(super) fn resume(
                 let started = restore_watch(core, &watched, unreachable_after)
                     .map(|watch| start_watch(core, &runtime, (&key, &path), watch));
                 if let Some(Err(error)) = started {
-                    tracing::warn!(path, ?watched, %error, "an entity that has moved watches it no more");
+                    tracing::warn!(path, ?watched, %error, "failed to resume a watch after the watching entity moved");
                 }
             }
         }

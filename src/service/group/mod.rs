@@ -75,19 +75,19 @@ pub struct Group {
 #[non_exhaustive]
 pub enum GroupError {
     /// The name of the group is empty, or longer than 512 bytes.
-    #[error("the name of the group has {length} bytes, and may have 1 to 512")]
+    #[error("invalid group name: the name has {length} bytes, and must have 1 to 512")]
     Name {
         /// The length of the name in bytes.
         length: usize,
     },
     /// The actor is on another node. An actor must join a group on its own node.
-    #[error("{path} is not on this node: an actor joins where it is")]
+    #[error("{path} is not on this node; an actor must join a group on its own node")]
     NotLocal {
         /// The actor's path.
         path: ActorPath,
     },
     /// The group belongs to a [singleton](super::singleton), which must be the only member.
-    #[error("`{name}` is the group of a singleton, which is alone in it")]
+    #[error("group `{name}` belongs to a singleton and cannot have other members")]
     Singleton {
         /// The name of the group.
         name: String,
@@ -112,7 +112,7 @@ pub enum GroupError {
 /// The error returned when a broadcast could not be queued for some members. The message was queued
 /// for all other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_failure(refused))]
+#[error("broadcast failed for {} of {} members: {}", refused.len(), told + refused.len(), first_failure(refused))]
 #[non_exhaustive]
 pub struct BroadcastError {
     /// The number of members for which the message was queued.

@@ -262,7 +262,7 @@ mod tests {
         let (first, second) = (view.members[0].track_ask(), view.members[1].track_ask());
         assert_eq!([next(0), next(1), next(2), next(3)], [2, 2, 2, 2]);
         let third = [view.members[2].track_ask(), view.members[2].track_ask()];
-        assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least busy one");
+        assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least loaded member is chosen");
         drop((first, second, third));
         assert_eq!(next(1), 1);
         assert_eq!(View::default().next(5), None);
@@ -278,7 +278,7 @@ mod tests {
         let before = owners(&view);
         for member in &view.members {
             let count = before.iter().filter(|owner| **owner == member.path).count();
-            assert!((850..1_150).contains(&count), "{count} of 10 000 keys for one of 10");
+            assert!((850..1_150).contains(&count), "one of 10 members owns {count} of 10 000 keys");
         }
         let mut remaining = view.members.clone();
         let removed = remaining.remove(4);

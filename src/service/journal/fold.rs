@@ -121,7 +121,7 @@ where
                 Ok(state) => (self.state, self.last_applied) = (state, last_applied),
                 // The journal still has its first record, so the state can be rebuilt.
                 Err(error) if first == 1 => {
-                    tracing::warn!(name = &*self.name, %error, "a state is folded anew");
+                    tracing::warn!(name = &*self.name, %error, "failed to decode the snapshot; rebuilding the state from the records");
                 }
                 Err(error) => {
                     return Err(JournalError::Snapshot { name: self.name.to_string(), why: error });

@@ -40,7 +40,7 @@ use crate::service::group::Group;
 use crate::store::{OpenJournal, Record, Store, StoreError};
 
 /// A builder for a follower, which is either a single actor or a group of workers.
-#[must_use = "it begins with `start`"]
+#[must_use = "a follower does nothing until `start` is called"]
 pub struct Follow {
     pub(super) core: Arc<Core>,
     pub(super) store: Store,
@@ -72,7 +72,7 @@ pub struct Follower {
 #[non_exhaustive]
 pub enum FollowError {
     /// The actor or group already follows the journal. This is a programming error.
-    #[error("{follower} follows the journal already")]
+    #[error("{follower} is already following the journal")]
     Twice {
         /// The [name](Follower::name) of the follower.
         follower: String,
@@ -307,7 +307,7 @@ impl SingleFollower {
             }
             source.check_stall(
                 (first, String::new),
-                ("its actor", self.service.peer()),
+                ("the actor", self.service.peer()),
                 (elapsed, STALL_THRESHOLD),
             );
         }
@@ -411,7 +411,14 @@ impl SingleFollower {
                 self.failed = (0, 0);
                 self.batch_size = next_batch_size(self.batch_size, elapsed_ms);
             }
-            _ => self.back_off(source, first, "the node there has not taken it".to_owned()).await,
+            _ => {
+                self.back_off(
+                    source,
+                    first,
+                    "the follower's node did not accept the record".to_owned(),
+                )
+                .await
+            }
         }
     }
 
@@ -495,7 +502,9 @@ impl Failure {
                 LINK_LOST.to_owned()
             }
             (AskError::Failed(reason), _) => reason.to_string(),
-            (AskError::Timeout(_), _) => "its node does not say what has become of it".to_owned(),
+            (AskError::Timeout(_), _) => {
+                "the follower's node did not report a result in time".to_owned()
+            }
             _ => error.to_string(),
         };
         let reason = match error {
@@ -523,7 +532,7 @@ pub(super) fn missing_service_reason(error: &AskError) -> Option<&'static str> {
         AskError::Tell(TellError::UnknownToPeer { .. })
             | AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest)
     );
-    is_unknown.then_some("it is of an older version, or lacks the feature `store`")
+    is_unknown.then_some("the peer runs an older version or was built without the `store` feature")
 }
 
 /// Returns the size of the next batch, given that a batch of `size` records took `elapsed_ms`
@@ -554,7 +563,7 @@ debug_by!(Follow, |follow| journal: follow.journal.name);
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";
-const LINK_LOST: &str = "the link to its node has ended";
+const LINK_LOST: &str = "the link to the follower's node was lost";
 /// The number of consecutive reports of missing records after which a report counts as a failure
 /// and causes a backoff.
 const MAX_GAP_REPORTS: u32 = 8;

@@ -49,7 +49,8 @@ impl FollowerLease {
     pub(super) async fn run(&self, source: &mut Source, scheduler: &mut impl Scheduler) {
         loop {
             source.enter_standby(None);
-            let describe = |error: &dyn Display| format!("its lease cannot be asked for: {error}");
+            let describe =
+                |error: &dyn Display| format!("failed to request the follower's lease: {error}");
             let held = self
                 .holder
                 .acquire(|error| source.enter_standby(error.map(|error| describe(&error))))
@@ -144,7 +145,7 @@ impl Source {
         let (last_surviving, confirmed) = match read.await.flatten() {
             Some(Ok((last_surviving, confirmed))) => (last_surviving, confirmed.unwrap_or(0)),
             Some(Err(error)) => return error,
-            None => return self.store.backend().store_error("it is closed"),
+            None => return self.store.backend().store_error("the store is closed"),
         };
         // Any stored progress beyond `last_surviving` refers to lost records, whose numbers may have been
         // reused.
@@ -165,7 +166,8 @@ impl Source {
             follower = &*self.follower,
             number,
             last_surviving,
-            "a failover has lost this record, so the follower gets what is behind the last that is left"
+            "record was lost in a database failover; rewinding the follower to the last surviving \
+             record"
         );
         self.store.backend().store_error(&lost_record_message(number))
     }

@@ -59,7 +59,9 @@ pub(super) async fn wait_for_link(service: &RemoteRef) -> Result<(), AskError> {
 /// Returns an error that explains why there is no link to `peer`.
 pub(super) fn unreached_error(peer: &Peer) -> AskError {
     let reason = peer.view().last_error_message();
-    AskError::Unreached { why: reason.unwrap_or_else(|| "there is no answer yet".to_owned()) }
+    AskError::Unreached {
+        why: reason.unwrap_or_else(|| "the peer has not responded yet".to_owned()),
+    }
 }
 
 fn is_dialing(peer: &Peer) -> bool {

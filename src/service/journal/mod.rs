@@ -136,13 +136,13 @@ pub struct Journal<M> {
 #[non_exhaustive]
 pub enum JournalError {
     /// The name is empty or longer than 1,024 bytes. This is a programming error.
-    #[error("the name of the journal has {length} bytes, and may have 1 to 1024")]
+    #[error("invalid journal name: {length} bytes long, expected 1 to 1024")]
     Name {
         /// The length of the name in bytes.
         length: usize,
     },
     /// A journal with this name contains messages of another type. This is a programming error.
-    #[error("the journal `{name}` has messages of another type than `{asked}`")]
+    #[error("journal `{name}` contains messages of a type other than `{asked}`")]
     OtherType {
         /// The name of the journal.
         name: String,
@@ -150,7 +150,7 @@ pub enum JournalError {
         asked: &'static str,
     },
     /// The journal and the transaction belong to different stores. This is a programming error.
-    #[error("the journal `{name}` is in another store than the transaction")]
+    #[error("journal `{name}` and the transaction belong to different stores")]
     OtherStore {
         /// The name of the journal.
         name: String,
@@ -160,7 +160,7 @@ pub enum JournalError {
     Message(#[from] CodecError),
     /// The message is too large to be sent to a follower. The limit derives from the setting
     /// `inbound.max_message`.
-    #[error("the message has {size} bytes, and may have {limit} (`inbound.max_message`)")]
+    #[error("message too large: {size} bytes (limit {limit}, derived from `inbound.max_message`)")]
     TooLarge {
         /// The size of the encoded message in bytes.
         size: usize,
@@ -176,7 +176,7 @@ pub enum JournalError {
         why: DecodeError,
     },
     /// Records were deleted before a [`Fold`] had applied them.
-    #[error("records {first} to {last} were removed before the state had them")]
+    #[error("records {first} to {last} were deleted before they were applied to the state")]
     Gone {
         /// The number of the first deleted record.
         first: u64,
@@ -185,7 +185,7 @@ pub enum JournalError {
     },
     /// The snapshot of a [`Fold`] cannot be decoded, and the state cannot be rebuilt because the
     /// first records are gone.
-    #[error("the state `{name}` cannot be read, nor be folded anew: {why}")]
+    #[error("the snapshot `{name}` cannot be decoded and the state cannot be rebuilt: {why}")]
     Snapshot {
         /// The name of the fold.
         name: String,

@@ -176,7 +176,8 @@ impl ParkedRecords {
             _ if count == READ_LIMIT.0 => "or more records",
             _ => "records",
         };
-        let mut message = format!("{follower} has failed with records, which are set aside");
+        let mut message =
+            format!("{follower} has records that were parked after repeated failures");
         // All nodes that share a store report the same problem.
         if store.backend().shared().is_none() {
             message += &format!(" on {node}");

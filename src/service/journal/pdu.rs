@@ -74,7 +74,7 @@ impl Failure {
     pub(super) fn busy(number: u64, next: Option<&Record>) -> Self {
         let is_same = next.is_some_and(|next| next.number == number);
         let which = if is_same { "this record".to_owned() } else { format!("record {number}") };
-        let detail = Some(format!("it is still at work with {which}"));
+        let detail = Some(format!("the actor is still processing {which}"));
         Self { reason: Reason::MailboxFull, why: detail }
     }
 
@@ -85,7 +85,8 @@ impl Failure {
 
     /// Creates a failure for a record that may be crashing the actor's process.
     pub(super) fn suspected_crash() -> Self {
-        let detail = "the node of its actor has ended, or was cut off, while that had it";
+        let detail = "the actor's node terminated or was disconnected while the actor was processing the \
+             record";
         Self { reason: Reason::NoReply, why: Some(detail.to_owned()) }
     }
 
@@ -138,12 +139,12 @@ impl fmt::Display for Failure {
         let reason = match self.reason {
             Reason::Panicked => "the actor panicked",
             // Some frameworks do not report panics.
-            Reason::NoReply => "the actor has given no reply, and may have panicked",
+            Reason::NoReply => "the actor did not reply and may have panicked",
             Reason::UnknownPath => "there is no actor at this path",
             Reason::UnknownManifest => {
-                "unknown manifest: its program lacks this type, or this version"
+                "unknown manifest: the actor's program does not have this type or version"
             }
-            Reason::NodeStopped => "its node is about to stop",
+            Reason::NodeStopped => "the actor's node is shutting down",
             _ => self.reason.text(),
         };
         OneLine(self.why.as_deref().unwrap_or(reason)).fmt(f)

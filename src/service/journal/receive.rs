@@ -74,7 +74,7 @@ impl JournalReceiver {
         self.subscriptions.lock().init_cache(store.backend().positions());
         *self.stored_positions.lock() = StoredPositions::load(store);
         if self.store.set(store.clone()).is_err() {
-            tracing::warn!("the positions of this node are kept in another store already");
+            tracing::warn!("this node already persists its positions in another store");
         }
     }
 
@@ -189,9 +189,9 @@ impl JournalReceiver {
                 journal,
                 &actor,
                 number,
-                &slow_receiver_message("its actor", STALL_THRESHOLD),
+                &slow_receiver_message("the actor", STALL_THRESHOLD),
             )
-            .with_detail("others wait")
+            .with_detail("other records are waiting")
         };
         slow.into_iter().map(to_diagnostic).collect()
     }
@@ -395,7 +395,7 @@ mod tests {
             assert_eq!(receiver.subscriptions.lock().len(), 0);
         }
         let answer: BatchResult = service.ask(&empty_batch(false), TIMEOUT).await.unwrap();
-        assert_eq!((answer.through, answer.trouble), (0, None), "it is new to the journal");
+        assert_eq!((answer.through, answer.trouble), (0, None), "resetting the position succeeds");
         assert_eq!(receiver.subscriptions.lock().len(), 0);
         let answer: BatchResult =
             service.ask(&batch("j", "/user/open", u64_format), TIMEOUT).await.unwrap();

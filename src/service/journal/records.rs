@@ -98,7 +98,9 @@ impl<M: RemoteMessage> Records<M> {
 
 /// Returns the error message for a record that was lost in a failover.
 pub(super) fn lost_record_message(number: u64) -> String {
-    format!("a failover has lost record {number}, and others may be in its place")
+    format!(
+        "record {number} was lost in a database failover; another record may have taken its number"
+    )
 }
 
 impl Formats {

@@ -113,7 +113,10 @@ impl StoredPositions {
         let may_be_behind = if last_in_term > 0 { is_behind } else { next > 1 };
         if may_be_behind && *report_count < MAX_GAP_REPORTS {
             *report_count += 1;
-            let detail = format!("its store knows no record behind {through}: it may be a backup");
+            let detail = format!(
+                "the follower's store has no record after {through}; it may have been restored \
+                 from a backup"
+            );
             let reason = if last_in_term > 0 { IN_THIS_TERM } else { IN_ANOTHER_TERM };
             let failure = Some(Failure { reason, why: Some(detail) });
             return Err(BatchResult { through, trouble: failure, took: 0 });
@@ -128,9 +131,9 @@ impl StoredPositions {
                 actor,
                 first,
                 last,
-                "an actor goes on without records that its store does not know: they were set aside or removed, \
-                 or the node of the journal is of an older version; or none is missing, and the journal was \
-                 restored too, so that its numbers are others"
+                "actor continues without records that are missing from its store; they were \
+                 parked or deleted, or the journal's node runs an older version; if the journal \
+                 was also restored, its record numbers differ and none may be missing"
             );
         }
         Ok(())
@@ -144,7 +147,7 @@ impl BatchResult {
     /// `has_store` means that the follower has a position store, which should have contained a
     /// position.
     pub(super) fn confirm_start(first: u64, has_store: bool) -> Self {
-        let detail = "it has handled no record before".to_owned();
+        let detail = "the actor has not handled any earlier record".to_owned();
         let reason = if has_store { IN_NO_TERM } else { IN_THIS_TERM };
         let failure = Some(Failure { reason, why: Some(detail) });
         Self { through: first.saturating_sub(1), trouble: failure, took: 0 }
@@ -237,7 +240,8 @@ impl Source {
                 last,
                 number,
                 held_back,
-                "a follower whose store was restored gets again what is behind this record"
+                "follower's store was restored from a backup; redelivering the records after this \
+                 one"
             );
         }
         self.confirm(number);
@@ -264,10 +268,10 @@ impl Source {
                 follower,
                 last,
                 held_back,
-                "the store of a follower knows none of the records up to this one, and it does not get them again: \
-                 if that is the wrong store, start its program with the right one; \
-                 if that one is lost, `tellwire forget` the follower and have it follow again, \
-                 and it gets those that are still kept"
+                "follower's store has no position for the records up to this one, and they will \
+                 not be redelivered; if this is the wrong store, restart the follower's program \
+                 with the correct one; if the store was lost, run `tellwire forget` for the \
+                 follower and start it again to redeliver the records that are still retained"
             );
         }
     }
@@ -329,14 +333,28 @@ mod tests {
         assert_eq!(check(&mut ignoring, (1, 1), 9), Ok(()));
         let mut restarting = stored_positions();
         for incarnation in 1..10 {
-            assert!(check(&mut restarting, (incarnation, 1), 9).is_err(), "each one is told");
+            assert!(
+                check(&mut restarting, (incarnation, 1), 9).is_err(),
+                "the gap is reported to every incarnation"
+            );
         }
         let mut rewinding = stored_positions();
         assert!(check(&mut rewinding, (1, 1), 9).is_err());
         assert_eq!(check(&mut rewinding, (1, 1), 6), Ok(()));
-        assert_eq!(check(&mut rewinding, (1, 1), 9), Ok(()), "it has got the others");
-        assert!(check(&mut rewinding, (2, 1), 9).is_err(), "that one may have another file");
-        assert_eq!(check(&mut stored_positions(), (1, 2), 1), Ok(()), "there is nothing before");
+        assert_eq!(
+            check(&mut rewinding, (1, 1), 9),
+            Ok(()),
+            "the missing records were redelivered"
+        );
+        assert!(
+            check(&mut rewinding, (2, 1), 9).is_err(),
+            "a new incarnation may use another file"
+        );
+        assert_eq!(
+            check(&mut stored_positions(), (1, 2), 1),
+            Ok(()),
+            "no records precede the first one"
+        );
         for next in [3, 6, 9] {
             let answer = check(&mut stored_positions(), (1, 2), next).unwrap_err();
             assert!(answer.refers_to_another_term() && answer.reports_gap_before(next), "{next}");

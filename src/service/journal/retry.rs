@@ -76,7 +76,7 @@ impl Source {
         }
         match self.park(actor, record, failure).await {
             Ok(()) => Verdict::Parked,
-            Err(error) => Verdict::Retry(format!("{reason}; it is not set aside, as {error}")),
+            Err(error) => Verdict::Retry(format!("{reason}; failed to park the record: {error}")),
         }
     }
 }

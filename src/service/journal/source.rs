@@ -438,7 +438,7 @@ impl Source {
                 journal,
                 follower,
                 missed,
-                "records were removed before a follower had them"
+                "records were deleted before the follower received them"
             );
         }
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
@@ -577,7 +577,7 @@ impl Source {
 /// Describes a receiver that has had a record for too long. Both nodes use the same wording, so
 /// that a cluster-wide report shows a single cause.
 pub(super) fn slow_receiver_message(receiver: &str, threshold: Duration) -> String {
-    format!("{receiver} has had it for more than {} s", threshold.as_secs())
+    format!("{receiver} has been processing the record for more than {} s", threshold.as_secs())
 }
 
 /// Removes trailing unhandled records from a group's progress by lowering `last`, so that those
@@ -600,10 +600,11 @@ impl Drop for FollowerGuard {
 }
 
 /// The stall reason for a node that may be paused or partitioned.
-const NODE_SILENT: &str = "nothing is heard of its node";
+const NODE_SILENT: &str = "the follower's node is not responding";
 /// The stall reason for an empty group.
-const GROUP_EMPTY: &str = "nobody is in the group";
-const NOT_JOINED: &str = "this node is in no cluster yet, and knows no member of the group";
+const GROUP_EMPTY: &str = "the group has no members";
+const NOT_JOINED: &str =
+    "this node has not joined a cluster yet, so it knows no members of the group";
 /// The time that a receiver may spend on the only waiting record before a stall is reported. Long
 /// jobs are common, but in a quiet journal nothing else would reveal a hanging actor.
 const IDLE_STALL_THRESHOLD: Duration = Duration::from_secs(300);

@@ -66,7 +66,10 @@ struct Stall {
     kind: StallKind,
     reason: String,
     since: Instant,
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
+    #[cfg_attr(
+        not(feature = "admin"),
+        expect(dead_code, reason = "only read by admin diagnostics")
+    )]
     last_seen: Instant,
     /// Set once the obstacle has lasted long enough to be logged.
     condition: Option<Condition>,
@@ -119,10 +122,11 @@ impl DeliveryRegistry {
         }
         match format_names(others) {
             _ if is_known => Ok(()),
-            names if !names.is_empty() => {
-                Err(format!("`{follower}` does not follow the journal `{journal}`, but {names}"))
-            }
-            _ => Err(format!("nobody follows the journal `{journal}`")),
+            names if !names.is_empty() => Err(format!(
+                "`{follower}` does not follow the journal `{journal}`; its followers are \
+                     {names}"
+            )),
+            _ => Err(format!("the journal `{journal}` has no followers")),
         }
     }
 
@@ -137,8 +141,8 @@ impl DeliveryRegistry {
         {
             return Ok(());
         }
-        let separator = if opened.is_empty() { "" } else { ", but " };
-        Err(format!("it has no journal `{journal}`{separator}{}", format_names(opened)))
+        let separator = if opened.is_empty() { "" } else { "; open journals: " };
+        Err(format!("the node has no journal `{journal}`{separator}{}", format_names(opened)))
     }
 
     pub(crate) fn open_stores(&self) -> Vec<Store> {
@@ -280,22 +284,24 @@ impl DeliveryStatus {
 
     fn diagnostic(&self, number: u64, reason: &str) -> Diagnostic {
         let diagnostic = if self.mode == DeliveryMode::Sync {
-            let message = format!("the last sync with {} has failed", self.receiver);
+            let message = format!("the last sync with {} failed", self.receiver);
             Diagnostic::new(Code::JournalSyncFailed, Subject::journal(&self.journal), message)
                 .with_detail(reason)
         } else {
             stall_diagnostic(&self.journal, &self.receiver, number, reason)
         };
         match self.waiting() {
-            1 => diagnostic.with_detail("1 record waits"),
-            waiting => diagnostic.with_detail(format_args!("{waiting} records wait")),
+            1 => diagnostic.with_detail("1 record is waiting"),
+            waiting => diagnostic.with_detail(format_args!("{waiting} records are waiting")),
         }
     }
 
     /// Records that a member of the group fails with all records.
     pub(super) fn record_failing_member(&self, core: &Core, member: &ActorPath, reason: &str) {
-        let message =
-            format!("{member} of {} fails with all records, and others handle them", self.receiver);
+        let message = format!(
+            "{member} of {} fails on every record, although other members succeed",
+            self.receiver
+        );
         let subject = Subject::journal(&self.journal);
         let diagnostic =
             Diagnostic::new(Code::JournalMemberFailing, subject, message).with_detail(reason);

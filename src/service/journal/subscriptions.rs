@@ -367,7 +367,7 @@ mod tests {
         );
         assert!(
             subscriptions.find(&peer(2), &subscription_id(1, 0)).is_some(),
-            "another one keeps its own"
+            "the entries of other peers are kept"
         );
     }
 
@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(Vec::from_iter((1..=11).map(&mut fill_from)), [1, 2, 3, 4, 5, 6, 7, 8, 9, 1, 2]);
         assert!(
             subscriptions.find(&peer(1), &subscription_id(1, MAX_ENTRIES_PER_PEER)).is_some(),
-            "it has a link"
+            "the entries of a connected peer are kept"
         );
     }
 

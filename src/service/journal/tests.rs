@@ -1,5 +1,5 @@
 //! Tests of journal delivery and of the diagnostics about followers.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 mod closing;
 #[cfg(feature = "entities")]
@@ -152,7 +152,7 @@ async fn busy_member_is_reported_as_still_processing_record() {
     let follower = numbers.share(&workers).start().unwrap();
     wait_until(|| follower.last_error().is_some()).await;
     let error = follower.last_error().unwrap();
-    assert!(error.starts_with("record 1: it is still at work with this record ("), "{error}");
+    assert!(error.starts_with("record 1: the actor is still processing this record ("), "{error}");
     record.envelope.reply.unwrap().confirm();
 }
 

@@ -310,8 +310,8 @@ impl GroupScheduler {
         let describe_others = || {
             let mut description = match member.assigned.len() - 1 {
                 0 => String::new(),
-                1 => format!("{MAY_BE_STUCK} the one that came with it"),
-                count => format!("{MAY_BE_STUCK} any of the {count} that came with it"),
+                1 => format!("{MAY_BE_STUCK} the other record in its batch"),
+                count => format!("{MAY_BE_STUCK} any of the {count} other records in its batch"),
             };
             let others =
                 busy().filter(|(other_path, other)| *other_path != path && other.is_late());
@@ -320,7 +320,7 @@ impl GroupScheduler {
                 let named: Vec<_> =
                     others.iter().take(MAX_LISTED_MEMBERS).map(String::as_str).collect();
                 description += &format!(
-                    "; members that are late too, {} in all: {}",
+                    "; other late members ({} in total): {}",
                     others.len(),
                     named.join(", ")
                 );
@@ -348,7 +348,9 @@ impl GroupScheduler {
                     Err(error) => Err(error),
                 },
                 (_, Err(error)) => Ok(Failure::undelivered(error.to_string()).into()),
-                (None, _) => Ok(Failure::undelivered("it has no address".to_owned()).into()),
+                (None, _) => {
+                    Ok(Failure::undelivered("the member has no address".to_owned()).into())
+                }
             };
             (path, answer)
         };
@@ -577,7 +579,7 @@ impl Member {
     }
 }
 
-const MAY_BE_STUCK: &str = ", and may hang with it, or with";
+const MAY_BE_STUCK: &str = ", and may be stuck on it or on";
 /// The maximum number of additional late members that a stall report names.
 const MAX_LISTED_MEMBERS: usize = 8;
 /// The number of consecutive failures on untried records after which a member backs off after each

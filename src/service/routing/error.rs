@@ -7,7 +7,7 @@ use crate::node::{AskError, TellError};
 #[non_exhaustive]
 pub enum RouteError {
     /// The group has no members, as far as this node knows.
-    #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
+    #[error("the group `{group}` has no members{}", restriction_suffix(.only))]
     Empty {
         /// The name of the group.
         group: String,
@@ -24,7 +24,7 @@ pub enum RouteError {
     },
     /// The entity's key is empty or longer than 512 bytes. This is a programming error.
     #[cfg(feature = "entities")]
-    #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
+    #[error("invalid entity key: {length} bytes long, expected 1 to 512")]
     Key {
         /// The length of the key in bytes.
         length: usize,
@@ -39,7 +39,7 @@ pub enum RouteError {
 #[non_exhaustive]
 pub enum RouteAskError {
     /// The group has no members, as far as this node knows. The message was not processed.
-    #[error("nobody is in the group `{group}`{}", restriction_suffix(.only))]
+    #[error("the group `{group}` has no members{}", restriction_suffix(.only))]
     Empty {
         /// The name of the group.
         group: String,
@@ -49,7 +49,10 @@ pub enum RouteAskError {
     },
     /// The group belongs to a singleton that did not run before the timeout. The message was not
     /// processed. [`Cluster::explain`](crate::node::Cluster::explain) gives the reason.
-    #[error("the singleton `{name}` runs nowhere; `cluster().explain()` says why")]
+    #[error(
+        "the singleton `{name}` is not running on any node; see `cluster().explain()` for the \
+         reason"
+    )]
     RunsNowhere {
         /// The name of the singleton.
         name: String,
@@ -63,7 +66,7 @@ pub enum RouteAskError {
     },
     /// The entity's key is empty or longer than 512 bytes. This is a programming error.
     #[cfg(feature = "entities")]
-    #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
+    #[error("invalid entity key: {length} bytes long, expected 1 to 512")]
     Key {
         /// The length of the key in bytes.
         length: usize,
@@ -72,7 +75,8 @@ pub enum RouteAskError {
     /// message was not processed.
     #[cfg(feature = "entities")]
     #[error(
-        "an entity of the kind `{}` moves, or its node is lost; `cluster().explain()` says more",
+        "an entity of the kind `{}` is being moved, or its node is unreachable; see \
+         `cluster().explain()` for details",
         crate::event::OneLine(.kind)
     )]
     NoHome {
@@ -111,8 +115,8 @@ impl From<RouteError> for RouteAskError {
 fn no_host_message(kind: &str) -> String {
     let kind = crate::event::OneLine(kind);
     format!(
-        "no member runs entities of the kind `{kind}`, as far as this node knows: it has to be in \
-         their cluster, or go `via` a node that runs them"
+        "no known member hosts entities of the kind `{kind}`; this node must be in the hosts' \
+         cluster, or send `via` a node that hosts them"
     )
 }
 

@@ -254,7 +254,7 @@ impl Candidate {
                 self.phase = Phase::Stopping;
                 actions.push(Action::Stop {
                     immediate: false,
-                    reason: "another member takes it over",
+                    reason: "another member is taking over",
                 });
             }
             // Yielding invalidates the answers to this node's own claim.
@@ -346,10 +346,10 @@ impl RemoteMessage for Answer {
 }
 
 /// The reason for stopping a run whose number is not the highest.
-const SUPERSEDED: &str =
-    "it may have had a later run elsewhere, as in another cluster that this one has met";
-pub(super) const MEMBERSHIP_LOST: &str =
-    "others may go on without this node: it is out of its cluster, or not sure to stay";
+const SUPERSEDED: &str = "a later run may have taken place elsewhere, for example in another cluster that this one has \
+     met";
+pub(super) const MEMBERSHIP_LOST: &str = "other members may continue without this node: it is out of its cluster, or its membership is \
+     uncertain";
 /// The delay before a claim is resent to members that have not answered, or is repeated after a
 /// refusal.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);

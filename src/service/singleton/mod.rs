@@ -30,7 +30,7 @@ pub struct Singleton {
 }
 
 /// A builder that configures where a singleton runs and which peers may send to it.
-#[must_use = "it begins with `start`"]
+#[must_use = "a singleton does nothing until `start` is called"]
 pub struct SingletonBuilder {
     node: Node,
     name: String,
@@ -62,17 +62,20 @@ pub struct Run {
 #[non_exhaustive]
 pub enum SingletonError {
     /// This node already has a singleton with this name. This is a programming error.
-    #[error("this node has a singleton `{name}` already")]
+    #[error("this node already has a singleton named `{name}`")]
     Taken {
         /// The name of the singleton.
         name: String,
     },
     /// The name is not a valid segment of an actor path. This is a programming error.
-    #[error("the name of the singleton is no name of an actor: {0}")]
+    #[error("the singleton's name is not a valid actor name: {0}")]
     Name(#[from] PathError),
     /// The singleton is [leased](SingletonBuilder::leased), but the node has no lease backend. This
     /// is a programming error.
-    #[error("the singleton `{name}` is leased, and its node has no lease (`NodeBuilder::lease`)")]
+    #[error(
+        "the singleton `{name}` is leased, but this node has no lease backend \
+         (`NodeBuilder::lease`)"
+    )]
     NoLease {
         /// The name of the singleton.
         name: String,

@@ -314,7 +314,7 @@ impl Task {
                 }
             }
         }
-        self.stop_run(false, "it was told to stop on this node").await;
+        self.stop_run(false, "`stop` was called on this node").await;
         self.lease.iter_mut().for_each(SingletonLease::end_run);
         self.groups.withdraw_standby(&self.core, &self.config.name);
         let entry =
@@ -362,7 +362,7 @@ impl Task {
             tracing::warn!(
                 singleton = self.config.name,
                 ?pause,
-                "{PROCESS_PAUSED}, so it stops here"
+                "{PROCESS_PAUSED}; stopping the singleton on this node"
             );
         }
         pause.is_some()
@@ -378,8 +378,11 @@ impl Task {
     async fn stop_with_node(&mut self) {
         self.update_standby();
         if self.is_node_stopping() && self.actor.is_some() {
-            self.execute(Action::Stop { immediate: false, reason: "this node leaves, or ends" })
-                .await;
+            self.execute(Action::Stop {
+                immediate: false,
+                reason: "this node is leaving or shutting down",
+            })
+            .await;
         }
     }
 
@@ -462,8 +465,8 @@ impl Task {
             }
             (LeaseEvent::BackendRecovered, _) => self.failure = None,
             (LeaseEvent::Lost, _) => {
-                let (singleton, reason) = (&self.config.name, "its lease could not be renewed");
-                tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{reason}, so it stops here");
+                let (singleton, reason) = (&self.config.name, "the lease could not be renewed");
+                tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{reason}; stopping the singleton on this node");
                 self.fail(Code::SingletonLeaseFailed, reason);
                 // Stop immediately, because another node may acquire the lease in 5 s.
                 self.execute(Action::Stop { immediate: true, reason }).await;
@@ -549,7 +552,7 @@ impl Task {
         let result =
             states.map(|states| states.write(&self.core, entry_id, empty_value, Some(number)));
         if let Some(Err(error)) = result {
-            tracing::debug!(singleton = entry_id.1, number, %error, "the number of a run was not noted");
+            tracing::debug!(singleton = entry_id.1, number, %error, "failed to record the run number");
         }
     }
 }
@@ -564,7 +567,7 @@ fn age(member: &Member) -> Option<Age> {
 const RUN_NUMBERS_STATE: &str = "\0singleton";
 /// The reason for stopping a run after a process pause, during which another node may have taken
 /// over.
-const PROCESS_PAUSED: &str = "this process has stood still";
+const PROCESS_PAUSED: &str = "process pause detected";
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/singleton";
 /// The capacity of each singleton task's queue of claims.

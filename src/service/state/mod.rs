@@ -97,7 +97,7 @@ pub struct Reached {
 ///
 /// The write is not undone, and continues to replicate to the other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} of {needed} members have it", has.len())]
+#[error("write was acknowledged by only {} of {needed} required members", has.len())]
 #[non_exhaustive]
 pub struct NotReached {
     /// The members that acknowledged the write, including this node.
@@ -113,7 +113,7 @@ pub struct NotReached {
 #[non_exhaustive]
 pub enum StateError {
     /// The state name or the key is empty or longer than 1,024 bytes. This is a programming error.
-    #[error("the {what} has {length} bytes, and may have 1 to 1024")]
+    #[error("invalid {what} name: length is {length} bytes, but must be between 1 and 1024")]
     Name {
         /// The invalid name: `"state"` or `"key"`.
         what: &'static str,
@@ -122,10 +122,10 @@ pub enum StateError {
     },
     /// The state name starts with a zero byte, which is reserved for the library. This is a
     /// programming error.
-    #[error("names that begin with a zero byte are the library's own")]
+    #[error("state names that start with a zero byte are reserved for the library")]
     Reserved,
     /// The value is larger than `state.max_value`.
-    #[error("the value has {size} bytes, and may have {limit} (`state.max_value`)")]
+    #[error("value is too large: {size} bytes (limit {limit}, set by `state.max_value`)")]
     TooLarge {
         /// The encoded size of the value in bytes.
         size: usize,
@@ -133,7 +133,7 @@ pub enum StateError {
         limit: usize,
     },
     /// The combined size of all states on this node has reached a limit.
-    #[error("there is no room: `{setting}` is {limit}")]
+    #[error("shared state is full (limit {limit}, set by `{setting}`)")]
     Full {
         /// The name of the setting that defines the limit.
         setting: &'static str,
@@ -159,7 +159,7 @@ pub enum StateError {
 ///
 /// The value remains available to other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{}` in the state `{state}` is no such value: {why}", OneLine(.key))]
+#[error("cannot decode key `{}` in state `{state}`: {why}", OneLine(.key))]
 #[non_exhaustive]
 pub struct Unreadable {
     /// The name of the state.
@@ -459,8 +459,8 @@ impl fmt::Debug for Write {
 
 fn outdated_message(version: u64) -> String {
     match version {
-        0 => "versions begin with 1".to_owned(),
-        _ => format!("version {version} is there already"),
+        0 => "versions start at 1".to_owned(),
+        _ => format!("outdated write: the key is already at version {version}"),
     }
 }
 

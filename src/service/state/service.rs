@@ -242,7 +242,9 @@ impl StateService {
             }
         };
         if timeout(wait, handover).await.is_err() {
-            tracing::warn!("this node leaves, and no other may have all that it has of the states");
+            tracing::warn!(
+                "timed out replicating shared state before leaving; recent writes may be lost"
+            );
         }
     }
 
@@ -304,7 +306,7 @@ impl StateService {
                 Step::New(_) => {}
                 Step::Rejected(error) => {
                     if let Some(held_back) = core.log.admit_once(format!("state {from}")) {
-                        tracing::warn!(node = %from, %error, held_back, "an entry of another member was refused");
+                        tracing::warn!(node = %from, %error, held_back, "rejected a shared state entry from another member");
                     }
                 }
                 Step::Tell(pdu) => tell(&core, from, &pdu),
@@ -473,7 +475,7 @@ async fn store_on(
 fn tell(core: &Arc<Core>, node: &Address, pdu: &StatePdu) {
     let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, node) else { return };
     if let Err(error) = to.tell(pdu) {
-        tracing::debug!(%node, %error, "a member was not told of a state");
+        tracing::debug!(%node, %error, "failed to send a shared state message to a member");
     }
 }
 

@@ -79,7 +79,7 @@ impl Spread {
         let mut rng = fastrand::Rng::with_seed(seed);
         let member = |index: usize| SimMember {
             address: Address::new("mem", "Spread", "member", u16::try_from(index + 1).unwrap_or(0))
-                .unwrap_or_else(|error| panic!("{members} members are too many: {error}")),
+                .unwrap_or_else(|error| panic!("too many members ({members}): {error}")),
             replicator: Replicator::new(settings.clone()),
             is_partitioned: false,
             clock: Skew::Ahead(Duration::ZERO),

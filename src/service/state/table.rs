@@ -415,7 +415,7 @@ mod tests {
                 }
             }
             rounds += 1;
-            assert!(rounds <= 3, "they do not become alike");
+            assert!(rounds <= 3, "tables did not converge");
         }
         moved
     }
@@ -460,7 +460,10 @@ mod tests {
             [write(&mut other, 7, "a", value("b")), write(&mut other, 7, "b", value("c"))];
         assert!(overwrites.into_iter().all(|entry| transfer(entry, &mut other, &mut one)));
         let normal = write(&mut other, 7, "c", value("d"));
-        assert!(normal.version < u64::MAX / 2, "the far future does not become the present");
+        assert!(
+            normal.version < u64::MAX / 2,
+            "a far-future version must not advance the version clock"
+        );
         for _ in 0..4 {
             write(&mut other, 7, "b", value("c"));
         }
@@ -492,7 +495,11 @@ mod tests {
         let tombstone = write(&mut one, 1, "k", Content::TOMBSTONE);
         reconcile(&mut one, &mut other);
         one.expire_tombstones(at(DAY));
-        assert_eq!(one.get("s", "k"), Some(&tombstone), "a day is not over");
+        assert_eq!(
+            one.get("s", "k"),
+            Some(&tombstone),
+            "the tombstone must be kept for a full day"
+        );
         one.expire_tombstones(at(DAY + 1));
         assert!(
             one.by_hash.is_empty()
@@ -517,13 +524,16 @@ mod tests {
         write(&mut one, 0, "k", value("v"));
         let tombstone = write(&mut one, 3_650 * DAY, "k", Content::TOMBSTONE);
         let normal = write(&mut one, 5, "l", value("v"));
-        assert!(normal.version < tombstone.version / 2, "a clock that is right again counts");
+        assert!(normal.version < tombstone.version / 2, "versions must follow the corrected clock");
         reconcile(&mut one, &mut other);
         // This table recorded the tombstone while its clock was ahead.
         one.expire_tombstones(Moment { since_1970: Duration::from_millis(DAY), ..at(3_651 * DAY) });
         assert_eq!(one.get("s", "k"), None);
         let written = write(&mut new, DAY + 1, "k", value("w"));
-        assert!(transfer(Arc::clone(&written), &mut new, &mut one), "by one that never knew of it");
+        assert!(
+            transfer(Arc::clone(&written), &mut new, &mut one),
+            "a write from a member that never saw the tombstone must be accepted"
+        );
         reconcile(&mut one, &mut other);
         assert_eq!((one.get("s", "k"), other.get("s", "k")), (Some(&written), Some(&written)));
     }

@@ -157,8 +157,11 @@ mod tests {
                 assert!(incoming.add(&node(port), number, watcher(number % 2, port.into()), 10));
             }
         }
-        assert!(!incoming.add(&node(1), 99, watcher(0, 1), 10), "as many as may be");
-        assert!(incoming.add(&node(1), 9, watcher(0, 1), 10), "in place of the one before");
+        assert!(!incoming.add(&node(1), 99, watcher(0, 1), 10), "the limit is reached");
+        assert!(
+            incoming.add(&node(1), 9, watcher(0, 1), 10),
+            "a watch with the same number is replaced"
+        );
         assert_eq!(incoming.remove_registration(0).len(), 11);
         assert!(incoming.remove(&node(2), 1).is_some() && incoming.remove(&node(2), 1).is_none());
         incoming.remove_stale(&node(1), Some(1));

@@ -89,19 +89,22 @@ pub enum Cause {
 pub enum WatchError {
     /// The actor's node runs the first release, which does not support death watch, or has reached
     /// its limit of watches.
-    #[error("{node} does not tell who ends there")]
+    #[error(
+        "cannot watch actors on {node}: the node does not support death watch or has reached its \
+         watch limit"
+    )]
     Unwatchable {
         /// The address of the actor's node.
         node: Address,
     },
     /// This node has reached its limit of watches on the actor's node (`outbox.max_watches`).
-    #[error("{limit} actors there are watched, as many as may be (`outbox.max_watches`)")]
+    #[error("too many watches on actors of this peer (limit {limit}, set by `outbox.max_watches`)")]
     TooMany {
         /// The value of `outbox.max_watches`.
         limit: usize,
     },
     /// The watching actor does not accept [`Terminated`]. This is a programming error.
-    #[error("{path} does not accept `Terminated`, by which it would be told")]
+    #[error("{path} cannot watch actors because it does not accept `Terminated`")]
     NotAccepted {
         /// The path of the watching actor.
         path: ActorPath,
@@ -112,7 +115,7 @@ pub enum WatchError {
     /// The target is an entity that is reached [via](crate::service::entity::EntityRef::via) a
     /// host, and such entities cannot be watched. This is a programming error.
     #[cfg(feature = "entities")]
-    #[error("members alone watch entities, and not `via` a host")]
+    #[error("entities can only be watched from a cluster member, not `via` a host")]
     Via,
 }
 
@@ -121,7 +124,7 @@ debug_in_words!(WatchError);
 /// A death watch that has not started yet. The watch starts when awaited or passed to
 /// [`Context::watch`].
 #[derive(Debug, Clone)]
-#[must_use = "it begins when it is awaited"]
+#[must_use = "a watch does not start until it is awaited"]
 pub struct Watch {
     pub(super) target: Target,
     pub(super) unreachable_timeout: Option<Duration>,
@@ -173,7 +176,10 @@ impl IntoFuture for Watch {
     fn into_future(self) -> Self::IntoFuture {
         #[cfg_attr(
             not(feature = "entities"),
-            expect(clippy::infallible_destructuring_match, reason = "there are entities too")
+            expect(
+                clippy::infallible_destructuring_match,
+                reason = "the `entities` feature adds a second variant"
+            )
         )]
         let actor = match self.target {
             Target::Actor(actor) => actor,
@@ -251,14 +257,16 @@ impl Context {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Stopped => "it has stopped",
-            Self::NodeLeft => "its node was shut down",
-            Self::NodeDowned => "its node was declared dead",
-            Self::NodeRestarted => "its node has restarted",
-            Self::Unreachable => "its node was away for too long",
-            Self::Unknown => "there is no such actor",
-            Self::Unwatchable => "its node tells nobody who ends there",
-            Self::Panicked => "it has panicked",
+            Self::Stopped => "the actor stopped",
+            Self::NodeLeft => "the actor's node shut down",
+            Self::NodeDowned => "the actor's node was declared dead",
+            Self::NodeRestarted => "the actor's node restarted",
+            Self::Unreachable => "the actor's node was unreachable for too long",
+            Self::Unknown => "the actor does not exist",
+            Self::Unwatchable => {
+                "the actor's node does not support death watch or has reached its watch limit"
+            }
+            Self::Panicked => "the actor panicked",
         })
     }
 }

@@ -374,7 +374,7 @@ mod tests {
         assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
         let (mut steps, elsewhere) = (Vec::new(), "mem://Test@else:1".parse().unwrap());
         fixture.outgoing.handle_ended(&elsewhere, 1, Cause::Stopped, &mut steps);
-        assert!(steps.is_empty(), "another node says nothing about it");
+        assert!(steps.is_empty(), "a report from another node must be ignored");
         fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
         fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
         assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Stopped"]);
@@ -397,7 +397,11 @@ mod tests {
             assert_eq!(fixture.link_up(link, 7), ["watch None"]);
             fixture.link_down();
         }
-        assert_eq!(fixture.advance(1), ["Unreachable"], "a link that is no use does not count");
+        assert_eq!(
+            fixture.advance(1),
+            ["Unreachable"],
+            "a link that never confirms the watch must not reset the timeout"
+        );
 
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
@@ -418,7 +422,7 @@ mod tests {
         let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
         fixture.outgoing.mark_gone(&node, Cause::NodeLeft);
         fixture.outgoing.mark_gone(&node, Cause::NodeDowned);
-        assert_eq!(fixture.advance(0), ["NodeLeft"], "what was known first");
+        assert_eq!(fixture.advance(0), ["NodeLeft"], "the first recorded cause must win");
     }
 
     #[test]

@@ -445,7 +445,7 @@ impl WatchService {
         let Some(node) = to.path().address().cloned() else { return };
         if !self.tables.lock().incoming.begin_pending_reply(&node, core.settings.outbox.max_watches)
         {
-            return tracing::debug!(%node, "it asks for watches, and does not read the answers");
+            return tracing::debug!(%node, "dropped a watch reply because the peer is not reading its replies");
         }
         let watches = Arc::clone(self);
         core.tasks.spawn(async move {
@@ -505,7 +505,7 @@ fn tell<M: RemoteMessage + Sync>(core: &Arc<Core>, to: ActorPath, from: &str, me
 
 fn log_send_error(to: &RemoteRef, result: Result<(), TellError>) {
     if let Err(error) = result {
-        tracing::debug!(%to, %error, "not told of a watch");
+        tracing::debug!(%to, %error, "failed to send a death watch message");
     }
 }
 

@@ -45,7 +45,7 @@ impl Target {
         let (version, id) = (value("version").parse(), u128::from_str_radix(&value("id"), 16));
         Ok(version.ok().zip(id.ok()).ok_or_else(|| StoreError::Damaged {
             path: self.name.clone().into(),
-            why: "its table `tellwire.about` lacks `version` or `id`".to_owned(),
+            why: "the table `tellwire.about` has no valid `version` or `id`".to_owned(),
         }))
     }
 
@@ -78,21 +78,22 @@ impl Target {
         let text = |column: usize| settings.get::<_, &str>(column);
         let (version, isolation): (i32, _) = (settings.get(0), text(2));
         if version < MIN_SERVER_VERSION {
-            return Err(
-                self.error(format!("it is of version {}, and must be 13 or later", text(5)))
-            );
+            return Err(self.error(format!(
+                "PostgreSQL {} is not supported; version 13 or later is required",
+                text(5)
+            )));
         }
         if isolation != "read committed" {
             let reason = format!(
-                "`default_transaction_isolation` is `{isolation}`, and has to be `read committed`"
+                "`default_transaction_isolation` is `{isolation}`, but must be `read committed`"
             );
             return Err(self.error(reason));
         }
         let has_standbys = settings.get::<_, i64>(4) > 0;
         let no_fsync = (text(1) == "off")
-            .then_some("`fsync` is off: a power cut can lose or damage what was acknowledged");
+            .then_some("`fsync` is off: a power failure can lose or corrupt acknowledged writes");
         let no_standby = (text(3).is_empty() && has_standbys).then_some(
-            "`synchronous_standby_names` is empty: a failover can lose what was acknowledged",
+            "`synchronous_standby_names` is empty: a failover can lose acknowledged writes",
         );
         Ok(no_fsync.into_iter().chain(no_standby).collect())
     }

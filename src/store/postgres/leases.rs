@@ -121,7 +121,9 @@ impl Lease for Arc<PostgresBackend> {
                 None => {}
             }
         }
-        Err(LeaseError::new("others go on taking it and giving it back"))
+        Err(LeaseError::new(
+            "failed to acquire the lease because other nodes keep acquiring and releasing it",
+        ))
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {

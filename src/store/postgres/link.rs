@@ -57,13 +57,13 @@ impl Target {
         let user = self.user();
         let message = error.message();
         let reason = match *error.code() {
-            SqlState::INVALID_PASSWORD => format!("wrong password for the user `{user}`"),
+            SqlState::INVALID_PASSWORD => format!("wrong password for user `{user}`"),
             // The server's message mentions `pg_hba.conf` if that file is the cause.
             SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-                format!("the server rejects the user `{user}`: {message}")
+                format!("the server rejected user `{user}`: {message}")
             }
             SqlState::INSUFFICIENT_PRIVILEGE => format!(
-                "{message}: the user `{user}` needs `GRANT CONNECT ON DATABASE`, and the right to \
+                "{message}: user `{user}` needs `GRANT CONNECT ON DATABASE`, and permission to \
                  change any setting in `options`"
             ),
             _ => message.to_owned(),
@@ -100,13 +100,13 @@ fn advice(error: &DbError, user: &str) -> Option<String> {
         // Only the localized message identifies the missing privilege, so list all required
         // privileges.
         SqlState::INSUFFICIENT_PRIVILEGE => Some(format!(
-            "{message}: the user `{user}` needs `GRANT USAGE ON SCHEMA tellwire`, `GRANT SELECT, \
+            "{message}: user `{user}` needs `GRANT USAGE ON SCHEMA tellwire`, `GRANT SELECT, \
              INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire` and `GRANT EXECUTE ON ALL \
-             FUNCTIONS IN SCHEMA tellwire`; creating the schema needs `GRANT CREATE ON DATABASE`, \
-             and upgrading it needs its owner"
+             FUNCTIONS IN SCHEMA tellwire`; creating the schema requires `GRANT CREATE ON \
+             DATABASE`, and upgrading it requires connecting as its owner"
         )),
         SqlState::UNIQUE_VIOLATION if error.constraint() == Some("records_pkey") => {
-            Some(format!("{message}: `default_transaction_isolation` has to be `read committed`"))
+            Some(format!("{message}: `default_transaction_isolation` must be `read committed`"))
         }
         SqlState::READ_ONLY_SQL_TRANSACTION => Some(READ_ONLY.to_owned()),
         _ => None,
@@ -220,7 +220,7 @@ impl Failure {
             Self::Transient(reason) | Self::Refused(reason) | Self::Denied(reason) => {
                 reason.clone()
             }
-            Self::TimedOut(limit) => format!("no answer within {limit:?}"),
+            Self::TimedOut(limit) => format!("no response within {limit:?}"),
         }
     }
 }
@@ -281,7 +281,7 @@ impl Arg {
 }
 
 const READ_ONLY: &str =
-    "the database can only be read: it is a standby, or `default_transaction_read_only` is on";
+    "the database is read-only: it is a standby, or `default_transaction_read_only` is on";
 /// The timeout for sending a cancellation request to the server.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -146,7 +146,7 @@ impl Store {
             .name("tellwire-store".to_owned())
             .spawn(move || run(target, (queue, commits), weak_journals, open_sender));
         let writer = writer.map_err(|error| error_target.error(error.to_string()))?;
-        let thread_stopped = || Err(error_target.error("its thread has ended"));
+        let thread_stopped = || Err(error_target.error("the store thread terminated unexpectedly"));
         let (backend, warnings) =
             recv_from_thread(open_receiver).await.unwrap_or_else(thread_stopped)?;
         for warning in warnings {
@@ -230,7 +230,8 @@ impl PostgresBackend {
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
         let mut backoff = BACKOFF;
-        let mut failure = Failure::Transient("earlier queries have not been answered".to_owned());
+        let mut failure =
+            Failure::Transient("timed out waiting for earlier queries to complete".to_owned());
         while let Ok(permit) = timeout_at(deadline.into(), self.read_permits.acquire()).await {
             let rows = self.rows_within(max_timeout, sql, args).await;
             drop(permit);
@@ -263,14 +264,17 @@ impl PostgresBackend {
                 return rows;
             }
             let store = &self.target.name;
-            tracing::warn!(store, "records were not read within {limit:?}: they get more time");
+            tracing::warn!(
+                store,
+                "reading records timed out after {limit:?}; retrying with a longer timeout"
+            );
             limit = (4 * limit).min(max_timeout);
         }
     }
 
     /// Returns the error for a caller that has waited for [`OUTAGE_TIMEOUT`].
     fn timed_out(&self) -> StoreError {
-        let no_response = || self.target.error(format!("no answer within {OUTAGE_TIMEOUT:?}"));
+        let no_response = || self.target.error(format!("no response within {OUTAGE_TIMEOUT:?}"));
         self.health.error().unwrap_or_else(no_response)
     }
 

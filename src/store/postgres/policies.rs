@@ -82,7 +82,7 @@ mod tests {
             assert_eq!(policies.take_changed(), [(Arc::clone(name), Retention::UntilConfirmed)]);
         }
         let open = || vec![Arc::clone(&names[0])];
-        assert_eq!(policies.next_round(open()).len(), 100, "all were in use recently");
+        assert_eq!(policies.next_round(open()).len(), 100, "all journals were recently in use");
         let mut checked = HashSet::new();
         for _ in 0..names.len().div_ceil(CLOSED_PER_ROUND) {
             let round = policies.next_round(open());

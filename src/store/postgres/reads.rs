@@ -62,7 +62,10 @@ impl PostgresBackend {
                 let _permit = backend.read_permits.acquire().await;
                 backend.rows_once(QUERY_TIMEOUT, (sql, &args)).await.ok()
             });
-            rows.await.ok().flatten().ok_or_else(|| backend.target.error("it does not answer"))
+            rows.await
+                .ok()
+                .flatten()
+                .ok_or_else(|| backend.target.error("the server is not responding"))
         })
     }
 
@@ -87,7 +90,8 @@ impl PostgresBackend {
         let records: Vec<_> = rows.into_iter().map(stored).collect();
         // Retention removes only a prefix of a journal, so a gap means corruption.
         if let Some(pair) = records.windows(2).find(|pair| pair[0].number + 1 != pair[1].number) {
-            let reason = format!("the record behind {} of `{journal}` is missing", pair[0].number);
+            let reason =
+                format!("the record after {} in journal `{journal}` is missing", pair[0].number);
             return Err(StoreError::Damaged { path: self.target.name.clone().into(), why: reason });
         }
         let formats = records.chunk_by(|one, next| one.format == next.format);
@@ -129,7 +133,9 @@ impl Backend for Arc<PostgresBackend> {
     }
 
     fn back_up(&self, _: &Path, _: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        Err(self.target.error("it is for `pg_dump` or `pg_basebackup` to back it up"))
+        Err(self
+            .target
+            .error("backup is not supported for PostgreSQL; use `pg_dump` or `pg_basebackup`"))
     }
 }
 
@@ -157,7 +163,7 @@ impl LogStorage for Arc<PostgresBackend> {
         for row in self.query("SELECT id::int8, label FROM tellwire.formats", vec![])? {
             self.cache.insert_format(format_id(&row, 0), &row.get::<_, &str>(1).into());
         }
-        let missing = || self.target.error(format!("there is no format {number}"));
+        let missing = || self.target.error(format!("format {number} does not exist"));
         self.cache.format(number).ok_or_else(missing)
     }
 
@@ -323,7 +329,7 @@ impl SharedBackend for Arc<PostgresBackend> {
         let rows =
             self.query(FOLLOW, vec![Arg::text(escape(journal)), Arg::text(escape(follower))])?;
         let confirmed = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
-        let forgotten = || self.target.error("the follower was forgotten while it was starting");
+        let forgotten = || self.target.error("the follower was deleted while it was starting");
         confirmed.map(i64::unsigned_abs).ok_or_else(forgotten)
     }
 

@@ -212,7 +212,11 @@ impl Writer {
                 target.register_names(&link, (&journals, &formats)).await?;
                 outcomes = send().await?;
             }
-            let journal_missing = || Failure::Transient("a journal has gone".to_owned());
+            let journal_missing = || {
+                Failure::Transient(
+                    "a journal disappeared from the database during the write".to_owned(),
+                )
+            };
             Ok((link, outcomes.ok_or_else(journal_missing)?))
         };
         let (link, outcomes) = self.drive(batch, call).await?;
@@ -309,7 +313,7 @@ fn transfer_time(batch: &Batch) -> Duration {
 /// Adds a note to an error that the call may have reached the server and been committed.
 fn in_doubt(mut error: StoreError) -> StoreError {
     if let StoreError::Away { why: reason, .. } = &mut error {
-        reason.push_str("; it may be done all the same");
+        reason.push_str("; the write may still have been committed");
     }
     error
 }
@@ -331,5 +335,5 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the error for an operation on a closed store.
 pub(super) fn closed_error(backend: &PostgresBackend) -> StoreError {
-    backend.target.error("it is closed")
+    backend.target.error("the store is closed")
 }

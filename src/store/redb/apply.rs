@@ -312,7 +312,8 @@ fn wire_name((codec, manifest): (&str, &str)) -> String {
 fn warn_if_clock_behind(journal: &str, clock_lag: u64, was_ahead: bool) -> bool {
     if clock_lag > CLOCK_SKEW_TOLERANCE_MICROS && !was_ahead {
         let behind = Duration::from_micros(clock_lag);
-        tracing::warn!(%journal, ?behind, "the clock is behind the last record, whose time goes on");
+        tracing::warn!(%journal, ?behind, "system clock is behind the journal's last record; timestamps continue from that \
+             record");
     }
     clock_lag > CLOCK_SKEW_TOLERANCE_MICROS || was_ahead && clock_lag > 0
 }

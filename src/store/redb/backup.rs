@@ -26,7 +26,7 @@ impl RedbBackend {
         let unfinished = with_suffix(&file, ".unfinished");
         let copy = Self::unopened(Some(destination.to_owned()), Box::new(unfinished.clone()));
         if fs::symlink_metadata(&file).is_ok() {
-            return Err(copy.file_error("there is a file already"));
+            return Err(copy.file_error("the file already exists"));
         }
         create_empty(&unfinished).map_err(|error| copy.db_error(error))?;
         let written = copy.start().and_then(|copy| {
@@ -51,7 +51,7 @@ impl RedbBackend {
                     return Ok(());
                 }
             }
-            Err(copy.file_error("nobody waits for it any more"))
+            Err(copy.file_error("the backup was cancelled because the caller is no longer waiting"))
         };
         let current_file = || self.with_file(|_, guard| Ok(Arc::downgrade(guard)));
         for _ in 0..MAX_RETRIES {
@@ -83,7 +83,7 @@ impl RedbBackend {
     /// Closes the file, and verifies that all writes reached the disk.
     fn finish(&self) -> Result<(), StoreError> {
         let state = mem::replace(&mut *self.state.write(), State::Closed(None));
-        let State::Open(opened) = state else { return Err(self.file_error("its disk has failed")) };
+        let State::Open(opened) = state else { return Err(self.file_error("the disk has failed")) };
         let guard = Arc::clone(&opened.guard);
         drop(opened);
         guard.failure().map_or(Ok(()), |error| Err(self.io_error(error)))

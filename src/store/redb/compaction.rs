@@ -49,7 +49,7 @@ impl Writer {
             None => self.start_compaction(backend),
         };
         self.compaction.running = result.unwrap_or_else(|error| {
-            tracing::debug!(store = %backend, %error, "its file does not become smaller");
+            tracing::debug!(store = %backend, %error, "store compaction failed");
             backend.remove_sibling();
             if !matches!(error, StoreError::Full { .. }) {
                 // Never try again: the cause may be permanent, such as a bind-mounted file.

@@ -164,7 +164,7 @@ impl PartCursor {
         };
         let (number, previous) = (self.run.number(position), self.last_sent);
         let Some(skipped) = number.checked_sub(previous.number + 1) else {
-            return Err(corrupted(format!("record {position} is in two parts")));
+            return Err(corrupted(format!("record {position} belongs to two parts")));
         };
         self.last_sent = RecordId { number, time: header.origin_time };
         let time_delta = header.origin_time.wrapping_sub(previous.time);

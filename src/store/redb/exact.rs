@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(save_position(2, 2, false), Some(2));
         assert_eq!(save_position(2, 3, false), None);
         assert_eq!(save_position(2, 4, true), None);
-        assert_eq!(save_position(1, 5, true), Some(5), "the journal goes on in another term");
+        assert_eq!(save_position(1, 5, true), Some(5), "the journal continues in another term");
         assert_eq!(save_position(3, 6, false), None);
     }
 }

@@ -94,7 +94,9 @@ impl FileImage {
         match (catch_unwind(AssertUnwindSafe(|| self.open(on_repair))), verdict.get()) {
             (_, Some(is_intact)) => Ok(*is_intact),
             (Ok(Err(error)), None) => Err(error.into()),
-            (Ok(Ok(())), None) => Err(io::Error::other("it cannot be checked").into()),
+            (Ok(Ok(())), None) => {
+                Err(io::Error::other("the file's checksums cannot be verified").into())
+            }
             (Err(_), None) => Ok(false),
         }
     }
@@ -142,7 +144,8 @@ pub(super) fn is_falling_back(repair: &RepairSession) -> bool {
 }
 
 /// The error message for a checksum mismatch.
-pub(super) const CHECKSUM_MISMATCH: &str = "some of it is not what was written";
+pub(super) const CHECKSUM_MISMATCH: &str =
+    "checksum mismatch: the data differs from what was written";
 /// The header offset of the byte containing the following flags.
 const FLAGS_OFFSET: usize = 9;
 const PRIMARY_SLOT_FLAG: u8 = 1;

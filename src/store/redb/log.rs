@@ -75,7 +75,7 @@ impl LogStorage for RedbBackend {
             return Ok(Arc::clone(name));
         }
         let name: Arc<str> = self.with_database(|database| {
-            let missing = || corrupted(format!("there is no format {number}"));
+            let missing = || corrupted(format!("format {number} is missing"));
             Ok(read_format(&database.begin_read()?, number)?.ok_or_else(missing)?.into())
         })?;
         self.cache.write().formats.insert(number, Arc::clone(&name));

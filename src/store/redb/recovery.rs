@@ -74,7 +74,7 @@ impl RedbBackend {
         }
         let backend = backend.start()?;
         if is_new {
-            tracing::info!("a new store begins at {backend}");
+            tracing::info!("created a new store at {backend}");
         }
         Ok(backend)
     }
@@ -107,8 +107,10 @@ impl RedbBackend {
             (Ok(_), _) => Ok(true),
             (Err(error), _) if error.kind() != ErrorKind::NotFound => Err(self.io_error(&error)),
             (_, Ok(target)) => {
-                let reason =
-                    format!("it is a link to {}, where there is no file", target.display());
+                let reason = format!(
+                    "the path is a symbolic link to {}, which does not exist",
+                    target.display()
+                );
                 Err(self.file_error(&reason))
             }
             _ => Ok(false),
@@ -120,7 +122,7 @@ impl RedbBackend {
     fn create_file(&self, path: &Path) -> Result<(), StoreError> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         if parent.is_some_and(|parent| !parent.exists()) {
-            return Err(self.file_error("its folder does not exist"));
+            return Err(self.file_error("the parent directory does not exist"));
         }
         // The suffix is unlikely to collide with a user's file.
         let temporary = with_suffix(path, ".unfinished");
@@ -176,7 +178,7 @@ impl RedbBackend {
         let guard = Arc::new(guard);
         // A file written by another program can make redb panic.
         let loaded = catch_unwind(AssertUnwindSafe(|| self.open_database(&guard)));
-        let loaded = loaded.unwrap_or_else(|_| Err(self.damaged("it cannot be read")));
+        let loaded = loaded.unwrap_or_else(|_| Err(self.damaged("the file cannot be read")));
         loaded.map_err(|error| {
             self.update_unsynced(&guard);
             // Prefer the original I/O error to redb's interpretation of the failure.
@@ -194,7 +196,7 @@ impl RedbBackend {
         let file = GuardedFile(Arc::clone(guard));
         let length = file.len().map_err(|error| self.io_error(&error))?;
         if length == 0 && self.id != 0 {
-            return Err(self.file_error("it is empty"));
+            return Err(self.file_error("the file is empty"));
         }
         // Verify the header first, because redb rewrites the header with a valid checksum over any
         // corrupt contents.
@@ -244,7 +246,9 @@ impl RedbBackend {
             metadata.contains_all(&self.cache.read(), &database.begin_read()?)
         };
         if !opened.with_database(contains_all).map_err(|error| self.db_error(error))? {
-            return Err(self.file_error("a copy without the last writes lies in its place"));
+            return Err(
+                self.file_error("the file was replaced by a copy that lacks the latest writes")
+            );
         }
         if is_fully_checked || is_changed {
             let _first_write = opened.guard.begin_first_write();
@@ -260,8 +264,8 @@ impl RedbBackend {
         if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !is_header_intact) {
             tracing::warn!(
                 store = %self,
-                "the last write before a crash is not whole, and is left out: it was cut short \
-                 before it was acknowledged, unless the disk has damaged it since"
+                "discarded an incomplete last write after a crash; the write was never \
+                 acknowledged, unless the disk corrupted it later"
             );
         }
         // Update the cache last, so that no record becomes visible before the record is durable.
@@ -283,12 +287,12 @@ impl RedbBackend {
             opened.with_database(initialize).map_err(to_store_error)?;
         }
         match opened.with_database(read_version_and_id).map_err(to_store_error)? {
-            (None, _) => Err(self.damaged("it does not say its version")),
+            (None, _) => Err(self.damaged("the format version is missing")),
             (Some(version), _) if version > FORMAT_VERSION => {
                 Err(StoreError::Newer { path: self.path(), version })
             }
             (_, id) if self.id != 0 && id != self.id => {
-                Err(self.file_error("another store lies in its place"))
+                Err(self.file_error("the file was replaced by another store"))
             }
             (Some(FORMAT_VERSION), id) if id != 0 => {
                 let is_backup = opened.with_database(finish_restore).map_err(to_store_error)?;
@@ -375,14 +379,14 @@ impl RedbBackend {
         self.reopen().map_err(|error| (error, false))?;
         let state = self.state.read();
         let State::Open(opened) = &*state else {
-            return Err((self.file_error("its disk has failed"), true));
+            return Err((self.file_error("the disk has failed"), true));
         };
         let result = catch_unwind(AssertUnwindSafe(|| operation(opened)));
         let error = match (result, opened.guard.failure()) {
             (Ok(Ok(value)), _) => return Ok(value),
             (_, Some(failure)) => self.io_error(failure),
             (Ok(Err(error)), None) => self.db_error(error),
-            (Err(_), None) => self.damaged("some of it makes no sense"),
+            (Err(_), None) => self.damaged("the file contains invalid data"),
         };
         let is_damaged = matches!(error, StoreError::Damaged { .. });
         if is_damaged {

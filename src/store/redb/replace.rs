@@ -31,7 +31,7 @@ impl RedbBackend {
     /// Switches the store to the sibling file, which must have the same contents.
     pub(super) fn switch_to(&self, sibling: Self) -> Result<(), StoreError> {
         let State::Open(sibling) = sibling.state.into_inner() else {
-            return Err(self.file_error("its disk has failed"));
+            return Err(self.file_error("the disk has failed"));
         };
         let mut state = self.state.write();
         if let State::Open(previous) = &*state {
@@ -59,7 +59,7 @@ impl RedbBackend {
             let reason = match error {
                 StoreError::Full { .. } => {
                     format!(
-                        "{} bytes must be free on that disk, and an inode",
+                        "free at least {} bytes and one inode on that disk",
                         required_bytes + HEADROOM_BYTES
                     )
                 }
@@ -83,6 +83,6 @@ impl RedbBackend {
 }
 
 /// The error prefix explaining why the store must move into a copy of its file.
-const COPY_REQUIRED: &str = "its disk has failed to write, so it has to move into a new file";
+const COPY_REQUIRED: &str = "a disk write has failed, so the store must be copied to a new file";
 /// The additional disk space, in bytes, allowed for the first changes to a copy.
 const HEADROOM_BYTES: u64 = 1 << 20;

@@ -223,7 +223,7 @@ mod tests {
                 let records = backend.read(&journal, 0, (9, 99)).unwrap();
                 records.into_iter().map(|record| record.number).collect::<Vec<_>>()
             };
-            assert_eq!(numbers(), [1, 2, 3], "{policy:?}: it is not looked each time");
+            assert_eq!(numbers(), [1, 2, 3], "{policy:?}: retention must not run on every commit");
             assert!(
                 next_check.is_some_and(|check_at| check_at <= Instant::now() + RETENTION_INTERVAL),
                 "{policy:?}"
@@ -290,11 +290,15 @@ mod tests {
                 |number: u64| self.elapsed - self.appended[usize::try_from(number).unwrap() - 1];
             assert!(
                 first == 1 || age(first - 1) >= Self::RETENTION,
-                "{:?} old: gone",
+                "a record of age {:?} was deleted",
                 age(first - 1)
             );
             let is_last = first == self.appended.len() as u64;
-            assert!(is_last || age(first) <= 2 * Self::RETENTION, "{:?} old: there", age(first));
+            assert!(
+                is_last || age(first) <= 2 * Self::RETENTION,
+                "a record of age {:?} was retained",
+                age(first)
+            );
         }
     }
 

@@ -218,7 +218,7 @@ pub(super) fn check_contiguous(
 }
 
 pub(super) fn missing_record(previous: u64) -> DbError {
-    corrupted(format!("the record behind {previous} is missing"))
+    corrupted(format!("the record after {previous} is missing"))
 }
 
 /// Returns the number of a journal, or `None` if the journal has no records.

@@ -89,7 +89,7 @@ impl WriteTables<'_> {
             new_number = number + 1;
         }
         if new_number >= RecordHeader::MAX_FORMATS {
-            return Err(io::Error::other("it has too many formats").into());
+            return Err(io::Error::other("the store has too many record formats").into());
         }
         self.formats.insert(new_number, wire_name)?;
         if let Some(hashes) = hashes {

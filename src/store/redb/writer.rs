@@ -127,8 +127,7 @@ pub(in crate::store) fn run(
     let mut writer = Writer { store: backend.id, registry, commits, ..Writer::default() };
     let mut batch = Vec::new();
     let mut previous_len = 0;
-    let stall_reason =
-        "a write has taken more than 10 s: its disk does not answer, or is very slow";
+    let stall_reason = "a write has taken more than 10 s; the disk is unresponsive or very slow";
     StallWatchdog::watch(&backend.health, backend.file_error(stall_reason), |watchdog| {
         while !batch.is_empty()
             || receive(&mut writes, &mut batch, MAX_BATCH_WRITES, writer.next_deadline())

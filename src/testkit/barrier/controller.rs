@@ -248,7 +248,7 @@ impl ControllerState {
         self.state.send_modify(|state| result = Some(modify(state)));
         match result {
             Some(result) => result,
-            None => unreachable!("the change is made before `send_modify` returns"),
+            None => unreachable!("`send_modify` calls the closure before returning"),
         }
     }
 
@@ -277,7 +277,7 @@ impl ControllerState {
                 Reply::Ok { label, arrivals }
             }
             Some(RoundOutcome::Failed(arrivals)) => Reply::Timeout { label, arrivals },
-            None => Reply::Refused("the label is gone".to_owned()),
+            None => Reply::Refused("the label no longer exists".to_owned()),
         }
     }
 
@@ -328,7 +328,7 @@ enum SessionInput {
 
 async fn serve(stream: TcpStream, shared: Arc<ControllerState>, link: u64) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a link to the controller is slow");
+        tracing::debug!(%error, "failed to set TCP_NODELAY on a controller connection");
     }
     let (reader, mut writer) = stream.into_split();
     let mut lines = LineReader::new(reader, shared.settings.max_line);
@@ -336,7 +336,9 @@ async fn serve(stream: TcpStream, shared: Arc<ControllerState>, link: u64) {
     let line = joining.await.unwrap_or(Ok(None));
     let (number, name) = match parse(line) {
         Ok(Some(NumberedLine { number, body: Request::Join { name } })) => (number, name),
-        Ok(Some(_)) => return send_malformed(&mut writer, "join first").await,
+        Ok(Some(_)) => {
+            return send_malformed(&mut writer, "the first request must be `join`").await;
+        }
         Ok(None) => return,
         Err(reason) => return send_malformed(&mut writer, &reason).await,
     };
@@ -395,7 +397,7 @@ impl Session {
         let (is_leave, full) =
             (body == Request::Leave, self.waiting.len() >= self.shared.settings.max_waiting);
         let reply = match body {
-            Request::Join { .. } => Reply::Refused("this link has joined".to_owned()),
+            Request::Join { .. } => Reply::Refused("this connection has already joined".to_owned()),
             Request::Put { key, value } => {
                 match self.shared.update(|state| state.put(&key, value)) {
                     Ok(()) => Reply::Stored,
@@ -406,7 +408,9 @@ impl Session {
                 self.shared.update(|state| state.leave(&self.name));
                 Reply::Left
             }
-            _ if full => Reply::Refused("too many requests wait".to_owned()),
+            _ if full => {
+                Reply::Refused("too many pending requests (limit set by `max_waiting`)".to_owned())
+            }
             Request::Barrier { label, wait } => {
                 let (shared, name) = (Arc::clone(&self.shared), self.name.clone());
                 self.spawn_reply(
@@ -451,7 +455,7 @@ fn parse(line: Result<Option<String>, LineError>) -> Result<Option<NumberedLine<
         Ok(None) | Err(LineError::Io(_)) => Ok(None),
         Ok(Some(line)) => {
             let request = line.parse().map(Some);
-            request.map_err(|_| "a line breaks the grammar".to_owned())
+            request.map_err(|_| "the line does not match the protocol grammar".to_owned())
         }
         Err(error) => Err(error.to_string()),
     }
@@ -467,7 +471,7 @@ async fn write(writer: &mut OwnedWriteHalf, reply: NumberedLine<Reply>) {
     let line = reply.to_string();
     let written = tokio::time::timeout(WRITE_TIMEOUT, writer.write_all(line.as_bytes())).await;
     if !matches!(written, Ok(Ok(()))) {
-        tracing::debug!("a node did not take its answer");
+        tracing::debug!("failed to write a reply to a node");
     }
 }
 

@@ -13,7 +13,7 @@ pub enum BarrierError {
     #[error("the controller is down")]
     ControllerDown,
     /// The controller did not answer within the request's timeout.
-    #[error("the controller was silent for {0:?}")]
+    #[error("the controller did not reply within {0:?}")]
     ControllerSilent(Duration),
     /// The timeout of a waiting node or of the controller elapsed before all nodes had arrived. The
     /// barrier remains failed.
@@ -27,7 +27,8 @@ pub enum BarrierError {
     /// A name, label, key or value contains invalid characters or is too long. This is a usage
     /// error, and nothing was sent.
     #[error(
-        "{text:?} cannot be sent: names, labels and keys are 1 to 64 of `A-Z a-z 0-9 . _ / : -`, values one line"
+        "cannot send {text:?}: names, labels and keys must be 1 to 64 characters of `A-Z a-z 0-9 \
+         . _ / : -`, and values must be a single line"
     )]
     BadText {
         /// The invalid text.
@@ -35,7 +36,7 @@ pub enum BarrierError {
     },
     /// The controller refused the request because the name is unknown or taken, or because a limit
     /// was reached.
-    #[error("the controller refused: {reason}")]
+    #[error("the controller refused the request: {reason}")]
     Refused {
         /// The reason given by the controller.
         reason: String,
@@ -47,7 +48,7 @@ pub enum BarrierError {
         line: String,
     },
     /// The controller reported that this node sent a line that violates the protocol.
-    #[error("the controller does not understand: {reason}")]
+    #[error("the controller reported a protocol violation: {reason}")]
     NotUnderstood {
         /// The reason given by the controller.
         reason: String,
@@ -67,12 +68,12 @@ pub enum BarrierError {
     /// The list of nodes is empty, is longer than
     /// [`max_nodes`](super::ControllerSettings::max_nodes), or contains duplicate names. This is a
     /// usage error.
-    #[error("{nodes} nodes are none or too many, or two of them have the same name")]
+    #[error("invalid list of {nodes} nodes: expected 1 to `max_nodes` distinct names")]
     Nodes {
         /// The number of names given.
         nodes: usize,
     },
     /// The operating system reported a socket error.
-    #[error("the link to the controller failed")]
+    #[error("the connection to the controller failed")]
     Io(#[from] io::Error),
 }

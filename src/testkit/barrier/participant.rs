@@ -205,7 +205,10 @@ async fn read(
         if let Ok(NumberedLine { number: 0, body: Reply::Do(command) }) = reply {
             // Never wait for capacity: a node that ignores commands must still receive replies.
             if commands.try_send(command).is_err() {
-                tracing::debug!(command = command.word(), "nobody takes the command");
+                tracing::debug!(
+                    command = command.word(),
+                    "dropped a command because the node is not reading commands"
+                );
             }
             continue;
         }

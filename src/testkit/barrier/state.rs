@@ -86,8 +86,8 @@ impl BarrierState {
     /// Registers a node as joined over a connection, or returns the reason for refusal.
     pub(super) fn join(&mut self, name: &str, link: u64) -> Result<(), String> {
         match self.nodes.get_mut(name) {
-            None => Err(format!("no node {name} is expected")),
-            Some(Presence::Joined(_)) => Err(format!("node {name} has joined already")),
+            None => Err(format!("unexpected node {name}")),
+            Some(Presence::Joined(_)) => Err(format!("node {name} has already joined")),
             Some(presence) => {
                 *presence = Presence::Joined(link);
                 Ok(())
@@ -143,7 +143,7 @@ impl BarrierState {
     fn round(&mut self, label: &str) -> Result<u64, String> {
         if !self.barriers.contains_key(label) && self.barriers.len() >= self.max_labels {
             return Err(format!(
-                "there are {} labels, as many as may be (`max_labels`)",
+                "too many labels (limit {}, set by `max_labels`)",
                 self.max_labels
             ));
         }
@@ -177,7 +177,7 @@ impl BarrierState {
     pub(super) fn put(&mut self, key: &str, value: String) -> Result<(), String> {
         if !self.values.contains_key(key) && self.values.len() >= self.max_values {
             return Err(format!(
-                "there are {} values, as many as may be (`max_values`)",
+                "too many values (limit {}, set by `max_values`)",
                 self.max_values
             ));
         }
@@ -252,7 +252,7 @@ mod tests {
         let mut state = three_joined_nodes();
         for round in 0..3 {
             for name in ["a", "b", "b", "a", "b"] {
-                assert_eq!(state.arrive("x", name), Ok(round), "twice counts once");
+                assert_eq!(state.arrive("x", name), Ok(round), "a repeated arrival counts once");
             }
             assert_eq!(state.outcome("x", round), None);
             assert_eq!(state.arrive("x", "c"), Ok(round));
@@ -268,7 +268,11 @@ mod tests {
         state.arrive("x", "a").unwrap();
         state.arrive("x", "b").unwrap();
         state.disconnect("b", 9);
-        assert_eq!(state.absent(), set(&[]), "an older link of the node says nothing");
+        assert_eq!(
+            state.absent(),
+            set(&[]),
+            "closing an older connection of the node has no effect"
+        );
         state.disconnect("b", 2);
         state.arrive("x", "c").unwrap();
         assert_eq!(state.outcome("x", 0), None);
@@ -289,7 +293,7 @@ mod tests {
         assert!(!opened(&state, 1), "c is still expected");
         state.join("b", 5).unwrap();
         state.arrive("x", "c").unwrap();
-        assert!(!opened(&state, 1), "whoever joins again is expected again");
+        assert!(!opened(&state, 1), "a node that rejoins is expected again");
     }
 
     #[test]
@@ -307,7 +311,7 @@ mod tests {
             state.arrive("x", name).unwrap();
         }
         state.fail("x", 0);
-        assert!(opened(&state, 0), "a round that is over cannot fail");
+        assert!(opened(&state, 0), "a completed round cannot fail");
     }
 
     #[test]

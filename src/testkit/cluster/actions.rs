@@ -72,7 +72,7 @@ impl SimCluster {
         if self.membership(node).map(Membership::phase) != Some(Phase::Member) {
             return self.try_join(node, seeds);
         }
-        self.record_action(format_args!("member {node} is told of {seeds:?}"));
+        self.record_action(format_args!("member {node} receives the seeds {seeds:?}"));
         let (now, seeds) = (self.now, seeds.iter().map(|seed| address(*seed)).collect());
         self.handle_input(node, |membership| membership.handle_join_as_member(now, seeds))
             .unwrap_or(Ok(()))
@@ -97,7 +97,9 @@ impl SimCluster {
         }
         let result =
             self.handle_input(by, |membership| membership.handle_leave(now, &address(node)));
-        self.record_action(format_args!("node {by} is asked for node {node} to leave: {result:?}"));
+        self.record_action(format_args!(
+            "node {by} is asked to make node {node} leave: {result:?}"
+        ));
     }
 
     /// Asks the node `by` to down `node`. Has no effect if `by` does not know `node`.
@@ -108,7 +110,7 @@ impl SimCluster {
             self.manually_downed.extend(known.map(|member| member.node().clone()));
         }
         let result = self.handle_input(by, |membership| membership.handle_down(now, &target));
-        self.record_action(format_args!("node {by} is told that node {node} is dead: {result:?}"));
+        self.record_action(format_args!("node {by} is asked to down node {node}: {result:?}"));
     }
 
     /// Stops a node abruptly, without notifying other nodes.
@@ -138,7 +140,10 @@ impl SimCluster {
     pub fn resume(&mut self, node: u16) {
         let queue = self.processes.get_mut(&node).and_then(|process| process.paused_queue.take());
         let Some(queued) = queue else { return };
-        self.record_action(format_args!("node {node} goes on with {} PDUs waiting", queued.len()));
+        self.record_action(format_args!(
+            "node {node} resumes with {} queued messages",
+            queued.len()
+        ));
         let is_timer_first = self.rng.bool();
         if is_timer_first {
             self.fire_timer(node);
@@ -197,19 +202,19 @@ impl SimCluster {
 
     /// Cuts the link from `from` to `to`, leaving the opposite direction intact.
     pub fn cut_one_way(&mut self, from: u16, to: u16) {
-        self.record_action(format_args!("the way from {from} to {to} is cut"));
+        self.record_action(format_args!("the link from {from} to {to} is cut"));
         self.network.cut_one_way(from, to);
     }
 
     /// Restores a cut link between two nodes in both directions.
     pub fn mend(&mut self, left: u16, right: u16) {
-        self.record_action(format_args!("the link between {left} and {right} is mended"));
+        self.record_action(format_args!("the link between {left} and {right} is restored"));
         self.network.restore_link(left, right);
     }
 
     /// Heals all partitions, cut links and isolations.
     pub fn recover(&mut self) {
-        self.record_action(format_args!("the network recovers"));
+        self.record_action(format_args!("the network is healed"));
         self.network.heal();
     }
 

@@ -63,12 +63,18 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Broken { invariant, node, why: reason } => {
-                write!(f, "{invariant} does not hold after a step of node {node}: {reason}")
+                write!(
+                    f,
+                    "invariant \"{invariant}\" was violated after a step of node {node}: {reason}"
+                )
             }
             Self::Missed { what: condition, within, standing: state } => {
-                write!(f, "not within {within:?}: {condition}; instead:\n{state}")
+                write!(
+                    f,
+                    "condition not met within {within:?}: {condition}; actual state:\n{state}"
+                )
             }
-            Self::Spinning { node } => write!(f, "node {node} takes steps without end"),
+            Self::Spinning { node } => write!(f, "node {node} is in a busy loop"),
         }
     }
 }

@@ -168,7 +168,10 @@ mod tests {
         let arrivals: Vec<_> = sent.flat_map(|now| network.send(&mut rng, now, (1, 2))).collect();
         assert_eq!(arrivals.len(), 500);
         assert!(arrivals.is_sorted());
-        assert!(arrivals.windows(2).any(|pair| pair[0] == pair[1]), "nothing was ever held back");
+        assert!(
+            arrivals.windows(2).any(|pair| pair[0] == pair[1]),
+            "no PDU was delayed to preserve the order"
+        );
     }
 
     #[test]

@@ -103,7 +103,8 @@ impl SimCluster {
     #[must_use]
     pub fn standing(&self) -> String {
         let nodes = self.running().map(|node| agreement::describe(self, node) + "\n");
-        let disagreement = agreement::obstacle(self).unwrap_or_else(|| "all agree".to_owned());
+        let disagreement =
+            agreement::obstacle(self).unwrap_or_else(|| "all nodes agree".to_owned());
         nodes.collect::<String>() + &disagreement
     }
 
@@ -159,7 +160,7 @@ impl SimCluster {
             self.queue.push(self.now + PAUSED_RETRY_DELAY, SimEvent::Exited { node, uid });
             return;
         }
-        self.record(format_args!("node {node} has done its exit tasks"));
+        self.record(format_args!("node {node} has finished its exit tasks"));
         let now = self.now;
         self.handle_input(node, |membership| membership.handle_exit_done(now));
     }
@@ -332,7 +333,7 @@ impl SimCluster {
             PduContent::Pdu(pdu) => Some(*pdu),
             PduContent::Bytes(bytes) => pdu::decode(&bytes)
                 .inspect_err(|error| {
-                    self.record(format_args!("node {node} cannot read it: {error}"))
+                    self.record(format_args!("node {node} cannot decode the message: {error}"))
                 })
                 .ok(),
         }
@@ -359,9 +360,7 @@ impl SimCluster {
             && !self.is_paused(target)
             && self.carries(source, target);
         if is_delivered {
-            self.record(format_args!(
-                "node {target} is told that node {source} has quarantined it"
-            ));
+            self.record(format_args!("node {target} learns that node {source} has quarantined it"));
             let now = self.now;
             self.handle_input(target, |membership| membership.handle_quarantined_by(now, by));
         }
@@ -411,7 +410,7 @@ impl SimCluster {
             return self.retire(node);
         }
         let unique_address = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
-        self.record(format_args!("node {node} begins anew as {}", unique_address.uid()));
+        self.record(format_args!("node {node} rejoins as {}", unique_address.uid()));
         let Some(process) = self.processes.get_mut(&node) else { return };
         process.reset_for_rejoin(unique_address.clone());
         let now = self.now;
@@ -524,8 +523,10 @@ fn summarize(event: &ClusterEvent) -> String {
         ClusterEvent::Reachable(member) => describe(member, "reachable"),
         ClusterEvent::DataCentreUnreachable(name) => format!("data centre {name} unreachable"),
         ClusterEvent::DataCentreReachable(name) => format!("data centre {name} reachable"),
-        ClusterEvent::LeaderChanged(Some(leader)) => format!("{} leads", leader.address().port()),
-        ClusterEvent::LeaderChanged(None) => "nobody leads".to_owned(),
+        ClusterEvent::LeaderChanged(Some(leader)) => {
+            format!("{} is the leader", leader.address().port())
+        }
+        ClusterEvent::LeaderChanged(None) => "no leader".to_owned(),
         ClusterEvent::JoinRefused { joiner, by, why: reason } => {
             let [joiner, by] = [joiner, by].map(|node| node.address().port());
             format!("{by} refused {joiner}: {reason}")
@@ -533,9 +534,9 @@ fn summarize(event: &ClusterEvent) -> String {
         ClusterEvent::Island { cluster, member } => {
             format!("{} is in another cluster, {cluster}", member.address().port())
         }
-        ClusterEvent::Starved { silent_for } => format!("was held up for {silent_for:?}"),
+        ClusterEvent::Starved { silent_for } => format!("was paused for {silent_for:?}"),
         ClusterEvent::Stopped(cause) => format!("stopped: {cause}"),
-        ClusterEvent::Renewed { own, .. } => format!("begins anew as {}", own.uid()),
+        ClusterEvent::Renewed { own, .. } => format!("rejoins as {}", own.uid()),
         _ => event.to_string(),
     }
 }

@@ -75,7 +75,7 @@ fn parse_range(variable: &str, text: &str) -> Range<u64> {
 }
 
 fn parse_number(variable: &str, text: &str) -> u64 {
-    text.parse().unwrap_or_else(|_| panic!("{variable}: {text:?} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("invalid {variable} value {text:?}; expected a number"))
 }
 
 /// The default number of trace lines in a failure report.

@@ -125,7 +125,10 @@ pub(super) fn check_false_lengths<C: SerdeCodec>(meter: Meter) {
                 watchdog.decode(&Sample::new::<C, Vec<()>>(Vec::new()), &bytes);
                 watchdog.decode(&Sample::new::<C, HashMap<(), ()>>(Vec::new()), &bytes);
                 let count = <C as Codec<Vec<()>>>::decode(&bytes).map_or(0, |units| units.len());
-                assert!(count <= 1024 + 4 * bytes.len(), "{count} elements from {bytes:x?}");
+                assert!(
+                    count <= 1024 + 4 * bytes.len(),
+                    "decoded {count} elements from {bytes:x?}"
+                );
             });
         }
     }
@@ -134,7 +137,7 @@ pub(super) fn check_false_lengths<C: SerdeCodec>(meter: Meter) {
 fn check_depth_limit<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
     let name = type_name::<N>();
     let shallow = <C as Codec<N>>::decode(&encoded::<C, N>(&N::levels(SHALLOW_DEPTH)));
-    assert!(shallow.is_ok(), "{SHALLOW_DEPTH} levels of {name} were refused: {:?}", shallow.err());
+    assert!(shallow.is_ok(), "{SHALLOW_DEPTH} levels of {name} were rejected: {:?}", shallow.err());
     let Some(nesting) = NestingBytes::derive::<C, N>() else { return };
     for bytes in [nesting.deeply_nested(), nesting.unterminated()] {
         let decode = move || {
@@ -147,7 +150,7 @@ fn check_depth_limit<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
             thread::Builder::new().stack_size(STACK_BYTES).spawn(decode).map(|run| run.join());
         assert!(
             matches!(fault, Ok(Ok(Some(CodecFault::TooDeep { .. })))),
-            "a nest of {name} gave {fault:?}"
+            "expected `TooDeep` for deeply nested {name}, got {fault:?}"
         );
     }
 }
@@ -192,7 +195,7 @@ impl NestingBytes {
 fn encoded<C: Codec<M>, M>(message: &M) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(fault) = C::encode(message, &mut bytes) {
-        panic!("{} was not encoded: {fault}", type_name::<M>());
+        panic!("failed to encode {}: {fault}", type_name::<M>());
     }
     bytes
 }
@@ -260,7 +263,8 @@ fn run_with_watchdog(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static)
     let (progress, current) = channel();
     let watchdog = Watchdog { progress, meter };
     let worker = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || run(&watchdog));
-    let worker = worker.unwrap_or_else(|error| panic!("no thread for the run: {error}"));
+    let worker =
+        worker.unwrap_or_else(|error| panic!("failed to spawn the decoding thread: {error}"));
     let mut last = None;
     loop {
         match current.recv_timeout(HANG_TIMEOUT) {
@@ -332,7 +336,11 @@ fn peak_heap_bytes(meter: Meter, run: impl FnOnce()) -> usize {
 /// Asserts that the peak memory usage of decoding is within the limit for the input's length.
 fn assert_within_heap_limit(name: &str, bytes: &[u8], peak: usize) {
     let limit = 4 * bytes.len() + HEAP_BYTES;
-    assert!(peak <= limit, "{name} held {peak} bytes, not {limit}, for {:x?}", excerpt(bytes));
+    assert!(
+        peak <= limit,
+        "{name} held {peak} bytes, above the limit of {limit}, for {:x?}",
+        excerpt(bytes)
+    );
 }
 
 fn excerpt(bytes: &[u8]) -> &[u8] {

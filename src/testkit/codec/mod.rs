@@ -103,9 +103,14 @@ pub fn conforms_within<C: SerdeCodec + 'static>(gaps: &[Gap], meter: Meter) {
     let mut samples = plain_samples::<C>();
     let mut check_gap = |gap, sample: Result<Sample, String>| match (gaps.contains(&gap), sample) {
         (false, Ok(sample)) => samples.push(sample),
-        (false, Err(reason)) => panic!("{reason}; is it a gap, {gap:?}?"),
+        (false, Err(reason)) => {
+            panic!("{reason}; if the format has this limitation, declare `Gap::{gap:?}`")
+        }
         (true, Err(_)) => {}
-        (true, Ok(sample)) => panic!("{gap:?} is no gap: {} came back unchanged", sample.name),
+        (true, Ok(sample)) => panic!(
+            "`Gap::{gap:?}` is declared but does not apply: {} survived a round trip unchanged",
+            sample.name
+        ),
     };
     check_gap(Gap::NonFinite, round_trip::<C, _>(&Floats::non_finite()));
     check_gap(Gap::NestedOptions, round_trip::<C, _>(&NestedChoices::some()));
@@ -145,7 +150,11 @@ pub fn message_conforms_within<C: Codec<M>, M: PartialEq + Debug>(
     let samples: Vec<_> = messages.iter().map(checked_sample::<C, M>).collect();
     if gaps.contains(&Gap::Framing) {
         let is_gap = samples.iter().any(Sample::has_ambiguous_end);
-        assert!(is_gap, "{:?} is no gap: only whole messages were accepted", Gap::Framing);
+        assert!(
+            is_gap,
+            "`Gap::{:?}` is declared but does not apply: only complete messages were accepted",
+            Gap::Framing
+        );
     } else {
         samples.iter().for_each(assert_framed);
     }
@@ -180,11 +189,13 @@ fn plain_samples<C: SerdeCodec>() -> Vec<Sample> {
 fn round_trip<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Result<Sample, String> {
     let name = type_name::<M>();
     let mut out = b"before".to_vec();
-    C::encode(message, &mut out).map_err(|fault| format!("{name} was not encoded: {fault}"))?;
-    let bytes = out.strip_prefix(b"before").ok_or(format!("{name} overwrote what was there"))?;
+    C::encode(message, &mut out).map_err(|fault| format!("failed to encode {name}: {fault}"))?;
+    let bytes = out
+        .strip_prefix(b"before")
+        .ok_or(format!("encoding {name} overwrote the existing contents of the buffer"))?;
     match C::decode(bytes) {
-        Err(fault) => Err(format!("{name} was not decoded: {fault}")),
-        Ok(decoded) if decoded != *message => Err(format!("{name} came back different")),
+        Err(fault) => Err(format!("failed to decode {name}: {fault}")),
+        Ok(decoded) if decoded != *message => Err(format!("{name} changed in a round trip")),
         Ok(_) => Ok(Sample::new::<C, M>(bytes.to_vec())),
     }
 }
@@ -198,7 +209,7 @@ fn dropped_field<C: SerdeCodec>() -> Result<Sample, String> {
     let bytes = checked_sample::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }).bytes;
     match <C as Codec<Less>>::decode(&bytes) {
         Ok(less) if less.kept == 7 => Ok(Sample::new::<C, Less>(bytes)),
-        Ok(_) => panic!("a missing field changed the value of another"),
+        Ok(_) => panic!("skipping an unknown field changed the value of another field"),
         Err(fault) => Err(format!("an unknown field was not ignored: {fault}")),
     }
 }
@@ -228,7 +239,7 @@ fn assert_framed(sample: &Sample) {
     }
     assert!(
         sample.decode_with_suffix(&sample.bytes).is_err(),
-        "{} was accepted twice",
+        "{} was accepted when repeated twice",
         sample.name
     );
 }
@@ -236,7 +247,7 @@ fn assert_framed(sample: &Sample) {
 fn assert_rejects_invalid_utf8<C: SerdeCodec>() {
     let text = checked_sample::<C, String>(&"a".repeat(8)).bytes;
     let start = text.windows(8).position(|window| window == b"aaaaaaaa");
-    let start = start.unwrap_or_else(|| panic!("text is not written as UTF-8"));
+    let start = start.unwrap_or_else(|| panic!("text is not encoded as UTF-8"));
     for invalid in [&b"\xff"[..], b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"\xc3"] {
         let mut bytes = text.clone();
         bytes.splice(start..start + invalid.len(), invalid.iter().copied());

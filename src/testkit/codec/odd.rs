@@ -22,7 +22,7 @@ impl Serialize for Claim {
 
 impl<'de> Deserialize<'de> for Claim {
     fn deserialize<D: Deserializer<'de>>(_deserializer: D) -> Result<Self, D::Error> {
-        Err(D::Error::custom("a claim is only ever written"))
+        Err(D::Error::custom("`Claim` can only be serialized"))
     }
 }
 
@@ -62,13 +62,13 @@ impl<C> Serialize for Panics<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut parts = serializer.serialize_seq(Some(2))?;
         parts.serialize_element(&1_u8)?;
-        panic!("this type panics while it is encoded, as the test intends")
+        panic!("intentional panic while encoding")
     }
 }
 
 impl<'de, C> Deserialize<'de> for Panics<C> {
     fn deserialize<D: Deserializer<'de>>(_deserializer: D) -> Result<Self, D::Error> {
-        panic!("this type panics while it is decoded, as the test intends")
+        panic!("intentional panic while decoding")
     }
 }
 

@@ -18,7 +18,7 @@ use crate::testkit::TestClock;
 use crate::wire::FrameKind;
 
 /// A builder that configures the nodes, faults and invariants of a [`Network`].
-#[must_use = "the network starts with `start`"]
+#[must_use = "call `start` to start the network"]
 pub struct NetworkBuilder {
     nodes: usize,
     seed: u64,

@@ -8,7 +8,7 @@ use crate::node::StartError;
 #[non_exhaustive]
 pub enum NetworkError {
     /// The caller specified a node index that does not exist.
-    #[error("there is no node {node}: the network has {nodes}")]
+    #[error("node {node} does not exist; the network has {nodes} nodes")]
     NoSuchNode {
         /// The zero-based node index.
         node: usize,
@@ -22,7 +22,7 @@ pub enum NetworkError {
         address: Address,
     },
     /// The node has crashed and must be restarted first.
-    #[error("node {node} is crashed")]
+    #[error("node {node} has crashed")]
     Crashed {
         /// The node's index.
         node: usize,
@@ -46,7 +46,7 @@ pub enum NetworkError {
         nodes: usize,
     },
     /// The caller set a field of [`Conditions`](super::Conditions) to a value outside its range.
-    #[error("condition `{what}` is out of range; its documentation gives the range")]
+    #[error("condition `{what}` is out of range; see its documentation for the valid range")]
     OutOfRange {
         /// The name of the field.
         what: &'static str,

@@ -141,11 +141,11 @@ impl Fabric {
     /// Creates a link and puts its remote end into the accept queue of the dialed node.
     fn connect(self: &Arc<Self>, direction: Direction) -> Result<Link, &'static str> {
         if self.rules.read().is_closed {
-            return Err("the network is gone");
+            return Err("the network has been dropped");
         }
         let listening = self.listening.lock();
-        let queue = listening.get(&direction.to).ok_or("nobody listens there")?;
-        let permit = queue.links.try_reserve().map_err(|_| "it takes no more links")?;
+        let queue = listening.get(&direction.to).ok_or("no node is listening at this address")?;
+        let permit = queue.links.try_reserve().map_err(|_| "the node's accept queue is full")?;
         let (near, far) = self.link(direction);
         permit.send(far);
         Ok(near)
@@ -229,7 +229,7 @@ impl Transport for NodeTransport {
     async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
         TransportError::check_scheme(SCHEME, endpoint.scheme())?;
         if self.fabric.node_at(endpoint) != Some(self.node) {
-            let reason = "a node of this network listens at its own place";
+            let reason = "a node in a simulated network can only listen on its own address";
             let source = io::Error::new(io::ErrorKind::AddrNotAvailable, reason);
             return Err(TransportError::Bind { endpoint: endpoint.clone(), source });
         }

@@ -58,7 +58,7 @@ impl OutputLog {
         let buffer = self.buffer.lock();
         let mut text = String::new();
         if buffer.discarded > 0 {
-            text += &format!("[{} lines left off]\n", buffer.discarded);
+            text += &format!("[{} earlier lines omitted]\n", buffer.discarded);
         }
         for line in &buffer.lines {
             text += line;
@@ -119,7 +119,7 @@ mod tests {
         let log = Arc::new(OutputLog::new(10));
         log.open();
         Arc::clone(&log).read(&b"first\nsecond\nthird\nend"[..]).await;
-        assert_eq!(log.text(), "[2 lines left off]\nthird\nend\n");
+        assert_eq!(log.text(), "[2 earlier lines omitted]\nthird\nend\n");
         assert_eq!(*log.progress().borrow(), Progress { lines: 4, open_streams: 0 });
         assert_eq!(log.find(0, |_| true), Some(("third".to_owned(), 3)));
         assert_eq!(log.find(3, |line| line.starts_with('e')), Some(("end".to_owned(), 4)));

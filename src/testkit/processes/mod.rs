@@ -63,7 +63,7 @@ pub struct Process {
 
 /// A builder that configures the program, arguments and environment of a child process.
 #[derive(Debug)]
-#[must_use = "the process starts with `start`"]
+#[must_use = "call `start` to start the process"]
 pub struct ProcessBuilder {
     name: String,
     program: Result<PathBuf, ProcessError>,
@@ -79,13 +79,13 @@ pub struct ProcessBuilder {
 pub enum ProcessError {
     /// The example binary does not exist in the target directory. Build the example first, as
     /// `cargo test` does.
-    #[error("no example at {path}")]
+    #[error("example binary not found at {path}")]
     NotBuilt {
         /// The expected path of the binary.
         path: PathBuf,
     },
     /// The operating system failed to start the process.
-    #[error("process {name} did not start")]
+    #[error("failed to start process {name}")]
     Start {
         /// The name of the process.
         name: String,
@@ -93,7 +93,7 @@ pub enum ProcessError {
         source: io::Error,
     },
     /// The process exited or closed its output before printing the expected line.
-    #[error("process {name} {} too early; it said:\n{output}", describe_exit(*.status))]
+    #[error("process {name} {} too early; output:\n{output}", describe_exit(*.status))]
     EndedEarly {
         /// The name of the process.
         name: String,
@@ -104,7 +104,7 @@ pub enum ProcessError {
     },
     /// The process is still running, and did not print the expected line or exit before the
     /// timeout.
-    #[error("process {name} took longer than {limit:?}; it said:\n{output}")]
+    #[error("timed out after {limit:?} waiting for process {name}; output:\n{output}")]
     Late {
         /// The name of the process.
         name: String,
@@ -114,7 +114,7 @@ pub enum ProcessError {
         output: String,
     },
     /// The operating system failed to signal the process, write to its input or report its status.
-    #[error("process {name} cannot be handled")]
+    #[error("failed to control process {name}")]
     System {
         /// The name of the process.
         name: String,
@@ -281,7 +281,7 @@ impl Process {
 
     async fn signal(&self, signal: &str) -> Result<(), ProcessError> {
         // `id` is `None` once the process is reaped, so the signal never goes to another process.
-        let exited = || self.system_error(io::Error::other("it has ended"));
+        let exited = || self.system_error(io::Error::other("the process has exited"));
         let id = self.child.id().ok_or_else(exited)?.to_string();
         let status = Command::new("kill").args([signal, &id]).status().await;
         match status.map_err(|source| self.system_error(source))? {
@@ -307,10 +307,10 @@ impl Process {
 }
 
 impl Drop for Process {
-    #[expect(clippy::print_stderr, reason = "the test harness shows it with the failure")]
+    #[expect(clippy::print_stderr, reason = "the test harness shows this output with the failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("process {} said:\n{}", self.name, self.output());
+            eprintln!("output of process {}:\n{}", self.name, self.output());
         }
     }
 }
@@ -382,7 +382,7 @@ impl ProcessBuilder {
 /// Describes a process's exit. `None` means that the process closed its output but is still
 /// running.
 fn describe_exit(status: Option<ExitStatus>) -> String {
-    status.map_or("closed its output".to_owned(), |status| format!("ended ({status})"))
+    status.map_or("closed its output".to_owned(), |status| format!("exited ({status})"))
 }
 
 /// Joins the controller that [`ProcessBuilder::controller`] passed to this process. Returns `None`

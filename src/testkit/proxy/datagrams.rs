@@ -50,7 +50,7 @@ pub(super) async fn forward(
             };
             tokio::spawn(async move {
                 if let Err(error) = session.serve(target, datagrams, signals).await {
-                    tracing::debug!(%error, "a way through the proxy ends");
+                    tracing::debug!(%error, "proxy UDP session failed");
                 }
                 drop(permit);
             });

@@ -28,7 +28,7 @@ pub struct Detours {
 
 /// The error returned when a string cannot be parsed as `Detours`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not a detour: expected ADDRESS=ADDRESS")]
+#[error("invalid detour `{text}`; expected ADDRESS=ADDRESS")]
 pub struct DetourError {
     /// The invalid part of the string.
     pub text: String,

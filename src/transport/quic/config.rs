@@ -65,7 +65,7 @@ pub(super) fn bind(
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES),
     ] {
         if let Err(error) = result {
-            tracing::debug!(%error, "a buffer keeps its size");
+            tracing::debug!(%error, "failed to set UDP socket buffer size");
         }
     }
     socket.bind(&address.into())?;

@@ -82,4 +82,5 @@ async fn wait_for_response(
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout message. The message mentions the MTU because initial packets are padded to the
 /// minimum size that every path must support (RFC 9000, section 14.1).
-const NO_RESPONSE: &str = "nobody answers, or packets of 1200 bytes are lost on the way (MTU)";
+const NO_RESPONSE: &str =
+    "no response: nothing is listening, or the network drops packets of 1200 bytes (MTU)";

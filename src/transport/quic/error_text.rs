@@ -19,7 +19,10 @@ pub(super) fn explain(error: io::Error, identity: &Identity) -> io::Error {
         Some(ConnectionError::ConnectionClosed(close))
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
         {
-            io::Error::new(io::ErrorKind::ConnectionRefused, "nobody accepts links there")
+            io::Error::new(
+                io::ErrorKind::ConnectionRefused,
+                "the peer is not accepting connections",
+            )
         }
         Some(connection_error) => match tls_error(connection_error) {
             Some(tls) => error_text::explain(io::Error::other(tls), identity),

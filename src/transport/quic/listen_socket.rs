@@ -106,19 +106,21 @@ impl ListenSocket {
     fn admit(&self, attempt: Incoming, identity: &Identity) {
         let incoming = self.incoming.lock();
         let Some(permit) = incoming.as_ref().and_then(|queue| queue.try_reserve().ok()) else {
-            tracing::debug!(from = %attempt.remote_address(), most = BACKLOG, "a link has no room to wait");
+            tracing::debug!(from = %attempt.remote_address(), most = BACKLOG, "QUIC accept queue is full or closed; refusing connection");
             return attempt.refuse();
         };
         let config = match config::server(identity) {
             Ok(config) => config,
             Err(error) => {
-                tracing::error!(%error, "no links can be accepted");
+                tracing::error!(%error, "failed to build the QUIC server configuration; refusing connection");
                 return attempt.refuse();
             }
         };
         match attempt.accept_with(Arc::new(config)) {
             Ok(connecting) => permit.send(connecting),
-            Err(error) => tracing::debug!(%error, "a first packet of no use"),
+            Err(error) => {
+                tracing::debug!(%error, "failed to accept QUIC connection: invalid initial packet")
+            }
         }
     }
 

@@ -157,7 +157,7 @@ impl Open {
         let acknowledged = writer.stream.stopped();
         drop(writer);
         if tokio::time::timeout(LINGER, acknowledged).await.is_err() {
-            tracing::debug!(peer = %connection.remote_address(), "the last bytes may be lost");
+            tracing::debug!(peer = %connection.remote_address(), "timed out delivering the remaining data of a closed link; data may be lost");
         }
     }
 }
@@ -226,7 +226,7 @@ impl AsyncWrite for Writer {
         let Self { stream, shutdown } = &mut *self;
         let acknowledged = shutdown.get_or_insert_with(|| {
             if stream.finish().is_err() {
-                tracing::trace!("shut down again");
+                tracing::trace!("QUIC stream is already shut down");
             }
             Box::pin(stream.stopped())
         });

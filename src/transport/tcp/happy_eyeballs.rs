@@ -153,7 +153,7 @@ fn interleave_families(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
 }
 
 pub(crate) fn no_addresses() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "the name has no addresses")
+    io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no addresses")
 }
 
 /// The delay before the next address is dialed in parallel ("Connection Attempt Delay", RFC 8305,

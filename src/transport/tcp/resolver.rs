@@ -174,7 +174,7 @@ pub(super) mod tests {
         assert_eq!(start.elapsed(), Duration::from_secs(1));
         assert_eq!(lookups.load(Ordering::Relaxed), 1);
         resolver.resolve("web", 7).await.unwrap();
-        assert_eq!(lookups.load(Ordering::Relaxed), 2, "an answer is used once");
+        assert_eq!(lookups.load(Ordering::Relaxed), 2, "a result must not be cached");
     }
 
     #[tokio::test(start_paused = true)]

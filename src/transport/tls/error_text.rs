@@ -25,7 +25,7 @@ fn link_error(tls: &Error, identity: &Identity) -> LinkError {
     let kind = kind_of(tls);
     if let Some(problem) = own_certificate_problem(tls, identity) {
         let message =
-            format!("the peer refuses the handshake: the certificate of this node {problem}");
+            format!("the peer rejected the handshake: the certificate of this node {problem}");
         return LinkError::new(kind, message)
             .with_code(Code::NodeCertificate)
             .with_summary("the peer rejects the certificate of this node", None);
@@ -91,18 +91,18 @@ fn describe(error: &Error, identity: &Identity) -> String {
         Error::InvalidCertificate(error) => {
             format!("the certificate of the peer {}", describe_certificate_error(error))
         }
-        Error::NoCertificatesPresented => "the peer shows no certificate".to_owned(),
+        Error::NoCertificatesPresented => "the peer presented no certificate".to_owned(),
         Error::AlertReceived(alert) => describe_alert(*alert, identity),
         Error::InvalidMessage(_) => {
-            "the peer does not speak TLS, but plain text perhaps".to_owned()
+            "the peer does not speak TLS; it may be using plaintext".to_owned()
         }
         // Omit the message types, or each variation that a port scanner tries would count as a new
         // cause.
         Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
-            "the peer sends messages of TLS out of turn".to_owned()
+            "the peer sent TLS messages out of order".to_owned()
         }
         Error::PeerIncompatible(reason) => {
-            format!("the peer speaks another version of TLS, or has other ciphers: {reason:?}")
+            format!("the peer supports no compatible TLS version or cipher suite: {reason:?}")
         }
         other => other.to_string(),
     }
@@ -127,11 +127,12 @@ fn describe_certificate_error(error: &CertificateError) -> String {
             format!("has expired: it was valid until {}", format_date(*not_after))
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("is not valid yet: it will be from {}", format_date(*not_before))
+            format!("is not valid yet: it becomes valid at {}", format_date(*not_before))
         }
         CertificateError::UnknownIssuer => UNKNOWN_ISSUER.to_owned(),
         CertificateError::BadSignature => {
-            "is signed by another authority of the same name as one that this node knows".to_owned()
+            "is signed by a different CA with the same name as a CA that this node trusts"
+                .to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             WRONG_USAGE.to_owned()
@@ -150,7 +151,7 @@ fn describe_untyped(text: &str) -> String {
     let message =
         UNTYPED_ERRORS.iter().find(|(name, _)| text.contains(name)).map(|(_, message)| *message);
     let excerpt = || text.chars().take(MAX_EXCERPT_CHARS).collect::<String>();
-    message.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
+    message.map_or_else(|| format!("is invalid: {}", excerpt()), ToOwned::to_owned)
 }
 
 /// Returns whether the error concerns a certificate's version, critical extensions or signature
@@ -168,9 +169,9 @@ pub(super) fn is_format_error(error: &Error) -> bool {
 pub(super) struct Intermediate(pub(super) String);
 
 /// The prefix of a message about an intermediate CA certificate.
-pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate authority whose certificate";
+pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate CA whose certificate";
 /// The message for a certificate with an unknown issuer.
-pub(super) const UNKNOWN_ISSUER: &str = "is signed by no authority that this node knows";
+pub(super) const UNKNOWN_ISSUER: &str = "is not signed by a CA that this node trusts";
 
 /// Returns a known problem with this node's certificate that explains a peer's unspecific alert.
 fn own_certificate_problem(error: &Error, identity: &Identity) -> Option<String> {
@@ -197,32 +198,31 @@ fn describe_alert(alert: AlertDescription, identity: &Identity) -> String {
         AlertDescription::CertificateExpired => {
             let validity = identity.describe_validity();
             format!(
-                "the peer takes the certificate of this node for expired or not valid yet: it is \
+                "the peer considers the certificate of this node expired or not valid yet: it is \
                  {validity}"
             )
         }
         AlertDescription::UnknownCA => {
-            "the peer does not know the authority that has signed the certificate of this node"
-                .to_owned()
+            "the peer does not trust the CA that signed the certificate of this node".to_owned()
         }
         AlertDescription::DecryptError => {
-            "the peer knows another authority of the same name as the one that has signed the \
-             certificate of this node, or does not take the way in which that is signed"
+            "the peer trusts a different CA with the same name as the CA that signed the \
+             certificate of this node, or does not accept the signature algorithm"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => {
-            "the peer wants a certificate, and this node has none".to_owned()
+            "the peer requires a certificate, but this node has none".to_owned()
         }
         AlertDescription::ProtocolVersion => {
-            "the peer speaks only other versions of TLS, or plain text".to_owned()
+            "the peer supports only other TLS versions, or uses plaintext".to_owned()
         }
         // Omit the alert number, or each variation that a port scanner tries would count as a new
         // cause.
         other if other.as_str().is_none() => {
-            "the peer ends the handshake with an alert that TLS does not have".to_owned()
+            "the peer aborted the handshake with an unknown TLS alert".to_owned()
         }
         other => {
-            format!("the peer refuses the handshake or the certificate of this node: {other:?}")
+            format!("the peer rejected the handshake or the certificate of this node: {other:?}")
         }
     }
 }
@@ -232,62 +232,69 @@ fn describe_alert(alert: AlertDescription, identity: &Identity) -> String {
 const UNTYPED_ERRORS: &[(&str, &str)] = &[
     (
         "WeakKey",
-        "is signed by an authority whose RSA key has fewer than 2048 bits, or more than 8192",
+        "is signed by a CA whose RSA key is shorter than 2048 bits or longer than 8192 bits",
     ),
     (
         "AlgorithmForPublicKey",
-        "is signed by an authority with a kind of key that nodes do not take: they take RSA, P-256, P-384, \
-         P-521 and Ed25519; or by another authority of the same name as one that this node knows",
+        "is signed by a CA with an unsupported key type (nodes support RSA, P-256, P-384, P-521 \
+         and Ed25519), or by a different CA with the same name as a CA that this node trusts",
     ),
     (
         "UnprovenKey",
-        "has an RSA key of fewer than 2048 bits or more than 8192, or another key than the peer",
+        "has an RSA key shorter than 2048 bits or longer than 8192 bits, or does not match the \
+         peer's private key",
     ),
     (SHA1_WITH_RSA, SHA1),
     (SHA1_WITH_ECDSA, SHA1),
     (
         "UnsupportedSignatureAlgorithm",
-        "is signed in a way that nodes do not take: it has to be signed anew, with SHA-256, and \
-         for PSS with `rsa_pss_saltlen:digest`",
+        "is signed with an unsupported algorithm: reissue it with SHA-256, and for PSS with \
+         `rsa_pss_saltlen:digest`",
     ),
-    ("CaUsedAsEndEntity", "is one of an authority (CA:TRUE), which a node cannot have"),
-    ("EndEntityUsedAsCa", "is signed with a certificate that is none of an authority (CA:TRUE)"),
-    ("PathLenConstraint", "is signed by an authority that another one has not allowed (pathlen)"),
-    ("Maximum", "has more authorities above it than nodes look at"),
+    ("CaUsedAsEndEntity", "is a CA certificate (CA:TRUE), which a node cannot use as its own"),
+    (
+        "EndEntityUsedAsCa",
+        "is signed by a certificate that is not a CA certificate (CA:TRUE is missing)",
+    ),
+    (
+        "PathLenConstraint",
+        "is signed by a CA that violates the path length constraint (pathlen) of a higher CA",
+    ),
+    ("Maximum", "has more CAs in its chain than nodes verify"),
     (
         "MalformedDnsIdentifier",
-        "has a DNS name that is none, such as an IP address, which the name constraints of its \
-         authority do not allow",
+        "has an invalid DNS name, such as an IP address, which the name constraints of its CA do \
+         not allow",
     ),
     (
         "NameConstraint",
-        "has a name for which its authority may not sign (name constraints), or a URI and an \
-         authority with any constraint on URIs, which nodes cannot check",
+        "has a name that the name constraints of its CA do not allow, or has a URI while its CA \
+         has URI constraints, which nodes cannot check",
     ),
-    ("UnsupportedCertVersion", "is none of version 3: it has to be signed with extensions"),
-    ("CriticalExtension", "has an extension that is critical, and that nodes do not know"),
-    ("EmptyEkuExtension", "is for no use at all: its extended key usage is empty"),
+    ("UnsupportedCertVersion", "is not an X.509 version 3 certificate: reissue it with extensions"),
+    ("CriticalExtension", "has an unsupported critical extension"),
+    ("EmptyEkuExtension", "permits no usage: its extended key usage is empty"),
     ("Revoked", "has been revoked"),
-    ("Expired", "ends before it begins"),
+    ("Expired", "has a validity period that ends before it begins"),
     ("BadEncoding", MALFORMED),
     ("Malformed", MALFORMED),
     ("ExtensionValueInvalid", MALFORMED),
     ("SignatureAlgorithmMismatch", MALFORMED),
 ];
-const SHA1: &str =
-    "is signed with SHA-1, which can be forged: it has to be signed anew, with SHA-256";
+const SHA1: &str = "is signed with SHA-1, which is insecure: reissue it with SHA-256";
 /// The trailing bytes of OID 1.2.840.113549.1.1.5, as formatted by `Debug`.
 const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
 /// The trailing bytes of OID 1.2.840.10045.4.1, as formatted by `Debug`.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
-const WRONG_USAGE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
-     usage; that of a client, clientAuth alone (the limits of intermediate authorities count too)";
-const MALFORMED: &str = "cannot be read";
+const WRONG_USAGE: &str = "has the wrong extended key usage: a node needs serverAuth and clientAuth, and a client needs \
+     only clientAuth (restrictions on intermediate CAs also apply)";
+const MALFORMED: &str = "cannot be parsed";
 /// The maximum number of characters quoted from an unrecognized error.
 const MAX_EXCERPT_CHARS: usize = 100;
 const INTERRUPTED: &str =
-    "the peer ended the link in the middle of the TLS handshake; it may speak plain text";
-const PEER_TIMED_OUT: &str = "the peer has waited for the TLS handshake in vain; one of the two has stood still, or large packets may be lost on the way (MTU)";
+    "the peer closed the link during the TLS handshake; it may be using plaintext";
+const PEER_TIMED_OUT: &str = "the peer timed out waiting for the TLS handshake; one of the two processes was paused, or \
+     the network may be dropping large packets (MTU)";
 /// The time within which a peer closes a connection whose handshake the peer does not understand.
 const IMMEDIATE_CLOSE_THRESHOLD: Duration = Duration::from_secs(1);
 
@@ -298,8 +305,8 @@ mod tests {
     #[test]
     fn early_close_suggests_plaintext_and_late_close_suggests_mtu() {
         let message = |elapsed| closed_by_server(elapsed).to_string();
-        assert!(message(Duration::from_millis(50)).ends_with("it may speak plain text"));
-        assert!(message(Duration::from_secs(5)).ends_with("lost on the way (MTU)"));
+        assert!(message(Duration::from_millis(50)).ends_with("it may be using plaintext"));
+        assert!(message(Duration::from_secs(5)).ends_with("dropping large packets (MTU)"));
     }
 
     #[test]

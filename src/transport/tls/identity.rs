@@ -90,7 +90,7 @@ impl Identity {
             |name: &str, bytes: &[u8]| Contents { name: name.to_owned(), bytes: bytes.to_vec() };
         let certificate = contents("the certificate", certificate.as_ref());
         let key_pair = Some([certificate, contents("the key", key.as_ref())]);
-        let authorities = contents("the authorities", authorities.as_ref());
+        let authorities = contents("the CA bundle", authorities.as_ref());
         Ok(Self::new(None, Keys::new(&Sources { key_pair, authorities })?, RandomState::new(), 0))
     }
 
@@ -248,8 +248,8 @@ impl Identity {
         let State { reload_error, skipped_renewal, .. } = self.0.state.lock().clone();
         let weak = keys.weak_authorities().iter().map(|authority| {
             format!(
-                "this node takes no certificate of the authority {}: its RSA key has fewer than 2048 \
-                 bits, or more than 8192",
+                "this node rejects all certificates from the CA {}: its RSA key is shorter than \
+                 2048 bits or longer than 8192 bits",
                 authority.subject_name()
             )
         });
@@ -263,7 +263,7 @@ impl Identity {
         let client_only =
             as_server.as_ref().filter(|_| as_client.is_none() && keys.is_own_client_only());
         let client_only =
-            client_only.map(|reason| format!("{reason}, so this node may not become a member"));
+            client_only.map(|reason| format!("{reason}, so this node cannot become a member"));
         let as_server = client_only.or(as_server).filter(|_| !address.is_nowhere());
         let problem = as_client.or(as_server);
         let is_invalid = info.rank(SystemTime::now()) == INVALID_RANK;
@@ -317,7 +317,8 @@ impl Shared {
         (!names.cover(node)).then(|| {
             let host = node.host();
             format!(
-                "names {names}, and not {host}, so peers refuse it unless they allow one of its names"
+                "is valid for {names} but not for {host}, so peers reject it unless they \
+                 explicitly allow one of its names"
             )
         })
     }
@@ -331,11 +332,11 @@ impl Shared {
         state.reload_error = outcome.as_ref().err().map(|error| {
             let summary = match error {
                 IdentityError::Unreadable { .. } => {
-                    "nobody can tell whether the certificate has changed"
+                    "cannot check whether the certificate has changed"
                 }
-                _ => "the changed certificate is of no use",
+                _ => "the changed certificate is unusable",
             };
-            format!("{summary}, and the former one stays, as do the former authorities: {error}")
+            format!("{summary}, so the previous certificate and CAs stay in use: {error}")
         });
         outcome
     }
@@ -373,7 +374,7 @@ impl Shared {
         let is_different =
             next.as_ref().is_some_and(|keys| keys.leaf_info() != state.keys.leaf_info());
         state.skipped_renewal = reason.as_ref().filter(|_| is_different).map(|reason| {
-            format!("another certificate for the key of this node is passed over: it {reason}")
+            format!("another certificate for the key of this node is not used: it {reason}")
         });
         if let Some(keys) = next.filter(|_| reason.is_none()) {
             state.keys = Arc::new(keys);
@@ -400,16 +401,13 @@ impl Shared {
         }
         if state.keys.trusts_issuer_of(&state.keys) && !state.keys.trusts_issuer_of(&keys) {
             tracing::warn!(
-                "the changed certificate is of an authority that this node did not know until now: \
-                 peers refuse it on new links unless they have that one"
+                "the reloaded certificate is signed by a CA that this node did not trust before; \
+                 peers that do not trust this CA will reject new links"
             );
         }
         (state.keys, state.pending_keys, state.skipped_renewal) = (keys, None, None);
         let dates = state.keys.leaf_info().map(CertificateInfo::describe_validity);
-        tracing::info!(
-            dates,
-            "the files have changed: new links use their certificate and authorities"
-        );
+        tracing::info!(dates, "reloaded TLS files; new links use the new certificate and CAs");
         Ok(())
     }
 }
@@ -471,7 +469,7 @@ mod tests {
             matches!(&warnings("client-7.invalid")[..], [warning] if warning.contains("expires soon"))
         );
         // Cluster members must trust each other's CA.
-        let has_both = |warnings: &[String]| matches!(warnings, [one, other] if one.contains("no authority") && other.contains("expires soon"));
+        let has_both = |warnings: &[String]| matches!(warnings, [one, other] if one.contains("not signed by a CA") && other.contains("expires soon"));
         assert!(has_both(&warnings("127.0.0.1")), "{:?}", warnings("127.0.0.1"));
         write(SystemTime::now() - day);
         assert!(identity.reload().unwrap_err().to_string().contains("has expired"));
@@ -504,6 +502,6 @@ mod tests {
         identity.reload().unwrap();
         assert_eq!(node.revalidate(), None);
         let unknown = client.revalidate().unwrap();
-        assert!(unknown.contains("no authority that this node knows"), "{unknown}");
+        assert!(unknown.contains("not signed by a CA that this node trusts"), "{unknown}");
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct Keys {
 }
 
 /// The description of leaf certificates found in the CA file, where they do not belong.
-const LEAVES: &str = "certificates of nodes or clients";
+const LEAVES: &str = "node or client certificates";
 
 /// The reasons why peers would reject a certificate, by role.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Keys {
             trusted.certificates.iter().cloned().partition(is_leaf);
         for authority in &signers {
             let added = roots.add(authority.clone());
-            added.map_err(|_| sources.authorities.malformed(&"a certificate cannot be read"))?;
+            added.map_err(|_| sources.authorities.malformed(&"a certificate cannot be parsed"))?;
         }
         if roots.is_empty() && !leaves.is_empty() {
             let (file, found) = (sources.authorities.name.clone(), LEAVES.to_owned());
@@ -91,7 +91,11 @@ impl Keys {
         if let Some(leaf) = leaves.iter().find(|der| !is_own(der)) {
             let file = &sources.authorities.name;
             let subject = certificates::parse(leaf).map(|info| info.subject_name());
-            tracing::warn!(file, subject, "{LEAVES} are no authorities, and are left out");
+            tracing::warn!(
+                file,
+                subject,
+                "ignoring {LEAVES} in the CA file, because they are not CA certificates"
+            );
         }
         Ok(Self { chain, authorities, provider, is_client_only: OnceLock::new() })
     }
@@ -126,7 +130,9 @@ impl Keys {
                 let reason = self
                     .verify_chain(&remaining, self.valid_time())
                     .new_since(&self.rejections_ignoring_dates())?;
-                Some(format!("{warning}; with its renewed copy alone, that of this node {reason}"))
+                Some(format!(
+                    "{warning}; with only its renewed copy, the certificate of this node {reason}"
+                ))
             })
     }
 
@@ -359,7 +365,7 @@ fn load_own_chain(
     Arc::new(pool).select_chain().ok_or_else(|| {
         let mut errors = certificates.iter().map(|der| check_key_match(der, &signing).err());
         if errors.clone().any(|error| error.is_none()) {
-            return certificate.malformed(&"it cannot be read as a certificate");
+            return certificate.malformed(&"the certificate cannot be parsed");
         }
         let file = certificate.name.clone();
         match errors.find_map(|error| error_text::certificate_problem(&error?)) {

@@ -107,7 +107,8 @@ impl Transport for Tls {
         let tcp = self.tcp.bind_to(endpoint).await?;
         if self.client_auth == ClientAuth::Disabled {
             let endpoint = &tcp.endpoint;
-            tracing::info!(%endpoint, "anonymous clients are let in: whoever reaches it may claim to be a member");
+            tracing::info!(%endpoint, "anonymous TLS clients are allowed; anyone who can reach this endpoint can claim \
+                 to be a member");
         }
         Ok(Box::new(Acceptor { tcp, tls: self.clone() }))
     }

@@ -26,7 +26,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// A file lacks a required item.
-    #[error("{file} holds no {wanted}; it holds {found}")]
+    #[error("{file} contains no {wanted}; it contains {found}")]
     Missing {
         /// The name of the file.
         file: String,
@@ -37,7 +37,8 @@ pub enum IdentityError {
     },
     /// The private key is protected by a passphrase.
     #[error(
-        "the key in {file} is encrypted; `openssl pkey -in KEY -out PLAIN` writes it without a passphrase"
+        "the key in {file} is encrypted; remove the passphrase with `openssl pkey -in KEY -out \
+         PLAIN`"
     )]
     Encrypted {
         /// The name of the key file.
@@ -45,8 +46,8 @@ pub enum IdentityError {
     },
     /// The private key is damaged, or has a type or size that peers do not accept.
     #[error(
-        "the key in {file} is damaged, or none that peers take: they take RSA with 2048 to 8192 bits, P-256, \
-         P-384, P-521 and Ed25519"
+        "the key in {file} is malformed or unsupported; peers accept RSA with 2048 to 8192 bits, \
+         P-256, P-384, P-521 and Ed25519"
     )]
     UselessKey {
         /// The name of the key file.
@@ -61,7 +62,7 @@ pub enum IdentityError {
         why: String,
     },
     /// A PEM block or certificate cannot be parsed.
-    #[error("{file} is damaged: {why}")]
+    #[error("{file} is malformed: {why}")]
     Damaged {
         /// The name of the file.
         file: String,
@@ -76,7 +77,7 @@ pub enum IdentityError {
         why: String,
     },
     /// No certificate matches the private key.
-    #[error("the key in {key} belongs to no certificate in {certificate}")]
+    #[error("the key in {key} does not match any certificate in {certificate}")]
     Unfitting {
         /// The name of the certificate file.
         certificate: String,
@@ -124,7 +125,7 @@ impl IdentityError {
 }
 
 /// The `wanted` description when no CA certificate is found.
-pub(super) const AUTHORITY: &str = "certificate of an authority";
+pub(super) const AUTHORITY: &str = "CA certificate";
 /// The `wanted` description when no private key is found.
 pub(super) const PRIVATE_KEY: &str = "private key";
 
@@ -184,7 +185,8 @@ impl Blocks {
         if labelled > blocks.certificates.len() || bytes.windows(6).any(begins_certificate) {
             tracing::warn!(
                 file = contents.name,
-                "a certificate without `BEGIN CERTIFICATE` is left out; `openssl x509` writes it so"
+                "ignoring a certificate that is not labelled `BEGIN CERTIFICATE`; convert it with \
+                 `openssl x509`"
             );
         }
         Ok(blocks)
@@ -196,7 +198,7 @@ impl Blocks {
             blocks.certificates.push(bytes.to_vec().into());
             blocks.found.push("a certificate".to_owned());
         } else if bytes.get(4..7) == Some(PKCS_12) {
-            let hint = "a PKCS#12 archive, which `openssl pkcs12 -nodes` turns into text";
+            let hint = "a PKCS#12 archive; convert it to PEM with `openssl pkcs12 -nodes`";
             blocks.found.push(hint.to_owned());
         } else if let Ok(key) = PrivateKeyDer::try_from(bytes.to_vec()) {
             blocks.keys.push(key);
@@ -208,7 +210,7 @@ impl Blocks {
     /// Returns the error for a file that lacks the item `wanted`.
     pub(super) fn missing(&self, contents: &Contents, wanted: &'static str) -> IdentityError {
         let found = match self.found.as_slice() {
-            [] => "nothing of the kind".to_owned(),
+            [] => "no PEM or DER data".to_owned(),
             found => found.join(", "),
         };
         IdentityError::Missing { file: contents.name.clone(), wanted, found }
@@ -227,14 +229,14 @@ fn describe(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { end_marker } => {
             let label = label(String::from_utf8_lossy(end_marker).trim_start_matches(END));
-            format!("it ends in the middle, before the line `-----END {label}-----`")
+            format!("the file is truncated before the line `-----END {label}-----`")
         }
         pem::Error::IllegalSectionStart { .. } => {
             "a line that begins with `-----BEGIN` does not end with `-----`".to_owned()
         }
         pem::Error::Base64Decode(_) => {
-            "the text between `-----BEGIN` and `-----END` is no Base64: something was added, or is \
-             missing"
+            "the text between `-----BEGIN` and `-----END` is not valid Base64: characters were \
+             added or are missing"
                 .to_owned()
         }
         other => other.to_string(),
@@ -324,7 +326,7 @@ mod tests {
             let line = key.replace('\n', separator);
             assert_eq!(read(&line), Ok(1));
             assert_eq!(read(&line.repeat(2)), Ok(2));
-            assert!(read(&format!("# {line}")).is_err(), "it is a comment");
+            assert!(read(&format!("# {line}")).is_err(), "a commented-out key must be ignored");
             let truncated = &line[..line.len() / 2];
             for damaged in
                 [truncated, &line.replacen("KEY-----", "KEY", 1), &line.replace("Y-----", "Y--")]

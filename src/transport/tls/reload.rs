@@ -33,7 +33,8 @@ impl BackgroundRead {
         }
         let (receiver, since) = self.0.as_ref()?;
         let Ok(outcome) = receiver.recv_timeout(wait) else {
-            let error = io::Error::new(io::ErrorKind::TimedOut, "one of them does not answer");
+            let error =
+                io::Error::new(io::ErrorKind::TimedOut, "timed out reading one of the files");
             return (since.elapsed() >= READ_TIMEOUT).then(|| Err(unreadable(files, error)));
         };
         self.0 = None;

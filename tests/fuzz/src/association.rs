@@ -72,7 +72,7 @@ impl Harness {
         }
         assert!(
             bytes_read <= 1024 + 8 * frames.len(),
-            "{bytes_read} bytes in answer to {}",
+            "{bytes_read} bytes in response to {}",
             frames.len()
         );
         // Wait until the node gives up on the peer, so that the node can evict the peer at the peer
@@ -171,7 +171,7 @@ pub(super) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
 /// Encodes a value in the bincode configuration used for messages and PDUs.
 pub(super) fn encode_bincode<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
-    Bincode::encode(value, &mut out).expect("a plain value");
+    Bincode::encode(value, &mut out).expect("the value is encodable");
     out
 }
 

@@ -49,7 +49,7 @@ fn check_decode<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
     let encoded = encode_message(&message);
     match entry.decode::<M>(&encoded) {
         Ok(decoded) => {
-            assert_eq!(encode_message(&decoded), encoded, "a message that came back different")
+            assert_eq!(encode_message(&decoded), encoded, "the message changed in a round trip")
         }
         // The canonical encoding can be shorter than the input, and therefore too short to allow
         // the message's number of zero-sized elements.
@@ -63,7 +63,7 @@ fn check_decode<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
 
 fn encode_message<M: RemoteMessage>(message: &M) -> Vec<u8> {
     let mut out = Vec::new();
-    codec::encode(message, &mut out).expect("what was read can be written");
+    codec::encode(message, &mut out).expect("a decoded message can be encoded");
     out
 }
 

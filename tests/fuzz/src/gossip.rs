@@ -23,8 +23,8 @@ pub fn gossip(bytes: &[u8]) -> Verdict {
         }
     };
     let mut encoded = Vec::with_capacity(bytes.len());
-    pdu::encode(&pdu, &mut encoded).expect("what was read can be written");
-    assert_eq!(pdu::decode(&encoded).as_ref(), Ok(&pdu), "spelt as {encoded:x?}");
+    pdu::encode(&pdu, &mut encoded).expect("a decoded PDU can be encoded");
+    assert_eq!(pdu::decode(&encoded).as_ref(), Ok(&pdu), "encoded as {encoded:x?}");
     let form = match pdu {
         MembershipPdu::Welcome { gossip, .. } => gossip,
         MembershipPdu::Gossip(envelope) => {
@@ -47,15 +47,15 @@ pub fn gossip(bytes: &[u8]) -> Verdict {
 /// and monotonic.
 fn check_merge_laws(theirs: &Gossip) {
     let round_tripped = Gossip::try_from(GossipForm::from(theirs));
-    assert_eq!(round_tripped.as_ref(), Ok(theirs), "a state that does not survive its spelling");
+    assert_eq!(round_tripped.as_ref(), Ok(theirs), "the state changed in a round trip");
     let ours = &*STATE;
     let merged = ours.merge(theirs);
-    assert_eq!(merged, theirs.merge(ours), "a merge that depends on the order");
-    assert_eq!(merged.merge(theirs), merged, "a merge that is not idempotent");
+    assert_eq!(merged, theirs.merge(ours), "the merge is not commutative");
+    assert_eq!(merged.merge(theirs), merged, "the merge is not idempotent");
     assert_no_member_lost(ours, &merged);
     assert_no_member_lost(theirs, &merged);
     let validated = Gossip::try_from(GossipForm::from(&merged));
-    assert_eq!(validated.as_ref(), Ok(&merged), "a merged state that nobody would take");
+    assert_eq!(validated.as_ref(), Ok(&merged), "the merged state fails validation");
 }
 
 /// Asserts that no member disappears without a tombstone, in addition to the checks of
@@ -63,7 +63,7 @@ fn check_merge_laws(theirs: &Gossip) {
 fn assert_no_member_lost(before: &Gossip, after: &Gossip) {
     for member in before.members() {
         let is_known = after.contains(member.node()) || after.has_tombstone(member.node());
-        assert!(is_known, "{member:?} is lost");
+        assert!(is_known, "{member:?} was lost");
     }
     assert_monotonic(before, after);
 }
@@ -75,7 +75,7 @@ fn assert_monotonic(before: &Gossip, after: &Gossip) {
         assert!(member.status() >= previous, "{previous} became {member:?}");
     }
     for (node, _) in before.tombstones() {
-        assert!(!after.contains(node), "{node} came back");
+        assert!(!after.contains(node), "removed member {node} returned");
     }
 }
 
@@ -112,7 +112,7 @@ pub(super) fn state() -> Gossip {
         state.add(Member::joining(node(port), Profile::default())).expect("a new member");
         state.promote(&node(port), up_number).expect("a joining member");
     }
-    state.advance(&node(2), MemberStatus::Leaving).expect("a step of the table");
+    state.advance(&node(2), MemberStatus::Leaving).expect("a valid status transition");
     state.observe(&node(1), &node(3), ReachabilityStatus::Unreachable).expect("two members");
     state.stamp(&node(1), OwnMark::Give);
     state

@@ -59,7 +59,12 @@ pub fn run(target: Target, bytes: &[u8]) -> Verdict {
     let mut verdict = Verdict::Refused;
     let heap = allocation_counter::measure(|| verdict = target(bytes));
     let limit = 4 * bytes.len() as u64 + HEAP_ALLOWANCE_BYTES;
-    assert!(heap.bytes_max <= limit, "{} bytes for {} bytes", heap.bytes_max, bytes.len());
+    assert!(
+        heap.bytes_max <= limit,
+        "used {} bytes of heap for {} bytes of input",
+        heap.bytes_max,
+        bytes.len()
+    );
     verdict
 }
 
@@ -70,7 +75,7 @@ fn verdict<T, E>(outcome: Result<T, E>) -> Verdict {
 
 /// Formats a value and discards the output, to detect failures in its `Display` implementation.
 fn check_display(value: &impl std::fmt::Display) {
-    assert!(write!(NullWriter, "{value}").is_ok(), "a value that cannot be shown");
+    assert!(write!(NullWriter, "{value}").is_ok(), "the `Display` implementation failed");
 }
 
 /// A writer that discards its input.

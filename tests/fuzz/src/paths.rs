@@ -16,7 +16,10 @@ pub fn paths(bytes: &[u8]) -> Verdict {
     assert_eq!(ActorPath::check_local(text).is_ok(), is_local, "{text:?}");
     let address = check_round_trip::<Address>(text);
     let endpoint = check_round_trip::<Endpoint>(text);
-    assert!(address.is_none() || endpoint.is_none(), "{text:?} is two things");
+    assert!(
+        address.is_none() || endpoint.is_none(),
+        "{text:?} parses as both an address and an endpoint"
+    );
     let unique = check_round_trip::<UniqueAddress>(text);
     if let Some(path) = &path {
         check_segments(path);

@@ -104,7 +104,7 @@ fn define(number: u16, text: &str) -> Vec<u8> {
 }
 
 fn id(number: u16) -> TextId {
-    TextId::new(number).expect("a number of the dictionary")
+    TextId::new(number).expect("an id within the dictionary")
 }
 
 fn gossip() -> Vec<Vec<u8>> {
@@ -196,7 +196,7 @@ fn proto_parcels() -> Vec<Vec<u8>> {
 
 fn encode_message<M: RemoteMessage>(message: &M) -> Vec<u8> {
     let mut out = Vec::new();
-    encode(message, &mut out).expect("a plain value");
+    encode(message, &mut out).expect("the message is encodable");
     out
 }
 

@@ -32,7 +32,8 @@ pub fn frames(bytes: &[u8]) -> Verdict {
         let arrived = stream.len() - unread.len();
         assert!(decoder.capacity() <= MIN_BUFFER_BYTES.max(2 * arrived), "after {arrived} bytes");
         loop {
-            let arrived = rest.get(..rest.len() - unread.len()).expect("taken bytes have arrived");
+            let arrived =
+                rest.get(..rest.len() - unread.len()).expect("consumed bytes have arrived");
             match (decoder.next_frame(), reference_next_frame(arrived, limit)) {
                 (Ok(Some(frame)), Ok(Some((kind, body)))) => {
                     assert_eq!(frame, RawFrame { kind, body });
@@ -42,10 +43,14 @@ pub fn frames(bytes: &[u8]) -> Verdict {
                 (Err(error), Err(expected)) => {
                     check_display(&error);
                     assert_eq!(error, expected);
-                    assert_eq!(decoder.next_frame(), Err(error), "an error that goes away");
+                    assert_eq!(
+                        decoder.next_frame(),
+                        Err(error),
+                        "the decoder must repeat the error"
+                    );
                     return Verdict::Refused;
                 }
-                (found, expected) => panic!("{found:?} where {expected:?} was due"),
+                (found, expected) => panic!("expected {expected:?}, got {found:?}"),
             }
         }
     }
@@ -104,7 +109,7 @@ fn check_round_trip<'a, H: Debug>(
 ) -> bool {
     let Ok((header, rest)) = parse(body) else { return false };
     let mut out = Vec::with_capacity(body.len());
-    write(&header, &mut out).expect("what was read can be written");
+    write(&header, &mut out).expect("a parsed header can be encoded");
     // The encoder may omit an empty list of extensions.
     let is_same = out == body[..body.len() - rest.len()];
     assert!(is_same || out.len() + 2 == body.len() - rest.len(), "{header:?} became {out:x?}");
@@ -118,7 +123,7 @@ fn check_definitions(body: &[u8]) {
     for piece in std::iter::once(body).chain(body.chunks(5)) {
         let Ok(define) = Define::parse(piece) else { continue };
         let mut out = Vec::new();
-        define.encode(&mut out).expect("what was read can be written");
+        define.encode(&mut out).expect("a parsed definition can be encoded");
         assert_eq!(out, piece);
         match dictionary.define(define.id, define.text) {
             Ok(()) => assert_eq!(dictionary.get(define.id), Ok(define.text)),

@@ -26,7 +26,7 @@ fn no_member_is_removed_in_hour_of_loss_jitter_and_pauses() {
             }
             wait_agreed(&mut cluster, secs(30))?;
             let is_intact = running(&cluster).len() == 7 && none_downed(&cluster);
-            cluster.require("nobody was removed", is_intact)
+            cluster.require("no member was removed", is_intact)
         },
     );
 }
@@ -41,11 +41,15 @@ fn member_removed_during_pause_stops_on_resume() {
         cluster.run_for(secs(90))?;
         cluster.resume(paused);
         let has_stopped = |cluster: &SimCluster| cluster.stop_cause(paused).is_some();
-        cluster.run_until("it stops", secs(60), has_stopped)?;
+        cluster.run_until("the resumed member stops", secs(60), has_stopped)?;
         let cause = cluster.stop_cause(paused);
-        cluster.require("as one that is not wanted", cause != Some(StopCause::Left))?;
+        cluster
+            .require("the stop cause is not a graceful leave", cause != Some(StopCause::Left))?;
         wait_agreed(cluster, secs(30))?;
-        cluster.require("all others are there", running(cluster).len() == usize::from(nodes - 1))
+        cluster.require(
+            "all other members are running",
+            running(cluster).len() == usize::from(nodes - 1),
+        )
     });
 }
 
@@ -62,7 +66,9 @@ fn member_removed_during_pause_does_not_take_over_from_restarted_node() {
         cluster.restart(2, Start::default(), &[1, 2]);
         cluster.recover();
         cluster.resume(1);
-        cluster.run_until("it stops", secs(60), |cluster| cluster.stop_cause(1).is_some())
+        cluster.run_until("the resumed member stops", secs(60), |cluster| {
+            cluster.stop_cause(1).is_some()
+        })
     });
 }
 
@@ -80,7 +86,7 @@ fn wall_clock_skew_of_years_is_harmless() {
             if cluster.rng().bool() {
                 cluster.leave(node, node);
                 let is_gone = |cluster: &SimCluster| !running(cluster).contains(&node);
-                cluster.run_until("it has left", secs(60), is_gone)?;
+                cluster.run_until("the node has left", secs(60), is_gone)?;
             } else {
                 cluster.crash(node);
             }
@@ -90,7 +96,7 @@ fn wall_clock_skew_of_years_is_harmless() {
             cluster.restart(node, start, &seeds.collect::<Vec<_>>());
             wait_agreed(cluster, secs(90))?;
         }
-        cluster.require("all are there", running(cluster).len() == 5)
+        cluster.require("all nodes are running", running(cluster).len() == 5)
     });
 }
 

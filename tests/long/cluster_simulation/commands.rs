@@ -30,9 +30,9 @@ fn only_majority_survives_partition_despite_leaves_and_restarts() {
         let surviving =
             partition.sides.iter().filter(|side| !partition.survivors(cluster, side).is_empty());
         let is_one = surviving.count() <= 1;
-        cluster.require("one side goes on at most", is_one)?;
+        cluster.require("at most one side survives", is_one)?;
         let has_survived = partition.survivors(cluster, &staying) == staying;
-        cluster.require("the majority goes on", has_survived)?;
+        cluster.require("the majority survives", has_survived)?;
         operators.recover_and_converge(cluster)
     });
 }
@@ -46,8 +46,9 @@ fn leaving_during_partition_downs_no_other_majority_member() {
         run_for_random(cluster, 0..=12_000)?;
         cluster.leave(5, 5);
         cluster.run_for(secs(60))?;
-        cluster.require("it has left", !running(cluster).contains(&5))?;
-        cluster.require("the others go on", same_incarnations(cluster, &before, &[3, 4]))?;
+        cluster.require("the member has left", !running(cluster).contains(&5))?;
+        cluster
+            .require("the other members survive", same_incarnations(cluster, &before, &[3, 4]))?;
         heal_and_converge(cluster)
     });
 }
@@ -60,14 +61,14 @@ fn exited_member_does_not_block_cluster_after_leader_crashes() {
         cluster.leave(leaver, leaver);
         let is_exiting =
             |cluster: &SimCluster| status(cluster, 1, leaver) == Some(MemberStatus::Exiting);
-        cluster.run_until("the leader lets it exit", secs(30), is_exiting)?;
+        cluster.run_until("the leader moves the member to Exiting", secs(30), is_exiting)?;
         let rest: Vec<_> = (2..=5).filter(|node| *node != leaver).collect();
         cluster.split(&[&[1, leaver], &rest]);
         run_for_random(cluster, 500..=8_000)?;
         cluster.crash(1);
         cluster.end_faults();
         wait_agreed(cluster, secs(60))?;
-        cluster.require("the others go on", running(cluster) == rest)
+        cluster.require("the other members survive", running(cluster) == rest)
     });
 }
 
@@ -81,7 +82,7 @@ fn rejoining_nodes_report_no_stale_leader_or_missing_leaver() {
         let is_known = |cluster: &SimCluster| {
             (2..=4).all(|node| status(cluster, node, 1) == Some(MemberStatus::Leaving))
         };
-        cluster.run_until("three know that it leaves", secs(20), is_known)?;
+        cluster.run_until("three members see node 1 as Leaving", secs(20), is_known)?;
         cluster.crash(1);
         (2..=5).for_each(|node| cluster.isolate(node));
         cluster.resume(5);
@@ -90,11 +91,12 @@ fn rejoining_nodes_report_no_stale_leader_or_missing_leaver() {
         let names_leader =
             |event: &ClusterEvent| matches!(event, ClusterEvent::LeaderChanged(Some(_)));
         let has_leader = cluster.events(3).skip_while(is_before).any(names_leader);
-        cluster.require("nobody leads for one that is alone and Down", !has_leader)?;
+        cluster.require("an isolated, downed node reports no leader", !has_leader)?;
         heal_and_converge(cluster)?;
         let missing =
             cluster.membership(3).map(|membership| membership.explain(cluster.now()).missing);
-        cluster.require("nobody is missed", missing.is_some_and(|nodes| nodes.is_empty()))
+        cluster
+            .require("no member is reported missing", missing.is_some_and(|nodes| nodes.is_empty()))
     });
 }
 
@@ -114,7 +116,7 @@ fn mutual_manual_downing_affects_only_smaller_side() {
         heal_and_converge(cluster)?;
         let mut halves = [left, right].into_iter().filter(|side| side.len() * 2 >= before.len());
         let is_kept = halves.any(|side| same_incarnations(cluster, &before, &side));
-        cluster.require("the larger side goes on", is_kept)
+        cluster.require("the larger side survives", is_kept)
     });
 }
 
@@ -126,9 +128,11 @@ fn manually_downed_majority_rejoins_remaining_members() {
         let operator_node = random(cluster, 1..=2);
         (3..=5).for_each(|node| cluster.down(operator_node, node));
         heal_and_converge(cluster)?;
-        cluster
-            .require("those that are left go on", same_incarnations(cluster, &before, &[1, 2]))?;
-        cluster.require("nobody is lost", running(cluster).len() == 5)
+        cluster.require(
+            "the remaining members survive",
+            same_incarnations(cluster, &before, &[1, 2]),
+        )?;
+        cluster.require("all nodes are running", running(cluster).len() == 5)
     });
 }
 
@@ -164,9 +168,9 @@ fn majority_stays_cluster_despite_restart_or_downing_of_member() {
                 .iter()
                 .all(|node| is_member(cluster, *node) && known(node) == Some(majority.len()))
         };
-        cluster.require("those that are there are a cluster", is_intact(cluster))?;
+        cluster.require("the majority forms a cluster", is_intact(cluster))?;
         let is_one = !minority.iter().any(|node| is_member(cluster, *node));
-        cluster.require("the others are none", is_one)?;
+        cluster.require("the minority forms no cluster", is_one)?;
         heal_and_converge(cluster)
     });
 }
@@ -178,7 +182,7 @@ fn node_can_be_commanded_to_form_cluster_after_majority_loss() {
         (1..=3).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(60))?;
         let is_accepted = cluster.name_seeds(4, &[4, 5]).is_ok();
-        cluster.require("it takes the order", is_accepted)?;
+        cluster.require("the node accepts the command", is_accepted)?;
         wait_agreed(cluster, secs(15))
     });
 }
@@ -225,7 +229,10 @@ fn concurrent_form_and_join_commands_end_in_single_cluster() {
         }
         cluster.run_for(secs(10))?;
         heal_and_converge(cluster)?;
-        cluster.require("nobody is lost", running(cluster).len() == usize::from(nodes - first + 1))
+        cluster.require(
+            "all nodes are running",
+            running(cluster).len() == usize::from(nodes - first + 1),
+        )
     });
 }
 
@@ -245,14 +252,14 @@ fn commanded_joiner_waits_until_it_reaches_all_members() {
         let seeds = [newcomer, members[unreachable]];
         let first = usize::from(random(cluster, 0..=1));
         let outcome = cluster.name_seeds(newcomer, &seeds[first..]);
-        cluster.require("it takes the order", outcome.is_ok())?;
+        cluster.require("the node accepts the command", outcome.is_ok())?;
         for _ in 0..60 {
             cluster.run_for(secs(1))?;
-            cluster.require("it stays out", !is_member(cluster, newcomer))?;
+            cluster.require("the newcomer is not admitted", !is_member(cluster, newcomer))?;
         }
-        cluster.require("all members go on", same_incarnations(cluster, &before, &members))?;
+        cluster.require("all members survive", same_incarnations(cluster, &before, &members))?;
         heal_and_converge(cluster)?;
-        cluster.require("it gets in", is_member(cluster, newcomer))
+        cluster.require("the newcomer is admitted", is_member(cluster, newcomer))
     });
 }
 
@@ -333,13 +340,16 @@ impl Operators {
         cluster.run_for(secs(30))?;
         let remaining = running(cluster);
         let have_stopped = self.asked_to_leave.iter().all(|node| !remaining.contains(node));
-        cluster.require("who was asked to leave stays out", have_stopped)?;
+        cluster.require("the nodes that were asked to leave have stopped", have_stopped)?;
         let are_waiting = !remaining.iter().any(|node| is_member(cluster, *node));
         if are_waiting {
             // A node whose membership has just ended refuses the command.
             let is_accepted =
                 remaining.iter().any(|node| cluster.name_seeds(*node, &[*node]).is_ok());
-            cluster.require("one of them takes the order", is_accepted || remaining.is_empty())?;
+            cluster.require(
+                "a remaining node accepts the command",
+                is_accepted || remaining.is_empty(),
+            )?;
         }
         heal_and_converge(cluster)
     }

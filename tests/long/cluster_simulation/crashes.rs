@@ -18,7 +18,7 @@ fn crashed_member_is_unreachable_then_downed_then_removed() {
         for node in running(cluster) {
             let events = failure_events(cluster, node, crashed);
             let expected = ["unreachable", "downed", "removed"];
-            cluster.require("its end was told in order", events.ends_with(&expected))?;
+            cluster.require("the events were emitted in order", events.ends_with(&expected))?;
         }
         Ok(())
     });
@@ -36,7 +36,7 @@ fn members_crash_in_sequence_and_rejoin() {
             cluster.restart(node, Start::default(), &seeds);
             wait_agreed(cluster, secs(90))?;
         }
-        cluster.require("all are there", running(cluster) == [1, 2, 3, 4, 5])
+        cluster.require("all nodes are running", running(cluster) == [1, 2, 3, 4, 5])
     });
 }
 
@@ -59,11 +59,11 @@ fn strategy_decides_whether_last_of_six_members_survives() {
         (1..=6).filter(|node| *node != survivor).for_each(|node| cluster.crash(node));
         cluster.run_for(secs(120))?;
         if keeps_oldest {
-            cluster.require("the oldest stays", running(cluster) == [survivor])?;
-            cluster.require("and goes on alone", cluster.agrees())
+            cluster.require("the oldest member survives", running(cluster) == [survivor])?;
+            cluster.require("the oldest member converges alone", cluster.agrees())
         } else {
             let is_downed = cluster.stop_cause(survivor) == Some(StopCause::Downed);
-            cluster.require("a minority of one goes", is_downed)
+            cluster.require("a minority of one is downed", is_downed)
         }
     });
 }
@@ -80,7 +80,7 @@ fn short_pauses_down_no_member() {
             run_for_random(cluster, 0..=2_000)?;
         }
         wait_agreed(cluster, secs(30))?;
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -92,8 +92,8 @@ fn pause_of_all_nodes_downs_no_member() {
         run_for_random(cluster, 1_000..=600_000)?;
         (1..=5).for_each(|node| cluster.resume(node));
         wait_agreed(cluster, secs(60))?;
-        cluster.require("all are there", running(cluster).len() == 5)?;
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("all nodes are running", running(cluster).len() == 5)?;
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -126,7 +126,7 @@ fn majority_survives_two_crashes_at_any_interval() {
         cluster.crash(4);
         run_for_random(cluster, 0..=20_000)?;
         cluster.crash(5);
-        cluster.run_until("the crashed are removed", secs(90), |cluster| {
+        cluster.run_until("the crashed members are removed", secs(90), |cluster| {
             cluster.running().count() == 3 && cluster.agrees()
         })
     });

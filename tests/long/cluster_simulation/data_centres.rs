@@ -50,7 +50,7 @@ fn unreachable_data_centre_is_reported_and_kept_until_it_returns() {
                 )?;
             }
         }
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -64,7 +64,7 @@ fn crashed_data_centre_is_removed_by_manual_downing() {
             wait_reported_unreachable(cluster, centre, lost)?;
         }
         cluster.run_for(secs(60))?;
-        cluster.require("nobody was downed", none_downed(cluster))?;
+        cluster.require("no member was downed", none_downed(cluster))?;
         lost.nodes.iter().for_each(|node| cluster.down(survivors[0].nodes[0], *node));
         wait_agreed(cluster, secs(60))?;
         for node in running(cluster) {
@@ -97,7 +97,8 @@ fn partition_between_two_data_centres_does_not_affect_third() {
                 _ => false,
             };
             let is_unaffected = !has_emitted(cluster, *node, is_lost);
-            cluster.require("only the other side of the break is lost", is_unaffected)?;
+            cluster
+                .require("only the other side of the partition is unreachable", is_unaffected)?;
         }
         cluster.recover();
         wait_agreed(cluster, secs(60))?;
@@ -110,7 +111,7 @@ fn partition_between_two_data_centres_does_not_affect_third() {
                 )?;
             }
         }
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -123,7 +124,9 @@ fn leaving_data_centre_is_not_reported_unreachable() {
             cluster.leave(*node, *node);
             run_for_random(cluster, 0..=3_000)?;
         }
-        cluster.run_until("it is gone", secs(90), |cluster| running(cluster) == staying.nodes)?;
+        cluster.run_until("the data centre has left", secs(90), |cluster| {
+            running(cluster) == staying.nodes
+        })?;
         wait_agreed(cluster, secs(30))?;
         require_no_centre_events(cluster, &staying.nodes)
     });
@@ -139,7 +142,7 @@ fn remote_crash_is_reported_and_handled_by_its_data_centre() {
         wait_agreed(cluster, secs(90))?;
         let port = remote.nodes[index];
         let is_lost = |event: &ClusterEvent| matches!(event, ClusterEvent::Unreachable(member) if member.node().address().port() == port);
-        cluster.require("it was reported", has_emitted(cluster, local.nodes[0], is_lost))?;
+        cluster.require("the crash was reported", has_emitted(cluster, local.nodes[0], is_lost))?;
         require_no_centre_events(cluster, &running(cluster))
     });
 }
@@ -196,7 +199,7 @@ fn form_data_centres(
 }
 
 fn start_options(centre: &str) -> Start {
-    let name = centre.parse().expect("the names are fit");
+    let name = centre.parse().expect("a valid data centre name");
     Start::default().with_profile(Profile::default().with_data_centre(name))
 }
 
@@ -232,7 +235,7 @@ fn require_centre_events(
 ) -> TestResult {
     let expected: Vec<_> = expected.iter().copied().map(format_event).collect();
     let actual = centre_events(cluster, node);
-    let description = format!("node {node} tells {expected:?}, and not {actual:?}");
+    let description = format!("node {node} emits {expected:?} (got {actual:?})");
     cluster.require(&description, actual == expected)
 }
 

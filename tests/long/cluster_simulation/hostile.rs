@@ -49,7 +49,7 @@ fn gossip_from_previous_incarnation_is_ignored() {
         wait_agreed(cluster, secs(60))?;
         let are_unchanged =
             survivors.iter().all(|(node, identity)| cluster.own(*node) == Some(identity));
-        cluster.require("the members are there", are_unchanged)
+        cluster.require("the members keep their identities", are_unchanged)
     });
 }
 
@@ -109,7 +109,7 @@ fn statuses_that_go_backwards_are_corrected() {
         // Node 4 now holds changes under its own name that it never made, and cannot be corrected.
         cluster.crash(4);
         cluster.run_for(secs(90))?;
-        cluster.require("the others are there", running(cluster) == [1, 2, 3])?;
+        cluster.require("the other members are running", running(cluster) == [1, 2, 3])?;
         wait_agreed(cluster, secs(60))
     });
 }
@@ -189,10 +189,10 @@ fn member_reporting_all_others_unreachable_is_downed_alone() {
                 break;
             }
         }
-        cluster.require("it is found out", is_downed(cluster))?;
+        cluster.require("the lying member is downed", is_downed(cluster))?;
         cluster.crash(4);
         wait_agreed(cluster, secs(90))?;
-        cluster.require("the others are there", running(cluster) == [1, 2, 3])
+        cluster.require("the other members are running", running(cluster) == [1, 2, 3])
     });
 }
 
@@ -212,12 +212,12 @@ fn require_unharmed(cluster: &mut SimCluster) -> TestResult {
     cluster.run_for(secs(60))?;
     cluster.boot([5], &[1, 2]);
     wait_agreed(cluster, secs(60))?;
-    cluster.require("all members are there", running(cluster) == [1, 2, 3, 4, 5])?;
-    cluster.require("nobody was downed", none_downed(cluster))
+    cluster.require("all members are running", running(cluster) == [1, 2, 3, 4, 5])?;
+    cluster.require("no member was downed", none_downed(cluster))
 }
 
 fn unique_address(cluster: &SimCluster, node: u16) -> UniqueAddress {
-    cluster.own(node).cloned().unwrap_or_else(|| panic!("node {node} runs"))
+    cluster.own(node).cloned().unwrap_or_else(|| panic!("node {node} is not running"))
 }
 
 fn gossip_of(cluster: &SimCluster, node: u16) -> Gossip {

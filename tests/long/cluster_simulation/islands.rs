@@ -21,11 +21,11 @@ fn seed_restarted_in_isolation_forms_island_that_is_reported() {
         cluster.run_for(secs(60))?;
         cluster.require("there are two clusters", cluster_count(cluster) == 2)?;
         cluster.recover();
-        cluster.run_until("both hear of each other", secs(60), |cluster| {
+        cluster.run_until("both clusters report each other", secs(60), |cluster| {
             reports_island(cluster, 1) && (2..=5).any(|node| reports_island(cluster, node))
         })?;
         cluster.run_for(secs(30))?;
-        cluster.require("they do not merge", cluster_count(cluster) == 2)?;
+        cluster.require("the clusters do not merge", cluster_count(cluster) == 2)?;
         cluster.restart(1, keep_apart(), &[2, 3]);
         wait_agreed(cluster, secs(90))
     });
@@ -42,16 +42,16 @@ fn two_clusters_commanded_to_join_each_other_stay_separate() {
         let (left, right) = (random(cluster, 1..=3), random(cluster, 4..=6));
         for (node, seed) in [(left, right), (right, left)] {
             let is_refused = cluster.try_join(node, &[seed]).is_err();
-            cluster.require("a member does not join", is_refused)?;
+            cluster.require("a member refuses the join command", is_refused)?;
         }
-        cluster.run_until("both hear of each other", secs(60), |cluster| {
+        cluster.run_until("both clusters report each other", secs(60), |cluster| {
             let any =
                 |mut nodes: RangeInclusive<u16>| nodes.any(|node| reports_island(cluster, node));
             any(1..=3) && any(4..=6)
         })?;
         cluster.run_for(secs(30))?;
         cluster.require("there are two clusters", cluster_count(cluster) == 2)?;
-        cluster.require("nobody is lost", running(cluster).len() == 6)?;
+        cluster.require("all nodes are running", running(cluster).len() == 6)?;
         for node in 4..=6 {
             cluster.restart(node, keep_apart(), &[1, 2]);
         }

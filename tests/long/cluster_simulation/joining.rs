@@ -48,7 +48,7 @@ fn cluster_forms_only_after_late_first_seed_starts() {
         let is_joining = |node| {
             cluster.membership(node).map(|membership| membership.phase()) == Some(Phase::Joining)
         };
-        cluster.require("nobody but the first seed forms a cluster", (2..=5).all(is_joining))?;
+        cluster.require("only the first seed forms a cluster", (2..=5).all(is_joining))?;
         cluster.boot([1], &[1, 2, 3]);
         wait_agreed(cluster, secs(60))
     });
@@ -64,7 +64,7 @@ fn restarted_first_seed_joins_existing_cluster() {
         cluster.restart(1, Start::default(), &[1, 2, 3]);
         wait_agreed(cluster, secs(90))?;
         let after = cluster.membership(1).and_then(|membership| membership.cluster());
-        cluster.require("it is in the same cluster as before", after == before)
+        cluster.require("the seed is in the same cluster as before", after == before)
     });
 }
 
@@ -86,7 +86,7 @@ fn quick_restarts_change_roles() {
             Some(member.profile().has_role("three"))
         };
         cluster.require(
-            "all know its last role",
+            "all members know the node's latest role",
             (1..=4).all(|observer| has_role(observer) == Some(true)),
         )
     });
@@ -112,7 +112,7 @@ fn joiner_is_weakly_up_while_member_is_unreachable() {
         cluster.resume(paused);
         wait_agreed(cluster, secs(60))?;
         let is_joiner_up = |event: &ClusterEvent| matches!(event, ClusterEvent::Up(member) if member.node().address().port() == 5);
-        cluster.require("it came Up", has_emitted(cluster, 5, is_joiner_up))
+        cluster.require("the joiner became Up", has_emitted(cluster, 5, is_joiner_up))
     });
 }
 

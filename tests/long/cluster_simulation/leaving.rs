@@ -19,10 +19,10 @@ fn new_leader_takes_over_after_leader_leaves() {
         let has_left = |cluster: &SimCluster| cluster.stop_cause(1) == Some(StopCause::Left);
         cluster.run_until("the leader has left", secs(60), has_left)?;
         wait_agreed(cluster, secs(60))?;
-        cluster.require("nobody was downed", none_downed(cluster))?;
+        cluster.require("no member was downed", none_downed(cluster))?;
         let state = cluster.membership(2).map(|membership| membership.state());
         let leader = state.as_ref().and_then(|state| state.leader());
-        cluster.require("the next one leads", leader == cluster.own(2))
+        cluster.require("the next member is the leader", leader == cluster.own(2))
     });
 }
 
@@ -38,7 +38,7 @@ fn leader_leaves_despite_crashed_member() {
         cluster.run_until("the leader has left", secs(90), has_left)?;
         wait_agreed(cluster, secs(60))?;
         let rest: Vec<_> = (2..nodes).collect();
-        cluster.require("all others are there", running(cluster) == rest)
+        cluster.require("all other members are running", running(cluster) == rest)
     });
 }
 
@@ -58,7 +58,7 @@ fn several_members_leave_concurrently() {
         };
         cluster.run_until("all have left", secs(90), have_left)?;
         wait_agreed(cluster, secs(60))?;
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -68,7 +68,7 @@ fn last_member_leaves() {
         form_cluster(cluster, 1)?;
         cluster.leave(1, 1);
         let has_left = |cluster: &SimCluster| cluster.stop_cause(1) == Some(StopCause::Left);
-        cluster.run_until("it has left", secs(30), has_left)
+        cluster.run_until("the member has left", secs(30), has_left)
     });
 }
 
@@ -81,15 +81,17 @@ fn member_leaves_during_partition() {
         let requester = random(cluster, 3..=7);
         cluster.leave(requester, 4);
         let rest = [3, 5, 6, 7];
-        cluster.run_until("the rest is there", secs(120), |cluster| running(cluster) == rest)?;
-        cluster.require("it has left", cluster.stop_cause(4) == Some(StopCause::Left))?;
+        cluster.run_until("only the rest of the majority is running", secs(120), |cluster| {
+            running(cluster) == rest
+        })?;
+        cluster.require("the member has left", cluster.stop_cause(4) == Some(StopCause::Left))?;
         wait_agreed(cluster, secs(60))?;
         let is_graceful_removal = |event: &ClusterEvent| {
             matches!(event, ClusterEvent::Removed { member, previous: MemberStatus::Exiting }
                 if member.node().address().port() == 4)
         };
         cluster.require(
-            "all know why",
+            "all members saw a graceful removal",
             rest.iter().all(|node| has_emitted(cluster, *node, is_graceful_removal)),
         )
     });

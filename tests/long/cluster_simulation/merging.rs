@@ -43,7 +43,7 @@ pub(crate) fn heal_and_converge(cluster: &mut SimCluster) -> TestResult {
     wait_agreed(cluster, secs(30))?;
     let before = rejoin_count(cluster);
     cluster.run_for(secs(60))?;
-    cluster.require("nobody begins anew after that", rejoin_count(cluster) == before)?;
+    cluster.require("no node rejoins after convergence", rejoin_count(cluster) == before)?;
     wait_agreed(cluster, secs(5))
 }
 
@@ -59,9 +59,9 @@ fn minority_rejoins_after_partition_heals() {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         run_for_random(cluster, 20_000..=60_000)?;
-        cluster.require("one side goes on", cluster_count(cluster) == 1)?;
+        cluster.require("one side survives", cluster_count(cluster) == 1)?;
         heal_and_converge(cluster)?;
-        cluster.require("nobody is lost", running(cluster).len() == 5)
+        cluster.require("all nodes are running", running(cluster).len() == 5)
     });
 }
 
@@ -108,8 +108,8 @@ fn any_number_of_islands_merge_into_one_cluster() {
         run_for_random(cluster, 10_000..=20_000)?;
         heal_and_converge(cluster)?;
         let is_once = islands > 2 || rejoin_count(cluster) < usize::from(nodes);
-        cluster.require("of two islands each node begins anew once at most", is_once)?;
-        cluster.require("nobody is lost", running(cluster).len() == usize::from(nodes))
+        cluster.require("with two islands, each node rejoins at most once", is_once)?;
+        cluster.require("all nodes are running", running(cluster).len() == usize::from(nodes))
     });
 }
 
@@ -125,7 +125,7 @@ fn cluster_reforms_after_majority_crash_once_node_returns() {
                 .is_some_and(|membership| membership.state().self_member().is_some())
         };
         let has_member = (4..=5).any(|node| is_member(cluster, node));
-        cluster.require("nobody goes on without the majority", !has_member)?;
+        cluster.require("no node stays a member without the majority", !has_member)?;
         cluster.restart(3, Start::default(), &[1, 2]);
         heal_and_converge(cluster)
     });
@@ -162,7 +162,7 @@ fn sides_that_removed_each_other_merge_again() {
         (1..=2).for_each(|node| cluster.down(3, node));
         cluster.run_for(secs(60))?;
         let are_running = |nodes: &[u16]| nodes.iter().all(|node| running(cluster).contains(node));
-        cluster.require("both sides go on", are_running(&[1, 2, 3, 4, 5]))?;
+        cluster.require("both sides keep running", are_running(&[1, 2, 3, 4, 5]))?;
         heal_and_converge(cluster)
     });
 }
@@ -182,7 +182,7 @@ fn one_of_two_partitioned_nodes_survives_regardless_of_age() {
                 membership.is_some_and(|membership| membership.state().self_member().is_some())
             };
             let count = running(cluster).iter().filter(|node| is_up(node)).count();
-            cluster.require("one goes on", count == 1)?;
+            cluster.require("exactly one node stays a member", count == 1)?;
             cluster.run_for(secs(3))?;
         }
         heal_and_converge(cluster)

@@ -29,12 +29,12 @@ fn newcomers_do_not_change_which_partition_side_survives() {
         cluster.run_for(secs(40))?;
         let survivors = members(cluster);
         cluster.require(
-            "the smaller side ends",
+            "the smaller side is downed",
             !minority_side.iter().any(|node| survivors.contains(node)),
         )?;
         let now: Vec<_> = larger.iter().map(|node| cluster.own(*node).cloned()).collect();
         let is_kept = now == before && larger.iter().all(|node| survivors.contains(node));
-        cluster.require("the larger side goes on", is_kept)?;
+        cluster.require("the larger side survives", is_kept)?;
         newcomers.check_not_blocked(cluster)?;
         heal_and_converge(cluster)
     });
@@ -53,7 +53,7 @@ fn newcomers_during_partial_partition_do_not_block_cluster() {
         }
         cluster.run_for(secs(60))?;
         let split_brain = max_split_brain(cluster, secs(60))?;
-        cluster.require("one cluster goes on", split_brain <= MAX_SPLIT_BRAIN)?;
+        cluster.require("one cluster survives", split_brain <= MAX_SPLIT_BRAIN)?;
         newcomers.check_not_blocked(cluster)?;
         heal_and_converge(cluster)
     });
@@ -109,12 +109,14 @@ fn newcomer_unknown_to_survivors_joins_them() {
         form_cluster(cluster, 2)?;
         cluster.cut(1, 2);
         cluster.boot([3], &[2]);
-        cluster.run_until("it is let in", secs(5), |cluster| members(cluster).contains(&3))?;
+        cluster.run_until("the newcomer is admitted", secs(5), |cluster| {
+            members(cluster).contains(&3)
+        })?;
         cluster.restart(2, Start::default(), &[1, 3]);
         cluster.isolate(3);
         cluster.mend(1, 2);
         let is_back = |cluster: &SimCluster| status(cluster, 1, 2) == Some(MemberStatus::Up);
-        cluster.run_until("the other one is back", secs(20), is_back)?;
+        cluster.run_until("the restarted node is Up", secs(20), is_back)?;
         cluster.recover();
         let before = cluster.own(2).cloned();
         cluster.leave(1, 1);
@@ -122,10 +124,11 @@ fn newcomer_unknown_to_survivors_joins_them() {
             members(cluster).contains(&3)
                 && cluster.gossip(3).is_some_and(|gossip| gossip.member_count() == 1)
         };
-        cluster
-            .run_until("they agree", secs(90), |cluster| cluster.agrees() || is_alone(cluster))?;
-        cluster.require("the newcomer makes no cluster of its own", !is_alone(cluster))?;
-        cluster.require("who was Up goes on", cluster.own(2) == before.as_ref())
+        cluster.run_until("the nodes agree", secs(90), |cluster| {
+            cluster.agrees() || is_alone(cluster)
+        })?;
+        cluster.require("the newcomer forms no cluster of its own", !is_alone(cluster))?;
+        cluster.require("the Up member keeps its identity", cluster.own(2) == before.as_ref())
     });
 }
 
@@ -209,7 +212,7 @@ impl Newcomers {
         };
         cluster.run_until("all members are Up", secs(30), is_settled)?;
         let have_stopped = !running(cluster).iter().any(|node| self.asked_to_leave.contains(node));
-        cluster.require("who was asked to leave has ended", have_stopped)
+        cluster.require("the nodes that were asked to leave have stopped", have_stopped)
     }
 }
 

@@ -33,8 +33,8 @@ fn non_members_end_no_membership_and_are_not_admitted() {
             wait_agreed(&mut cluster, secs(60))?;
             let is_unchanged = |member: &UniqueAddress| incarnations(&cluster).contains(member);
             let are_unchanged = members.iter().all(is_unchanged);
-            cluster.require("all go on as they were", are_unchanged)?;
-            cluster.require("nobody else got in", running(&cluster) == [1, 2, 3, 6])
+            cluster.require("all members keep their identities", are_unchanged)?;
+            cluster.require("no other node was admitted", running(&cluster) == [1, 2, 3, 6])
         },
     );
 }

@@ -26,10 +26,10 @@ fn downed_nodes_form_cluster_after_surviving_one_crashes() {
         RING.iter().for_each(|(left, right)| cluster.cut(*left, *right));
         cluster.run_for(secs(60))?;
         let members = members(cluster);
-        cluster.require("two go on", members.len() == 2)?;
+        cluster.require("two members survive", members.len() == 2)?;
         members.iter().for_each(|node| cluster.crash(*node));
         let has_members = |cluster: &SimCluster| !self::members(cluster).is_empty();
-        cluster.run_until("the others go on", secs(60), has_members)?;
+        cluster.run_until("the downed nodes form a cluster", secs(60), has_members)?;
         heal_and_converge(cluster)
     });
 }
@@ -56,8 +56,10 @@ fn shifting_partition_leaves_at_most_one_cluster() {
             run_for_random(cluster, 4_000..=20_000)?;
             let (after, second) = (cluster.elapsed() - began, random_partition(cluster, size));
             cluster.run_for(secs(60))?;
-            let description =
-                format!("one at most goes on of {first:?}, and after {after:?} {second:?}");
+            let description = format!(
+                "at most one cluster survives partition {first:?}, followed after {after:?} by \
+             {second:?}"
+            );
             let split_brain = max_split_brain(cluster, secs(20))?;
             cluster.require(&description, split_brain <= MAX_SPLIT_BRAIN)?;
             heal_and_converge(cluster)
@@ -79,8 +81,10 @@ fn restart_during_partial_partition_forms_no_second_cluster() {
             cluster.restart(node, Start::default(), &[1, 2, 3, 4, 5]);
         }
         let split_brain = max_split_brain(cluster, secs(120))?;
-        let description =
-            format!("one goes on without {cuts:?}, and {node} started again {split_brain:?}");
+        let description = format!(
+            "one cluster survives cuts {cuts:?} and a restart of node {node} (split brain: \
+             {split_brain:?})"
+        );
         cluster.require(&description, split_brain <= MAX_SPLIT_BRAIN)?;
         heal_and_converge(cluster)
     });
@@ -99,7 +103,8 @@ fn check_single_survivor(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> TestR
     run_for_random(cluster, 0..=10_000)?;
     cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));
     let split_brain = max_split_brain(cluster, secs(120))?;
-    cluster.require(&format!("one goes on without {cuts:?}"), split_brain <= MAX_SPLIT_BRAIN)?;
+    cluster
+        .require(&format!("one cluster survives cuts {cuts:?}"), split_brain <= MAX_SPLIT_BRAIN)?;
     heal_and_converge(cluster)
 }
 

@@ -21,7 +21,7 @@ fn partition_that_heals_downs_no_member() {
             cluster.run_for(secs(5))?;
             wait_agreed(cluster, secs(30))?;
         }
-        cluster.require("nobody was downed", none_downed(cluster))
+        cluster.require("no member was downed", none_downed(cluster))
     });
 }
 
@@ -34,10 +34,13 @@ fn exactly_one_of_two_sides_survives() {
         // The larger side survives. In a tie, the side with the lowest address survives.
         let expected = sides.into_iter().max_by_key(|side| (side.len(), side.contains(&1)));
         cluster.run_for(secs(90))?;
-        cluster.require("one side is there", Some(running(cluster)) == expected)?;
+        cluster.require("only the expected side is running", Some(running(cluster)) == expected)?;
         cluster.recover();
         wait_agreed(cluster, secs(30))?;
-        cluster.require("it stays so", Some(running(cluster)) == expected)
+        cluster.require(
+            "the same side is running after the partition heals",
+            Some(running(cluster)) == expected,
+        )
     });
 }
 
@@ -52,7 +55,7 @@ fn newly_formed_cluster_survives_partition() {
             };
             (1..=nodes).all(is_up)
         };
-        cluster.run_until("all know all to be Up", secs(60), all_up)?;
+        cluster.run_until("all members see all members as Up", secs(60), all_up)?;
         // Wait until every member also knows that the other members have seen this state.
         run_for_random(cluster, 1_500..=5_000)?;
         let sides = random_partition(cluster, nodes);
@@ -60,7 +63,7 @@ fn newly_formed_cluster_survives_partition() {
         let expected = sides.into_iter().max_by_key(|side| (side.len(), side.contains(&1)));
         let is_larger = expected.iter().all(|side| 2 * side.len() > usize::from(nodes));
         cluster.require(
-            "the larger side is there",
+            "the larger side survives",
             !is_larger || Some(running(cluster)) == expected,
         )?;
         cluster.recover();
@@ -82,7 +85,7 @@ fn only_majority_survives_three_way_partition() {
         let majority = sides.into_iter().find(|side| side.len() > 3);
         let mut expected = majority.map(<[u16]>::to_vec).unwrap_or_default();
         expected.sort_unstable();
-        cluster.require("only a majority is there", running(cluster) == expected)
+        cluster.require("only a majority survives", running(cluster) == expected)
     });
 }
 
@@ -94,7 +97,7 @@ fn single_cut_link_downs_one_of_its_ends() {
         let [left, right] = cut_random_link(cluster, nodes);
         cluster.run_for(secs(120))?;
         let downed: Vec<_> = (1..=nodes).filter(|node| !running(cluster).contains(node)).collect();
-        cluster.require("one of them has gone", downed == [left] || downed == [right])?;
+        cluster.require("one end of the link was downed", downed == [left] || downed == [right])?;
         wait_agreed(cluster, secs(60))
     });
 }
@@ -113,7 +116,7 @@ fn cut_link_downs_both_ends_if_member_lacks_partial_partition_rule() {
         wait_agreed(cluster, secs(60))?;
         let cut = cut_random_link(cluster, nodes);
         let rest: Vec<_> = (1..=nodes).filter(|node| !cut.contains(node)).collect();
-        cluster.run_until("only the others are there", secs(120), |cluster| {
+        cluster.run_until("only the other members are running", secs(120), |cluster| {
             running(cluster) == rest
         })?;
         wait_agreed(cluster, secs(60))
@@ -129,7 +132,7 @@ fn bridging_node_survives_with_one_of_two_separated_pairs() {
         }
         cluster.run_for(secs(120))?;
         let is_one_side = [[1, 2, 3], [3, 4, 5]].iter().any(|side| running(cluster) == side);
-        cluster.require("two have gone", is_one_side)?;
+        cluster.require("two members were downed", is_one_side)?;
         wait_agreed(cluster, secs(60))
     });
 }
@@ -150,7 +153,7 @@ fn partial_partition_downs_minimum_number_of_members() {
         let fewest = min_nodes_to_down(cluster, nodes);
         cluster.run_for(secs(120))?;
         let downed = usize::from(nodes) - running(cluster).len();
-        cluster.require("no more have gone", downed == fewest)?;
+        cluster.require("the minimum number of members was downed", downed == fewest)?;
         wait_agreed(cluster, secs(60))
     });
 }
@@ -164,10 +167,10 @@ fn joining_node_on_minority_side_does_not_down_majority() {
         let is_known = |cluster: &SimCluster| {
             (2..=4).all(|observer| status(cluster, observer, 1) == Some(MemberStatus::Joining))
         };
-        cluster.run_until("all know that it joins", secs(30), is_known)?;
+        cluster.run_until("all members see the node as Joining", secs(30), is_known)?;
         cluster.split(&[&[2, 3], &[4, 1]]);
         cluster.run_for(secs(90))?;
-        cluster.require("the Up members stay", running(cluster) == [2, 3])?;
+        cluster.require("the Up members survive", running(cluster) == [2, 3])?;
         wait_agreed(cluster, secs(30))
     });
 }
@@ -182,7 +185,9 @@ fn only_node_with_inbound_link_failures_is_downed() {
         let unheard = &unheard[..usize::from(random(cluster, 1..=nodes - 1))];
         unheard.iter().for_each(|node| cluster.cut_one_way(*node, deaf));
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
-        cluster.run_until("all others are there", secs(120), |cluster| running(cluster) == rest)?;
+        cluster.run_until("all other members are running", secs(120), |cluster| {
+            running(cluster) == rest
+        })?;
         wait_agreed(cluster, secs(60))
     });
 }
@@ -195,11 +200,13 @@ fn only_node_with_outbound_link_failures_is_downed() {
         let mute = random(cluster, 1..=nodes);
         (1..=nodes).filter(|node| *node != mute).for_each(|node| cluster.cut_one_way(mute, node));
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != mute).collect();
-        cluster.run_until("all others are there", secs(120), |cluster| running(cluster) == rest)?;
+        cluster.run_until("all other members are running", secs(120), |cluster| {
+            running(cluster) == rest
+        })?;
         wait_agreed(cluster, secs(60))?;
         let knows_cause =
             matches!(cluster.stop_cause(mute), Some(StopCause::Downed | StopCause::Removed));
-        cluster.require("it knows", knows_cause)
+        cluster.require("the node knows that it was downed or removed", knows_cause)
     });
 }
 

@@ -47,7 +47,10 @@ fn members_removed_during_pause_never_act_as_cluster() {
         }
         check_no_paused_cluster(cluster, &paused, 60_000)?;
         heal_and_converge(cluster)?;
-        cluster.require("those that were awake stay", incarnations(cluster, &active) == before)
+        cluster.require(
+            "the members that were not paused keep their identities",
+            incarnations(cluster, &active) == before,
+        )
     });
 }
 
@@ -70,7 +73,10 @@ fn resumed_members_down_no_member_of_cluster_formed_meanwhile() {
             run_for_random(cluster, 0..=6_000)?;
         }
         heal_and_converge(cluster)?;
-        cluster.require("those that were awake stay", incarnations(cluster, &active) == before)
+        cluster.require(
+            "the members that were not paused keep their identities",
+            incarnations(cluster, &active) == before,
+        )
     });
 }
 
@@ -95,7 +101,7 @@ fn replace(cluster: &mut SimCluster, active: &mut [u16]) -> TestResult {
         let is_up = |cluster: &SimCluster| {
             status(cluster, seeds[0], active[index]) == Some(MemberStatus::Up)
         };
-        cluster.run_until("the next one is up", secs(60), is_up)?;
+        cluster.run_until("the replacement is Up", secs(60), is_up)?;
         cluster.run_for(secs(5))?;
     }
     Ok(())
@@ -117,7 +123,10 @@ fn check_no_paused_cluster(
                 && members.all(|member| paused.contains(&member.node().address().port()))
         };
         let is_safe = !paused.iter().any(acts_as_cluster);
-        cluster.require("no sleeper goes on without those that have removed it", is_safe)?;
+        cluster.require(
+            "no resumed member acts as a cluster without the members that removed it",
+            is_safe,
+        )?;
     }
     Ok(())
 }

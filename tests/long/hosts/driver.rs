@@ -68,8 +68,9 @@ impl Hosts {
     pub(crate) async fn recover_and_converge(&mut self) -> Duration {
         self.recover().await;
         let elapsed = self.wait_single_cluster(&self.all(), CONVERGE_TIMEOUT).await;
-        elapsed
-            .unwrap_or_else(|| panic!("the hosts are not one cluster after {CONVERGE_TIMEOUT:?}"))
+        elapsed.unwrap_or_else(|| {
+            panic!("the hosts did not form a single cluster within {CONVERGE_TIMEOUT:?}")
+        })
     }
 
     /// Starts the node of a host, with the same command line on every start.
@@ -88,7 +89,7 @@ impl Hosts {
             builder = builder.env(node::DATA_CENTRE, *name);
         }
         let running = RunningNode { process: builder.start().unwrap(), view: None };
-        assert!(self.running.insert(host, running).is_none(), "host {host} runs a node");
+        assert!(self.running.insert(host, running).is_none(), "host {host} already runs a node");
     }
 
     /// Returns whether the node on `host` accepts admin queries from a program on the host `operator_host`,
@@ -148,7 +149,7 @@ impl Hosts {
 
     /// Drops all packets from the hosts in `from` to the hosts in `to`.
     pub(crate) fn partition_one_way(&self, from: &[usize], to: &[usize]) {
-        log_action(&format!("lose packets from {from:?} to {to:?}"));
+        log_action(&format!("drop packets from {from:?} to {to:?}"));
         for from in from {
             to.iter().for_each(|to| self.network.drop_packets(*from, *to));
         }
@@ -188,11 +189,11 @@ impl Hosts {
             since = is_one.then(|| since.unwrap_or(now));
             match since {
                 Some(since) if now - since >= STABLE_PERIOD => {
-                    log_action(&format!("{hosts:?} together after {since:.1?}"));
+                    log_action(&format!("{hosts:?} converged after {since:.1?}"));
                     return Some(since);
                 }
                 None if now > timeout => {
-                    log_action(&format!("{hosts:?} NOT together after {timeout:?}"));
+                    log_action(&format!("{hosts:?} NOT converged after {timeout:?}"));
                     return None;
                 }
                 Some(_) | None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -211,13 +212,19 @@ impl Hosts {
         for (observers, targets) in [(left, right), (right, left)] {
             for host in observers {
                 while !targets.iter().all(|target| self.sees_unreachable(*host, *target)) {
-                    assert!(started.elapsed() < timeout, "host {host} sees some of {targets:?}");
+                    assert!(
+                        started.elapsed() < timeout,
+                        "host {host} can still reach some of {targets:?}"
+                    );
                     tokio::time::sleep(POLL_INTERVAL).await;
                     self.catch_up().await;
                 }
             }
         }
-        log_action(&format!("{left:?} and {right:?} lost after {:.1?}", started.elapsed()));
+        log_action(&format!(
+            "{left:?} and {right:?} mutually unreachable after {:.1?}",
+            started.elapsed()
+        ));
     }
 
     /// Waits until all hosts in `observers` see the named data centre as unreachable.
@@ -232,11 +239,17 @@ impl Hosts {
             hosts.view(host).is_some_and(|view| view.sees_centre_unreachable(name))
         };
         while !observers.iter().all(|host| sees_unreachable(self, *host)) {
-            assert!(started.elapsed() < timeout, "some of {observers:?} do not miss {name}");
+            assert!(
+                started.elapsed() < timeout,
+                "some of {observers:?} do not see {name} as unreachable"
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
             self.catch_up().await;
         }
-        log_action(&format!("{observers:?} miss {name} after {:.1?}", started.elapsed()));
+        log_action(&format!(
+            "{observers:?} see {name} as unreachable after {:.1?}",
+            started.elapsed()
+        ));
     }
 
     /// Returns the incarnations of the nodes on `hosts` that are members. A node keeps its

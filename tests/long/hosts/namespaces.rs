@@ -20,7 +20,7 @@ use crate::driver::Hosts;
 ///
 /// Otherwise, reruns the whole test in new namespaces and returns `None`. Panics if the rerun
 /// fails.
-#[expect(clippy::print_stdout, reason = "says what happened in the namespaces")]
+#[expect(clippy::print_stdout, reason = "prints the output of the namespaced process")]
 pub(crate) async fn isolated_hosts(test: &str, hosts: usize) -> Option<Hosts> {
     if env::var_os(INSIDE_ENV).is_some() {
         // No commands are sent. Reading standard input makes this process exit together with its
@@ -53,7 +53,7 @@ pub(crate) async fn namespaced_process(test: &str) -> Option<ProcessBuilder> {
         }
     }
     // Avoid `eprintln`, because the test harness hides its output when a test passes.
-    let text = format!("{test} SKIPPED: this system gives it no network of its own\n{errors}");
+    let text = format!("{test} SKIPPED: this system does not allow network namespaces\n{errors}");
     io::stderr().write_all(text.as_bytes()).unwrap();
     None
 }

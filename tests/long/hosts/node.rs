@@ -3,7 +3,7 @@
 //!
 //! The process prints its view of the cluster and every cluster event, and keeps running even if
 //! its membership ends.
-#![expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
+#![expect(clippy::print_stdout, reason = "the parent process reads the output")]
 
 use std::env;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

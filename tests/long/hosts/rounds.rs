@@ -48,7 +48,7 @@ async fn hosts_form_single_cluster_after_random_faults() {
 
 /// Runs a single round in a child process.
 #[tokio::test]
-#[ignore = "is one of the rounds that the test above plays"]
+#[ignore = "runs in a child process started by the test above"]
 async fn round() {
     let Ok(seed) = env::var(ROUND_SEED_ENV) else { return };
     let Some(mut hosts) = isolated_hosts(ROUND_TEST_NAME, 5).await else { return };
@@ -79,32 +79,33 @@ impl Round {
         })
     }
 
-    #[expect(clippy::print_stdout, reason = "long runs are watched")]
+    #[expect(clippy::print_stdout, reason = "reports progress during long runs")]
     fn print(&self) {
         let Self { seed, recovery_time, output } = self;
         match recovery_time {
             Some(recovery_time) => println!("round {seed}: one cluster after {recovery_time:.1} s"),
             None => println!(
-                "round {seed} FAILED; TELLWIRE_ROUNDS=1 TELLWIRE_SEED={seed} repeats it\n{output}"
+                "round {seed} FAILED; reproduce with TELLWIRE_ROUNDS=1 \
+                 TELLWIRE_SEED={seed}\n{output}"
             ),
         }
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the parent reads it")]
+#[expect(clippy::print_stdout, reason = "the parent process reads the output")]
 fn report(recovery_time: Duration) {
     println!("\n{RECOVERY_TIME_PREFIX}{}", recovery_time.as_secs_f64());
 }
 
 /// Prints the median and maximum recovery times, and panics if any round failed.
-#[expect(clippy::print_stdout, reason = "long runs are watched")]
+#[expect(clippy::print_stdout, reason = "reports progress during long runs")]
 fn summarize(rounds: Vec<Option<f64>>) {
     let count = rounds.len();
     let mut times: Vec<f64> = rounds.into_iter().flatten().collect();
     times.sort_by(f64::total_cmp);
     let failed = count - times.len();
     if let (Some(median), Some(largest)) = (times.get(times.len() / 2), times.last()) {
-        println!("one cluster after {median:.1} s in the median, {largest:.1} s at most");
+        println!("time to form a single cluster: median {median:.1} s, maximum {largest:.1} s");
     }
     println!("{failed} of {count} rounds failed");
     assert_eq!(failed, 0, "rounds failed");
@@ -113,7 +114,7 @@ fn summarize(rounds: Vec<Option<f64>>) {
 fn env_number(key: &str, default: u64) -> u64 {
     let Ok(value) = env::var(key) else { return default };
     let number = value.parse().ok().filter(|number| *number > 0);
-    number.unwrap_or_else(|| panic!("{key} has to be a number from 1 on, not {value:?}"))
+    number.unwrap_or_else(|| panic!("{key} must be a positive integer, got {value:?}"))
 }
 
 /// The full name of the test that runs a single round.

@@ -68,7 +68,10 @@ async fn partial_partition_downs_at_most_two_members_which_rejoin() {
     let elapsed = hosts.wait_single_cluster(&ALL, secs(30)).await;
     let after = hosts.incarnations(&ALL).await;
     let downed = before.iter().filter(|node| !after.contains(node)).count();
-    assert!(elapsed.is_some() && downed <= 2, "{downed} went; together after {elapsed:?}");
+    assert!(
+        elapsed.is_some() && downed <= 2,
+        "{downed} members were downed; converged after {elapsed:?}"
+    );
 }
 
 #[tokio::test]

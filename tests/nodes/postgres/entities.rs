@@ -1,5 +1,5 @@
 //! Tests of entity persistence in PostgreSQL: an entity resumes with its stored state on any node.
-#![expect(clippy::print_stdout, reason = "the test reads what a process of it says")]
+#![expect(clippy::print_stdout, reason = "the test reads the output of its child process")]
 
 use std::env;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,7 +71,7 @@ async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
 /// For each key received as a command, the process sends the entity a slow ask followed by 100
 /// tells, and prints the outcome.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn host_main() {
     let (Ok(seed), Ok(url)) = (env::var(SEED), env::var(URL)) else { return };
     let mut commands = processes::orders();
@@ -143,7 +143,11 @@ async fn paused_host_overwrites_no_state_and_handles_no_more_messages() {
     process.say(&key).await.unwrap();
     process.line(|line| line == "begun", TIMEOUT).await.unwrap();
     process.pause().await.unwrap();
-    assert_eq!(entity.ask::<u64, u64>(&1, TIMEOUT).await, Ok(1), "at its next home");
+    assert_eq!(
+        entity.ask::<u64, u64>(&1, TIMEOUT).await,
+        Ok(1),
+        "the new owner should handle the ask"
+    );
     process.resume().await.unwrap();
     let ended = process.line(|line| line.starts_with("ended"), TIMEOUT).await.unwrap();
     assert_eq!(ended, "ended: 1 begun, answered: false");

@@ -25,7 +25,7 @@ async fn read_all(journal: &Journal<u64>) -> Vec<u64> {
     let (mut messages, mut records) = (Vec::new(), journal.records(1));
     while let Some(record) = records.next().await.unwrap() {
         messages.push(record.message);
-        assert_eq!(record.number, messages.len() as u64, "no gap");
+        assert_eq!(record.number, messages.len() as u64, "record numbers should have no gap");
     }
     messages
 }
@@ -43,7 +43,7 @@ async fn lock(url: &str) -> OpenTransaction {
 async fn wait_for_blocked_query(url: &str) {
     let sql = "SELECT count(*) > 0 FROM pg_stat_activity \
         WHERE datname = current_database() AND wait_event_type = 'Lock'";
-    until("a call to wait", || server().unwrap().run(url, sql).unwrap() == "t").await;
+    until("a query to block", || server().unwrap().run(url, sql).unwrap() == "t").await;
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn abandoned_write_never_commits_after_later_write() {
     relay.inject(Fault::Delayed);
     tokio::time::timeout(LONG, journal.append(&2)).await.unwrap().unwrap_err();
     relay.set_closed(false);
-    assert_eq!(within("the next one", journal.append(&3)).await, Ok(2));
+    assert_eq!(within("the next append", journal.append(&3)).await, Ok(2));
     relay.deliver_delayed().await;
     assert_eq!(read_all(&journal).await, [1, 3]);
 }
@@ -120,7 +120,7 @@ async fn silently_disconnected_writer_does_not_block_others() {
         let (_node, journal) = numbers(relay.url()).await;
         relay.inject(Fault::Silence);
         let silent = tokio::spawn(async move { journal.append(&0).await });
-        until("it to be written", || {
+        until("the record to be written", || {
             server.run(&url, "SELECT count(*) FROM tellwire.records").unwrap()
                 == (2 * number - 1).to_string()
         })
@@ -202,11 +202,11 @@ async fn follower_registers_during_concurrent_journal_creation() {
     let creating = tokio::task::spawn_blocking(move || server.run(&task_url, &create));
     let sleeps = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND query LIKE 'DO %' AND backend_xid IS NOT NULL";
-    until("the other one", || server.run(&url, sleeps).unwrap() == "1").await;
+    until("the other transaction", || server.run(&url, sleeps).unwrap() == "1").await;
     let _follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
     creating.await.unwrap().unwrap();
     let registered = "SELECT count(*) FROM tellwire.confirmed";
-    until("it to be known", || server.run(&url, registered).unwrap() == "1").await;
+    until("the follower to be registered", || server.run(&url, registered).unwrap() == "1").await;
 }
 
 #[tokio::test]
@@ -229,7 +229,11 @@ async fn contended_lease_has_one_holder_and_increasing_tokens() {
         let (holder, number) = holders.next().unwrap();
         assert!(holders.next().is_none() && number > last, "{taken:?} after {last}");
         last = number;
-        assert_eq!(take(holder).await, Ok(Taken::Yours { number }), "it extends its own");
+        assert_eq!(
+            take(holder).await,
+            Ok(Taken::Yours { number }),
+            "the holder should renew its lease"
+        );
         leases[holder].give_back("it", ["a", "b", "c"][holder]).await.unwrap();
     }
 }
@@ -270,7 +274,7 @@ async fn acknowledged_writes_survive_server_crashes() {
     should_stop.store(true, Ordering::Relaxed);
     let acknowledged: Vec<_> = writers.join_all().await.into_iter().flatten().collect();
     let stored = read_all(&node.journal("numbers", &store).unwrap()).await.len();
-    assert_eq!(stored, acknowledged.len(), "each once");
+    assert_eq!(stored, acknowledged.len(), "each acknowledged record should be stored once");
 }
 
 #[tokio::test]
@@ -300,7 +304,7 @@ async fn follower_receives_records_that_replace_those_lost_in_failover() {
     assert_eq!(reader.next().await.unwrap().unwrap().message, 1_200);
     // Once the offset is persisted, this node makes no further write that would wake its follower.
     let offset_query = "SELECT number FROM tellwire.confirmed";
-    until("that to be noted", || server.run(&url, offset_query).unwrap() == "300").await;
+    until("the offset to be persisted", || server.run(&url, offset_query).unwrap() == "300").await;
     server.run(&url, lose).unwrap();
     numbers(&url).await.1.append_all(&(2_001..=2_050).collect::<Vec<_>>()).await.unwrap();
     for expected in 2_001..=2_050 {

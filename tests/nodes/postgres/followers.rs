@@ -75,7 +75,7 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
     journal.append_all(&(1..=last).collect::<Vec<_>>()).await.unwrap();
     for round in 0..rounds {
         for _ in 0..40 {
-            within("some to be entered", inbox.recv()).await.unwrap();
+            within("a ledger commit", inbox.recv()).await.unwrap();
         }
         match round % 3 {
             2 => {
@@ -128,7 +128,7 @@ async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     for _ in 0..rounds(3) {
         while inbox.try_recv().is_ok() {}
         for _ in 0..fastrand::u32(20..100) {
-            within("some to be entered", inbox.recv()).await.unwrap();
+            within("a ledger commit", inbox.recv()).await.unwrap();
         }
         let server = Arc::clone(&server);
         spawn_blocking(move || server.crash().and(server.start_again())).await.unwrap().unwrap();
@@ -138,7 +138,7 @@ async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     acknowledged.sort_unstable();
     while follower.confirmed() < acknowledged.len() as u64 {
         let next = follower.confirmed() + 1;
-        assert!(within("the next one", follower.when_confirmed(next)).await);
+        assert!(within("the next confirmation", follower.when_confirmed(next)).await);
     }
     let entries = there.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
     let (mut records, mut entries) = (journal.records(1), entries.records(1));
@@ -171,7 +171,7 @@ async fn transactions_lost_in_failover_are_redone_with_or_without_restart() {
         if is_restarted {
             there.shutdown(Duration::ZERO).await;
             there = node().await;
-            until("its connections to end", || {
+            until("the ledger's connections to close", || {
                 run(&format!("SELECT count(*) {ledger_sessions}")) == "0"
             })
             .await;
@@ -218,7 +218,8 @@ async fn group_receives_records_that_replace_those_lost_in_failover() {
     journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
     assert!(within("all", follower.when_confirmed(20)).await);
     let run = |sql| server().unwrap().run(&url, sql).unwrap();
-    until("that to be noted", || run("SELECT number FROM tellwire.confirmed") == "20").await;
+    until("the offset to be persisted", || run("SELECT number FROM tellwire.confirmed") == "20")
+        .await;
     run(
         "DELETE FROM tellwire.records WHERE number > 10; UPDATE tellwire.confirmed SET number = 10",
     );
@@ -238,10 +239,10 @@ async fn standby_node_tracks_offset_and_reports_no_backlog() {
     };
     let active = follow(&first);
     first.1.append(&1).await.unwrap();
-    assert!(within("the first one", active.when_confirmed(1)).await);
+    assert!(within("the first confirmation", active.when_confirmed(1)).await);
     let standby = follow(&second);
     second.1.append_all(&[2, 3]).await.unwrap();
-    assert!(within("the others", standby.when_confirmed(3)).await);
+    assert!(within("the remaining confirmations", standby.when_confirmed(3)).await);
     assert!(format!("{standby:?}").ends_with("waiting: 0 }"), "{standby:?}");
     assert_eq!(standby.last_error(), None);
 }
@@ -268,7 +269,7 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
     };
     tokio::select! {
         () = reported => {}
-        appended = journal.append(&1) => panic!("it is not named before {appended:?}"),
+        appended = journal.append(&1) => panic!("the outage was not reported before the append returned {appended:?}"),
     }
     let error = admin.parked().await.unwrap_err().to_string();
     assert!(error.contains("the store postgres:"), "{error}");
@@ -284,9 +285,9 @@ async fn fold_and_forget_work_across_nodes() {
         assert_eq!(sum.state().await, Ok(&500_500));
     }
     let follower = first.1.follow(&first.0.resolve("/user/absent").unwrap()).start().unwrap();
-    until("it to begin", || follower.last_error().is_some()).await;
+    until("the follower to start", || follower.last_error().is_some()).await;
     assert_eq!(second.1.forget(follower.name()).await, Ok(true));
-    assert!(!within("it to stop", follower.when_confirmed(1)).await);
+    assert!(!within("the follower to stop", follower.when_confirmed(1)).await);
 }
 
 #[tokio::test]
@@ -309,7 +310,7 @@ async fn standby_takes_over_follower_when_active_node_dies() {
         (node, journal, follower)
     });
     let first = first.await.unwrap();
-    assert_eq!(within("the first one", inbox.recv()).await, Some(1));
+    assert_eq!(within("the first record", inbox.recv()).await, Some(1));
     let (node, journal) = numbers(&url).await;
     let _follower = journal.follow(&node.resolve(path).unwrap()).start().unwrap();
     runtime.shutdown_background();
@@ -317,7 +318,8 @@ async fn standby_takes_over_follower_when_active_node_dies() {
     journal.append_all(&[2, 3]).await.unwrap();
     let mut received = BTreeSet::new();
     while received.len() < 2 {
-        received.extend(within("the next ones", inbox.recv()).await.filter(|number| *number > 1));
+        received
+            .extend(within("the next records", inbox.recv()).await.filter(|number| *number > 1));
     }
 }
 
@@ -345,12 +347,15 @@ async fn standby_takes_over_group_when_active_node_leaves_cluster() {
     let worker = second.spawn("/user/worker", async |_: u64, _: &mut Context| {}).unwrap();
     second.group("workers").join(worker.path().clone()).unwrap();
     let active = journal.share(&first.group("workers")).start().unwrap();
-    assert!(within("the first", active.when_confirmed(journal.append(&1).await.unwrap())).await);
+    assert!(
+        within("the first confirmation", active.when_confirmed(journal.append(&1).await.unwrap()))
+            .await
+    );
     let follower = second_journal.share(&second.group("workers")).start().unwrap();
     first.cluster().leave().await.unwrap();
     second.quarantine(&first.unique_address()).await.unwrap();
     let last = second_journal.append(&2).await.unwrap();
-    assert!(within("the next one", follower.when_confirmed(last)).await);
+    assert!(within("the next confirmation", follower.when_confirmed(last)).await);
 }
 
 #[cfg(feature = "admin")]
@@ -368,7 +373,7 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     let _tills = journal.share(&writer.group("tills")).start().unwrap();
     assert!(within("it", printer.when_confirmed(journal.append(&1).await.unwrap())).await);
     printer.stop();
-    assert!(!within("its end", printer.when_confirmed(2)).await);
+    assert!(!within("the follower to stop", printer.when_confirmed(2)).await);
 
     let here = Net::Tcp.builder().admin(Peers::Any).start().await.unwrap();
     let _journal = here.journal::<u64>("numbers", &Store::connect(&url).await.unwrap()).unwrap();

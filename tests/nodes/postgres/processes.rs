@@ -1,5 +1,5 @@
 //! Multi-process tests of the PostgreSQL store, covering clock skew and process pauses.
-#![expect(clippy::print_stdout, reason = "the test reads what its processes say")]
+#![expect(clippy::print_stdout, reason = "the test reads the output of its child processes")]
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -20,7 +20,7 @@ fn faketime_library() -> Option<PathBuf> {
     let mut files = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
     let library = files.find(|file| file.is_file());
     if library.is_none() {
-        eprintln!("there is no faketime on this machine: nothing is tested with a wrong clock");
+        eprintln!("libfaketime is not installed; skipping the clock skew test");
     }
     library
 }
@@ -32,7 +32,7 @@ fn unix_seconds() -> u64 {
 /// The entry point of a child process that acquires and releases leases on command. The commands
 /// are `take NAME HOLDER MILLISECONDS` and `give NAME HOLDER`.
 #[tokio::test]
-#[ignore = "is no test but a process of one"]
+#[ignore = "entry point of a child process, not a test"]
 async fn holder_main() {
     let Ok(url) = env::var(URL) else { return };
     let mut commands = processes::orders();
@@ -96,7 +96,7 @@ async fn lease_duration_is_unaffected_by_clock_skew() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    within("its time to be over", expiry).await;
+    within("the lease to expire", expiry).await;
 }
 
 #[cfg(feature = "entities")]
@@ -113,7 +113,7 @@ mod paused {
     /// The process prints the singleton's run number whenever the number changes. The command `add`
     /// adds 1 to each entity.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "is no test but a process of one"]
+    #[ignore = "entry point of a child process, not a test"]
     async fn member_main() {
         let (Ok(url), Ok(seed)) = (env::var(URL), env::var(SEED)) else { return };
         let mut commands = processes::orders();

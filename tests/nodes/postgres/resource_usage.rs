@@ -32,7 +32,7 @@ async fn pages_accessed(server: &Postgres, url: &str, records: u64) -> u64 {
 async fn wait_for_statistics(server: &Postgres, url: &str) {
     let open = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'tellwire'";
-    until("its connections to end", || server.run(url, open).unwrap() == "0").await;
+    until("the store's connections to close", || server.run(url, open).unwrap() == "0").await;
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn append_cost_stays_constant_while_old_transaction_is_open() {
     pages_accessed(server, &url, u64::from(rounds(3)) * RECORDS_PER_ROUND).await;
     let last = pages_accessed(server, &url, RECORDS_PER_ROUND).await;
     old.end().await;
-    assert!(last <= 2 * first, "{first} pages at first, {last} at last");
+    assert!(last <= 2 * first, "{first} pages in the first round, {last} in the last round");
 }
 
 #[tokio::test]
@@ -88,7 +88,10 @@ async fn reader_buffers_at_most_two_large_records() {
         assert_eq!(record.message.len(), SIZE);
         // Records already returned belong to the caller, and do not count toward the limit.
         let (received, returned) = (relay.bytes_from_server(), number * SIZE);
-        assert!(received < returned + 2 * SIZE, "{received} bytes came for {number} records");
+        assert!(
+            received < returned + 2 * SIZE,
+            "{received} bytes were received for {number} records"
+        );
     }
     assert_eq!(records.next().await, Ok(None));
 }

@@ -34,8 +34,10 @@ async fn forged_gossip_from_client_does_not_affect_membership() {
     let seeds = [&ada];
     let (bob, cyd) = (member(&authority, &seeds).await, member(&authority, &seeds).await);
     let members = [&ada, &bob, &cyd];
-    until("all to know all", || members.iter().all(|peer| peer.cluster().members().len() == 3))
-        .await;
+    until("all nodes to see three members", || {
+        members.iter().all(|peer| peer.cluster().members().len() == 3)
+    })
+    .await;
     let incarnations = members.map(Node::unique_address);
     let pay = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
     let pay = ada.actor::<Double, _>("/user/pay", pay).accept::<Double>();
@@ -53,7 +55,10 @@ async fn forged_gossip_from_client_does_not_affect_membership() {
     // A new node can still join after the forged messages, and all members see the new node.
     let dan = member(&authority, &seeds).await;
     let all = [&ada, &bob, &cyd, &dan];
-    until("all to know all", || all.iter().all(|peer| peer.cluster().members().len() == 4)).await;
+    until("all nodes to see four members", || {
+        all.iter().all(|peer| peer.cluster().members().len() == 4)
+    })
+    .await;
     assert_eq!(members.map(Node::unique_address), incarnations);
     let paid = ask(&laptop, &ada.path("/user/pay").unwrap().to_string()).await;
     assert_eq!(paid, Err(AskError::Failed(Reason::NotAccepted)));
@@ -75,7 +80,7 @@ async fn client_certificate_that_names_the_host_cannot_join() {
     });
     let reason = reason.await;
     assert!(reason.contains("wants to be a member") && reason.contains("serverAuth"), "{reason}");
-    assert!(ada.cluster().members().is_empty(), "nobody has asked for a cluster who may");
+    assert!(ada.cluster().members().is_empty(), "a refused join request should not form a cluster");
     let problem = not_joined(&bob).await;
     assert_eq!(problem.cause, Some(Code::NodeCertificate), "{problem}");
     assert!(problem.message.contains("serverAuth"), "{problem}");
@@ -155,11 +160,11 @@ async fn downed_member_is_reported_although_a_client_uses_its_address() {
     let laptop = laptop.standalone().start().await.unwrap();
     ada.cluster().down(&bob.address()).await.unwrap();
     bob.shutdown(Duration::ZERO).await;
-    until("its removal", || ada.cluster().members().len() == 1).await;
+    until("bob's removal", || ada.cluster().members().len() == 1).await;
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
     // A member probes the addresses of lost members, and the client answers these probes.
     let before = ada.stats().gossip_received;
-    until("its answers", || ada.stats().gossip_received > before + 1).await;
+    until("the client's probe replies", || ada.stats().gossip_received > before + 1).await;
     let admin = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap();
     let all = admin.diagnostics().await.unwrap();
     let downed = single(&all, Code::MemberDowned, &bob.address());
@@ -186,7 +191,7 @@ async fn client_claiming_seed_address_does_not_block_join() {
         }
     });
     ada.cluster().join([seed.address()]).await.unwrap();
-    within("its cluster", ada.cluster().when_up()).await.unwrap();
+    within("ada to be up", ada.cluster().when_up()).await.unwrap();
     let match_reason = |reason: String| reason.contains("but is for clients alone").then_some(());
     event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. } => match_reason(reason),
@@ -237,7 +242,7 @@ async fn is_admitted_in_place_of_stopped_member(deadline: Duration) -> bool {
     let stranger = builder(stranger).advertise(bob.listens_on().to_string());
     let stranger = stranger.standalone().start().await.unwrap();
     bob.shutdown(deadline).await;
-    until("it to be gone", || deadline.is_zero() || ada.cluster().members().len() == 1).await;
+    until("bob's removal", || deadline.is_zero() || ada.cluster().members().len() == 1).await;
     let mut events = ada.events();
     stranger.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
     let is_admitted = event(&mut events, |event| match event {
@@ -335,7 +340,7 @@ async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
         let problem = not_joined(first).await;
         assert_eq!(problem.cause, Some(Code::ClusterFormationBlocked), "{problem}");
         assert!(first.cluster().members().is_empty(), "{problem}");
-        within("one that finds only itself", alone.cluster().when_up()).await.unwrap();
+        within("the lone seed to form a cluster", alone.cluster().when_up()).await.unwrap();
     }
 }
 
@@ -424,7 +429,7 @@ async fn address_verification_dial_raises_no_extra_events() {
     let ada = node().start().await.unwrap();
     let bob = node().start().await.unwrap();
     let mut events = [ada.events(), bob.events()];
-    within("to join", bob.cluster().join([ada.address()])).await.unwrap();
+    within("the join request", bob.cluster().join([ada.address()])).await.unwrap();
     within("bob to be up", bob.cluster().when_up()).await.unwrap();
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
     for events in &mut events {
@@ -447,7 +452,7 @@ async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
     let builder = builder(authority.identity(&["127.0.0.1"]));
     let node = builder.seeds(seeds.iter().map(|seed| seed.address())).start().await.unwrap();
     if !seeds.is_empty() {
-        within("it to be up", node.cluster().when_up()).await.unwrap();
+        within("the node to be up", node.cluster().when_up()).await.unwrap();
     }
     node
 }
@@ -508,11 +513,14 @@ async fn peer_cannot_take_over_client_address() {
     assert!(!is_admitted("spiffe://shop/guest").await);
     assert!(
         !is_admitted("spiffe://shop/admin").await,
-        "not with its name either, while it is there"
+        "the same name must also be refused while the client is connected"
     );
     assert_eq!(client_actor.ask(&Double(4), Duration::from_secs(30)).await, Ok(Doubled(8)));
     admin.shutdown(Duration::from_secs(5)).await;
-    assert!(!is_admitted("spiffe://shop/guest").await, "this node may still send there");
+    assert!(
+        !is_admitted("spiffe://shop/guest").await,
+        "the node may still send to the stopped client's address"
+    );
 }
 
 #[tokio::test]

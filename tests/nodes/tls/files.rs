@@ -612,7 +612,7 @@ fn reload_accepts_future_certificate_once_valid() {
     }
     let deadline = std::time::Instant::now() + crate::common::LONG;
     while identity.reload().is_err() {
-        assert!(std::time::Instant::now() < deadline, "it is never taken");
+        assert!(std::time::Instant::now() < deadline, "the certificate was never accepted");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
@@ -629,7 +629,7 @@ async fn running_client_reloads_certificate_from_separate_client_ca() {
     });
     folder.write("node.pem", &issued.certificate);
     folder.write("node.key", &issued.key);
-    crate::common::until("the new one to be taken", || identity.reload().is_ok()).await;
+    crate::common::until("the new certificate to be accepted", || identity.reload().is_ok()).await;
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
 }
 

@@ -171,7 +171,7 @@ async fn node_with_remote_plaintext_address_cannot_join() {
 async fn remote_seed_is_not_dialled_in_plaintext() {
     let (ada, dials) = tls(&Authority::new("the shop"));
     let ada = ada.seeds(["tcp://till.shop:2551"]).start().await.unwrap();
-    let error = within("the reason", ada.cluster().when_up()).await.unwrap_err().to_string();
+    let error = within("the join to fail", ada.cluster().when_up()).await.unwrap_err().to_string();
     assert!(error.contains("allow_plaintext"), "{error}");
     assert!(!dials.contains("tcp://till.shop:2551"));
 }

@@ -251,7 +251,7 @@ async fn stalled_handshakes_do_not_block_other_peers() {
         .collect();
     let guest = node(authority.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&guest, &path).await, Ok(Doubled(8)));
-    until("the others to be dropped", || host.stats().handshakes_refused >= 1000).await;
+    until("the stalled handshakes to be dropped", || host.stats().handshakes_refused >= 1000).await;
     drop(stuck);
 }
 

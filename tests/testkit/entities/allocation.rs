@@ -175,7 +175,10 @@ async fn shutdown_reports_states_that_no_other_host_can_take() {
     sleep(Duration::from_secs(1)).await;
     assert!(!nodes[0].shutdown(6 * WAIT).await.is_whole());
     assert_eq!(nodes[1].entity("r", "b").ask::<u64, u64>(&1, 10 * WAIT).await, Ok(1));
-    assert!(nodes[1].shutdown(6 * WAIT).await.is_whole(), "the last one ends with its cluster");
+    assert!(
+        nodes[1].shutdown(6 * WAIT).await.is_whole(),
+        "the last member loses nothing, because the cluster ends with it"
+    );
 }
 
 #[tokio::test(start_paused = true)]

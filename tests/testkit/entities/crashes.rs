@@ -36,7 +36,10 @@ async fn entities_of_crashed_node_restart_and_others_keep_running() {
             sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(pending.await.unwrap(), Ok(1), "anew");
-        assert!(started_at.elapsed() > Duration::from_secs(5), "not before it must have noticed");
+        assert!(
+            started_at.elapsed() > Duration::from_secs(5),
+            "failover must wait until the lost node would have stopped its entities"
+        );
         assert!(started_at.elapsed() < Duration::from_secs(60), "{:?}", started_at.elapsed());
     }
     let survivors = [hosts.remove(1), hosts.remove(1), hosts.remove(1)];
@@ -102,7 +105,11 @@ async fn minority_stops_entities_before_majority_restarts_them() {
     let (first, started_at) = (hosts[2].shards().len(), Instant::now());
     while shard_counts(&hosts[2..]).iter().sum::<usize>() < 64 {
         if shard_counts(&hosts[2..]).iter().sum::<usize>() > 3 * first {
-            assert_eq!(shard_counts(&hosts[..2]), [0, 0], "they have ended before");
+            assert_eq!(
+                shard_counts(&hosts[..2]),
+                [0, 0],
+                "the minority must stop its entities first"
+            );
         }
         assert!(started_at.elapsed() < Duration::from_secs(90));
         sleep(Duration::from_millis(10)).await;
@@ -164,7 +171,7 @@ async fn epochs_after_merge_exceed_those_of_both_clusters() {
     nodes[4].cluster().join([nodes[0].address()]).await.unwrap();
     sleep(12 * WAIT).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
-    assert_eq!(add_to(&nodes[3], 300, 0).await, [1; 300], "the books refuse lower numbers");
+    assert_eq!(add_to(&nodes[3], 300, 0).await, [1; 300], "the checker rejects lower epochs");
 
     // A node that returns from a temporary partition receives its share of shards, and no other
     // shards move.
@@ -216,7 +223,7 @@ async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running(
     sleep(Duration::from_secs(10)).await;
     assert!(!waiting.is_finished());
     network.recover();
-    assert_eq!(waiting.await.unwrap(), Ok(2), "where it was");
+    assert_eq!(waiting.await.unwrap(), Ok(2), "the entity kept its state");
     settle(&everywhere, &[16; 4]).await;
 }
 

@@ -66,7 +66,7 @@ async fn link_reset_before_transfer_confirmation_loses_no_state() {
     settle(&hosts, &[21, 21, 22]).await;
     let after = hosts.iter().flat_map(|host| host.shards());
     let moved = after.filter(|(shard, epoch)| before[shard] != *epoch).count();
-    assert_eq!(moved, hosts[2].shards().len(), "none but these has moved");
+    assert_eq!(moved, hosts[2].shards().len(), "no other shards have moved");
     let sums = add_to(&network.node(0).unwrap(), KEYS, 0).await;
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
 }
@@ -131,7 +131,10 @@ async fn tell_that_arrives_after_handoff_is_forwarded_to_new_owner() {
     for key in 0..KEYS {
         let counts = ask(0, key).await;
         assert_eq!(counts[0], 1, "{key}");
-        assert!(!moved.contains(&key) || counts[1] == 0, "{key} has been passed on");
+        assert!(
+            !moved.contains(&key) || counts[1] == 0,
+            "the tell to {key} should have been forwarded"
+        );
     }
 }
 
@@ -262,7 +265,10 @@ async fn time_to_leave(isolates_another_node: bool) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn unreachable_member_barely_delays_handoff_of_leaving_node() {
     let (baseline, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
-    assert!(delayed < baseline + Duration::from_secs(2), "{delayed:?} in place of {baseline:?}");
+    assert!(
+        delayed < baseline + Duration::from_secs(2),
+        "took {delayed:?} instead of {baseline:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use super::{DELAY_MS, WAIT, add, add_to, dead_letters, host, join, settle, start
 
 /// Expects tells with consecutive numbers from 1. An ask returns the first number that was missing,
 /// or 0 if there was no gap.
-#[expect(clippy::ptr_arg, reason = "it is the state")]
+#[expect(clippy::ptr_arg, reason = "the parameter type must match the entity's state")]
 async fn check_sequence(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
     let [last, missing] = &mut seen[..] else { unreachable!() };
     if cx.is_ask() {
@@ -55,7 +55,7 @@ async fn tells_stay_in_order_while_their_entity_moves() {
         current.stop(WAIT).await;
         current = next;
     }
-    assert_eq!(sender.await.unwrap(), 0, "is missing, or late");
+    assert_eq!(sender.await.unwrap(), 0, "this tell is missing or out of order");
     assert_eq!(dead_letters(&network), 0);
 }
 
@@ -140,7 +140,7 @@ async fn senders_get_backpressure_when_host_queues_are_full() {
     }
     // The bound covers 1 MiB queued for entities, about as much being handled, and the link and
     // mailbox buffers that any sender can fill.
-    assert!((2 * MIB..32 * MIB).contains(&peak), "{peak} bytes were under way");
+    assert!((2 * MIB..32 * MIB).contains(&peak), "{peak} bytes were in flight");
     while HANDLED.load(Ordering::Relaxed) < 64 * MIB {
         sleep(Duration::from_millis(10)).await;
     }

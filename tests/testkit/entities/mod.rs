@@ -50,8 +50,8 @@ impl OwnershipChecker {
     fn begin_turn(&self, key: &str, epoch: u64) {
         let before = self.epochs.lock().unwrap().insert(key.to_owned(), (epoch, true));
         let (last, is_running) = before.unwrap_or_default();
-        assert!(!is_running, "`{key}` runs twice, as {last} and {epoch}");
-        assert!(last <= epoch, "`{key}` has number {epoch} after {last}");
+        assert!(!is_running, "`{key}` is running twice, in epochs {last} and {epoch}");
+        assert!(last <= epoch, "`{key}` is in epoch {epoch} after epoch {last}");
     }
 
     fn end_turn(&self, key: &str) {

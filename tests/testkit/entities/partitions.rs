@@ -69,7 +69,11 @@ async fn entities_stopped_before_expected_downing_resume_if_member_survives() {
     network.recover();
     network.nodes().iter().enumerate().for_each(|(node, _)| drop(network.reconnect(node)));
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(network.node(6).unwrap().unique_address(), before[6], "it has stayed");
+    assert_eq!(
+        network.node(6).unwrap().unique_address(),
+        before[6],
+        "the member should not have rejoined"
+    );
     settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
     assert_eq!(add_to(&network.node(6).unwrap(), 50, 1).await, [1; 50]);
 }

@@ -17,7 +17,7 @@ use super::{WAIT, add, start};
 async fn handle(total: &mut u64, number: u64, cx: &mut Context) {
     match number {
         100 => cx.stop(),
-        200 => panic!("by order"),
+        200 => panic!("intentional panic"),
         300 => sleep(Duration::from_secs(60)).await,
         _ => *total += number,
     }

@@ -21,7 +21,7 @@ use crate::diagnostics::{assert_mentions, expect_one, explained, has, summary};
 async fn count(sum: &mut u64, number: u64, cx: &mut Context) {
     match number {
         100 => cx.forget(),
-        200 => panic!("by order"),
+        200 => panic!("intentional panic"),
         _ => *sum += number,
     }
     cx.reply(sum).unwrap();
@@ -64,7 +64,7 @@ async fn state_survives_passivation_and_panic_but_not_forget() {
     assert_eq!(add(&node, 1, 2).await, 7);
     let entity = node.entity("s", "1");
     assert!(entity.ask::<u64, u64>(&200, WAIT).await.is_err());
-    assert_eq!(add(&node, 1, 1).await, 8, "from before the panic");
+    assert_eq!(add(&node, 1, 1).await, 8, "the state from before the panic is restored");
     assert_eq!(add(&node, 1, 100).await, 8);
     assert_eq!(add(&node, 1, 1).await, 1);
 }
@@ -194,7 +194,7 @@ async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
     let elapsed = started_at.elapsed();
     assert!(
         elapsed > WAIT && elapsed < Duration::from_secs(16),
-        "{elapsed:?}, and removed after 20 s"
+        "takeover took {elapsed:?}; the member is removed only after 20 s"
     );
     let refused = entity(isolated, keys[1]).ask::<u64, u64>(&1, WAIT).await;
     assert!(refused.is_err(), "{refused:?}");
@@ -321,13 +321,13 @@ async fn remembered_entities_restart_gradually_without_messages() {
     settle(std::slice::from_ref(&restarted), &[64]).await;
     let started_at = Instant::now();
     assert_eq!(add(&node, KEYS - 1, 1).await, 2);
-    assert!(restarted.here() < KEYS / 2, "before its turn");
+    assert!(restarted.here() < KEYS / 2, "a message starts its entity ahead of the others");
     while restarted.here() < KEYS {
         sleep(Duration::from_millis(10)).await;
     }
     assert!(
         started_at.elapsed() > Duration::from_secs(4),
-        "not all at once: {:?}",
+        "entities should restart gradually: {:?}",
         started_at.elapsed()
     );
 }
@@ -412,7 +412,7 @@ async fn reply_is_discarded_if_turn_panics() {
         drop(cx.reply(sum));
         // Keep the turn running, so that the next message is queued.
         sleep(Duration::from_millis(100)).await;
-        assert_ne!(number, 200, "by order");
+        assert_ne!(number, 200, "intentional panic");
     };
     let entities = node.entities_with("s", 0_u64, count).shards(16);
     let _host = entities.persist_in(&Store::in_memory()).start().unwrap();
@@ -490,7 +490,7 @@ async fn forget_in_a_turn_that_panics_does_not_affect_the_next_turn() {
     let count = async |sum: &mut u64, number: u64, cx: &mut Context| {
         if number == 200 {
             cx.forget();
-            panic!("as the test requests");
+            panic!("intentional panic");
         }
         *sum += number;
         drop(cx.reply(sum));

@@ -56,11 +56,11 @@ impl Scenario {
             }
             (true, 3) => {
                 self.network.cut(node, other).unwrap();
-                format!("{node} and {other} are cut off")
+                format!("{node} and {other} are partitioned from each other")
             }
             (true, 4) => {
                 self.network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-                "two sides".to_owned()
+                "the network splits in two".to_owned()
             }
             (true, 5) => {
                 self.network.reset(node, other).unwrap();
@@ -69,11 +69,11 @@ impl Scenario {
             (true, 6) if self.hosts[node].is_some() => {
                 self.hosts[node].take().unwrap().stop(WAIT).await;
                 self.hosts[node] = Some(host(&self.network.node(node).unwrap()));
-                format!("{node} has stopped, and begun again")
+                format!("{node} has restarted its entities")
             }
             _ => {
                 self.network.recover();
-                "all reach each other".to_owned()
+                "the network heals".to_owned()
             }
         }
     }
@@ -104,7 +104,7 @@ impl Scenario {
         let hosts: Vec<_> = self.hosts.iter().flatten().cloned().collect();
         let started_at = Instant::now();
         settle(&hosts, &[12, 13, 13, 13, 13]).await;
-        eprintln!("seed {}: even after {:?}", self.seed, started_at.elapsed());
+        eprintln!("seed {}: balanced after {:?}", self.seed, started_at.elapsed());
         for node in self.network.nodes() {
             add_to(&node, KEYS, 1).await;
         }

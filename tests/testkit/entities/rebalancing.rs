@@ -115,7 +115,10 @@ async fn stuck_handler_blocks_neither_shutdown_nor_other_shards() {
     reset_checker();
     let sums = add_to(&nodes[0], 300, 0).await;
     let lost = sums.iter().filter(|sum| **sum != 1).count();
-    assert!(sums[stuck] == 0 && lost < 20, "{lost} of its shard alone");
+    assert!(
+        sums[stuck] == 0 && lost < 20,
+        "{lost} states were lost; only the stuck shard may lose any"
+    );
 }
 
 #[tokio::test(start_paused = true)]

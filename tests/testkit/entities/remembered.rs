@@ -26,7 +26,7 @@ struct Device;
 impl Actor<String> for Device {
     async fn receive(&mut self, command: String, cx: &mut Context) {
         match command.as_str() {
-            "panic" => panic!("as the test requests"),
+            "panic" => panic!("intentional panic"),
             "stop" => cx.stop(),
             "forget" => cx.forget(),
             "hang" => std::future::pending().await,
@@ -43,7 +43,7 @@ fn host(node: &Node, store: &Store, factory: &Arc<Mutex<Factory>>) -> Entities {
         let fails = factory.failures_left > 0;
         factory.failures_left = factory.failures_left.saturating_sub(1);
         drop(factory);
-        assert!(!fails, "as the test requests");
+        assert!(!fails, "intentional panic");
         Device
     };
     node.entities("device", make).shards(16).persist_in(store).remembered().start().unwrap()

@@ -273,7 +273,7 @@ impl Simulation {
                 for node in self.network.nodes() {
                     eprintln!("{}", node.cluster().explain().await.unwrap());
                 }
-                panic!("the shards are not placed: {counts:?}");
+                panic!("the shards are not allocated: {counts:?}");
             }
             sleep(millis(100)).await;
         }

@@ -77,7 +77,7 @@ async fn wait_for_entries(node: &Node, key: &str) -> Vec<String> {
         }
         sleep(Duration::from_millis(10)).await;
     }
-    panic!("`{key}` has heard nothing")
+    panic!("`{key}` has recorded nothing")
 }
 
 async fn idle((): &mut (), _: u64, _: &mut Context) {}

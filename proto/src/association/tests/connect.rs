@@ -165,11 +165,11 @@ fn giving_up_dead_letters_queued_messages_and_resets_backoff() {
     assert!(pair.has_given_up(ADA, Reason::Unreachable));
     let dials = pair.count(ADA, is_dial);
     pair.run_for(Duration::from_secs(60));
-    assert_eq!(pair.count(ADA, is_dial), dials, "nothing waits, nothing is dialled");
+    assert_eq!(pair.count(ADA, is_dial), dials, "no dial without queued messages");
     pair.tell(ADA);
     assert_eq!(pair.count(ADA, is_dial), dials + 1);
     pair.run_for(Duration::from_millis(120));
-    assert_eq!(pair.count(ADA, is_dial), dials + 2, "the waits start over");
+    assert_eq!(pair.count(ADA, is_dial), dials + 2, "the backoff is reset");
 }
 
 #[test]
@@ -184,7 +184,10 @@ fn final_refusal_gives_up_immediately_and_waits_for_demand() {
         assert_eq!(driver.dead_letters, if is_final { vec![1] } else { vec![] }, "{refusal}");
         assert_eq!(driver.machine.poll_timeout().is_none(), is_final, "{refusal}");
         let is_idle = driver.machine.state() == AssociationState::Idle;
-        assert_eq!(is_idle, is_final, "{refusal}: nothing waits, so the peer may be forgotten");
+        assert_eq!(
+            is_idle, is_final,
+            "{refusal}: no message is queued, so the peer may be forgotten"
+        );
         driver.tell(now);
         let due = driver.machine.poll_timeout().unwrap();
         assert!(due <= now + Duration::from_millis(100), "{refusal}");
@@ -221,7 +224,7 @@ fn failed_incoming_handshake_does_not_trigger_dial() {
     pair.tell(BOB);
     pair.drivers[BOB].packet(pair.now, link, Packet::End);
     pair.run_for(SECOND);
-    assert_eq!(pair.count(BOB, is_dial), 1, "demand was told while the peer's link was open");
+    assert_eq!(pair.count(BOB, is_dial), 1, "demand arrived while the incoming link was open");
 }
 
 #[test]

@@ -197,11 +197,12 @@ impl TestDriver {
     fn deliver(&mut self, from: Uid, number: u64) {
         let expected = self.active.map(|(_, uid)| uid);
         if expected != Some(from) {
-            self.violations.push(format!("{expected:?} was said to write, {from:?} did"));
+            self.violations
+                .push(format!("expected a frame from {expected:?}, got one from {from:?}"));
         }
         let last = self.inbox.iter().rev().find(|(uid, _)| *uid == from);
         if last.is_some_and(|(_, last)| *last >= number) {
-            self.violations.push(format!("{number} after {last:?}"));
+            self.violations.push(format!("frame {number} arrived out of order, after {last:?}"));
         }
         self.received += 1;
         self.inbox.push((from, number));
@@ -248,7 +249,8 @@ impl TestDriver {
 
     fn activate(&mut self, link: LinkId, peer: &UniqueAddress, generation: u64) {
         if self.active.is_some() {
-            self.violations.push(format!("{link:?} beside {:?}", self.active));
+            self.violations
+                .push(format!("{link:?} was activated while {:?} is active", self.active));
         }
         self.active = Some((link, peer.uid()));
         self.written_before_activation = self.written.len();
@@ -273,7 +275,7 @@ impl TestDriver {
                 self.loss_reports.push(LossReport { to, written, lost });
             }
             Some(_) | None => self.violations.push(format!(
-                "received {received} of {}, {} were lost",
+                "invalid receive count {received}: {} frames were written and {} already lost",
                 self.written_before_activation, self.lost
             )),
         }

@@ -92,7 +92,7 @@ fn backoff_grows_while_links_are_short_lived() {
     let elapsed = pair.run_until(SECOND, |pair| pair.states()[ADA] == HANDSHAKING);
     assert!(
         elapsed < Duration::from_millis(150),
-        "a link that lived long starts over: {elapsed:?}"
+        "a long-lived link resets the backoff: {elapsed:?}"
     );
 }
 
@@ -133,7 +133,11 @@ fn restarted_peer_connects_as_new_incarnation() {
         assert_eq!(incarnations(&pair, 1 - side), [30]);
         assert_eq!(pair.drivers[side].inbox.len(), 1);
         assert_eq!(pair.drivers[1 - side].inbox.last(), Some(&(unique(side, 30).uid(), 1)));
-        assert_eq!(pair.drivers[1 - side].lost, 0, "told by the Incarnation, not by a Settle");
+        assert_eq!(
+            pair.drivers[1 - side].lost,
+            0,
+            "the loss is reported by `Incarnation`, not by `Settle`"
+        );
     }
 }
 

@@ -56,7 +56,7 @@ impl TestDriver {
         }
         let tracked = self.tracked_links();
         if tracked != self.open {
-            return Some(format!("open links {:?}, known links {tracked:?}", self.open));
+            return Some(format!("open links {:?}, tracked links {tracked:?}", self.open));
         }
         let machine_active = match &self.machine.state {
             State::Up(up) => Some(up.link),
@@ -69,11 +69,14 @@ impl TestDriver {
             return Some(format!("{uid} is quarantined and active"));
         }
         if self.active.map(|(link, _)| link) != machine_active {
-            return Some(format!("active {:?}, known as active {machine_active:?}", self.active));
+            return Some(format!(
+                "active link is {:?} in the driver, but {machine_active:?} in the machine",
+                self.active
+            ));
         }
         let is_waiting = !self.outbox.is_empty() || !matches!(self.tracked_links().len(), 0);
         if is_waiting && self.machine.poll_timeout().is_none() {
-            return Some(format!("nothing will happen in {:?}", self.machine.state));
+            return Some(format!("stuck without a timer in {:?}", self.machine.state));
         }
         None
     }

@@ -63,12 +63,13 @@ impl Model for PairModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing forbidden happens", |_, world: &World| {
+            Property::always("no invariant is violated", |_, world: &World| {
                 world.violation.is_none()
             }),
-            Property::always("at rest both agree and all is accounted for", |_, world: &World| {
-                !world.is_quiescent() || world.is_consistent()
-            }),
+            Property::always(
+                "when quiescent, both sides agree and all frames are accounted for",
+                |_, world: &World| !world.is_quiescent() || world.is_consistent(),
+            ),
             Property::sometimes("both are up", |_, world: &World| {
                 world.is_quiescent() && world.drivers.iter().all(|driver| driver.active.is_some())
             }),

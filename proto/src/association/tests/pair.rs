@@ -173,7 +173,11 @@ impl Pair {
     pub(super) fn run_until(&mut self, timeout: Duration, is_done: fn(&Self) -> bool) -> Duration {
         let start = self.now;
         while !is_done(self) {
-            assert!(self.step(start + timeout), "not done within {timeout:?}: {:?}", self.states());
+            assert!(
+                self.step(start + timeout),
+                "condition not met within {timeout:?}: {:?}",
+                self.states()
+            );
         }
         self.now - start
     }
@@ -191,7 +195,11 @@ impl Pair {
             return false;
         }
         self.idle_steps = if at > self.now { 0 } else { self.idle_steps + 1 };
-        assert!(self.idle_steps < 10_000, "time stands still in {:?}", self.states());
+        assert!(
+            self.idle_steps < 10_000,
+            "livelock: the clock does not advance in {:?}",
+            self.states()
+        );
         self.now = self.now.max(at);
         match timer {
             Some((_, side)) => {

@@ -14,7 +14,7 @@ use crate::event::Reason;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn is_graceful_close(action: &Action) -> bool {
-    matches!(action, Action::Close { why: "both sides said goodbye", .. })
+    matches!(action, Action::Close { why: "both sides disconnected gracefully", .. })
 }
 
 #[test]
@@ -113,7 +113,11 @@ fn stop_completes_on_goodbye_from_peer() {
     let (mut driver, now, link) = after_hello();
     driver.stop(now);
     driver.packet(now, link, welcome(unique(BOB, 2)));
-    assert_eq!(driver.machine.state(), AssociationState::Up, "the echo is to come");
+    assert_eq!(
+        driver.machine.state(),
+        AssociationState::Up,
+        "the activation is not acknowledged yet"
+    );
     let goodbye = Packet::Control(ControlPdu::Goodbye);
     let effects = driver.packet(now, link, goodbye.clone());
     assert_eq!(effects, [Effect::Send(link, goodbye), Effect::Close(link)]);
@@ -191,7 +195,7 @@ fn demand_after_goodbye_from_peer_dials_again() {
     pair.tell(ADA);
     pair.run_for(SECOND);
     assert!(pair.count(ADA, is_dial) > dials);
-    assert!(!pair.has_given_up(ADA, Reason::HandshakeRefused), "it may come back");
+    assert!(!pair.has_given_up(ADA, Reason::HandshakeRefused), "the peer may restart");
     pair.restart(BOB, 20);
     pair.run_until(Duration::from_secs(10), |pair| pair.agreed_wire().is_some());
     assert!(pair.delivered_to(BOB).is_empty());

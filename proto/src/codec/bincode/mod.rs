@@ -117,8 +117,8 @@ impl FormatError {
         match self {
             Self::Truncated(missing) => format!("{missing} more bytes were expected"),
             Self::NotSelfDescribing => {
-                "the type has to be told what follows, as with the attributes tag \
-                                 and untagged, and this format does not say it"
+                "the type requires a self-describing format, as the serde attributes `tag` and \
+                 `untagged` do, and bincode is not self-describing"
                     .to_owned()
             }
         }

@@ -140,7 +140,7 @@ macro_rules! fixed_width {
     )*};
 }
 
-#[allow(clippy::cast_possible_truncation, reason = "the first byte says how large they are")]
+#[allow(clippy::cast_possible_truncation, reason = "the prefix byte bounds the width of the value")]
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = ReadError;
 
@@ -406,7 +406,7 @@ impl Error for ReadError {
 
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it cannot be read")
+        f.write_str("invalid bincode data")
     }
 }
 

@@ -50,7 +50,11 @@ fn text(rng: &mut Rng) -> String {
     (0..rng.usize(0..9)).map(|_| rng.char(..)).collect()
 }
 
-#[allow(clippy::cast_possible_truncation, clippy::cast_possible_wrap, reason = "any will do")]
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_possible_wrap,
+    reason = "any value is a valid test input"
+)]
 fn value(rng: &mut Rng, depth: u32) -> Value {
     let mut next = || number(rng);
     let numbers = [next(), next(), next(), next()];
@@ -123,7 +127,7 @@ fn decoding_of_corrupted_input_matches_bincode_crate() {
             (ours, theirs) => panic!("seed {seed}: {ours:?}, {theirs:?}"),
         }
     }
-    assert!(decoded > 10_000 && rejected > 10_000, "{decoded} were read, {rejected} refused");
+    assert!(decoded > 10_000 && rejected > 10_000, "{decoded} decoded, {rejected} rejected");
 }
 
 #[test]

@@ -81,8 +81,8 @@ impl Writer<'_> {
 #[cold]
 fn unknown_length() -> WriteError {
     WriteError(Box::new(CodecFault::encode(
-        "the length of a list or a map has to be known before, as it is not with the attribute \
-         flatten",
+        "the length of a list or map must be known in advance, which the serde attribute \
+         `flatten` prevents",
     )))
 }
 

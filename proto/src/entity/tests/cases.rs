@@ -149,7 +149,7 @@ impl Cluster {
     fn moved_once(&mut self) -> usize {
         let moved = std::mem::take(&mut self.moved);
         let shards: BTreeSet<u16> = moved.iter().map(|(_, shard)| *shard).collect();
-        assert_eq!(shards.len(), moved.len(), "one has moved twice");
+        assert_eq!(shards.len(), moved.len(), "a shard moved twice");
         moved.len()
     }
 }
@@ -315,8 +315,8 @@ fn assert_crash_recovery_cost(hosts: u32, shard_count: u16) {
     cluster.run_for(200);
     assert_eq!(cluster.counts().iter().sum::<usize>(), usize::from(shard_count));
     let (commands, broadcasts) = (cluster.commands, cluster.broadcasts);
-    assert!(broadcasts <= share + 1, "{broadcasts} hosts have told all others what is new");
-    assert!(commands <= others + share + 1, "{commands} orders");
+    assert!(broadcasts <= share + 1, "{broadcasts} hosts broadcast ownership changes");
+    assert!(commands <= others + share + 1, "{commands} commands");
     eprintln!("{hosts} hosts: {} messages", 2 * commands + broadcasts * (others - 1));
 }
 

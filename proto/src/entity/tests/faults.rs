@@ -59,7 +59,7 @@ impl Simulation {
             }
             8 if healthy.len() > 2 => {
                 let side = self.rng.u8(1..3);
-                self.record_trace(|| format!("{member} is cut off with side {side}"));
+                self.record_trace(|| format!("{member} is partitioned to side {side}"));
                 (self.members[member].side, self.members[member].was_unreachable) = (side, true);
             }
             9 | 10 => {
@@ -98,7 +98,7 @@ impl Simulation {
             let is_unreachable = !self.members[member].is_alive || self.members[member].side != 0;
             if self.members[member].side != 0 && self.rng.u8(..3) == 0 {
                 self.members[member].side = 0;
-                self.record_trace(|| format!("{member} is back"));
+                self.record_trace(|| format!("{member} is reachable again"));
             } else if is_unreachable || self.members[member].paused_until.is_some() {
                 // Either side of the partition may decide first.
                 let delay = self.rng.u64(..5_000);

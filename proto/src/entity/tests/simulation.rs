@@ -329,7 +329,7 @@ impl Simulation {
             let last = store.entry(shard).or_default();
             *last = epoch.max(*last + 1);
         }
-        self.record_trace(|| format!("another cluster takes {shard} with {epoch}"));
+        self.record_trace(|| format!("another cluster takes shard {shard} with epoch {epoch}"));
     }
 
     fn poll_member(&mut self, member: usize) {
@@ -378,12 +378,12 @@ impl Simulation {
         let open: Vec<_> = hosts.map(|member| &self.members[member].open).collect();
         let counts: Vec<_> = open.iter().map(|shards| shards.len()).collect();
         let all: BTreeSet<_> = open.iter().flat_map(|shards| shards.keys()).collect();
-        assert_eq!(all.len(), usize::from(SHARDS), "shards without a home: {counts:?}");
-        assert_eq!(counts.iter().sum::<usize>(), all.len(), "two homes: {counts:?}");
+        assert_eq!(all.len(), usize::from(SHARDS), "shards without an owner: {counts:?}");
+        assert_eq!(counts.iter().sum::<usize>(), all.len(), "a shard has two owners: {counts:?}");
         let (max, min) = (counts.iter().max().unwrap(), counts.iter().min().unwrap());
         assert!(max - min < 2, "uneven: {counts:?}");
         let elapsed = self.now - self.last_change;
-        assert!(elapsed > ms(20_000), "something has moved {elapsed:?} ago");
+        assert!(elapsed > ms(20_000), "a shard moved {elapsed:?} ago");
     }
 
     pub(super) fn record_trace(&mut self, line: impl FnOnce() -> String) {

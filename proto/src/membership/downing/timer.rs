@@ -113,9 +113,9 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Stable => "nothing has changed for long enough",
-            Self::Unstable => "reachability has kept changing for too long",
-            Self::Quarantined => "a member will never talk to this node again",
+            Self::Stable => "membership and reachability have been stable for long enough",
+            Self::Unstable => "reachability has been unstable for too long",
+            Self::Quarantined => "a member has quarantined this node",
         })
     }
 }
@@ -315,20 +315,22 @@ impl Downing {
         let are_all_counted = view.counted(None).count() == view.members().len();
         let spare = usize::from(are_all_counted && !view.awaits_decision());
         match (view.counted(role).count(), role) {
-            (0, Some(role)) if view.counted(None).count() > 0 => {
-                Some(format!("downing counts those with the role `{role}`, and none has it"))
-            }
+            (0, Some(role)) if view.counted(None).count() > 0 => Some(format!(
+                "the downing strategy counts only members with the role `{role}`, and no \
+                     member has that role"
+            )),
             (count, _) if count > max_members => Some(format!(
-                "the quorum for downing allows {max_members} at most (there are {count})"
+                "the cluster exceeds the maximum size of {max_members} for its downing quorum \
+                     (counted: {count})"
             )),
             (count @ 1.., Some(role)) if count < min_members + spare && count == min_members => {
                 Some(format!(
-                    "the quorum for downing needs {min_members} at least (it counts {count}); only a \
-                 member without the role `{role}` can be spared"
+                    "the downing quorum needs {min_members} or more members (counted: {count}); only \
+                 a member without the role `{role}` can fail safely"
                 ))
             }
             (count @ 1.., _) if count < min_members + spare => Some(format!(
-                "the quorum for downing needs {min_members} at least (it counts {count})"
+                "the downing quorum needs {min_members} or more members (counted: {count})"
             )),
             _ => None,
         }
@@ -355,10 +357,10 @@ impl Downing {
         let details = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {
                 let caveat = if *decision == Decision::DownSelf { UNSTABLE_CAVEAT } else { "" };
-                format!("only those count that could be reached all the time{caveat}")
+                format!("only members that stayed reachable throughout count{caveat}")
             }
             true => format!(
-                "{reachable} of {total} members that count are on this side, {oldest} the \
+                "{reachable} of {total} counted members are on this side, {oldest} the \
                  oldest{caveat}"
             ),
             false => list(&view.describe_reports()),
@@ -366,7 +368,8 @@ impl Downing {
         let details = self.describe_misconfiguration(view).unwrap_or(details);
         let nodes = list(nodes);
         Some(format!(
-            "this node decides to {decision} ({nodes}), as {cause}: {details}; by {strategy}"
+            "this node decided to {decision} ({nodes}) because {cause}: {details}; strategy: \
+             {strategy}"
         ))
     }
 
@@ -607,10 +610,10 @@ const MAX_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// What the time for instability goes beyond the wait, at least.
 const MIN_UNSTABLE_MARGIN: Duration = Duration::from_secs(4);
 /// Why a node goes at the end of an unrest.
-const UNSTABLE_CAVEAT: &str = ", and they are too few, or this node is none of them";
+const UNSTABLE_CAVEAT: &str = ", and they are too few or do not include this node";
 /// Why a side goes that has what its strategy asks for.
-const UNCONFIRMED_CAVEAT: &str = ", but members have come up or left just before, and the other side may go on \
-    if it has not heard of that";
+const UNCONFIRMED_CAVEAT: &str = ", but members became Up or left just before the partition, and the other side may survive if \
+     it missed that change";
 
 #[cfg(test)]
 mod tests;

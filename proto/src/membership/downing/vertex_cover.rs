@@ -244,12 +244,13 @@ mod tests {
     }
 
     fn any_rows() -> impl Strategy<Value = Vec<(usize, usize)>> {
-        let row = (0..MAX_MEMBERS, 0..MAX_MEMBERS).prop_filter("of another", |(a, b)| a != b);
+        let row = (0..MAX_MEMBERS, 0..MAX_MEMBERS)
+            .prop_filter("observer and subject must differ", |(a, b)| a != b);
         proptest::collection::btree_set(row, 0..20).prop_map(Vec::from_iter)
     }
 
     fn assert_covers(chosen: &BTreeSet<usize>, rows: &Rows) {
-        assert!(is_cover(chosen, rows), "{chosen:?} leaves a hole of {rows:?}");
+        assert!(is_cover(chosen, rows), "{chosen:?} leaves a broken link of {rows:?} uncovered");
     }
 
     fn is_cover(chosen: &BTreeSet<usize>, rows: &Rows) -> bool {

@@ -268,7 +268,7 @@ impl View {
     pub(super) fn describe_reports(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for Unreachability { observer, subject } in &self.rows {
-            lines.push(format!("{} misses {}", observer.address(), subject.address()));
+            lines.push(format!("{} cannot reach {}", observer.address(), subject.address()));
         }
         lines
     }

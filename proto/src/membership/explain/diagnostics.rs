@@ -91,7 +91,9 @@ impl Explanation {
         let (refusals, problems): (Vec<_>, Vec<_>) =
             self.reported.iter().partition(|diagnostic| diagnostic.code == Code::HandshakeRefused);
         let mut reasons = match &self.refused {
-            Some((by, refusal)) => vec![format!("{} does not let it in: {refusal}", by.address())],
+            Some((by, refusal)) => {
+                vec![format!("{} refused the join request: {refusal}", by.address())]
+            }
             None => self.silent_seeds(),
         };
         let is_explained = !reasons.is_empty();
@@ -100,7 +102,7 @@ impl Explanation {
             None => diagnostic.message.clone(),
         }));
         let progress = self.progress().filter(|_| self.refused.is_none());
-        reasons.extend(progress.map(|progress| format!("it {progress}")));
+        reasons.extend(progress.map(|progress| format!("this node {progress}")));
 
         let message = format!("not in a cluster yet: {}", reasons.join("; "));
         let not_joined = Diagnostic::new(Code::NodeNotJoined, self.own.address(), message);
@@ -131,7 +133,7 @@ impl Explanation {
             }
         }
         let describe = |(error, seeds): &(LinkError, Vec<_>)| {
-            format!("it cannot talk to {}: {}", list(seeds), error.reason())
+            format!("cannot communicate with {}: {}", list(seeds), error.reason())
         };
         reasons.iter().take(MAX_LISTED).map(describe).collect()
     }
@@ -148,14 +150,14 @@ impl Explanation {
             let is_running =
                 matches!(error.kind(), LinkErrorKind::Refused | LinkErrorKind::Authentication);
             let message = match (is_running, self.members > 1) {
-                (true, _) => "seed refuses links, so it is in another cluster or in none",
+                (true, _) => "seed refuses links, so it is in another cluster or not in a cluster",
                 (false, true) => {
-                    "seed does not answer and is not a member; if it runs, it is in another \
-                     cluster or in none"
+                    "seed does not answer and is not a member; if it is running, it is in another \
+                     cluster or not in a cluster"
                 }
                 (false, false) => {
-                    "seed does not answer, and this node is the only member; if the seed runs, \
-                     there may be two clusters"
+                    "seed does not answer, and this node is the only member; if the seed is \
+                     running, there may be two clusters"
                 }
             };
             Diagnostic::new(Code::SeedUnreachable, &seed.address, message)
@@ -198,7 +200,7 @@ impl Explanation {
 
     fn unreachable_centre(&self, lost: &LostDataCentre) -> Diagnostic {
         let subject = Subject::new(SubjectKind::DataCentre, &lost.name);
-        let message = "unreachable; its members stay until they answer or are downed by hand";
+        let message = "unreachable; its members remain until they answer or are downed manually";
         let observers = list(&Vec::from_iter(lost.observers.iter().map(UniqueAddress::address)));
         let mut reasons: Vec<(Option<String>, Vec<&Address>)> = Vec::new();
         for member in &lost.addresses {
@@ -239,8 +241,8 @@ impl Explanation {
 
 impl Missing {
     pub(super) fn diagnostic(&self) -> Diagnostic {
-        let message = "was a member before this cluster was formed or merged, and is not back; \
-                       restart it, or run `explain` there";
+        let message = "was a member before this cluster was formed or merged, and has not rejoined; restart \
+             it, or run `explain` on that node";
         let minutes = self.over_in.as_secs().div_ceil(60);
         Diagnostic::new(Code::MemberMissing, &self.node, message)
             .with_detail(format_args!("reported for {minutes} more min"))
@@ -262,7 +264,7 @@ impl Island {
     pub(super) fn describe_outlook(&self) -> String {
         match (&self.outlook, &self.speakers) {
             (IslandOutlook::Reuniting, Some((local, other))) if self.is_problem() => {
-                format!("{MERGE_OVERDUE}, first of all {} and {}", local.address(), other.address())
+                format!("{MERGE_OVERDUE}, especially {} and {}", local.address(), other.address())
             }
             (IslandOutlook::Reuniting, None) if self.is_problem() => MERGE_OVERDUE.to_owned(),
             (outlook, _) => outlook.to_string(),
@@ -284,4 +286,4 @@ impl Island {
 /// The time after which a pending merge of two clusters is reported.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
 const MERGE_OVERDUE: &str =
-    "the two should be one by now; all their members have to reach, and let in, each other";
+    "the clusters should have merged by now; all of their members must reach and accept each other";

@@ -28,7 +28,8 @@ impl Explanation {
                 let outcome =
                     reports.map(|(_, outcome)| *outcome).find(|o| *o != Outcome::Harmless);
                 let outcome = outcome.unwrap_or(Outcome::Harmless);
-                let message = format!("cannot reach members that the others reach: {outcome}");
+                let message =
+                    format!("cannot reach members that other members can reach: {outcome}");
                 let isolated = Diagnostic::new(Code::MemberIsolated, observer.address(), message);
                 all.push(isolated.with_detail(addresses(subjects.iter().copied())));
             }
@@ -48,7 +49,8 @@ impl Explanation {
             if !unreached.is_empty() {
                 // A running member must not share a line with members that have crashed.
                 diagnostic.message.insert_str(0, "running, but ");
-                diagnostic = diagnostic.with_detail(format_args!("nor does it reach {unreached}"));
+                diagnostic =
+                    diagnostic.with_detail(format_args!("it also cannot reach {unreached}"));
             }
             all.push(diagnostic);
         }
@@ -134,4 +136,4 @@ fn addresses<'a>(nodes: impl IntoIterator<Item = &'a UniqueAddress>) -> String {
 }
 
 /// The reason given for an unreachable member that has announced its departure.
-pub(super) const HAS_LEFT: &str = "it says that it has left";
+pub(super) const HAS_LEFT: &str = "it has announced its departure";

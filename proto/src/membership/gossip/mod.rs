@@ -405,7 +405,7 @@ impl Gossip {
 #[non_exhaustive]
 pub enum AddError {
     /// The incarnation was removed from the cluster. The node must rejoin with a new UID.
-    #[error("{node} was removed from the cluster and cannot come back")]
+    #[error("{node} was removed from the cluster and cannot rejoin with the same UID")]
     WasRemoved {
         /// The removed incarnation.
         node: UniqueAddress,
@@ -414,13 +414,13 @@ pub enum AddError {
     ///
     /// Retry after the existing member has been removed. If the existing member is the same
     /// incarnation, the node has already been added.
-    #[error("{by} is a member and has the same address or uid")]
+    #[error("the member {by} already has the same address or UID")]
     Taken {
         /// The conflicting member.
         by: UniqueAddress,
     },
     /// The cluster has reached its maximum size. Retry after members have left.
-    #[error("the cluster has {limit} members, which is all it may have")]
+    #[error("the cluster has reached its limit of {limit} members")]
     Full {
         /// The maximum number of members.
         limit: usize,
@@ -433,7 +433,7 @@ pub enum AddError {
 pub enum ChangeError {
     /// The node is not a member, because of a caller error or because the node has been removed in
     /// the meantime. Retrying fails in the same way.
-    #[error("{node} is no member")]
+    #[error("{node} is not a member")]
     NotAMember {
         /// The incarnation that was not found.
         node: UniqueAddress,

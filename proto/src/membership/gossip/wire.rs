@@ -133,7 +133,7 @@ impl TryFrom<GossipForm> for Gossip {
 #[non_exhaustive]
 pub enum FormError {
     /// A list exceeds its length limit.
-    #[error("{count} {what} are too many, at most {limit} are allowed")]
+    #[error("too many {what} ({count}, limit {limit})")]
     TooMany {
         /// The name of the list.
         what: &'static str,
@@ -149,7 +149,7 @@ pub enum FormError {
         what: &'static str,
     },
     /// An index is out of bounds.
-    #[error("there is no place {place} in a list of {length}")]
+    #[error("index {place} is out of bounds for a list of length {length}")]
     NoSuchPlace {
         /// The invalid index.
         place: u32,
@@ -160,13 +160,13 @@ pub enum FormError {
     #[error(transparent)]
     Member(#[from] MemberError),
     /// A member also has a tombstone in the same state.
-    #[error("{node} is a member and was removed")]
+    #[error("{node} is listed both as a member and as removed")]
     MemberWasRemoved {
         /// The member with the tombstone.
         node: UniqueAddress,
     },
     /// The version of an observer or of a row is zero, or exceeds its limit.
-    #[error("the count {version} of an observer's row is not within the observer's {limit}")]
+    #[error("reachability version {version} is outside the valid range 1 to {limit}")]
     RowVersion {
         /// The invalid version.
         version: u64,
@@ -174,7 +174,7 @@ pub enum FormError {
         limit: u64,
     },
     /// The vector clock has an entry for a node that is not a member.
-    #[error("the version counts changes of node {key}, which is no member")]
+    #[error("the vector clock has an entry for node {key}, which is not a member")]
     VersionOfStranger {
         /// The key of the entry.
         key: NodeKey,

@@ -32,7 +32,7 @@ fn reply_clears_unreachable_peer_immediately() {
     let beats = fixture.round();
     let [(peer, sequence)] = &beats[..] else { panic!("{beats:?}") };
     fixture.machine.handle_traffic(fixture.now, peer);
-    assert_eq!(fixture.findings(), [], "traffic is looked at with the next round");
+    assert_eq!(fixture.findings(), [], "other traffic is evaluated only in the next round");
     fixture.machine.handle_answer(fixture.now, peer, *sequence);
     assert_eq!(fixture.findings(), [Finding::Reachable(node(2))]);
     fixture.run(1, |_| true);
@@ -253,7 +253,7 @@ fn many_silent_peers_receive_heartbeats_in_rotation() {
     let rounds: Vec<_> = (0..15).map(|_| fixture.round()).collect();
     assert!(rounds.iter().all(|beats| beats.len() <= 4), "{rounds:?}");
     let contacted: BTreeSet<_> = rounds.into_iter().flatten().map(|(peer, _)| peer).collect();
-    assert_eq!(contacted, unreachable, "within as many rounds as that takes");
+    assert_eq!(contacted, unreachable, "every silent peer is contacted within one rotation");
 }
 
 /// Simulates node 1 of a cluster whose peers answer either immediately or never.
@@ -288,7 +288,9 @@ impl Fixture {
         self.machine.handle_timeout(self.now);
         let mut beats = Vec::new();
         while let Some(signal) = self.machine.poll_signal() {
-            let Signal::Beat { to, sequence } = signal else { panic!("nobody has asked") };
+            let Signal::Beat { to, sequence } = signal else {
+                panic!("unexpected heartbeat reply")
+            };
             beats.push((to, sequence));
         }
         self.now += SECOND;

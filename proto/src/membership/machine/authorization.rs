@@ -182,7 +182,9 @@ impl Membership {
             matches!(pdu, MembershipPdu::InitJoinAck { admission: Admission::WasRemoved, .. });
         let steps_down = is_removed && self.would_yield_to(pdu.sender().address());
         if steps_down {
-            self.down_self("the cluster that its own is to join has removed it");
+            self.down_self(
+                "it was removed from the cluster into which its own cluster is about to merge",
+            );
         }
         steps_down
     }

@@ -282,11 +282,11 @@ impl Membership {
             size += usize::from(member.status().takes_part());
         }
         let detail = match into.stance {
-            Stance::Fixed => ", which has a member of the first version".to_owned(),
+            Stance::Fixed => ", which has a member running the first protocol version".to_owned(),
             _ => format!(" ({} up)", into.size),
         };
         self.decision_log = Some(format!(
-            "the cluster of this node ({size} up) gives itself up for that of {}{detail}",
+            "this node's cluster ({size} up) is merging into the cluster of {}{detail}",
             into.speaker.address()
         ));
         self.merge_target = Some(into);
@@ -379,7 +379,8 @@ impl Membership {
         let is_ready = self.summary().is_some_and(|summary| summary.stance == Stance::Ready);
         if is_last && is_ready && now.saturating_duration_since(since) >= delay {
             self.down_self(
-                "two sides have removed each other, and only a new node can talk to both",
+                "two sides of the cluster have removed each other, and only a rejoined node can \
+                 reach both",
             );
         }
     }

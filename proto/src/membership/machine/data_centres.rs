@@ -95,7 +95,9 @@ impl Membership {
     pub(super) fn process_remote_probe(&mut self, now: Instant, node: &UniqueAddress) {
         let is_newcomer = self.own_status().is_some_and(MemberStatus::is_entering);
         if is_newcomer && !self.reachable_peers().any(has_vote) {
-            self.down_self("it reaches no full member, and others have gone on without it");
+            self.down_self(
+                "it cannot reach any full member, and the other members have continued without it",
+            );
         } else if !self.gossip.contains(node) && self.try_notify(now, node) {
             self.probe(node.address().clone());
         }

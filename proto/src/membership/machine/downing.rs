@@ -204,7 +204,7 @@ impl Membership {
     /// Downs this node, which then rejoins. `reason` is the reason for the log.
     pub(super) fn down_self(&mut self, reason: &str) {
         if self.own_status().is_some_and(|status| status != MemberStatus::Down) {
-            self.decision_log = Some(format!("this node declares itself dead: {reason}"));
+            self.decision_log = Some(format!("this node is downing itself: {reason}"));
         }
         let own = self.own.clone();
         self.down(std::slice::from_ref(&own));

@@ -123,7 +123,8 @@ impl Membership {
         self.down_terminated(node);
         if self.may_be_removed() {
             self.down_self(&format!(
-                "it has stood still, and {}, which may have removed it meanwhile, has begun anew",
+                "its process was paused, and {}, which may have removed it during the pause, has \
+                 restarted or rejoined",
                 node.address()
             ));
         }

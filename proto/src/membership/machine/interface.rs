@@ -62,8 +62,8 @@ impl fmt::Display for Phase {
             Self::Idle => f.write_str("not joining"),
             Self::Joining => f.write_str("joining"),
             Self::Member => f.write_str("a member"),
-            Self::Exiting => f.write_str("a member about to go"),
-            Self::Stopped(cause) => write!(f, "no member any more: {cause}"),
+            Self::Exiting => f.write_str("an exiting member"),
+            Self::Stopped(cause) => write!(f, "no longer a member: {cause}"),
         }
     }
 }
@@ -76,26 +76,26 @@ pub enum JoinError {
     #[error("this node is joining {}", crate::compat::phrase::REPEATED_JOIN)]
     AlreadyJoining,
     /// The node is already a member, and so are the given seeds. No action is needed.
-    #[error("this node is a member already")]
+    #[error("this node is already a member")]
     AlreadyMember,
     /// The membership of this incarnation has ended. Restart the node to join again.
     #[error("{0}; restart it to join again")]
     Stopped(StopCause),
     /// The seed list is empty or too long.
-    #[error("{count} seeds were named, where 1 to {MAX_SEEDS} are allowed")]
+    #[error("invalid number of seeds: {count}; expected 1 to {MAX_SEEDS}")]
     SeedCount {
         /// The number of seeds in the list.
         count: usize,
     },
     /// A seed belongs to a different system than this node.
-    #[error("the seed {seed} is not of this node's system")]
+    #[error("seed {seed} belongs to a different system than this node")]
     OtherSystem {
         /// The invalid seed.
         seed: Address,
     },
     /// The membership has just ended, and the node is about to rejoin. Retry once the rejoin has
     /// started.
-    #[error("{0}; it begins anew by itself in a moment, and looks for its cluster")]
+    #[error("{0}; the node will rejoin its cluster automatically in a moment")]
     BeginsAnew(StopCause),
 }
 
@@ -105,7 +105,7 @@ pub enum JoinError {
 #[non_exhaustive]
 pub enum RequestError {
     /// The node that received the request is not a member.
-    #[error("this node is no member of a cluster")]
+    #[error("this node is not a member of a cluster")]
     NoMember,
     /// No member has the given address.
     #[error("there is no member at {address}")]
@@ -115,7 +115,7 @@ pub enum RequestError {
     },
     /// The member has already left gracefully, although some members may not know yet. No action is
     /// needed.
-    #[error("{address} has left already")]
+    #[error("{address} has already left")]
     HasLeft {
         /// The address of the former member.
         address: Address,

@@ -133,7 +133,7 @@ impl Membership {
         }
         plan.remove.iter().for_each(|(node, _)| self.track_unreachable_leaver(now, node));
         if plan.apply(&mut self.gossip, removal_time).is_err() {
-            debug_assert!(false, "the plan was made for this very state");
+            debug_assert!(false, "a plan must apply to the state that it was computed from");
         }
         self.bump_version();
         for node in plan.exit.iter().filter(|node| **node != self.own).take(MAX_IMMEDIATE_NOTICES) {

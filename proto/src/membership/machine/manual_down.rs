@@ -56,8 +56,8 @@ impl Membership {
         let decision_time = existing.unwrap_or_else(|| self.decision_time(now, node));
         let was_losing = self.is_on_losing_side(now);
         let duration_clause = match self.is_exempt_from_downing(node) {
-            true => "with its data centre until the two meet, and so do its singletons",
-            false => "until its own side gives up",
+            true => "with its data centre until the partition heals, and so do its singletons",
+            false => "until its own side downs itself",
         };
         self.possibly_running.insert(node.clone(), decision_time);
         self.down(nodes);
@@ -65,20 +65,23 @@ impl Membership {
         let (node, wait) = (node.address(), seconds(decision_time - now + self.detection_time()));
         let singletons = match self.own_status() {
             Some(MemberStatus::Leaving | MemberStatus::Exiting) => {
-                "this node is leaving, and once it has gone no singleton waits for that".to_owned()
+                "this node is leaving, and once it has left, no singleton waits for the downed \
+                 member"
+                    .to_owned()
             }
             _ => format!("singletons wait up to about {wait}, as long as this node is a member"),
         };
         let still_running_warning = format!(
-            "if {node} still runs and is cut off, it goes on {duration_clause}: {singletons}, and \
-             its entities may run twice"
+            "if {node} is still running behind a partition, it keeps running {duration_clause}: \
+             {singletons}, and the downed member's entities may run twice"
         );
         let unreachable = self.perspective().unreachable();
         let unreachable: Vec<_> = unreachable.into_iter().map(UniqueAddress::address).collect();
         let split_brain_warning = match was_losing && !self.is_on_losing_side(now) {
             true => format!(
-                "this side would have given up, and now goes on: there are two clusters if those \
-                 that it does not reach still run{}, and are cut off from all of this side",
+                "this side would have downed itself, but now survives: there will be two clusters \
+                 if the unreachable members{} are still running and are partitioned from all of \
+                 this side",
                 if unreachable.is_empty() {
                     String::new()
                 } else {
@@ -86,8 +89,9 @@ impl Membership {
                 }
             ),
             false => format!(
-                "{node} counts no more here, and still does where it is cut off with others: if \
-                 that side goes on as well, there are two clusters, each with its singletons"
+                "{node} no longer counts on this side, but still counts on its own side of a \
+                 partition: if that side also survives, there will be two clusters, each running \
+                 its own singletons"
             ),
         };
         vec![still_running_warning, split_brain_warning]

@@ -395,7 +395,8 @@ impl Membership {
             return None;
         }
         Some(format!(
-            "this node forms a cluster anew, as enough are in none ({}), without {}",
+            "this node is forming a replacement cluster, because enough nodes ({}) are in no \
+             cluster; continuing without {}",
             group.len(),
             list(&missing)
         ))
@@ -497,7 +498,7 @@ impl Membership {
         if uncounted.is_empty() && !excludes_self || self.would_survive(&group) {
             return None;
         }
-        let others = describe_uncounted(&uncounted, "no member when its cluster ended");
+        let others = describe_uncounted(&uncounted, "not a member when the former cluster ended");
         Some(match (excludes_self, uncounted.is_empty()) {
             (false, _) => others,
             (true, true) => SELF_NOT_COUNTED.to_owned(),
@@ -577,8 +578,8 @@ fn had_vote(member: &Member, is_bootstrapping: bool) -> bool {
 }
 
 /// Explains why a node keeps waiting although more than half of the former members are present.
-const SELF_NOT_COUNTED: &str =
-    "it does not count itself: it was declared dead, or not up yet, while others could go on";
+const SELF_NOT_COUNTED: &str = "this node does not count itself: it was downed, or was not yet up, while other members were \
+     able to continue";
 /// The number of nodes that a single round of join requests is assumed to cover.
 const REQUESTS_PER_ROUND: usize = 64;
 /// The number of request rounds for which a reply stays valid.

@@ -105,8 +105,10 @@ impl Membership {
         if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
             let time =
                 seconds(self.formation_delay.saturating_sub(now.saturating_duration_since(since)));
-            messages
-                .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
+            messages.push(format!(
+                "enough nodes are present: this node forms a cluster in {time}, unless \
+                     another node does so first"
+            ));
         }
         let Some(progress) = progress else { return messages };
         let incompatible = self
@@ -116,8 +118,11 @@ impl Membership {
         messages.extend(incompatible.or_else(|| self.joiner.describe_formation_delay(now)));
         let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
         if reaches_none && !self.former_centres.is_empty() {
-            messages
-                .push("enough of each data centre are needed, as each goes on alone".to_owned());
+            messages.push(
+                "enough members of each data centre are required, because each data centre can \
+                 run independently"
+                    .to_owned(),
+            );
         }
         messages
     }
@@ -128,7 +133,7 @@ impl Membership {
             return None;
         }
         let flaw = self.downing.describe_misconfiguration(&self.downing_view(now))?;
-        let message = format!("all members go as soon as one is lost: {flaw}");
+        let message = format!("losing a single member would down all members: {flaw}");
         Some(cluster_diagnostic(Code::ClusterFragile, &message))
     }
 
@@ -240,7 +245,7 @@ fn cluster_diagnostic(code: Code, message: &str) -> Diagnostic {
     Diagnostic::new(code, Subject::cluster(), message)
 }
 
-const EXITING_MESSAGE: &str = "leaves without waiting for downing, once it has handed over its work or the \
-    time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";
-const BELOW_MINIMUM_MESSAGE: &str = "the cluster is below the setting `minimum` of this node: if the leader \
-    has the same setting, a restarted member does not come Up until there are enough members";
+const EXITING_MESSAGE: &str = "leaves without waiting for downing, once its handoff has finished or timed out \
+     (`cluster.leave_timeout`, or the shutdown deadline)";
+const BELOW_MINIMUM_MESSAGE: &str = "the cluster is smaller than this node's `minimum` setting: if the leader has the same \
+     setting, a restarted member does not become Up until there are enough members";

@@ -42,7 +42,7 @@ impl Gossiper {
                 if let Some(warnings) =
                     outcome.as_ref().ok().filter(|warnings| !warnings.is_empty())
                 {
-                    warn(&format!("declared dead by hand: {}", warnings.join("; ")));
+                    warn(&format!("member downed manually: {}", warnings.join("; ")));
                 }
                 self.flush_output();
                 drop(done.send(outcome));

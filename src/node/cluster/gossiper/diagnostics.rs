@@ -36,7 +36,7 @@ impl Gossiper {
         }
         let unauthenticated = self.machine.waits_for_proof().then_some(UNAUTHENTICATED);
         for reason in blocked.as_deref().into_iter().chain(unauthenticated) {
-            let message = format!("it {}: {reason}", phrase::FORMS_NO_CLUSTER);
+            let message = format!("the node {}: {reason}", phrase::FORMS_NO_CLUSTER);
             explanation.report(Diagnostic::new(
                 Code::ClusterFormationBlocked,
                 core.address(),
@@ -131,5 +131,5 @@ impl Gossiper {
 
 /// The message for a first seed that forms no cluster because authentication with the other seeds
 /// fails.
-const UNAUTHENTICATED: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
-    tell it to `join` with its own address";
+const UNAUTHENTICATED: &str = "its seeds may already be in a cluster; fix the certificates, secrets or schemes, or tell the \
+     node to `join` with its own address";

@@ -33,7 +33,7 @@ impl Gossiper {
             Observed::Item(_) => {}
             // Missed events are harmless. The end of an incarnation is also detected by its
             // silence, and a peer that has quarantined this node repeats the notice.
-            Observed::Missed(missed) => tracing::debug!(missed, "events of associations"),
+            Observed::Missed(missed) => tracing::debug!(missed, "missed association events"),
         }
     }
 
@@ -71,7 +71,7 @@ impl Gossiper {
         // All members send the notice repeatedly, but only the first notice ends the membership.
         if !had_ended && self.has_ended() {
             self.is_end_confirmed = is_member;
-            tracing::warn!(by = %address, "a member, or one that was removed, has quarantined this node");
+            tracing::warn!(by = %address, "this node was quarantined by a current or removed member");
         } else if had_ended {
             // This node had only inferred its end from the members' silence. The notice confirms
             // that the members know of the end too.
@@ -86,7 +86,9 @@ impl Gossiper {
         }
         match self.core.peer(removed.address()) {
             Ok(peer) => peer.quarantine_removed(removed.uid()),
-            Err(error) => tracing::debug!(peer = %removed, %error, "no quarantine"),
+            Err(error) => {
+                tracing::debug!(peer = %removed, %error, "cannot quarantine the removed member")
+            }
         }
     }
 

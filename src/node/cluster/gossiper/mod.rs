@@ -201,7 +201,7 @@ impl Gossiper {
         self.last_traffic.clear();
         self.is_end_confirmed = false;
         let local = self.core.new_incarnation().await;
-        tracing::info!(%local, "beginning anew");
+        tracing::info!(%local, "rejoining the cluster with a new UID");
         self.machine.handle_renewal(now(), local);
     }
 
@@ -236,7 +236,7 @@ impl Gossiper {
                 }
                 Err(error) => {
                     if let Some(held_back) = self.core.log.admit_once(format!("gossip {from}")) {
-                        tracing::warn!(peer = %from, %error, held_back, "gossip that cannot be read");
+                        tracing::warn!(peer = %from, %error, held_back, "cannot decode gossip");
                     }
                 }
             }
@@ -255,7 +255,8 @@ impl Gossiper {
         let stays = |node: &Member| !node.status().is_ending();
         self.is_end_confirmed |= self.machine.gossip().member(from).is_some_and(stays);
         if !matches!(self.machine.phase(), Phase::Stopped(StopCause::Left | StopCause::Merged)) {
-            tracing::info!(%from, "this node has heard of its end; the node that decided logs why");
+            tracing::info!(%from, "this node learned that its membership has ended; the node that decided logs the \
+                 reason");
         }
     }
 
@@ -289,7 +290,7 @@ impl Gossiper {
             _ => Ok(()),
         };
         if let Err(error) = joined {
-            log_error(&error, "not taking part in a cluster");
+            log_error(&error, "cannot form or join a cluster");
         }
     }
 

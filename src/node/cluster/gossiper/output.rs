@@ -33,7 +33,7 @@ impl Gossiper {
                 .given_seeds
                 .send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
         {
-            warn(&"an order to join was refused, and is forgotten: the clusters are kept apart");
+            warn(&"join command refused and discarded: the clusters are configured not to merge");
         }
         if let Some(decided) = self.machine.poll_decided() {
             warn(&decided);
@@ -56,7 +56,7 @@ impl Gossiper {
     fn transmit(&mut self, Transmit { to, pdu }: &Transmit) {
         self.buffer.clear();
         if let Err(error) = pdu::encode(pdu, &mut self.buffer) {
-            log_error(&error, "gossip that cannot be written");
+            log_error(&error, "cannot encode gossip");
             return;
         }
         if to == self.core.address() {
@@ -78,7 +78,7 @@ impl Gossiper {
                     peer.mark_discovery_target();
                 }
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
-                    tracing::debug!(peer = %to, "no room for gossip; the next round will do");
+                    tracing::debug!(peer = %to, "outbox is full; gossip is deferred to the next round");
                 }
                 // After a process pause, the accumulated link failures would cause a long backoff
                 // before the next dial.
@@ -86,7 +86,7 @@ impl Gossiper {
                     self.redial.handle_query(now(), &peer);
                 }
             }
-            Err(error) => tracing::debug!(peer = %to, %error, "gossip to nobody"),
+            Err(error) => tracing::debug!(peer = %to, %error, "cannot send gossip to the peer"),
         }
     }
 
@@ -131,7 +131,7 @@ impl Gossiper {
         for (number, event) in (first..).zip(events) {
             match (event, self.machine.cluster()) {
                 (ClusterEvent::Stopped(StopCause::Left), None) => {
-                    tracing::info!("this node looks for no cluster any more");
+                    tracing::info!("this node has stopped looking for a cluster");
                 }
                 _ => log_event(event, self.machine.gossip()),
             }
@@ -159,7 +159,7 @@ impl Gossiper {
         }
         let is_evicted = matches!(cause, StopCause::Downed | StopCause::Removed);
         if is_evicted && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
-            tracing::error!(%cause, "the cluster has given this node up; shutting down");
+            tracing::error!(%cause, "this node was downed or removed by the cluster; shutting down");
             shutdown::begin(&self.core, self.ends.view.borrow().has_left());
         }
     }

@@ -60,7 +60,10 @@ pub(crate) trait Acceptor: Send + Sync {
 
     /// Returns how many times the actor has fetched messages, if messages are queued. Always
     /// returns `None` for a custom mailbox.
-    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
+    #[cfg_attr(
+        not(feature = "admin"),
+        allow(dead_code, reason = "only the admin service calls this method")
+    )]
     fn fetch_count_if_pending(&self) -> Option<u64> {
         None
     }

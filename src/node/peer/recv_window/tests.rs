@@ -98,7 +98,8 @@ impl Model {
             freed = Amount::one(bytes);
         } else {
             let ticket = self.receiver.enter_backlog(id(account), bytes);
-            self.backlog.push_back(ticket.expect("an honest sender is never refused"));
+            self.backlog
+                .push_back(ticket.expect("a sender that respects its credit is never refused"));
         }
         self.receiver.free(id(account), freed, Some(&self.target_window));
     }
@@ -148,7 +149,7 @@ proptest! {
         for step in &steps {
             model.step(step);
             let limit = (capacity + max_window) as u64 + 2 * INITIAL_CREDIT.messages;
-            prop_assert!(model.backlog.len() as u64 <= limit, "{} wait", model.backlog.len());
+            prop_assert!(model.backlog.len() as u64 <= limit, "{} messages in the backlog", model.backlog.len());
             let RecvWindow { accounts, spare, .. } = &model.receiver;
             let reserved = accounts.iter().map(|account| account.reserved).sum::<u64>();
             prop_assert!(spare + reserved == max_window as u64);
@@ -212,7 +213,11 @@ fn window_doubles_until_message_enters_backlog() {
     }
     let ticket = receiver.enter_backlog(id(0), 1).unwrap();
     assert_eq!(next_window(&mut receiver, 0, &target_window), 1000);
-    assert_eq!(next_window(&mut receiver, 0, &target_window), 1000, "it waits still");
+    assert_eq!(
+        next_window(&mut receiver, 0, &target_window),
+        1000,
+        "the message is still in the backlog"
+    );
     receiver.leave_backlog(&ticket);
     assert_eq!(next_window(&mut receiver, 0, &target_window), 1000);
     assert_eq!(next_window(&mut receiver, 0, &target_window), 2000);
@@ -287,7 +292,7 @@ fn senders_to_one_target_share_its_window() {
     let target_window = TargetWindow::new(window(&settings));
     let [one, other] = &mut peers;
     assert_eq!(next_window(one, 0, &target_window), 1000);
-    assert_eq!(next_window(other, 0, &target_window), 0, "the first has it all");
+    assert_eq!(next_window(other, 0, &target_window), 0, "the first sender has the whole window");
     let windows: Vec<_> = (0..8)
         .map(|_| (next_window(one, 0, &target_window), next_window(other, 0, &target_window)))
         .collect();
@@ -316,7 +321,7 @@ fn deferred_decoding_leaves_capacity_for_full_mailboxes() {
     assert!(!receiver.may_defer(id(1), 10_000));
     assert!(receiver.enter_backlog(id(1), 10_000).is_some());
     receiver.leave_backlog(&first);
-    assert!(receiver.may_defer(id(0), 10_000), "credit alone is the sender's to keep");
+    assert!(receiver.may_defer(id(0), 10_000), "the account has credit again");
 }
 
 #[test]
@@ -328,5 +333,8 @@ fn new_incarnation_resets_accounts_but_keeps_held_bytes() {
     let held = receiver.held_bytes;
     receiver.leave_backlog(&old);
     assert!(receiver.held_bytes < held);
-    assert!(receiver.account_totals().is_empty(), "nothing of the new one has come");
+    assert!(
+        receiver.account_totals().is_empty(),
+        "no message has arrived from the new incarnation"
+    );
 }

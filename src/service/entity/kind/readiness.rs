@@ -1,6 +1,9 @@
 //! Host readiness: whether a host can serve shards, according to the checks of its database.
 
-#![cfg_attr(not(feature = "store"), allow(dead_code, reason = "only a database is checked"))]
+#![cfg_attr(
+    not(feature = "store"),
+    allow(dead_code, reason = "only used with the `store` feature")
+)]
 
 use std::sync::Arc;
 

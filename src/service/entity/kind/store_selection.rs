@@ -59,9 +59,9 @@ impl Kind {
         hosted.is_file_unused = true;
         let (code, kind) = (Code::EntityHostMismatch, &self.name);
         if had_file {
-            tracing::warn!(%code, %kind, "no entities run: this node {FILE_REPLACED}");
+            tracing::warn!(%code, %kind, "not hosting entities: this node {FILE_REPLACED}");
         } else {
-            tracing::warn!(%code, %kind, "states of entities in the file of this node {FILE_UNUSED}");
+            tracing::warn!(%code, %kind, "the entity states in this node's file store {FILE_UNUSED}");
         }
     }
 

@@ -1,5 +1,5 @@
 //! Tests of the epoch and version checks on writes of entity states, in a file and in PostgreSQL.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failure in a helper should fail the test")]
 
 use super::*;
 use crate::Node;

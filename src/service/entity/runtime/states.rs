@@ -31,9 +31,9 @@ use crate::service::entity::persistence::{PersistError, Stored, Version};
 pub(super) enum ActivationError {
     #[error("{}", describe(.0))]
     Store(PersistError),
-    #[error("a kept state cannot be read by this program: {0}")]
+    #[error("failed to decode the persisted state: {0}")]
     Unreadable(String),
-    #[error("the entity cannot begin: its factory panicked")]
+    #[error("failed to start the entity: its factory panicked")]
     Factory,
 }
 
@@ -102,15 +102,15 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                     &self.core,
                     &self.runtime.kind,
                     Code::EntityStateFailed,
-                    "a state cannot be kept",
+                    "a state cannot be persisted",
                     &error,
                 );
-                Err(format!("its state cannot be kept: {error}"))
+                Err(format!("failed to persist the state: {error}"))
             }
         };
         if let Err(error) = &result {
             if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
-                tracing::warn!(entity = ?self.entity, error, held_back, "the state of an entity is not kept");
+                tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");
             }
         }
         let is_committed = result.is_ok();
@@ -154,7 +154,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if stored.state.is_none() && self.runtime.stores_keys() {
             let state = self.runtime.encode_state(&actor).map_err(|error| {
                 ActivationError::Store(PersistError::Failed(format!(
-                    "its state cannot be kept: {error}"
+                    "failed to persist the state: {error}"
                 )))
             })?;
             version = self.write(version, state.as_ref()).await.map_err(ActivationError::Store)?;
@@ -246,7 +246,13 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         }
         catch_unwind(AssertUnwindSafe(|| (self.factory.create)(entity.clone()))).map_err(|_| {
             let detail = format!("most recently for `{}`", entity.key);
-            report(core, &self.kind, Code::EntityPanicked, "their factory has panicked", detail);
+            report(
+                core,
+                &self.kind,
+                Code::EntityPanicked,
+                "the entity factory has panicked",
+                detail,
+            );
             ActivationError::Factory
         })
     }
@@ -271,7 +277,7 @@ fn describe(error: &PersistError) -> String {
     match error {
         PersistError::Failed(message) => message.clone(),
         PersistError::Stale => "the stored state changed since the entity read it".to_owned(),
-        PersistError::Fenced(_) => "another node has the entity by now".to_owned(),
+        PersistError::Fenced(_) => "another node has taken over the entity".to_owned(),
     }
 }
 

@@ -36,11 +36,11 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
         assert_eq!(runtime.admission(a, "a", 1), Admission::Accepted);
         runtime.push(a, &"a".into(), delivery(1));
     }
-    assert_eq!(runtime.admission(a, "a", 1), Admission::QueueFull, "too many");
+    assert_eq!(runtime.admission(a, "a", 1), Admission::QueueFull, "per-entity message limit");
     for bytes in [1, 90, 60] {
         runtime.push(b, &"b".into(), delivery(bytes));
     }
-    assert_eq!(runtime.admission(b, "b", 1), Admission::NodeFull, "too much in all");
+    assert_eq!(runtime.admission(b, "b", 1), Admission::NodeFull, "node-wide byte limit");
     runtime.end(&[(b, 1)]);
     assert_eq!((runtime.admission(a, "c", 1), runtime.entity_count()), (Admission::Accepted, 2));
     assert_eq!(runtime.queued_bytes.load(Ordering::Relaxed), 3);
@@ -48,6 +48,6 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     for bytes in [1, 90] {
         runtime.push(b, &"b".into(), delivery(bytes));
     }
-    assert_eq!(runtime.admission(b, "b", 11), Admission::QueueFull, "too much for one");
+    assert_eq!(runtime.admission(b, "b", 11), Admission::QueueFull, "per-entity byte limit");
     assert_eq!(runtime.admission(b, "b", 10), Admission::Accepted);
 }

@@ -40,7 +40,7 @@ impl Groups {
         let is_announced = self.local.lock().joined.contains_key(&entry_id);
         if !is_announced {
             if let Err(error) = self.put(core, (name, entry_id.1), registration) {
-                tracing::debug!(singleton = name, %error, "not said that this node stands by");
+                tracing::debug!(singleton = name, %error, "failed to announce this node as a standby");
             }
         }
     }
@@ -150,7 +150,7 @@ impl Groups {
                         let until = now().checked_sub(timeout);
                         let detail = match groups.cluster.phase() {
                             Phase::Joining | Phase::Stopped(_) => NOT_IN_CLUSTER,
-                            _ => "runs nowhere",
+                            _ => "is not running on any node",
                         };
                         let detail = format!("`{}` {detail}", topic.name);
                         if topic.pending.expire(core, until, Reason::Unreachable, &detail) {
@@ -172,7 +172,7 @@ struct FlushGuard {
 impl Drop for FlushGuard {
     fn drop(&mut self) {
         if self.core.tasks.cancel.is_cancelled() {
-            let detail = format!("this node has stopped while it waited for `{}`", self.topic.name);
+            let detail = format!("this node stopped while waiting for `{}`", self.topic.name);
             self.topic.pending.expire(&self.core, None, Reason::NodeStopped, &detail);
         }
     }
@@ -181,7 +181,7 @@ impl Drop for FlushGuard {
 /// The name prefix of the marker group for which a node is on standby during a handover. The rest
 /// of the name is the singleton's name. A marker group has no members, so it is never listed.
 const HANDOVER_PREFIX: &str = "\0handed-over/";
-const NOT_IN_CLUSTER: &str = "is out of reach: this node is in no cluster";
+const NOT_IN_CLUSTER: &str = "is unreachable: this node is not in a cluster";
 /// How often a broken link to the singleton is checked while tells are pending.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying a member that has no capacity, and the poll interval of `wait_until_flushed`.

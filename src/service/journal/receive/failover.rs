@@ -95,4 +95,4 @@ pub(super) fn lost_commits_failure() -> Unhandled {
     Unhandled { reason: STORE_FAILED, detail: Some(COMMITS_LOST.to_owned()) }
 }
 
-const COMMITS_LOST: &str = "a failover has undone the last transactions of an actor";
+const COMMITS_LOST: &str = "a database failover rolled back the latest transactions of an actor";

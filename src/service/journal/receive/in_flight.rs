@@ -70,7 +70,8 @@ impl CompletionCallback for InFlightRecord {
             // The record is not the cause, and must not be parked. The transaction may have
             // committed, so a retry of the parked record could apply its effect twice.
             CommitStatus::Unknown => {
-                let detail = unhandled.detail.unwrap_or_else(|| "its store has failed".to_owned());
+                let detail =
+                    unhandled.detail.unwrap_or_else(|| "the actor's store failed".to_owned());
                 Err(Unhandled { reason: STORE_FAILED, detail: Some(detail) })
             }
             CommitStatus::Committed => Ok(()),

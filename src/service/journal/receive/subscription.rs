@@ -227,9 +227,10 @@ impl Subscription {
                 journal,
                 actor = self.follower,
                 last,
-                "an actor begins behind this record, and its store knows none of those before: \
-                 if it is new to the journal, they are no longer kept, and nothing is to be done; \
-                 if it has had them, the log of the journal's node says what helps"
+                "actor starts after this record, but its store has no position for the earlier \
+                 records; if the actor is new to the journal, those records are no longer \
+                 retained and no action is needed; if the actor has already handled them, see the \
+                 log of the journal's node for the remedy"
             );
         }
     }

@@ -49,7 +49,7 @@ impl Source {
             letter.manifest = manifest.map(|name| format::wire_name(&name).to_owned());
             letter.peer = actor.address().cloned();
             letter.detail =
-                Some(format!("record {number} was set aside after {attempts} tries: {failure}"));
+                Some(format!("record {number} was parked after {attempts} attempts: {failure}"));
             letter
         });
         Ok(())

@@ -142,7 +142,7 @@ impl Delta {
     fn encode(&self, use_compression: bool) -> EncodedDelta {
         let mut bytes = Vec::new();
         if let Err(fault) = <Bincode as Codec<Self>>::encode(self, &mut bytes) {
-            tracing::error!(%fault, "records that cannot be encoded");
+            tracing::error!(%fault, "failed to encode records for a sync");
         }
         match use_compression.then(|| compress(&bytes)).flatten() {
             Some(compressed) if compressed.len() < bytes.len() => {
@@ -197,7 +197,7 @@ impl EncodedDelta {
                 })
             });
             if ends.into_iter().any(|end| end.is_none()) {
-                return Err(CodecFault::decode("numbers without end"));
+                return Err(CodecFault::decode("record numbers overflow"));
             }
             // Formats are limited because the store keeps every format forever.
             let is_too_long = |format: &String| {
@@ -205,7 +205,7 @@ impl EncodedDelta {
                     || format.len() > MAX_FORMAT_BYTES
             };
             if delta.formats.len() > MAX_FORMATS || delta.formats.iter().any(is_too_long) {
-                return Err(CodecFault::decode("too many formats, or too long ones"));
+                return Err(CodecFault::decode("too many formats, or a format is too long"));
             }
             Ok(delta)
         };
@@ -238,8 +238,10 @@ fn decompress(bytes: &[u8], size: u64) -> Result<Vec<u8>, CodecFault> {
 }
 
 #[cfg(not(feature = "lz4"))]
-fn decompress(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
-    Err(CodecFault::decode("packed for a node that cannot unpack"))
+fn unpack(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
+    Err(CodecFault::decode(
+        "the records are compressed, but this node was built without the `lz4` feature",
+    ))
 }
 
 /// The maximum number of formats in a delta, and the maximum length of a wire name in bytes.

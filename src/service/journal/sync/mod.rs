@@ -40,7 +40,7 @@ use crate::node::hooks::ServicePlan;
 use crate::store::StoreError;
 
 /// A sync that has not started yet. Await this value to run the sync.
-#[must_use = "it begins when it is awaited"]
+#[must_use = "a sync does nothing unless it is awaited"]
 pub struct Syncing {
     session: Session,
 }
@@ -78,8 +78,8 @@ pub enum SyncError {
     },
     /// The journal has different message types on the two nodes.
     #[error(
-        "the journal `{journal}` has messages of one type here and of another one at {peer}: one of \
-         the two takes no `{}`",
+        "the journal `{journal}` has different message types on this node and on {peer}: one of \
+         the nodes does not accept `{}`",
         OneLine(.message)
     )]
     OtherType {
@@ -92,7 +92,9 @@ pub enum SyncError {
     },
     /// The byte limit is too small to transfer any record. Later syncs with the same limit will
     /// fail too.
-    #[error("a sync of at most {max} bytes brings nothing: the next record needs some {needed}")]
+    #[error(
+        "the sync limit of {max} bytes is too small: the next record needs about {needed} bytes"
+    )]
     Budget {
         /// The limit in bytes.
         max: u64,
@@ -101,7 +103,7 @@ pub enum SyncError {
         needed: u64,
     },
     /// The peer was unreachable, the link was lost, or the peer could not continue.
-    #[error("the sync with {peer} has failed: {}", OneLine(.why))]
+    #[error("the sync with {peer} failed: {}", OneLine(.why))]
     Failed {
         /// The address of the peer.
         peer: Address,

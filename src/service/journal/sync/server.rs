@@ -114,7 +114,7 @@ fn describe_refusal(refusal: &Refusal) -> Option<(&str, &str)> {
         Refusal::OtherType(_) => {
             Some((REFUSED, "the two journals have messages of different types"))
         }
-        Refusal::Failed(reason) => Some(("a sync has failed here", reason)),
+        Refusal::Failed(reason) => Some(("failed to serve a sync", reason)),
         // The caller chose the limit, and can retry with a higher limit.
         Refusal::Room(_) => None,
     }
@@ -271,7 +271,7 @@ impl ServedJournal {
     ) -> Result<T, Refusal> {
         let journal = self.clone();
         let read = self.store.run_blocking(core, move || read(&journal)).await;
-        read.unwrap_or_else(|| Err(Refusal::Failed("it stops".to_owned())))
+        read.unwrap_or_else(|| Err(Refusal::Failed("the serving node is shutting down".to_owned())))
     }
 }
 
@@ -294,9 +294,9 @@ impl From<StoreError> for Refusal {
     }
 }
 
-const REFUSED: &str = "a sync was refused";
+const REFUSED: &str = "refused a sync request";
 const NONE_OPEN: &str = "no journal of that name is open to any node (`open_to`)";
-const NOT_OPEN: &str = "no journal of that name is open to that node (`open_to`)";
+const NOT_OPEN: &str = "no journal of that name is open to this peer (`open_to`)";
 /// The maximum number of requests that are served concurrently.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// The size in bytes of waiting requests at which further requests are refused.

@@ -101,7 +101,7 @@ impl Session {
                 return Ok(self.stats);
             }
         }
-        Err(self.error("others go on changing the same records"))
+        Err(self.error("other nodes keep changing the same records"))
     }
 
     async fn round(&mut self) -> Result<RoundResult, SyncError> {
@@ -134,7 +134,7 @@ impl Session {
                 self.split(part, last(&local).min(last(&remote))).await?;
             }
         }
-        Err(self.error("the copies of the journal differ too often"))
+        Err(self.error("the copies of the journal have too many forks"))
     }
 
     /// Sends the local version vector. Returns the peer's version vector, and the forked parts that
@@ -523,4 +523,4 @@ const SMALL_EXCHANGE_BYTES: u64 = 1_024;
 const EXCHANGE_FIELD_BYTES: u64 = 48;
 /// The maximum encoded size of a `MissingRange` in bytes.
 const MISSING_RANGE_BYTES: usize = 37;
-const UNEXPECTED_ANSWER: &str = "it gives an answer to another question";
+const UNEXPECTED_ANSWER: &str = "the peer's answer does not match the request";

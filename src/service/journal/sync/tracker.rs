@@ -22,7 +22,7 @@ pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed:
             missed_by_peer,
             missed_locally,
             held_back,
-            "records were removed before a sync had passed them on"
+            "records were deleted before a sync could transfer them"
         );
     }
 }

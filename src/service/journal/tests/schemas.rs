@@ -19,7 +19,10 @@ pub(super) struct Account<const HASH: u64>(pub(super) u64);
 pub(super) const UNHASHED: u64 = 0;
 pub(super) const RIGHT: u64 = 0x1111;
 pub(super) const WRONG: u64 = 0x2222;
-#[cfg_attr(not(feature = "entities"), expect(dead_code, reason = "only tests of entities wait"))]
+#[cfg_attr(
+    not(feature = "entities"),
+    expect(dead_code, reason = "only the entity tests use a timeout")
+)]
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<const HASH: u64> RemoteMessage for Account<HASH> {

@@ -215,14 +215,14 @@ impl World {
                     }
                 }
                 Action::Start { number } => {
-                    assert!(number > self.last_number, "numbers rise");
+                    assert!(number > self.last_number, "run numbers must increase");
                     self.last_number = number;
                     self.run_count += 1;
                     self.nodes[node].is_running = true;
                     let running: Vec<_> = (0..self.nodes.len())
                         .filter(|other| self.nodes[*other].is_running)
                         .collect();
-                    assert_eq!(running, [node], "two run at once");
+                    assert_eq!(running, [node], "two nodes are running the singleton at once");
                 }
                 Action::Stop { immediate, .. } => {
                     let time = if immediate { 1 } else { self.random.u64(1..1_500) };
@@ -450,7 +450,7 @@ fn runs_never_overlap_and_oldest_node_eventually_runs() {
             steps_left -= 1;
             assert!(
                 steps_left > 0,
-                "it runs nowhere, or not on the oldest: {:?}",
+                "the singleton is not running on the oldest node: {:?}",
                 world.healthy_nodes()
             );
         }

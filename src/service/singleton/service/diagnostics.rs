@@ -17,45 +17,47 @@ impl Task {
         let state = self.singletons.cluster.state();
         let is_eligible = |member: &Member| self.config.selector.includes(member.profile());
         let is_joining = state.self_member().is_some_and(|member| member.status().is_entering());
-        let problem =
-            if self.actor.is_some() && self.starting.is_none() {
-                None
-            } else if self.groups.has_member(name) {
-                // An earlier failure on this node would not explain a later outage.
-                self.failure = None;
-                None
-            } else if let Some(host) = self.groups.handover_source(&self.core, name) {
-                Some(self.handoff_diagnostic(host.address()))
-            } else if self.failure.is_some() {
-                self.failure.clone()
-            } else if self.starting.is_some() {
-                let message =
-                    "it is starting here, and tells wait for up to `association.give_up_after`";
-                Some(self.problem(Code::SingletonWaiting, message))
-            } else if !is_active && !is_joining {
-                // The other side of a partition may be about to down this node.
-                let reason = match self.singletons.cluster.phase() {
-                    Phase::Member => "may have to go",
-                    Phase::Exiting => "leaves, and others may go on without it",
-                    _ => "is in no cluster",
-                };
-                let message = format!("this node {reason}, so it does not start it");
-                Some(self.problem(Code::SingletonSuspended, message))
-            } else if !state.members().iter().any(is_eligible) {
-                Some(self.problem(
+        let problem = if self.actor.is_some() && self.starting.is_none() {
+            None
+        } else if self.groups.has_member(name) {
+            // An earlier failure on this node would not explain a later outage.
+            self.failure = None;
+            None
+        } else if let Some(host) = self.groups.handover_source(&self.core, name) {
+            Some(self.handoff_diagnostic(host.address()))
+        } else if self.failure.is_some() {
+            self.failure.clone()
+        } else if self.starting.is_some() {
+            let message =
+                "starting on this node; tells are buffered for up to `association.give_up_after`";
+            Some(self.problem(Code::SingletonWaiting, message))
+        } else if !is_active && !is_joining {
+            // The other side of a partition may be about to down this node.
+            let reason = match self.singletons.cluster.phase() {
+                Phase::Member => "may be downed",
+                Phase::Exiting => "is leaving, and other members may take over",
+                _ => "is not in a cluster",
+            };
+            let message = format!("not started here because this node {reason}");
+            Some(self.problem(Code::SingletonSuspended, message))
+        } else if !state.members().iter().any(is_eligible) {
+            Some(
+                self.problem(
                     Code::SingletonNoHost,
                     format!("no member has {}", self.config.selector),
-                ))
-            } else if let Some(missing) =
-                self.candidate.pending_members().filter(|nodes| !nodes.is_empty())
-            {
-                let missing = list(&Vec::from_iter(missing.iter().map(|node| node.address())));
-                let message =
-                    format!("it starts here when these have answered, or are removed: {missing}");
-                Some(self.problem(Code::SingletonWaiting, message))
-            } else {
-                Some(self.location_diagnostic(is_joining))
-            };
+                ),
+            )
+        } else if let Some(missing) =
+            self.candidate.pending_members().filter(|nodes| !nodes.is_empty())
+        {
+            let missing = list(&Vec::from_iter(missing.iter().map(|node| node.address())));
+            let message = format!(
+                "will start on this node once these members respond or are removed: {missing}"
+            );
+            Some(self.problem(Code::SingletonWaiting, message))
+        } else {
+            Some(self.location_diagnostic(is_joining))
+        };
         self.publish(problem);
     }
 
@@ -67,7 +69,7 @@ impl Task {
 
     /// Records why the singleton does not start on this node.
     pub(super) fn fail(&mut self, code: Code, reason: &str) {
-        self.failure = Some(self.problem(code, format!("it does not start here: {reason}")));
+        self.failure = Some(self.problem(code, format!("cannot start on this node: {reason}")));
     }
 
     pub(super) fn problem(&self, code: Code, message: impl Display) -> Diagnostic {
@@ -76,7 +78,8 @@ impl Task {
 
     /// Reports that the singleton is being handed over by `host`.
     pub(super) fn handoff_diagnostic(&self, host: &Address) -> Diagnostic {
-        let message = format!("it finishes on {host} what it was told, and later tells wait");
+        let message =
+            format!("draining pending messages on {host} for a handoff; new tells are buffered");
         self.problem(Code::SingletonWaiting, message)
     }
 
@@ -88,27 +91,30 @@ impl Task {
             |host: &Address| state.unreachable().iter().any(|node| node.address() == host);
         if let Some(host) = self.groups.unavailable_member(&self.config.name).filter(is_unreachable)
         {
-            let message = format!("this node does not reach {host}, where it runs");
+            let message = format!("running on {host}, which is unreachable from this node");
             let problem = self.problem(Code::SingletonHostUnreachable, message);
             return problem.caused_by(Code::MemberUnreachable).on_node(&host);
         }
         let lost = self.singletons.cluster.view().borrow().lost.clone();
         if let Some((remaining, (_, lost))) = self.candidate.remaining_margin(now()).zip(lost) {
             let seconds = remaining.as_secs() + 1;
-            let detail =
-                format!("{seconds} s more for {}, unless its end is heard of", lost.address());
-            let message = "it waits for a former member, which may still run it";
+            let detail = format!(
+                "{seconds} s remaining for {}, unless its termination is confirmed first",
+                lost.address()
+            );
+            let message = "waiting for a former member that may still be running the singleton";
             return self.problem(Code::SingletonWaiting, message).with_detail(detail);
         }
-        let not_running = self.problem(Code::SingletonNotRunning, "it runs nowhere at the moment");
+        let not_running =
+            self.problem(Code::SingletonNotRunning, "not currently running on any node");
         if is_joining {
-            let detail = "this node is not up yet, and has not heard where it runs";
+            let detail = "this node is not up yet and has not learned the singleton's location";
             return not_running.caused_by(Code::MemberNotUp).with_detail(detail);
         }
         let standbys = self.groups.standby_nodes(&self.config.name);
         match standbys.iter().find(|node| state.unreachable().contains(node)) {
             Some(node) => {
-                let message = "it waits for a member to answer, or to be removed";
+                let message = "waiting for a member to respond or be removed";
                 self.problem(Code::SingletonWaiting, message).with_detail(node.address())
             }
             None => not_running,

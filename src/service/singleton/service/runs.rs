@@ -58,7 +58,7 @@ impl Task {
         if let Err(error) = self.groups.join_unchecked(&self.config.name, actor.path().clone()) {
             return self.abort_start(error.to_string());
         }
-        tracing::info!(singleton = self.config.name, number, "it runs here");
+        tracing::info!(singleton = self.config.name, number, "singleton started on this node");
         self.config.current_run.send_replace(Some(number));
         self.failure = None;
     }
@@ -89,7 +89,7 @@ impl Task {
         let directory = &self.core.directory;
         let result =
             directory.with_default_rule(path.local(), from.as_ref(), || catch_unwind(start));
-        let result = result.map_err(|_| "its factory panicked".to_owned())?;
+        let result = result.map_err(|_| "the singleton factory panicked".to_owned())?;
         result.map_err(|error| error.to_string())
     }
 
@@ -121,7 +121,7 @@ impl Task {
         self.core.unregister(actor.path().local());
         let reason = self.wait_for_stop(&actor, interrupt_reason).await.unwrap_or(reason);
         self.groups.end_handover(&self.core, &self.config.name);
-        tracing::info!(singleton = self.config.name, reason, "it has stopped here");
+        tracing::info!(singleton = self.config.name, reason, "singleton stopped on this node");
     }
 
     /// Waits for an unregistered actor to terminate, and interrupts the actor if `forced_stop_reason`
@@ -148,12 +148,15 @@ impl Task {
             let waited = now().saturating_duration_since(start);
             if waited > warn_after {
                 warn_after = warnings.next_delay();
-                let consequence =
-                    if self.may_run() { "starts nowhere else" } else { "may run twice" };
+                let consequence = if self.may_run() {
+                    "cannot start on another node"
+                } else {
+                    "may run on two nodes at once"
+                };
                 tracing::warn!(
                     singleton = self.config.name,
                     ?waited,
-                    "it does not stop, and {consequence}"
+                    "singleton has not stopped yet and {consequence}"
                 );
             }
         }
@@ -217,7 +220,7 @@ impl Task {
     pub(super) fn stopped(&mut self) {
         let was_starting = self.starting.take().is_some();
         if self.actor.take().is_some() {
-            tracing::info!(singleton = self.config.name, "it has ended by itself");
+            tracing::info!(singleton = self.config.name, "singleton stopped by itself");
             let is_unexpected = self.failure.is_none() && !self.core.directory.is_closing();
             let is_early =
                 is_unexpected && (was_starting || now() < self.started_at + MIN_RUN_DURATION);
@@ -225,7 +228,7 @@ impl Task {
                 self.record_failure(error);
             } else if is_early {
                 let code = Code::SingletonStoppedEarly;
-                tracing::warn!(%code, singleton = self.config.name, "{STOPPED_EARLY}; tried again in a second");
+                tracing::warn!(%code, singleton = self.config.name, "{STOPPED_EARLY}; retrying in 1 s");
                 self.failure = Some(self.problem(code, STOPPED_EARLY));
             }
         }
@@ -249,10 +252,11 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MIN_RUN_DURATION: Duration = Duration::from_secs(1);
 /// The message for a run shorter than `MIN_RUN_DURATION`. The message names two possible causes,
 /// because not all actor frameworks distinguish them.
-const STOPPED_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
-                          first messages has ended it";
+const STOPPED_EARLY: &str = "singleton stopped immediately after starting: either its startup failed or one of its first \
+     messages stopped it";
 /// The reason reported when a run is interrupted at the deadline for leaving the cluster.
-const LEAVE_DEADLINE_PASSED: &str = "it has not finished in the time that leaving may take";
+const LEAVE_DEADLINE_PASSED: &str =
+    "singleton did not finish before the deadline for leaving the cluster";
 /// The delay before the first warning about a run that does not stop. Later warnings use
 /// exponential backoff.
 const WARN_AFTER: Duration = Duration::from_secs(10);

@@ -117,8 +117,9 @@ impl Target {
         step: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let Some(limit) = self.settings.connect_timeout else { return step.await };
-        let expired =
-            |_| Failure::Transient(format!("no connection within {limit:?} (`connect_timeout`)"));
+        let expired = |_| {
+            Failure::Transient(format!("connection timed out after {limit:?} (`connect_timeout`)"))
+        };
         timeout(limit, step).await.map_err(expired)?
     }
 

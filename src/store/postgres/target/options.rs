@@ -47,7 +47,7 @@ impl Options {
         }
         // An empty string is usually an unset variable, not a request for the default server.
         if is_empty && options.text("host").or(options.text("hostaddr")).is_none() {
-            return Err("it is empty, and `PGHOST` is not set".to_owned());
+            return Err("the string is empty, and `PGHOST` is not set".to_owned());
         }
         options.check()?;
         Ok(options)
@@ -205,7 +205,7 @@ fn unknown(key: &str, follows_secret: bool) -> String {
          password with spaces in `'`"
             .to_owned()
     } else if is_word {
-        format!("the option `{key}` is unknown")
+        format!("unknown option `{key}`")
     } else {
         "an option has a malformed name; a URL starts with `postgres://`".to_owned()
     }
@@ -219,7 +219,7 @@ fn section(contents: &str, name: &str) -> Option<Result<Vec<Pair>, String>> {
     lines.find(|line| line.starts_with(&header))?;
     let parse = |line: &str| {
         let pair = line.split_once('=').map(|(key, value)| Pair::new(key, value));
-        pair.ok_or_else(|| format!("a line of the `service` `{name}` lacks its `=`"))
+        pair.ok_or_else(|| format!("a line of the `service` `{name}` is missing `=`"))
     };
     // In a service file, the first occurrence of an option takes precedence.
     let lines: Vec<_> = lines.take_while(|line| !line.starts_with('[')).collect();

@@ -93,7 +93,10 @@ fn split_port(server: &str) -> Result<(&str, &str), &'static str> {
         return Ok(server.split_once(':').unwrap_or((server, "")));
     };
     let without_port = || Some((bracketed.strip_suffix(']')?, ""));
-    bracketed.split_once("]:").or_else(without_port).ok_or("an IPv6 address lacks its `]`")
+    bracketed
+        .split_once("]:")
+        .or_else(without_port)
+        .ok_or("an IPv6 address is missing its closing `]`")
 }
 
 fn parse_query(query: &str) -> Result<Vec<Pair>, &'static str> {
@@ -103,7 +106,7 @@ fn parse_query(query: &str) -> Result<Vec<Pair>, &'static str> {
         Some((key, value)) => {
             Ok(Pair::decoded(&percent_decode_str(key).decode_utf8_lossy(), value))
         }
-        None => Err("an option lacks its `=`; write `&` in a value as `%26`"),
+        None => Err("an option is missing `=`; write `&` in a value as `%26`"),
     };
     query.split('&').filter(|option| !option.is_empty()).map(parse).collect()
 }
@@ -118,7 +121,7 @@ fn parse_pairs(string: &str) -> Result<Vec<Pair>, &'static str> {
         }
         let key = from_fn(|| chars.next_if(|char| *char != '=' && !char.is_whitespace())).collect();
         skip_whitespace(&mut chars);
-        chars.next_if_eq(&'=').ok_or("an option lacks its `=`; put a value with spaces in `'`")?;
+        chars.next_if_eq(&'=').ok_or("an option is missing `=`; put a value with spaces in `'`")?;
         skip_whitespace(&mut chars);
         pairs.push(Pair { key, value: parse_value(&mut chars)?.into() });
     }
@@ -135,7 +138,7 @@ fn parse_value(chars: &mut Peekable<Chars<'_>>) -> Result<String, &'static str> 
             _ => value.push(char),
         }
     }
-    if is_quoted { Err("a quoted value lacks its closing `'`") } else { Ok(value) }
+    if is_quoted { Err("a quoted value is missing its closing `'`") } else { Ok(value) }
 }
 
 fn skip_whitespace(chars: &mut Peekable<Chars<'_>>) {

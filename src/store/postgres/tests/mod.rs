@@ -43,7 +43,11 @@ async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
         let stored = read().await;
         let highest = 2 * round + 1;
         match late_write.await.unwrap() {
-            Ok(_) => assert_eq!(stored, state(0), "it was there when the next stay began"),
+            Ok(_) => assert_eq!(
+                stored,
+                state(0),
+                "an accepted write must be visible when the next epoch begins"
+            ),
             refused => assert_eq!(refused, Err(StoreError::Refused { highest })),
         }
         assert_eq!(read().await, stored);
@@ -123,7 +127,7 @@ async fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
 
 /// Merges records into a part. `ids` are pairs of number and time, and the first pair identifies
 /// the predecessor of the records.
-#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#[expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 async fn merge(store: &Store, part: u128, ids: &[(u64, u64)]) -> Outcome {
     let record = |ids: &[(u64, u64)]| DeltaRecord {
         skipped: ids[1].0 - ids[0].0 - 1,
@@ -162,7 +166,7 @@ async fn merge_accepts_only_successors_and_keeps_each_record_in_one_part() {
         assert_eq!(
             merge(&store, old, &[(0, 0), (4, 41), (5, 50)]).await,
             refused,
-            "4 is another one"
+            "record 4 has a different time"
         );
         // A store that knows of the diverged copies holds record 3 in a separate part.
         assert_eq!(merge(&store, new, &[(0, 0), (3, 30)]).await, refused);
@@ -170,11 +174,15 @@ async fn merge_accepts_only_successors_and_keeps_each_record_in_one_part() {
         assert_eq!(
             progress(),
             [VersionEntry { part: old, last: 4, time: 40 }],
-            "there is no such one"
+            "a split at an unknown record has no effect"
         );
         split(old, 2, new).await;
         assert_eq!(merge(&store, new, &[(3, 30), (4, 40), (5, 50)]).await, merged(1));
-        assert_eq!(merge(&store, old, &[(2, 20), (3, 30)]).await, refused, "it is in the new part");
+        assert_eq!(
+            merge(&store, old, &[(2, 20), (3, 30)]).await,
+            refused,
+            "record 3 belongs to the new part"
+        );
         let parts = [(old, 2, 20), (new, 5, 50)].map(|(part, last, time)| VersionEntry {
             part,
             last,

@@ -1,5 +1,5 @@
 //! Tests of server settings, planner statistics, privileges and migrations.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::fs;
 use std::time::Duration;

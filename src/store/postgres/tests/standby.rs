@@ -1,5 +1,5 @@
 //! Tests that no write is acknowledged before the synchronous standby has the write.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

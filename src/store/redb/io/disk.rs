@@ -100,7 +100,7 @@ impl Disk for PathBuf {
         let file = private_options().create_new(true).open(&sibling)?;
         if !copy_ownership(&file, self)? {
             let path = self.display();
-            tracing::warn!(%path, "the store is written anew, and cannot keep its owner and group");
+            tracing::warn!(%path, "could not preserve the file's owner and group while rewriting the store");
         }
         Ok(Box::new(sibling))
     }
@@ -246,7 +246,7 @@ fn header_field(header: &[u8], offset: usize) -> u128 {
 
 /// Returns the error for a truncated file, which has `actual` of the expected `expected` bytes.
 pub(crate) fn truncated(actual: u64, expected: u64) -> io::Error {
-    let reason = format!("it ends too early: {actual} of {expected} bytes are there");
+    let reason = format!("the file is truncated: only {actual} of {expected} bytes are present");
     io::Error::new(ErrorKind::UnexpectedEof, reason)
 }
 

@@ -151,7 +151,7 @@ impl Guard {
     /// Rejects all further I/O because the store has moved to another file. A backup may still be
     /// reading this file, and must not mistake the error for corruption.
     pub(crate) fn retire(&self) {
-        drop(self.failure.set(io::Error::other("the store has moved into another file")));
+        drop(self.failure.set(io::Error::other("the store has moved to another file")));
     }
 
     /// Fails if the path now refers to a different file or to no file, because writes to an
@@ -160,7 +160,7 @@ impl Guard {
         let Some(file) = &self.identity else { return Ok(()) };
         self.record_failure(match disk.identity() {
             Ok(Some(current)) if !is_same_file(file, &current) => {
-                Err(io::Error::new(ErrorKind::NotFound, "another file lies in its place"))
+                Err(io::Error::new(ErrorKind::NotFound, "the file was replaced by another file"))
             }
             Err(error) if is_not_found(&error) => Err(error),
             // Ignore other errors: the program may have dropped the permission to access the path.

@@ -51,9 +51,9 @@ impl Mount {
     /// Returns the remedy to suggest when the disk has no space for a copy of the file.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
-            Self { number: 1.., .. } => "mount the disk anew, as a restart of the machine does",
-            Self { boot: 1.., .. } => "restart the machine",
-            Self { .. } => "end the program, and copy the file to a larger disk",
+            Self { number: 1.., .. } => "remount the disk, for example by rebooting the machine",
+            Self { boot: 1.., .. } => "reboot the machine",
+            Self { .. } => "stop the program and copy the file to a larger disk",
         }
     }
 

@@ -46,7 +46,7 @@ fn backup_during_appends_is_independent_store() {
         assert_eq!(copy.append(300), Ok(last + 1));
         assert_eq!(fixture.append(300), Ok(after + 1));
     }
-    assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "nothing else is left there");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "no other files are left in the directory");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn failed_backup_reports_reason_and_leaves_no_file() {
     fixture.append(300).unwrap();
     fs::write(&existing, "something else").unwrap();
     let error = back_up(&fixture, &existing).unwrap_err().to_string();
-    assert!(error.contains("there is a file already"), "{error}");
+    assert!(error.contains("the file already exists"), "{error}");
     assert_eq!(fs::read(&existing).unwrap(), b"something else");
     let error = back_up(&fixture, &dir.path().join("missing/backup")).unwrap_err().to_string();
     assert!(error.contains("missing/backup"), "{error}");
@@ -197,7 +197,7 @@ fn backup_succeeds_despite_repeated_file_replacement() {
     };
     let copy = dir.path().join("copy");
     backend.back_up(&copy, &is_wanted).unwrap();
-    assert!(moves.get() > 3, "it has begun anew after each move");
+    assert!(moves.get() > 3, "the backup restarts after each move");
     assert_eq!(RedbBackend::open(&copy).unwrap().last("journal"), 20);
 }
 

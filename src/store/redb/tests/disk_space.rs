@@ -157,7 +157,7 @@ fn mostly_empty_file_is_compacted() {
         fixture.set_retention(Retention::Bytes(1 << 20)).unwrap();
         // Records appended during compaction must be preserved too.
         while fixture.disk.state().bytes().len() > before / 4 {
-            assert!(fixture.append(300).unwrap() < 10_000, "it stays as large as it is");
+            assert!(fixture.append(300).unwrap() < 10_000, "the file was not compacted");
         }
         let (first, last) = fixture.first_and_last();
         assert!(first > 19 * batch_size as u64, "{first} to {last}");

@@ -75,11 +75,11 @@ fn recovery_without_space_reports_required_bytes_and_remedy() {
     fixture.append(300).unwrap_err();
     fixture.disk.state().capacity_pages = 300;
     let error = fixture.append(300).unwrap_err().to_string();
-    let (_, bytes) = error.split_once("into a new file: ").expect(&error);
-    let (bytes, alternative) = bytes.split_once(" bytes must be free").unwrap();
+    let (_, bytes) = error.split_once("to a new file: free at least ").expect(&error);
+    let (bytes, alternative) = bytes.split_once(" bytes and one inode").unwrap();
     let bytes: usize = bytes.parse().unwrap();
-    assert!(alternative.contains("mount the disk anew"), "{error}");
-    assert!(fixture.records().is_err(), "nobody may build on what may not stay");
+    assert!(alternative.contains("remount the disk"), "{error}");
+    assert!(fixture.records().is_err(), "records that may not be durable must not be readable");
     let mut state = fixture.disk.state();
     assert!((50 * 20_000..state.bytes().len() + (2 << 20)).contains(&bytes), "{error}");
     state.capacity_pages = usize::MAX;
@@ -101,7 +101,7 @@ fn recovery_after_remount_needs_no_space_for_copy() {
         state.other_pages = state.free_pages() - 100;
         drop(state);
         let error = open(&fixture.disk).unwrap_err().to_string();
-        assert!(error.contains("bytes must be free"), "{error}");
+        assert!(error.contains("free at least"), "{error}");
 
         match is_power_cut {
             true => fixture.disk.state().cut_power(),
@@ -112,7 +112,7 @@ fn recovery_after_remount_needs_no_space_for_copy() {
         let last = fixture.first_and_last().1;
         assert!(last == 50 || last == 350, "seed {seed}, {is_power_cut}: {last}");
         let last = (0..20).fold(0, |_, _| fixture.append_with_retry());
-        assert_eq!(fixture.disk.state().store_file, file, "it has moved");
+        assert_eq!(fixture.disk.state().store_file, file, "the store moved to another file");
         fixture.disk.state().cut_power();
         fixture.restart();
         assert_eq!(fixture.first_and_last(), (1, last), "seed {seed}, {is_power_cut}");
@@ -373,7 +373,7 @@ fn truncated_copy_is_reported_as_truncated_without_panic() {
             fixture.disk.state().replace_file(original[..length].to_vec());
             match open(&fixture.disk) {
                 Err(StoreError::Damaged { why: reason, .. }) => {
-                    assert!(reason.starts_with("it ends too early: "), "{length}: {reason}");
+                    assert!(reason.starts_with("the file is truncated: "), "{length}: {reason}");
                 }
                 // The missing end was unused, or held at most the last record.
                 Ok(store) if !is_closed => {

@@ -1,5 +1,5 @@
 //! Tests of the file store on a simulated, unreliable disk.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 mod backups;
 mod disk_space;
@@ -66,7 +66,7 @@ impl Fixture {
     /// the store backs off after a failure.
     fn append_with_retry(&self) -> u64 {
         let append = |_| self.append(300).map_err(|_| thread::sleep(Duration::from_millis(1))).ok();
-        (0..10_000).find_map(append).expect("no append succeeds any more")
+        (0..10_000).find_map(append).expect("appends keep failing")
     }
 
     fn append_many(&self, count: usize, size: usize) {

@@ -51,7 +51,7 @@ impl Scenario {
         for _ in 0..self.rng.u32(20..100) {
             self.random_step();
         }
-        self.inject("all is well", |disk, _| {
+        self.inject("faults cleared", |disk, _| {
             disk.clear_faults();
             // Leave enough space for a full copy.
             disk.capacity_pages *= 2;
@@ -63,7 +63,7 @@ impl Scenario {
                 false
             }
         };
-        assert!((0..10_000).any(append), "no append succeeds any more");
+        assert!((0..10_000).any(append), "appends keep failing");
         self.check();
         self.inject("power cut", |disk, _| disk.cut_power());
         self.open();
@@ -86,11 +86,11 @@ impl Scenario {
             18 => self.inject("a write fails", |disk, after| disk.fail_write_after = Some(after)),
             19 => self.inject("a read fails", |disk, after| disk.fail_read_after = Some(after)),
             20 => self.inject("a page is lost", |disk, _| disk.write_back_with_failures()),
-            21 | 22 => self.inject("memory is short", |disk, _| disk.evict_pages()),
+            21 | 22 => self.inject("page cache eviction", |disk, _| disk.evict_pages()),
             23 => self.inject("the disk is full", |disk, _| disk.other_pages += disk.free_pages()),
-            24 => self.inject("there is room", |disk, _| disk.other_pages = 0),
-            25 => self.inject("the disk goes", |disk, _| disk.is_attached = false),
-            26 | 27 => self.inject("the disk comes", |disk, _| disk.is_attached = true),
+            24 => self.inject("disk space is freed", |disk, _| disk.other_pages = 0),
+            25 => self.inject("the disk is detached", |disk, _| disk.is_attached = false),
+            26 | 27 => self.inject("the disk is reattached", |disk, _| disk.is_attached = true),
             28 => {
                 self.inject("power cut", |disk, _| disk.cut_power());
                 self.open();
@@ -100,13 +100,12 @@ impl Scenario {
                 self.open();
             }
             30 | 31 => {
-                self.inject("killed soon", |disk, after| disk.kill_after = Some(after * after));
+                self.inject("kill scheduled", |disk, after| disk.kill_after = Some(after * after));
                 self.append();
                 let is_power_cut = self.rng.bool();
-                self.inject(
-                    "and dead",
-                    |disk, _| if is_power_cut { disk.cut_power() } else { disk.kill() },
-                );
+                self.inject("process dies", |disk, _| {
+                    if is_power_cut { disk.cut_power() } else { disk.kill() }
+                });
                 self.open();
             }
             _ => self.check(),
@@ -153,9 +152,9 @@ impl Scenario {
     /// Opens the store as a new process, clearing all faults first if necessary.
     fn open(&mut self) {
         let opened = open(&self.fixture.disk).or_else(|error| {
-            self.log.push(format!("not opened: {error}"));
+            self.log.push(format!("open failed: {error}"));
             assert!(!matches!(error, StoreError::Damaged { .. }), "{error}");
-            self.inject("all is well", |disk, _| {
+            self.inject("faults cleared", |disk, _| {
                 disk.clear_faults();
                 disk.capacity_pages *= 2;
             });
@@ -168,13 +167,13 @@ impl Scenario {
         let records = match self.fixture.records() {
             Ok(records) => records,
             Err(error) => {
-                self.log.push(format!("not read: {error}"));
+                self.log.push(format!("read failed: {error}"));
                 return assert!(!matches!(error, StoreError::Damaged { .. }), "{error}");
             }
         };
         self.log.push(format!("{} records", records.len()));
         let first = records.first().map_or(1, |(number, _)| *number);
-        assert!(first <= self.confirmed.1 + 1, "{first} is the first one");
+        assert!(first <= self.confirmed.1 + 1, "unconfirmed records before {first} were deleted");
         let last = self.fixture.store.backend().last(&self.fixture.journal);
         assert_eq!(last, records.last().map_or(0, |(number, _)| *number));
         assert!(self.appended.keys().next_back().is_none_or(|acknowledged| *acknowledged <= last));
@@ -184,13 +183,16 @@ impl Scenario {
                 Some(appended) => *appended == message,
                 None => self.failed.remove(&message),
             };
-            assert!(is_expected, "record {number} is another one");
+            assert!(is_expected, "record {number} has unexpected contents");
             // A reader may have handled the record, so the record must not change from now on.
             self.appended.insert(number, message);
         }
         let confirmed = self.fixture.store.backend().confirmed(&self.fixture.journal, "follower");
         let (min, max) = self.confirmed;
-        assert!((min..=max).contains(&confirmed.unwrap_or(0)), "{confirmed:?} is confirmed");
+        assert!(
+            (min..=max).contains(&confirmed.unwrap_or(0)),
+            "unexpected confirmed offset {confirmed:?}"
+        );
     }
 }
 

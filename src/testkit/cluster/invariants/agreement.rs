@@ -28,7 +28,7 @@ pub fn obstacle(cluster: &SimCluster) -> Option<String> {
 #[must_use]
 pub fn describe(cluster: &SimCluster, node: u16) -> String {
     let Some(membership) = cluster.membership(node) else {
-        return format!("node {node} does not run");
+        return format!("node {node} is not running");
     };
     let gossip = membership.gossip();
     let members = gossip.members().map(|member| {
@@ -51,24 +51,24 @@ fn node_disagreement(
 ) -> Option<String> {
     let membership = cluster.membership(node)?;
     if membership.phase() != Phase::Member {
-        return Some(format!("node {node} is no member but {:?}", membership.phase()));
+        return Some(format!("node {node} is not a member; its phase is {:?}", membership.phase()));
     }
     let gossip = membership.gossip();
     let members: BTreeSet<_> = gossip.members().map(|member| member.node()).collect();
     if members != *running {
-        return Some(format!("node {node} knows other members than there are nodes"));
+        return Some(format!("the members known to node {node} differ from the running nodes"));
     }
     if let Some(member) = gossip.members().find(|member| member.status() != MemberStatus::Up) {
-        return Some(format!("node {node} has {} as {}", member.node(), member.status()));
+        return Some(format!("node {node} sees {} as {}", member.node(), member.status()));
     }
     if cluster.gossip(first).is_some_and(|other| other.clock() != gossip.clock()) {
-        return Some(format!("nodes {first} and {node} have other versions"));
+        return Some(format!("nodes {first} and {node} have different state versions"));
     }
     // Check reachability separately, because unreachable members of another data centre do not
     // block convergence.
     if let Some(unreachable) = membership.state().unreachable().first() {
-        return Some(format!("node {node} has {unreachable} as unreachable"));
+        return Some(format!("node {node} sees {unreachable} as unreachable"));
     }
     let is_converged = cluster.with_perspective(node, |view| view.is_converged());
-    (is_converged != Some(true)).then(|| format!("node {node} is not converged"))
+    (is_converged != Some(true)).then(|| format!("node {node} has not converged"))
 }

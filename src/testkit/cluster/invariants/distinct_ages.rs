@@ -19,7 +19,7 @@ pub struct DistinctAges;
 
 impl Invariant for DistinctAges {
     fn name(&self) -> &'static str {
-        "no two members of a data centre have the same place in the order of age"
+        "no two members of a data centre have the same up number"
     }
 
     fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
@@ -31,7 +31,7 @@ impl Invariant for DistinctAges {
             let other = by_up_number.insert((centre, number), member);
             if let Some(other) = other.filter(|_| !has_removals) {
                 let (left, right) = (other.node(), member.node());
-                return Err(format!("{left} and {right} are both number {number:?}"));
+                return Err(format!("{left} and {right} both have up number {number:?}"));
             }
         }
         Ok(())

@@ -58,7 +58,7 @@ impl Invariant for HonestMajority {
             let observer = observer
                 .filter(|_| !is_self_downed_and_cut_off(context, node) && !is_isolated(context));
             if let Some(observer) = observer {
-                return Err(format!("{node} is downed for the word of {observer} alone"));
+                return Err(format!("{node} was downed on the report of {observer} alone"));
             }
         }
         Ok(())

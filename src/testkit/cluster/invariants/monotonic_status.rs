@@ -27,7 +27,7 @@ impl Invariant for Forward {
             let status = member.status();
             let previous = seen.insert(member.node().clone(), status).unwrap_or(status);
             if previous > status {
-                return Err(format!("{} was {previous} and is {status}", member.node()));
+                return Err(format!("{} went from {previous} back to {status}", member.node()));
             }
         }
         Ok(())

@@ -22,7 +22,7 @@ struct SeenMembers {
 
 impl Invariant for NoReturn {
     fn name(&self) -> &'static str {
-        "nobody removed comes back under the same uid"
+        "a removed member never returns with the same UID"
     }
 
     fn check(&mut self, context: &Look<'_>) -> Result<(), String> {

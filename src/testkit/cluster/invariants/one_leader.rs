@@ -40,14 +40,18 @@ impl Invariant for OneLeader {
                 .is_some_and(|other_gossip| other_gossip.clock() == gossip.clock());
             if is_same_version {
                 return Err(format!(
-                    "{own_leader} leads here, and {other_leader} the same view at {other}"
+                    "this node sees {own_leader} as leader, but node {other} sees {other_leader} \
+                     in the same view"
                 ));
             }
             if own_leader == *context.own
                 && participates_in_own_view(context, other)
                 && leads_view_including_self(context, other)
             {
-                return Err(format!("{own_leader} and {other_leader} lead each other"));
+                return Err(format!(
+                    "{own_leader} and {other_leader} both act as leader while each is in the \
+                     other's view"
+                ));
             }
         }
         Ok(())

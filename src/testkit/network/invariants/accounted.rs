@@ -19,14 +19,14 @@ pub struct Accounted;
 
 impl Invariant for Accounted {
     fn name(&self) -> &str {
-        "every tell ends once"
+        "every tell has exactly one outcome"
     }
 
     fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
         let totals = Totals::collect(view);
         let confirmed = totals.delivered + totals.dead;
         if confirmed > totals.sent {
-            Err(totals.describe("more have ended than were sent"))
+            Err(totals.describe("more outcomes than tells sent"))
         } else {
             Ok(())
         }
@@ -38,7 +38,7 @@ impl Invariant for Accounted {
         let ended = totals.delivered + totals.dead + totals.uncertain;
         // Tells that a crashed node had received but not yet delivered cannot be counted.
         let has_pending = ended < totals.sent && view.crashed.count == 0;
-        if has_pending { Err(totals.describe("some have not ended")) } else { Ok(()) }
+        if has_pending { Err(totals.describe("some tells have no outcome")) } else { Ok(()) }
     }
 }
 
@@ -75,7 +75,7 @@ impl Totals {
         let Self { sent, delivered, dead, uncertain } = self;
         format!(
             "{problem}: {sent} sent, {delivered} delivered, {dead} dead letters, {uncertain} \
-             doubtful"
+             uncertain"
         )
     }
 }

@@ -57,7 +57,9 @@ fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
         ("held frames", peer.held.frames, outbox.max_held_frames + 1),
     ];
     let over = bounds.into_iter().find(|(_, queued, bound)| queued > bound);
-    over.map(|(queue, queued, bound)| format!("{queued} {queue} wait, and {bound} may"))
+    over.map(|(queue, queued, bound)| {
+        format!("{queued} {queue} are queued, but the limit is {bound}")
+    })
 }
 
 /// The number of bytes by which the ordinary lane may exceed the limit: a message too small for the

@@ -19,7 +19,7 @@ pub struct Fenced {
 
 impl Invariant for Fenced {
     fn name(&self) -> &str {
-        "nothing comes from the quarantined"
+        "no message is received from a quarantined peer"
     }
 
     fn check(&mut self, view: &Look<'_>) -> Result<(), String> {
@@ -31,11 +31,16 @@ impl Invariant for Fenced {
                 let before = self.received.get(&key).copied();
                 match before {
                     Some(_) if association.state == AssociationState::Up => {
-                        return Err(format!("node {number} talks to {peer} again"));
+                        return Err(format!(
+                            "node {number} has reconnected to quarantined peer {peer}"
+                        ));
                     }
                     Some(before) if association.received > before => {
                         let count = association.received - before;
-                        return Err(format!("node {number} has received {count} from {peer}"));
+                        return Err(format!(
+                            "node {number} has received {count} messages from quarantined peer \
+                             {peer}"
+                        ));
                     }
                     // The counter is reset shortly before the peer's next incarnation becomes
                     // visible.

@@ -84,9 +84,9 @@ impl InOrder {
         match received.last.get(&key).copied() {
             Some(last) if last >= number => {
                 let (actor, from) = key;
-                received
-                    .violation
-                    .get_or_insert(format!("{actor} got {number} of {from} after {last}"));
+                received.violation.get_or_insert(format!(
+                    "{actor} received message {number} from {from} after message {last}"
+                ));
             }
             Some(_) | None => drop(received.last.insert(key, number)),
         }
@@ -95,7 +95,7 @@ impl InOrder {
 
 impl Invariant for InOrder {
     fn name(&self) -> &str {
-        "each sender's messages come in order, none twice"
+        "each sender's messages arrive in order and without duplicates"
     }
 
     fn check(&mut self, _view: &Look<'_>) -> Result<(), String> {

@@ -219,7 +219,7 @@ impl fmt::Display for Broken {
         let Self { seed, at, invariant, why: reason, .. } = self;
         write!(
             f,
-            "seed {seed}, after {:.3} s: {invariant} does not hold: {reason}",
+            "seed {seed}, after {:.3} s: invariant \"{invariant}\" does not hold: {reason}",
             at.as_secs_f64()
         )
     }

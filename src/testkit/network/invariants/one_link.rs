@@ -33,7 +33,7 @@ impl Invariant for OneLink {
             if let Some(other) = held.insert((link.node, link.peer), link) {
                 let (node, peer) = (link.node, link.peer);
                 return Err(format!(
-                    "{node} has the links #{} and #{} to {peer}",
+                    "node {node} has two links to node {peer}: #{} and #{}",
                     other.link, link.link
                 ));
             }

@@ -117,7 +117,7 @@ impl Simulation {
         let answer = self.members[to].host.ordered(self.now, (sender, run), &order, steps);
         if !matches!(answer, Some(EntityAnswer::Refused { .. })) {
             let previous = self.accepted_tokens.insert(to, run).unwrap_or_default();
-            assert!(previous <= run, "{to} obeys run {run} after {previous}");
+            assert!(previous <= run, "{to} accepted coordinator token {run} after {previous}");
         }
         Some(Message::OrderAnswer { run, order, answer: answer? })
     }
@@ -190,7 +190,10 @@ impl Simulation {
         let last = self.epochs.insert(shard, epoch).unwrap_or_default();
         let is_fenced = self.store.is_some();
         let is_higher = last < epoch || is_fenced;
-        assert!(is_higher, "shard {shard} is open with {epoch} at {member} after {last}");
+        assert!(
+            is_higher,
+            "shard {shard} opened at {member} with epoch {epoch} after epoch {last}"
+        );
         let is_current = |state: &Member| {
             state.is_alive && !state.is_stale && !(is_fenced && state.was_unreachable)
         };

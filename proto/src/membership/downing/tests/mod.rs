@@ -102,7 +102,7 @@ fn status_of(text: &str) -> ViewStatus {
         "leaving" => ViewStatus::Leaving,
         "exiting" => ViewStatus::Exiting,
         "down" => ViewStatus::Down,
-        other => panic!("{other} is no status"),
+        other => panic!("invalid status `{other}`"),
     }
 }
 

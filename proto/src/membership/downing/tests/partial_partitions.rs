@@ -126,7 +126,7 @@ proptest! {
             view.with_marks(Marks { marked: all.clone(), monitored: 9 }).indirectly_connected().clone()
         };
         let outcomes: BTreeSet<_> = members.iter().map(downed_by).collect();
-        assert_eq!(outcomes.len(), 1, "they do not agree");
+        assert_eq!(outcomes.len(), 1, "the nodes disagree");
         let downed = outcomes.first().unwrap();
         assert!(rows.iter().all(|row| downed.contains(&row.observer) || downed.contains(&row.subject)));
         let covers = |set: &u32| {
@@ -180,7 +180,7 @@ proptest! {
                 let mut local_side = here.iter().filter(|member| member.status.is_downable()).peekable();
                 local_side.peek().is_some() && !local_side.any(|member| downed.contains(&member.address))
             };
-            assert!(!(survives(0) && survives(1)), "both stay with {strategy:?}");
+            assert!(!(survives(0) && survives(1)), "both sides survive with {strategy:?}");
         }
     }
 }

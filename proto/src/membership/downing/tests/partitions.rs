@@ -94,7 +94,7 @@ proptest! {
         };
         let decide = |local: &usize| mesh_survivors(*local, size, &living, is_reported);
         let outcomes: BTreeSet<Vec<usize>> = living.iter().map(decide).collect();
-        assert_eq!(outcomes.len(), 1, "they do not agree");
+        assert_eq!(outcomes.len(), 1, "the nodes disagree");
         let survivors = outcomes.first().unwrap();
         let is_mesh = |nodes: &[usize]| {
             nodes.iter().all(|a| nodes.iter().all(|b| a == b || link(*a, *b) == Link::Healthy))
@@ -157,7 +157,7 @@ fn assert_at_most_one_survives(
         has_any && outcome(strategy, &known_to(side), is_on_side).survives
     };
     let has_both = members.iter().any(|member| member.0) && members.iter().any(|member| !member.0);
-    assert!(!(has_both && survives(0) && survives(1)), "both stay: {members:?}");
+    assert!(!(has_both && survives(0) && survives(1)), "both sides survive: {members:?}");
 }
 
 /// A member's status as seen by each of the two sides.

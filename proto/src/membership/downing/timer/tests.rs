@@ -225,7 +225,7 @@ fn successive_failures_do_not_down_remaining_members() {
         fixture.set_view(1_000 * second, "a b c | d e");
         let decided = (0..=60).find_map(|second| fixture.poll_at(1_000 * second));
         let expected = Some((Decision::DownUnreachable, Cause::Stable, "de".into()));
-        assert_eq!(decided, expected, "the other one after {second} s");
+        assert_eq!(decided, expected, "second member lost after {second} s");
     }
 }
 

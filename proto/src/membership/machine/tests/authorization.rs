@@ -61,11 +61,17 @@ fn other_cluster_is_trusted_after_challenge_response() {
             if beat.cluster == ClusterId::new(5) && beat.is_proof()),
         "{sent:?}"
     );
-    assert!(responses_to(&mut sim, 1, pdu.clone()).is_empty(), "it is asked once at a time");
+    assert!(
+        responses_to(&mut sim, 1, pdu.clone()).is_empty(),
+        "only one challenge is pending at a time"
+    );
     assert_eq!((sim.phase(1), sim.island_events(1)), (Phase::Member, 0));
     sim.run(5);
     sim.inject(1, &pdu);
-    assert!(matches!(sim.phase(1), Phase::Stopped(_)), "it gives way to the larger one");
+    assert!(
+        matches!(sim.phase(1), Phase::Stopped(_)),
+        "the cluster merges into the larger cluster"
+    );
 }
 
 #[test]
@@ -76,7 +82,7 @@ fn forwarded_summary_is_verified_by_probe() {
     let sent = responses_to(&mut sim, 1, pdu.clone());
     let is_probe = |pdu: &MembershipPdu| matches!(pdu, MembershipPdu::InitJoin { .. });
     assert!(matches!(&sent[..], [(9, pdu)] if is_probe(pdu)), "{sent:?}");
-    assert!(responses_to(&mut sim, 1, pdu).is_empty(), "once a second");
+    assert!(responses_to(&mut sim, 1, pdu).is_empty(), "at most one probe per second");
     sim.run(30);
     sim.assert_converged(&[1, 2]);
 }

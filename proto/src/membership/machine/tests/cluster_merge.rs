@@ -34,7 +34,11 @@ fn send_offer(sim: &mut Simulation, summary: ClusterSummary, to: ClusterId) -> V
 fn merge_offer_is_answered_with_promise() {
     let (mut sim, summary) = separate_clusters();
     let to = sim.nodes[&1].cluster().unwrap();
-    assert_eq!(send_offer(&mut sim, summary.clone(), to), [], "its members have to answer first");
+    assert_eq!(
+        send_offer(&mut sim, summary.clone(), to),
+        [],
+        "the members must first reply to a heartbeat"
+    );
     sim.run(1);
     let replies = send_offer(&mut sim, summary, to);
     assert!(matches!(&replies[..], [MembershipPdu::Promise { .. }]), "{replies:?}");
@@ -88,7 +92,11 @@ fn speaker_quarantined_by_merge_target_downs_itself() {
         let (mut sim, _) = separate_clusters();
         let (now, by) = (sim.now, sim.nodes[&1].own().clone());
         sim.node(2).handle_quarantined_by(now, &by);
-        assert_eq!(sim.nodes[&2].phase(), Phase::Member, "any stranger may say so");
+        assert_eq!(
+            sim.nodes[&2].phase(),
+            Phase::Member,
+            "a quarantine by an unknown node is ignored"
+        );
         send_summary(&mut sim, stance);
         sim.node(2).handle_quarantined_by(now, &by);
         assert_eq!(sim.nodes[&2].phase(), Phase::Stopped(StopCause::Downed));
@@ -143,7 +151,7 @@ fn cluster_formed_by_recent_leaver_merges_back() {
 fn cluster_formed_by_old_leaver_merges_back_on_traffic() {
     let mut sim = leave_and_form_own_cluster(300);
     sim.run(60);
-    assert_eq!(sim.phase(3), Phase::Member, "nobody goes on looking for it");
+    assert_eq!(sim.phase(3), Phase::Member, "the address is no longer probed");
     for _ in 0..120 {
         sim.send_other_traffic(3, 1);
         sim.run(1);
@@ -205,8 +213,8 @@ fn merge_log_names_target_cluster_and_both_sizes() {
     let (mut sim, _) = separate_clusters();
     send_summary(&mut sim, Stance::Fixed);
     let decision = sim.node(2).poll_decided().unwrap_or_default();
-    let expected =
-        "(1 up) gives itself up for that of mem://Test@node:1, which has a member of the first";
+    let expected = "(1 up) is merging into the cluster of mem://Test@node:1, which has a member running the \
+         first";
     assert!(decision.contains(expected), "{decision}");
 
     let (mut sim, _) = separate_clusters();
@@ -215,7 +223,7 @@ fn merge_log_names_target_cluster_and_both_sizes() {
     sim.run(10);
     let decision = sim.node(2).poll_decided().unwrap_or_default();
     assert!(
-        decision.ends_with("(1 up) gives itself up for that of mem://Test@node:1 (2 up)"),
+        decision.ends_with("(1 up) is merging into the cluster of mem://Test@node:1 (2 up)"),
         "{decision}"
     );
 }

@@ -105,9 +105,13 @@ fn newcomer_neither_clears_nor_repeats_unreachable_centre_event() {
     sim.run(8);
     sim.start(4, &[1, 2]);
     sim.run(20);
-    assert_eq!(sim.status(4, 1), Some(MemberStatus::Up), "the own leader goes on");
+    assert_eq!(
+        sim.status(4, 1),
+        Some(MemberStatus::Up),
+        "the local leader keeps promoting members"
+    );
     assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE]);
-    assert_eq!(centre_events(&sim, 4), [MOON_UNREACHABLE], "it hears of it as well");
+    assert_eq!(centre_events(&sim, 4), [MOON_UNREACHABLE], "the newcomer also receives the event");
 }
 
 #[test]
@@ -170,7 +174,11 @@ fn single_member_centre_can_restart_leave_and_be_downed() {
     sim.with(2, |node, now| node.handle_down(now, &address(12)).unwrap());
     sim.run(5);
     sim.assert_converged(&[1, 2, 3]);
-    assert_eq!(centre_events(&sim, 1), [MOON_UNREACHABLE], "it is gone, not back");
+    assert_eq!(
+        centre_events(&sim, 1),
+        [MOON_UNREACHABLE],
+        "a removed data centre is not reported as reachable"
+    );
 }
 
 #[test]
@@ -192,7 +200,11 @@ fn node_rejoining_crashed_centre_stays_weakly_up() {
     let mut sim = formed(&[1, 2], &[11, 12]);
     sim.crash(11);
     sim.run(30);
-    assert_eq!(sim.nodes[&12].phase(), Phase::Stopped(StopCause::Downed), "by the tie");
+    assert_eq!(
+        sim.nodes[&12].phase(),
+        Phase::Stopped(StopCause::Downed),
+        "downed by the tie-break"
+    );
     sim.crash(12);
     start_on_moon(&mut sim, 12, &[1, 2]);
     sim.run(20);
@@ -267,7 +279,7 @@ fn downing_member_of_other_centre_warns_that_it_keeps_running() {
     let warnings = sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
     let warnings = warnings.unwrap().join("\n");
     assert!(
-        warnings.contains("until the two meet") && !warnings.contains("gives up"),
+        warnings.contains("until the partition heals") && !warnings.contains("downs itself"),
         "{warnings}"
     );
 }
@@ -292,7 +304,7 @@ fn newcomer_downing_its_partitioned_centre_gets_same_warning() {
     let warnings = sim.with(13, |node, now| node.handle_down_with_warnings(now, &address(11)));
     let warnings = warnings.unwrap().join("\n");
     assert!(
-        warnings.contains("until the two meet") && !warnings.contains("gives up"),
+        warnings.contains("until the partition heals") && !warnings.contains("downs itself"),
         "{warnings}"
     );
 }
@@ -315,7 +327,7 @@ fn centre_downed_during_partition_waits_for_other_centres() {
     start_on_moon(&mut sim, 11, &[1, 2]);
     assert_eq!(members_after(&mut sim, 60), 3);
     let message = sim.only_problem(12, Code::NodeNotJoined).message;
-    assert!(message.contains("enough of each data centre"), "{message}");
+    assert!(message.contains("enough members of each data centre"), "{message}");
 
     // The other data centre ends as well, but enough nodes of each data centre remain.
     sim.crash(2);

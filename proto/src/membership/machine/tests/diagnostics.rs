@@ -118,7 +118,7 @@ fn member_back_on_other_port_after_outage_is_not_missing() {
     for (n, remaining) in [(6, 1), (7, 0)] {
         sim.start(n, &[1, 2]);
         sim.run(20);
-        assert_eq!(missing(&sim), remaining, "each takes one place");
+        assert_eq!(missing(&sim), remaining, "each newcomer replaces one missing member");
     }
 }
 
@@ -220,7 +220,7 @@ fn unreachable_seed_is_reported_unless_it_was_a_member() {
     for time in [60, 1_200] {
         sim.run(time);
         sim.assert_converged(&[1, 2, 3]);
-        assert_eq!(sim.nodes[&1].seeds_elsewhere(), [], "it was a member");
+        assert_eq!(sim.nodes[&1].seeds_elsewhere(), [], "the seed was a member");
     }
 }
 
@@ -262,7 +262,7 @@ fn lost_seed_is_reported_after_rolling_restart() {
     sim.crash(1);
     sim.run(40);
     sim.assert_converged(&[2, 3, 4]);
-    assert_eq!(sim.nodes[&2].seeds_elsewhere(), [], "it knows that this one is dead");
+    assert_eq!(sim.nodes[&2].seeds_elsewhere(), [], "node 2 knows that the seed was downed");
     for n in [2, 3, 4] {
         sim.with(n, |node, now| node.handle_leave(now, &address(n))).unwrap();
         sim.run(4);
@@ -403,11 +403,15 @@ fn refused_node_names_awaited_seeds_once_the_refusal_ends() {
     sim.run(6);
     let message = |sim: &Simulation| sim.only_problem(5, Code::NodeNotJoined).message;
     assert_eq!(sim.diagnostics(5)[0].cause, Some(Code::MemberJoinRefused));
-    assert!(!message(&sim).contains("all seeds"), "the refusal says it: {}", message(&sim));
+    assert!(
+        !message(&sim).contains("all seeds"),
+        "the refusal is already the reason: {}",
+        message(&sim)
+    );
     start_with_members_file(&mut sim, 2, &[1, 2], other);
     sim.run(60);
     let expected =
-        format!("all seeds have to say that they are in no cluster (not yet: {})", address(1));
+        format!("all seeds must report that they are in no cluster (waiting for: {})", address(1));
     assert!(message(&sim).contains(&expected), "{}", message(&sim));
 }
 
@@ -440,7 +444,10 @@ fn node_waiting_to_form_cluster_reports_remaining_time() {
     }
     sim.run(2);
     let message = sim.only_problem(4, Code::NodeNotJoined).message;
-    assert!(message.contains("enough are there: it forms a cluster in 1"), "{message}");
+    assert!(
+        message.contains("enough nodes are present: this node forms a cluster in 1"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -464,8 +471,12 @@ fn responsive_nodes_explain_why_formation_is_delayed() {
     sim.start(1, &[1, 3]);
     sim.run(5);
     let message = |n| sim.only_problem(n, Code::NodeNotJoined).message;
-    assert!(message(3).contains("may still be there, so it forms none for"), "{}", message(3));
-    assert!(message(1).contains(&format!("was in one before ({})", address(3))), "{}", message(1));
+    assert!(
+        message(3).contains("may still be running, so formation is delayed for"),
+        "{}",
+        message(3)
+    );
+    assert!(message(1).contains(&format!("also in no cluster ({})", address(3))), "{}", message(1));
     sim.run(30);
     sim.assert_converged(&[1, 3, 4, 5]);
 }
@@ -520,7 +531,8 @@ fn waiting_node_reports_that_downed_member_is_not_counted() {
     }
     assert_eq!(sim.phase(3), Phase::Joining);
     let message = sim.only_problem(3, Code::NodeNotJoined).message;
-    let line = format!("it does not count {}: no member when its cluster ended", address(5));
+    let line =
+        format!("it does not count {}: not a member when the former cluster ended", address(5));
     assert!(message.contains(&line), "{message}");
 }
 

@@ -101,7 +101,11 @@ fn settings_refusal_is_reported_on_both_sides() {
     assert_eq!(sim.events[&1].last(), Some(&refused_by(1, &sim)));
     sim.run(30);
     sim.assert_converged(&[1, 2]);
-    assert_eq!(sim.events[&3], [refused_by(1, &sim)], "it asks again, and tells of it once");
+    assert_eq!(
+        sim.events[&3],
+        [refused_by(1, &sim)],
+        "the node retries, but reports the refusal only once"
+    );
     let text = sim.nodes[&3].explain(sim.now).to_string();
     assert!(text.contains("does not let it in") && text.contains("detector"), "{text}");
     assert_eq!(sim.join(3, &[2]), Ok(()), "other seeds may lead to another cluster");
@@ -257,7 +261,7 @@ fn node_removed_before_welcome_rejoins() {
     sim.start(3, &[1]);
     let [unrelated, seed] = [unique(9), sim.nodes[&1].own().clone()];
     sim.with(3, |node, now| node.handle_quarantined_by(now, &unrelated));
-    assert_eq!(sim.phase(3), Phase::Joining, "that one is not asked");
+    assert_eq!(sim.phase(3), Phase::Joining, "the quarantining node is not a seed");
     sim.with(3, |node, now| node.handle_quarantined_by(now, &seed));
     assert_eq!(sim.phase(3), Phase::Stopped(StopCause::Removed));
     assert!(sim.nodes[&3].poll_renewal().is_some());
@@ -269,7 +273,7 @@ fn formation_command_overrides_wait_for_former_cluster() {
     [3, 4, 5].iter().for_each(|n| sim.crash(*n));
     sim.run(60);
     for n in [1, 2] {
-        assert!(matches!(sim.phase(n), Phase::Stopped(_)), "it is no majority");
+        assert!(matches!(sim.phase(n), Phase::Stopped(_)), "the node is in the minority");
         let own = UniqueAddress::new(address(n), Uid::new(100 + u64::from(n)));
         sim.with(n, |node, now| node.handle_renewal(now, own));
     }
@@ -291,7 +295,7 @@ fn formation_command_unblocks_new_first_seed_among_rejoining_nodes() {
     sim.with(2, |node, now| node.handle_renewal(now, own));
     sim.start(1, &[1, 2]);
     sim.run(30);
-    assert_eq!(sim.phase(1), Phase::Joining, "the others may go on where it does not see them");
+    assert_eq!(sim.phase(1), Phase::Joining, "the other members may be running behind a partition");
     sim.join(1, &[1, 2]).unwrap();
     sim.run(20);
     sim.assert_converged(&[1, 2]);
@@ -389,7 +393,7 @@ fn join_command_waits_until_all_members_are_reachable() {
         sim.join(4, command_seeds).unwrap();
         for _ in 0..60 {
             sim.run(1);
-            assert_eq!(sim.phase(4), Phase::Joining, "told of {command_seeds:?}");
+            assert_eq!(sim.phase(4), Phase::Joining, "command seeds: {command_seeds:?}");
         }
         let text = sim.nodes[&4].explain(sim.now).to_string();
         let missing = format!("joins once it reaches {} too", address(3));
@@ -471,7 +475,11 @@ fn mistyped_seed_is_harmless_and_replaced_by_next_command() {
     let mut sim = without_first_seed();
     sim.partition(&[2], &[3, 4]);
     sim.join(3, &[9]).unwrap();
-    assert_eq!(sim.join(3, &[9]), Err(JoinError::AlreadyJoining), "that is what it does");
+    assert_eq!(
+        sim.join(3, &[9]),
+        Err(JoinError::AlreadyJoining),
+        "the command repeats the previous command"
+    );
     sim.join(4, &[9]).unwrap();
     sim.join(4, &[4]).unwrap();
     sim.run(10);
@@ -612,8 +620,8 @@ fn formation_command_is_consumed_by_admission_offer() {
         sim.run(20);
         sim.partition(&[4], &[1, 2, 3]);
         sim.run(600);
-        assert_eq!(sim.phase(4), Phase::Joining, "it was a member: {was_member}");
-        sim.join(4, &[4]).expect("the same order is another one");
+        assert_eq!(sim.phase(4), Phase::Joining, "was a member: {was_member}");
+        sim.join(4, &[4]).expect("a consumed command can be repeated");
         sim.run(10);
         sim.assert_converged(&[4]);
     }
@@ -631,7 +639,7 @@ fn formation_command_is_cancelled_by_next_command_or_rejoin() {
             false => sim.join(1, &[3]).unwrap(),
         }
         run_with_rejoins(&mut sim, &[1], 600);
-        assert_eq!(sim.phase(1), Phase::Joining, "it was shut out: {is_quarantined}");
+        assert_eq!(sim.phase(1), Phase::Joining, "quarantined: {is_quarantined}");
     }
 }
 
@@ -733,7 +741,7 @@ fn sequentially_stopped_nodes_form_one_cluster_in_any_reply_order() {
         sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     }
     sim.run(1);
-    assert_eq!(sim.phase(2), Phase::Joining, "the first one may count on it");
+    assert_eq!(sim.phase(2), Phase::Joining, "node 1 may count node 2 toward its own cluster");
     sim.heal();
     sim.run(20);
     sim.assert_converged(&[1, 2, 3]);

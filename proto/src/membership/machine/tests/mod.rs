@@ -182,7 +182,7 @@ impl Simulation {
             self.now = self.now.max(due);
             self.tick();
         }
-        panic!("time stands still at {:?}", self.now - self.start);
+        panic!("virtual time is stuck at {:?}", self.now - self.start);
     }
 
     fn tick(&mut self) {

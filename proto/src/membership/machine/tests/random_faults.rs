@@ -28,7 +28,11 @@ impl FaultInjector {
     fn inject_fault(&mut self) {
         let (rng, sim) = (&mut self.rng, &mut self.sim);
         let (a, b, fault) = (rng.u16(1..7), rng.u16(1..7), rng.u8(..8));
-        eprintln!("seed {}, {:?}: {fault} of {a} and {b}", self.seed, sim.now - sim.start);
+        eprintln!(
+            "seed {}, {:?}: fault {fault} on nodes {a} and {b}",
+            self.seed,
+            sim.now - sim.start
+        );
         match fault {
             0 if a != b => drop(sim.cut_links.insert((a, b))),
             1 => {

@@ -99,13 +99,13 @@ fn crash_loop_on_changing_ports_does_not_delay_downing() {
                 let dead_for = u64::from(port - member.max(10)) * lifetime;
                 assert!(
                     dead_for <= 40,
-                    "{member} is there after {dead_for} s; lives of {lifetime} s"
+                    "node {member} is still a member after {dead_for} s; lifetime {lifetime} s"
                 );
             }
         }
         if lifetime <= 8 {
             let host = Subject::new(SubjectKind::Host, "node");
-            assert_eq!(sim.problems(2), [(Code::MemberProbation, host)], "lives of {lifetime} s");
+            assert_eq!(sim.problems(2), [(Code::MemberProbation, host)], "lifetime {lifetime} s");
         }
         sim.run(30);
         sim.start(5, &[2, 3]);
@@ -136,7 +136,7 @@ fn members_file_majority_does_not_override_refusal() {
         assert_eq!(sim.phase(1), Phase::Joining, "unproven: {has_auth_failure}");
         sim.join(1, &[1]).unwrap();
         sim.run(10);
-        assert_eq!(sim.phase(1), Phase::Member, "it was told to");
+        assert_eq!(sim.phase(1), Phase::Member, "the formation command overrides the wait");
     }
 }
 
@@ -164,7 +164,10 @@ fn one_incompatible_node_does_not_block_formation_after_outage() {
     start_with_members_file(&mut sim, 2, (all, all), false);
     sim.run(30);
     let message = sim.only_problem(2, Code::NodeNotJoined).message;
-    assert!(message.contains("it does not count mem://Test@node:1: other settings"), "{message}");
+    assert!(
+        message.contains("it does not count mem://Test@node:1: different settings"),
+        "{message}"
+    );
     start_with_members_file(&mut sim, 3, (all, all), false);
     sim.run(10);
     sim.assert_converged(&[2, 3]);
@@ -239,7 +242,10 @@ fn first_seed_reports_settings_of_blocking_former_member() {
     sim.start(1, all);
     sim.run(30);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
-    assert!(message.contains("other settings (it has heartbeat.interval 2s, not 1s)"), "{message}");
+    assert!(
+        message.contains("different settings (it has heartbeat.interval 2s, not 1s)"),
+        "{message}"
+    );
     sim.crash(2);
     start_with_members_file(&mut sim, 2, (all, all), false);
     sim.run(30);
@@ -253,12 +259,15 @@ fn incompatible_node_without_members_file_is_not_counted() {
     sim.start(2, all);
     sim.run(30);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
-    assert!(message.contains("it does not count mem://Test@node:2: other settings"), "{message}");
+    assert!(
+        message.contains("it does not count mem://Test@node:2: different settings"),
+        "{message}"
+    );
     assert!(message.contains("(mem://Test@node:2 has heartbeat.interval 1s, not 2s)"), "{message}");
     sim.crash(2);
     sim.run(10);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
-    assert!(message.contains("node:2 had other settings, so more than half"), "{message}");
+    assert!(message.contains("node:2 had different settings, so a strict majority"), "{message}");
 }
 
 /// Returns the address of the node awaited by the singletons of `node`.
@@ -307,7 +316,7 @@ fn resumed_node_logs_self_down_when_peer_was_replaced() {
         node.poll_decided()
     });
     assert!(
-        decision.as_ref().is_some_and(|text| text.contains("still, and mem://Test@node:2")),
+        decision.as_ref().is_some_and(|text| text.contains("paused, and mem://Test@node:2")),
         "{decision:?}"
     );
 }
@@ -348,7 +357,7 @@ fn paused_node_does_not_take_a_newcomer_as_proof_of_membership() {
     let problems = sim.problems(1);
     assert!(problems.contains(&(Code::NodePaused, subject(1))), "{problems:?}");
     sim.run(3);
-    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("has stood still")));
+    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("process was paused")));
 }
 
 #[test]
@@ -374,7 +383,7 @@ fn nodes_paused_together_do_not_confirm_each_others_membership() {
     (1..=2).for_each(|n| sim.resume(n));
     sim.with(1, |node, now| node.handle_replaced(now, &other));
     sim.run(3);
-    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("has stood still")));
+    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("process was paused")));
 }
 
 /// Pauses `paused` while `others` remove them and then crash. Returns the incarnations of
@@ -415,7 +424,7 @@ fn resumed_node_distrusts_replacements_seen_by_other_paused_node() {
             let has_removed =
                 |n| former.iter().all(|node| sim.nodes[&n].gossip().has_tombstone(node));
             let is_alone = |n| sim.phase(n) == Phase::Member && has_removed(n);
-            assert!(!is_alone(1) && !is_alone(2), "{first} woke {gap} s before");
+            assert!(!is_alone(1) && !is_alone(2), "node {first} resumed {gap} s earlier");
         }
         assert!([1, 2].iter().all(|n| sim.phase(*n) != Phase::Member), "{first}, {gap} s");
         // The two nodes are also too few to form a replacement cluster.
@@ -454,7 +463,7 @@ fn paused_newcomers_do_not_confirm_membership_of_paused_member() {
     [4, 5, 1].into_iter().for_each(|n| sim.resume(n));
     former.iter().for_each(|replaced| sim.with(1, |node, now| node.handle_replaced(now, replaced)));
     sim.run(3);
-    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("has stood still")));
+    assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("process was paused")));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn next_leader_does_not_reuse_up_number() {
     sim.partition(&[1], &[2]);
     sim.gossip_blocked = Some([2, 4]);
     sim.with(1, |node, now| node.handle_exit_done(now));
-    assert_eq!(sim.phase(1), Phase::Stopped(StopCause::Left), "node 4 knows");
+    assert_eq!(sim.phase(1), Phase::Stopped(StopCause::Left), "node 4 has seen the exit");
     assert_eq!(sim.up_numbers(4), [(1, 1), (2, 2), (4, 3)]);
     let gone = sim.nodes[&1].own().clone();
     sim.crash(1);
@@ -167,7 +167,7 @@ fn partitioned_exiting_majority() -> Simulation {
             return sim;
         }
     }
-    panic!("no cut comes at that moment");
+    panic!("no partition time produced the required state");
 }
 
 #[test]
@@ -318,15 +318,16 @@ fn manual_down_warns_if_it_changes_surviving_side() {
             sim.with(by, |node, now| node.handle_down_with_warnings(now, &address(dead)));
         let warnings = warnings.unwrap().join("\n");
         assert!(
-            warnings.contains("still runs and is cut off") && warnings.contains("two clusters")
+            warnings.contains("still running behind a partition")
+                && warnings.contains("two clusters")
         );
         assert_eq!(
-            warnings.contains("would have given up, and now goes on"),
+            warnings.contains("would have downed itself, but now survives"),
             changes_outcome,
             "{warnings}"
         );
         assert_eq!(
-            warnings.ends_with("and are cut off from all of this side"),
+            warnings.ends_with("and are partitioned from all of this side"),
             changes_outcome,
             "{warnings}"
         );
@@ -359,11 +360,18 @@ fn each_node_given_down_command_waits_and_warns() {
     let until = sim.nodes[&1].unwarned_until();
     sim.run(3);
     let is_down = |member: &Member| member.status() == MemberStatus::Down;
-    assert!(sim.nodes[&2].state().members().iter().any(is_down), "it has heard of the first order");
+    assert!(
+        sim.nodes[&2].state().members().iter().any(is_down),
+        "node 2 has seen the first downing"
+    );
     assert!(down(&mut sim, 2).contains("singletons wait up to"));
     assert!(sim.nodes[&2].unwarned_until() >= until);
     down(&mut sim, 1);
-    assert_eq!(sim.nodes[&1].unwarned_until(), until, "the same order adds no time");
+    assert_eq!(
+        sim.nodes[&1].unwarned_until(),
+        until,
+        "repeating the command does not extend the wait"
+    );
     sim.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
     assert!(down(&mut sim, 3).contains("no singleton waits"));
 }
