@@ -13,9 +13,9 @@ import time
 from pathlib import Path
 from types import FrameType, ModuleType
 
-from tellwire._ending import AT_ONCE
 from tellwire._messages import declared
 from tellwire._node import Node
+from tellwire._shutdown import AT_ONCE
 
 
 def main() -> int:

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple, TypeVar
 from tellwire import _native
 from tellwire._actor import Actor, Plan
 from tellwire._cluster import Cluster, DeadLetter
-from tellwire._ending import Signals, Watchdog
 from tellwire._errors import Error, MessageError, StartError
 from tellwire._messages import declared
 from tellwire._port import current, hand_on_log, start_log, wait, wait_blocking
 from tellwire._refs import Entity, Group, Ref
+from tellwire._shutdown import Signals, Watchdog
 
 F = TypeVar("F", bound=Callable[..., Any])
 _logger = logging.getLogger("tellwire")

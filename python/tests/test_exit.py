@@ -14,7 +14,7 @@ def test_a_program_ends_with_zero_whatever_is_under_way(
     programs: Programs, rust: str, how: str
 ) -> None:
     def end(_: int) -> tuple[int, list[str]]:
-        program: Program = programs.python("ending.py", how, f"{rust}/user/echo")
+        program: Program = programs.python("exiting.py", how, f"{rust}/user/echo")
         code = program.end()
         # Asks may be lost with their program, and the log may say so.
         return code, [line for line in program.seen if not line.startswith("dead letter")]

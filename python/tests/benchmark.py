@@ -2,7 +2,7 @@
 
     maturin develop --release && cargo build --release -p peer
     maturin develop --release -m tests/bridged/Cargo.toml
-    python tests/figures.py [ROUNDS]
+    python tests/benchmark.py [ROUNDS]
 
 Each round measures all in turns, so that all meet the same noise; the medians are printed. nats-py takes part if it and
 `nats-server` are there. Only ratios count on a busy machine.
@@ -34,7 +34,7 @@ TEXT = Text("x" * 93)
 PAYLOAD = msgspec.msgpack.encode(TEXT)
 decode = msgspec.msgpack.Decoder(Vector).decode
 ASK = 1 << 31
-"""As in `programs/others.py`."""
+"""As in `programs/baselines.py`."""
 
 
 @contextlib.contextmanager
@@ -129,7 +129,7 @@ def asks_bridged(at_once: int, count: int) -> float:
 def tells_over_streams(count: int = 200_000) -> float:
     frame = struct.pack("<I", len(PAYLOAD)) + PAYLOAD
     with (
-        running(worker("others.py", "streams")) as port,
+        running(worker("baselines.py", "streams")) as port,
         socket.create_connection(("127.0.0.1", int(port))) as link,
     ):
         begun = time.perf_counter()
@@ -157,7 +157,7 @@ def asks_over_streams(at_once: int, count: int) -> float:
 
         return await timed(ask, count, at_once)
 
-    with running(worker("others.py", "streams")) as port:
+    with running(worker("baselines.py", "streams")) as port:
         return asyncio.run(run(port))
 
 
@@ -167,7 +167,7 @@ def nats_server() -> Iterator[str]:
     broker = Program("nats-server", "-a", "127.0.0.1", "-p", port)
     try:
         broker.line("Server is ready")
-        with running(worker("others.py", "nats", port)):
+        with running(worker("baselines.py", "nats", port)):
             yield port
     finally:
         broker.kill()
@@ -203,7 +203,7 @@ def asks_over_nats(at_once: int, count: int) -> float:
         return asyncio.run(run(port))
 
 
-QUICK, BRIDGED = "quick.py", "others.py bridged"
+QUICK, BRIDGED = "quick.py", "baselines.py bridged"
 FIGURES: dict[str, Callable[[], float]] = {
     "tells/s into a coroutine: tellwire": lambda: tells(QUICK),
     "tells/s into a coroutine, in lists: tellwire": lambda: tells(QUICK, "/user/list"),

@@ -1,4 +1,4 @@
-"""ending.py HOW PATH: a program that ends without a word while much is under way."""
+"""exiting.py HOW PATH: a program that ends without a word while much is under way."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""others.py bridged|streams|nats [PORT]: what `quick.py` does, without tellwire or bound otherwise, for the figures.
+"""baselines.py bridged|streams|nats [PORT]: what `quick.py` does, without tellwire or bound otherwise, for the figures.
 
 Prints where it is reached.
 """
