@@ -1,25 +1,26 @@
--- What came with version 2 of the tables: those of syncs, and all functions and views. Nodes of
--- version 1 go on with the functions that they know.
+-- The objects added in schema version 2: the tables for journal sync, and all functions and views.
+-- Nodes of version 1 continue to call their own functions.
 --
 -- This file is the schema as released; changes belong in a migration (`migrations.rs`).
 -- `safe_writes.sql` replaces `careful_2`, `again_2` and `name_2`, and overloads `write_2`.
 -- `schema_hashes.sql` patches `write_2` and `merge_2`.
 
--- For syncs: how far the store has the part of each writer, by its id of 32 hexadecimal digits.
+-- The version vector for journal sync: the last record that the store holds of each writer's part.
+-- A part ID has 32 hexadecimal digits.
 CREATE TABLE tellwire.parts (
     journal integer,
     id text COLLATE "C",
     last bigint NOT NULL,
-    -- When that record was written.
+    -- The time at which record `last` was written.
     time bigint NOT NULL,
-    -- Of the part to which the store itself appends: the record up to which `runs` tell whose they
-    -- are. All behind that are its own, so that an append has nothing to note.
+    -- Set only for the part to which this store appends: the last journal record that `runs`
+    -- accounts for. All later records belong to this part, so an append need not update `runs`.
     covered bigint,
     PRIMARY KEY (journal, id)
 );
 
--- Records of a part that follow each other in the journal too, where their numbers are higher by
--- `shift`.
+-- Runs: consecutive records of a part that are also consecutive in the journal. A record's number
+-- in the journal is its number in the part plus `shift`.
 CREATE TABLE tellwire.runs (
     journal integer,
     part text COLLATE "C",
@@ -28,26 +29,26 @@ CREATE TABLE tellwire.runs (
     shift bigint NOT NULL,
     PRIMARY KEY (journal, part, last)
 );
--- To remove those whose records are gone.
+-- Used to delete the runs whose records were removed.
 CREATE INDEX ON tellwire.runs (journal, (last + shift));
 
 CREATE FUNCTION tellwire.now_2() RETURNS bigint LANGUAGE sql VOLATILE AS
     $$ SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint $$;
 
--- Begins a call: it waits for no lock for long, since who has made it may be gone, and what it
--- commits is on the disk.
+-- Configures the transaction of a call that writes. Lock waits time out, because the caller may be
+-- gone, and the commit waits until the data is on disk.
 CREATE FUNCTION tellwire.careful_2(patience text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('lock_timeout', patience, true),
-        -- No plan depends on what is written, and to make one takes longer than that.
+        -- No plan depends on the written values, and planning takes longer than writing.
         set_config('plan_cache_mode', 'force_generic_plan', true);
     IF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
 END $$;
 
--- Returns what has become of a call if it was made before, and waits for that if it is under way on
--- a connection which has broken. Else notes it, and returns none.
+-- Returns the outcome of an earlier attempt of the same call, and waits if that attempt is still
+-- running on a broken connection. Otherwise registers the call and returns NULL.
 CREATE FUNCTION tellwire.again_2(of_store text, batch bigint)
 RETURNS bigint[] LANGUAGE plpgsql AS $$
 BEGIN
@@ -57,7 +58,7 @@ BEGIN
         WHERE it.store = of_store AND it.number = batch);
 END $$;
 
--- Makes journals and formats that are new, in a transaction of their own.
+-- Creates new journals and formats, in a separate transaction.
 CREATE FUNCTION tellwire.name_2(new_journals text[], of_formats text[], new_formats text[])
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -66,7 +67,7 @@ DECLARE
 BEGIN
     PERFORM tellwire.careful_2('5s');
     PERFORM pg_advisory_xact_lock(hashtextextended('tellwire names', 0));
-    -- The number follows from the name: who remembers one that a failover has lost is still right.
+    -- The ID is derived from the name, so a cached ID stays valid if a failover loses its row.
     FOR format IN SELECT DISTINCT it.name FROM unnest(new_formats) it (name)
         WHERE it.name NOT IN (SELECT name FROM tellwire.formats) ORDER BY it.name LOOP
         first := ('x' || left(md5(format), 4))::bit(16)::integer;
@@ -80,22 +81,26 @@ BEGIN
             FROM unnest(new_journals, of_formats) it (name, format) ORDER BY it.name
         ON CONFLICT (name) DO UPDATE SET format = excluded.format
             WHERE journals.format IS NULL;
-    -- The part to which the store itself appends: others follow from it.
+    -- A journal's first part holds this store's own appends. Later parts derive from the first.
     INSERT INTO tellwire.parts (journal, id, last, time, covered)
         SELECT journal.id, about.value, 0, 0, 0 FROM tellwire.journals journal, tellwire.about
             WHERE journal.name = ANY (new_journals) AND about.name = 'id' AND NOT EXISTS
                 (SELECT FROM tellwire.parts it WHERE it.journal = journal.id);
 END $$;
 
--- Does what has gathered on one node. Returns for each write how many records that were set aside
--- it is about; -1 if it was handled before; -2 - n if n is the last record, and the next one should
--- have had another number. Such ones are left out alone. Behind that comes the record of each
--- journal behind which this call has appended, if it has: that says the numbers of all others.
--- Returns none, and does nothing, if a journal or a format is not there yet.
+-- Commits a batch of writes from a node. A refused write does not affect the other writes.
 --
--- Journals and formats are told by their places in `names` and `kinds`; `a_`, `n_`, `h_` and `s_`
--- are records to append, numbers that the next ones are to have, positions of actors here, and all
--- other steps.
+-- Returns an outcome for each write:
+--   n >= 0    success; n is the number of parked records affected
+--   -1        refused, because the record was already handled
+--   -2 - n    refused, because the journal's last record or the shard's epoch is n
+-- If the batch appends, the outcomes are followed by each journal's last record before the batch,
+-- from which the caller derives the numbers of the new records. Returns NULL and writes nothing if
+-- a journal or a format does not exist yet.
+--
+-- Journals are indexes into `names`, and formats are indexes into `kinds`. The arrays `a_*` are
+-- appends, `n_*` expected record numbers, `h_*` positions of local actors, and `s_*` all other
+-- steps.
 CREATE FUNCTION tellwire.write_2(
     of_store text, batch bigint, writes integer, names text[], kinds text[],
     a_write integer[], a_journal integer[], a_format integer[], a_message bytea[],
@@ -135,7 +140,8 @@ BEGIN
     END IF;
     outcomes := array_fill(0::bigint, ARRAY[writes]);
 
-    -- Locks, always in the same order. A row that is there is locked though nothing changes in it.
+    -- Rows are always locked in the same order, to avoid deadlocks. `DO UPDATE ... WHERE false`
+    -- locks an existing row without changing the row.
     INSERT INTO tellwire.shards (kind, shard, number)
         SELECT DISTINCT names[s.journal], s.last, 0
             FROM unnest(s_step, s_journal, s_last) s (step, journal, last)
@@ -157,7 +163,7 @@ BEGIN
         PERFORM FROM tellwire.journals it
             WHERE it.id IN (SELECT ids[place] FROM unnest(a_journal) place)
             ORDER BY it.id FOR NO KEY UPDATE;
-        -- Another statement than that which has locked: this one sees what others have committed.
+        -- A separate statement, so that its snapshot includes the previous lock holder's commit.
         SELECT array_agg(coalesce(last.number, 0) ORDER BY place),
                 array_agg(coalesce(last.time, 0) ORDER BY place),
                 array_agg(coalesce(last.upto, 0) ORDER BY place)
@@ -179,13 +185,13 @@ BEGIN
                             a (write, journal, format, message, place)
                         WHERE a.write <> ALL (refused)
                         WINDOW behind AS (PARTITION BY a.journal ORDER BY a.place)) new,
-                    -- Later than the one before, also if the clock was set back.
+                    -- Times increase even if the clock was set back.
                     LATERAL (SELECT greatest(present, times[new.journal] + 1) + new.place - 1
                         AS time) time;
     END IF;
     IF cardinality(h_key) > 0 THEN
         UPDATE tellwire.handled it SET time = h.time, number = h.number,
-                -- An actor that does some of its work outside of transactions never is exact again.
+                -- Once an actor has worked outside a transaction, its position stays inexact.
                 exact = CASE WHEN it.exact IS NULL THEN nullif(h.first, false)
                     ELSE it.exact AND h.first END
             FROM unnest(h_write, h_key, h_time, h_number, h_first)
@@ -199,7 +205,7 @@ BEGIN
             s_format, s_text, s_bytes) WITH ORDINALITY
             s (write, step, journal, name, number, last, time, format, text, bytes, place)
         WHERE s.write <> ALL (refused) ORDER BY s.place LOOP
-        -- These two are about a kind, and come alone in their write.
+        -- These two steps refer to an entity kind, and each is the only step of its write.
         IF step.step IN ('stay', 'entity') THEN
             SELECT it.number INTO count FROM tellwire.shards it
                 WHERE it.kind = names[step.journal] AND it.shard = step.last;
@@ -222,14 +228,14 @@ BEGIN
         END IF;
         id := ids[step.journal];
         CONTINUE WHEN id IS NULL;
-        -- Of a record that a failover has lost, nothing is noted: another one may be in its place.
+        -- Ignore progress on a record lost in a failover, because its number may have been reused.
         CONTINUE WHEN step.step IN ('confirm', 'done') AND step.time > 0 AND NOT EXISTS
             (SELECT FROM (SELECT it.number, it.time FROM tellwire.records it
                 WHERE it.journal = id AND it.number >= step.number ORDER BY it.number LIMIT 1) next
                 WHERE next.number > step.number OR next.time = step.time);
         count := 0;
         CASE step.step
-        -- Never back, whoever writes late; and nothing for who was forgotten.
+        -- A late confirmation neither moves a follower back nor revives a forgotten follower.
         WHEN 'confirm' THEN
             UPDATE tellwire.confirmed it SET number = step.number
                 WHERE it.journal = id AND it.follower = step.name AND it.number < step.number;
@@ -252,7 +258,7 @@ BEGIN
                     step.bytes)
                 ON CONFLICT (journal, follower, number)
                     DO UPDATE SET at = excluded.at, why = excluded.why, asked = NULL;
-            -- It goes on with the next one.
+            -- The follower continues with the next record.
             UPDATE tellwire.confirmed it SET skipped_to = step.number, skipped_after =
                     CASE WHEN it.skipped_to = step.last THEN it.skipped_after ELSE step.last END
                 WHERE it.journal = id AND it.follower = step.name AND step.last IS NOT NULL;
@@ -293,8 +299,10 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Takes a lease that nobody has, or whose time is over, or extends one of this holder. No row comes
--- back if two are the first at once. When the server has just started, holders come first.
+-- Acquires a free or expired lease, or renews a lease of the same holder. Returns the current
+-- holder and fencing token. May return no row if two callers create the lease concurrently. For 15
+-- s after the server starts, an expired lease cannot be taken over, so that its holder can renew
+-- first.
 CREATE FUNCTION tellwire.take_2(of_name text, new_holder text, ms bigint)
 RETURNS TABLE (holder text, number bigint) LANGUAGE plpgsql AS $$
 DECLARE
@@ -317,9 +325,10 @@ BEGIN
     END IF;
 END $$;
 
--- Syncs: `store/merge.rs` says how they work, for files too.
+-- Journal sync. `store/delta.rs` defines parts and deltas, and `store/redb/merge.rs` implements the
+-- same merge for file stores.
 
--- Own records that `runs` do not have.
+-- The tail of each journal: this store's own appends that `runs` does not account for yet.
 CREATE VIEW tellwire.tails_2 AS
     SELECT own.journal, own.id AS part, own.last + 1 AS first,
             own.last + newest.number - own.covered AS last, own.covered - own.last AS shift,
@@ -328,7 +337,7 @@ CREATE VIEW tellwire.tails_2 AS
             WHERE it.journal = own.journal ORDER BY it.number DESC LIMIT 1) newest
         WHERE own.covered IS NOT NULL AND newest.number > own.covered;
 
--- How far the store has each part.
+-- The version vector: the last record that the store holds of each part, including the tail.
 CREATE VIEW tellwire.progress_2 AS
     SELECT it.journal, it.id AS part, coalesce(tail.last, it.last) AS last,
             coalesce(tail.time, it.time) AS time
@@ -336,11 +345,11 @@ CREATE VIEW tellwire.progress_2 AS
         LEFT JOIN tellwire.tails_2 tail ON tail.journal = it.journal AND tail.part = it.id
         WHERE coalesce(tail.last, it.last) > 0;
 
--- Returns when a record of a part was written; 0 if it is not there.
+-- Returns the time at which a record of a part was written, or 0 if the store lacks the record.
 CREATE FUNCTION tellwire.time_2(of_journal integer, of_part text, of_number bigint)
 RETURNS bigint LANGUAGE sql STABLE AS $$
     SELECT coalesce(
-        -- The last one is known also when it is gone.
+        -- The time of a part's last record is known even after the record is removed.
         (SELECT it.time FROM tellwire.parts it
             WHERE it.journal = of_journal AND it.id = of_part AND it.last = of_number),
         (SELECT it.written FROM ((SELECT it.first, it.shift FROM tellwire.runs it WHERE
@@ -354,7 +363,8 @@ RETURNS bigint LANGUAGE sql STABLE AS $$
         0)
 $$;
 
--- Returns the id of the part that begins with a record, as `part_of` in `store/delta.rs` does.
+-- Returns the ID of the part that starts at a record. Must agree with `part_of` in
+-- `store/delta.rs`.
 CREATE FUNCTION tellwire.part_2(of_number bigint, of_time bigint)
 RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT left(encode(sha256(string_agg(substring(int8send(it.value) FROM 9 - byte FOR 1),
@@ -362,8 +372,8 @@ RETURNS text LANGUAGE sql IMMUTABLE AS $$
         FROM (VALUES (1, of_number), (2, of_time)) it (place, value), generate_series(1, 8) byte
 $$;
 
--- Notes records of a part that are in the journal; as one run with those before, if there is
--- nothing between the two.
+-- Registers a run of records that are already in the journal. Extends the part's previous run if
+-- the two runs are adjacent.
 CREATE FUNCTION tellwire.run_2(
     of_journal integer, of_part text, new_first bigint, new_last bigint, new_shift bigint,
     new_time bigint
@@ -380,8 +390,8 @@ BEGIN
         ON CONFLICT (journal, id) DO UPDATE SET last = excluded.last, time = excluded.time;
 END $$;
 
--- Begins what changes the parts of a journal, and returns its id: locks it, and notes whose the
--- last records are, since what comes next may be another one's.
+-- Prepares a change to the parts of a journal, and returns the journal's ID. Locks the journal and
+-- registers the tail as a run, because the next records may belong to another writer.
 CREATE FUNCTION tellwire.cover_2(of_name text) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     of_journal integer;
@@ -398,10 +408,13 @@ BEGIN
     RETURN of_journal;
 END $$;
 
--- Appends what a journal lacks of other writers, up to the first record that does not follow on
--- what it has. Returns twice the number of new records, and one more if there was such a record;
--- and the last record of the journal. Before the records of a part comes the one behind which they
--- begin, without its message. None is returned as by `write_2`.
+-- Appends the records of other writers that the journal lacks, and stops at the first gap or
+-- conflict. In the arguments, the records of each part are preceded by their predecessor, which has
+-- no format and no message.
+--
+-- Returns two values: twice the number of new records, plus 1 if the merge stopped early; and the
+-- journal's last record. Like `write_2`, returns NULL if the journal or a format does not exist
+-- yet.
 CREATE FUNCTION tellwire.merge_2(
     of_store text, batch bigint, of_name text, kinds text[],
     r_part text[], r_number bigint[], r_time bigint[], r_format bigint[], r_message bytea[]
@@ -412,7 +425,7 @@ DECLARE
     outcomes bigint[];
     of_journal integer;
     newest record;
-    -- The place of the first record that does not follow.
+    -- The index of the first record with a gap or a conflict.
     cut bigint;
     run record;
     reached bigint;
@@ -439,13 +452,14 @@ BEGIN
                 FROM unnest(r_part, r_number, r_time, r_format) WITH ORDINALITY
                     r (part, number, time, format, place)
                 LEFT JOIN tellwire.parts it ON it.journal = of_journal AND it.id = r.part) r
-        -- Records before it are missing.
+        -- Earlier records of the part are missing.
         WHERE r.format IS NULL AND r.number > greatest(r.known, r.come)
-            -- Another one is here under its number.
+            -- The store holds a different record with the same number.
             OR r.number <= r.known AND r.time <> 0
                 AND tellwire.time_2(of_journal, r.part, r.number) NOT IN (0, r.time)
-            -- It is here already in another part: so it is while another sync has found that copies
-            -- of one store have gone on. One of the two parts begins with it.
+            -- The store already holds the record in another part. This happens after another sync
+            -- has detected that copies of a store diverged. One of the two parts starts at the
+            -- record.
             OR r.number > r.known AND r.format IS NOT NULL AND (
                 r.start IN (SELECT right(it.id, 16) FROM tellwire.parts it
                     WHERE it.journal = of_journal)
@@ -492,8 +506,9 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Gives the records of a part behind one to a part of their own, if its id follows from the first
--- of them. If they are the store's own, it goes on with that part.
+-- Splits a part: moves the records after `behind` to `new_part`, provided that the ID `new_part`
+-- derives from the first moved record. If this store appends to the old part, later appends go to
+-- the new part.
 CREATE FUNCTION tellwire.split_2(of_name text, of_part text, behind bigint, new_part text)
 RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -504,17 +519,18 @@ BEGIN
     PERFORM tellwire.careful_2('5s');
     of_journal := tellwire.cover_2(of_name);
     SELECT * INTO old FROM tellwire.parts it WHERE it.journal = of_journal AND it.id = of_part;
-    -- It may have been split, and have got other records, since that was found out.
+    -- Since the divergence was detected, the part may have been split and received other records.
     IF old.last > behind AND of_part <> new_part AND new_part =
         tellwire.part_2(behind + 1, tellwire.time_2(of_journal, of_part, behind + 1)) THEN
-        -- The store may have got them from another one already, which knew of the split: then once
-        -- will do. Of what it goes on with itself, its own are the ones that count.
+        -- The store may already have the new part from a store that knew of the split, in which
+        -- case one copy is enough. For the part to which this store appends, the local records take
+        -- precedence.
         is_twice := old.covered IS NULL AND EXISTS
             (SELECT FROM tellwire.parts it WHERE it.journal = of_journal AND it.id = new_part);
         UPDATE tellwire.parts it
             SET last = behind, time = tellwire.time_2(of_journal, of_part, behind), covered = NULL
             WHERE it.journal = of_journal AND it.id = of_part;
-        -- The run in which that record is, ends there.
+        -- The run that contains record `behind` now ends at that record.
         INSERT INTO tellwire.runs (journal, part, first, last, shift)
             SELECT it.journal, it.part, it.first, behind, it.shift FROM tellwire.runs it
                 WHERE it.journal = of_journal AND it.part = of_part

@@ -1,8 +1,8 @@
 -- The migration `safe_writes`: version checks for entity states, and commits that always wait for
 -- the synchronous standby.
 --
--- A function with the signature of one in `functions.sql` replaces it for released nodes too, so it
--- must keep that function's contract.
+-- A function with the same signature as in `functions.sql` replaces the original for released nodes
+-- too, and must therefore keep the original's contract.
 
 -- Configures the transaction of a call that writes.
 CREATE OR REPLACE FUNCTION tellwire.careful_2(patience text) RETURNS void LANGUAGE plpgsql AS $$
@@ -22,12 +22,12 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the outcome of an earlier attempt of the same call, waiting for one that is still
+-- Returns the outcome of an earlier attempt of the same call, and waits if that attempt is still
 -- running. Otherwise registers the call and returns NULL.
 --
 -- The earlier attempt may have committed locally without reaching the standby. A transaction that
--- writes nothing does not wait for the standby, so the retry updates the row. Its commit follows the
--- earlier one in the WAL, and therefore waits for both.
+-- writes nothing does not wait for the standby, so the retry updates the row. The retry's commit
+-- follows the earlier commit in the WAL, and therefore waits until the standby has both.
 CREATE OR REPLACE FUNCTION tellwire.again_2(of_store text, batch bigint)
 RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -84,8 +84,8 @@ BEGIN
                 AND (SELECT 1 FROM tellwire.parts it WHERE it.journal = journal.id LIMIT 1) IS NULL;
 END $$;
 
--- Registers a follower, creating its journal if necessary, and returns the last record that it has
--- confirmed. A new follower gets the row in `done` that `done_by_new` describes.
+-- Registers a follower, creating the journal if necessary, and returns the follower's offset. A new
+-- follower gets the row in `done` that `done_by_new` describes.
 CREATE OR REPLACE FUNCTION tellwire.follow_2(of_name text, new_follower text)
 RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
@@ -111,7 +111,7 @@ BEGIN
     RETURN last_confirmed;
 END $$;
 
--- Releases a lease. The row stays, because it holds the fencing token.
+-- Releases a lease. The row is kept to preserve the fencing token.
 CREATE OR REPLACE FUNCTION tellwire.release_2(of_name text, old_holder text)
 RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -134,7 +134,7 @@ $$;
 -- looked up one by one, because the cached plan of a join may read a whole index.
 --
 -- Returns one outcome per write:
---   n >= 0    success; n counts the parked records affected, or the privileges that a probe misses
+--   n >= 0    success; n counts the parked records affected, or the privileges that a probe lacks
 --   -1        the record was handled before
 --   -2 - n    refused, because the journal's last record or the shard's epoch is n
 --   `stale`   refused, because the entity's state is not at the version `s_base`
@@ -209,7 +209,7 @@ BEGIN
                     refused := refused || step.write;
                 END IF;
             ELSIF count < step.epoch THEN
-                -- A claim is the only step of its write, so no later condition can refuse it.
+                -- A claim is the only step of its write, so no later condition can fail.
                 UPDATE tellwire.shards it SET number = step.epoch
                     WHERE it.kind = names[step.journal] AND it.shard = step.shard;
             END IF;
@@ -299,14 +299,14 @@ BEGIN
         END IF;
         id := ids[step.journal];
         CONTINUE WHEN id IS NULL;
-        -- Ignore progress on a record that a failover lost: another may have its number now.
+        -- Ignore progress on a record lost in a failover, because its number may have been reused.
         CONTINUE WHEN step.step IN ('confirm', 'done') AND step.time > 0 AND NOT EXISTS
             (SELECT FROM (SELECT it.number, it.time FROM tellwire.records it
                 WHERE it.journal = id AND it.number >= step.number ORDER BY it.number LIMIT 1) next
                 WHERE next.number > step.number OR next.time = step.time);
         count := 0;
         CASE step.step
-        -- A late confirmation neither moves a follower back nor revives a forgotten one.
+        -- A late confirmation neither moves a follower back nor revives a forgotten follower.
         WHEN 'confirm' THEN
             UPDATE tellwire.confirmed it SET number = step.number
                 WHERE it.journal = id AND it.follower = step.name AND it.number < step.number;

@@ -1,8 +1,8 @@
 -- The migration `schema_hashes`: the schema hashes with which records, snapshots and entity states
--- were written. `src/format.rs` describes the text. NULL means that nothing is compared.
+-- were written. `src/format.rs` describes the encoding. NULL disables the comparison.
 --
 -- The columns that released nodes read keep their meaning. The functions in `safe_writes.sql`
--- maintain the new ones.
+-- maintain the new columns.
 
 -- A record refers to its format, so a wire name has one row for each set of hashes. Writers look a
 -- format up by its label, which for a released node is the wire name alone.
@@ -16,8 +16,9 @@ ALTER TABLE tellwire.entities ADD IF NOT EXISTS hashes text;
 -- The wire names and hashes of the state and of the records.
 ALTER TABLE tellwire.snapshots ADD IF NOT EXISTS format text;
 
--- Released nodes write only through the released functions, whose text is fixed. Patch them to find
--- formats by label and to clear the hashes of a row that they overwrite, so that none is ever stale.
+-- Released nodes write only through the released functions, whose text is fixed. Patch these
+-- functions to find formats by label, and to clear the hashes of each overwritten row so that
+-- stored hashes are never stale.
 DECLARE
     definition text;
 BEGIN

@@ -1,12 +1,13 @@
--- The tables of a store, version 2. All that changes them later gets a version of its own.
+-- The tables of a store, schema version 2. This file is the schema as released; changes belong in a
+-- migration (`migrations.rs`).
 --
--- Numbers of records follow each other in the order of the commits: who appends locks the row of
--- the journal until its commit, and the next statement sees the last record. No sequence, whose
--- numbers are given before the commit, and no counter, which gets slow while any old transaction
--- runs.
+-- Record numbers are consecutive and follow the commit order: a writer locks the journal's row
+-- until the commit, and reads the last record in the statement after the lock. A sequence is
+-- unsuitable because sequence values are assigned before the commit. A counter row is unsuitable
+-- because its updates slow down while any old transaction is open.
 --
--- Times are the server's, in microseconds since 1970. Rows that change often have room for their
--- next version beside them (`fillfactor`).
+-- Times come from the server's clock, in microseconds since the Unix epoch. Frequently updated
+-- tables have a low `fillfactor`, so that the next version of a row fits on the same page.
 
 CREATE TABLE tellwire.about (
     name text PRIMARY KEY,
@@ -16,7 +17,7 @@ CREATE TABLE tellwire.about (
 CREATE TABLE tellwire.journals (
     name text COLLATE "C" PRIMARY KEY,
     id integer GENERATED ALWAYS AS IDENTITY UNIQUE,
-    -- That of its first record, `codec:manifest`; none before that.
+    -- The format of the journal's first record, as `codec:manifest`. NULL until the first append.
     format text
 );
 
@@ -29,28 +30,29 @@ CREATE TABLE tellwire.records (
     journal integer,
     number bigint,
     time bigint NOT NULL,
-    -- Bytes of all messages up to this one, those that are gone included.
+    -- The total size in bytes of all messages up to this record, including removed records.
     upto bigint NOT NULL,
-    -- The time at which its writer has written it, which may be another store.
+    -- The time of the original append, which may have happened in another store.
     written bigint NOT NULL,
     format smallint NOT NULL,
     message bytea NOT NULL,
     PRIMARY KEY (journal, number)
 );
--- No time is spent on compressing them.
+-- Disable compression of messages, to save CPU time.
 ALTER TABLE tellwire.records ALTER message SET STORAGE EXTERNAL;
 
 CREATE TABLE tellwire.confirmed (
     journal integer,
     follower text COLLATE "C",
     number bigint NOT NULL,
-    -- How far it was before the last records that were set aside in a row, and the last of these.
+    -- The latest run of consecutive parked records: the follower's offset before the run, and the
+    -- last record of the run.
     skipped_after bigint NOT NULL DEFAULT 0,
     skipped_to bigint NOT NULL DEFAULT 0,
     PRIMARY KEY (journal, follower)
 ) WITH (fillfactor = 50);
 
--- What the members of a group have handled: all up to `last` but for those that it lacks.
+-- The records that the members of a group have handled: all up to `last`, except those in `lacks`.
 CREATE TABLE tellwire.done (
     journal integer,
     receiver text COLLATE "C",
@@ -59,7 +61,7 @@ CREATE TABLE tellwire.done (
     PRIMARY KEY (journal, receiver)
 );
 
--- Records that followers have failed with.
+-- Parked records, which a follower has repeatedly failed to handle.
 CREATE TABLE tellwire.aside (
     journal integer,
     follower text COLLATE "C",
@@ -69,18 +71,18 @@ CREATE TABLE tellwire.aside (
     time bigint NOT NULL,
     format smallint NOT NULL,
     message bytea NOT NULL,
-    -- When somebody had it tried again; none if nobody has.
+    -- The time at which a retry was requested, or NULL if no retry was requested.
     asked bigint,
     PRIMARY KEY (journal, follower, number)
 );
 CREATE INDEX ON tellwire.aside (journal, asked) WHERE asked IS NOT NULL;
 
 CREATE TABLE tellwire.handled (
-    -- What is followed, and the whole path of who follows it.
+    -- Identifies the followed journal, and the following actor by its full path.
     key text COLLATE "C" PRIMARY KEY,
     time bigint NOT NULL,
     number bigint NOT NULL,
-    -- Whether it has come no further than this; none if nobody knows.
+    -- Whether the actor is known to have handled nothing beyond this position. NULL if unknown.
     exact boolean
 ) WITH (fillfactor = 50);
 
@@ -92,7 +94,7 @@ CREATE TABLE tellwire.snapshots (
     PRIMARY KEY (journal, name)
 );
 
--- The last stay of each shard of entities: what an earlier one still writes is refused.
+-- The latest epoch of each entity shard. Writes from an earlier epoch are refused (fencing).
 CREATE TABLE tellwire.shards (
     kind text COLLATE "C",
     shard bigint,
@@ -100,7 +102,8 @@ CREATE TABLE tellwire.shards (
     PRIMARY KEY (kind, shard)
 ) WITH (fillfactor = 50);
 
--- The slot is the first bits of the hash of the key: a shard has a range of slots.
+-- Entity states. `slot` is the upper 16 bits of the key's hash, and each shard covers a range of
+-- slots.
 CREATE TABLE tellwire.entities (
     kind text COLLATE "C",
     slot bigint,
@@ -117,7 +120,7 @@ CREATE TABLE tellwire.leases (
     until timestamptz NOT NULL
 ) WITH (fillfactor = 50);
 
--- What has become of each call, for who has lost the answer.
+-- The outcome of each batch of writes, for a client that retries after losing the response.
 CREATE TABLE tellwire.batches (
     store text,
     number bigint,
@@ -125,7 +128,7 @@ CREATE TABLE tellwire.batches (
     time timestamptz NOT NULL,
     PRIMARY KEY (store, number)
 );
--- To remove old ones; costs next to nothing.
+-- Used to delete old outcomes. A BRIN index costs almost nothing to maintain.
 CREATE INDEX ON tellwire.batches USING brin (time) WITH (pages_per_range = 8);
 
 INSERT INTO tellwire.about
