@@ -1,124 +1,127 @@
 "use strict";
-// Renders the updates from /live. They contain users' text, which is never interpreted as HTML.
+// Renders the updates from /live. Updates contain user-supplied text, which is never interpreted as HTML.
 
-const at = (id) => document.getElementById(id);
+const byId = (id) => document.getElementById(id);
 const address = (node) => node.split("#")[0];
-const place = (node) => address(node).replace(/^.*@/, "");
+const hostPort = (node) => address(node).replace(/^.*@/, "");
 const MAX_ROWS = 100;
 const SVG = "http://www.w3.org/2000/svg";
 
-function make(name, text, attributes = {}) {
-  const svg = ["circle", "line", "g", "title", "text"].includes(name);
-  const made = svg ? document.createElementNS(SVG, name) : document.createElement(name);
-  if (text !== undefined && text !== null) made.textContent = text;
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  return made;
+function createElement(name, text, attributes = {}) {
+  const isSvg = ["circle", "line", "g", "title", "text"].includes(name);
+  const element = isSvg ? document.createElementNS(SVG, name) : document.createElement(name);
+  if (text !== undefined && text !== null) element.textContent = text;
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
+  return element;
 }
 
-// Fills a table. A table without rows is hidden, together with its section if it has no other content.
-function rows(id, all) {
-  at(id).replaceChildren(...all.map((cells) => {
-    const row = make("tr");
+// Fills a table body, and hides the enclosing section if there are no rows.
+function fillTable(id, rows) {
+  byId(id).replaceChildren(...rows.map((cells) => {
+    const row = createElement("tr");
     for (const cell of cells) {
       const { text, kind } = typeof cell === "object" && cell !== null ? cell : { text: cell };
-      row.append(make("td", text, kind ? { class: kind } : {}));
+      row.append(createElement("td", text, kind ? { class: kind } : {}));
     }
     return row;
   }));
-  at(id).closest("section").hidden = all.length === 0;
+  byId(id).closest("section").hidden = rows.length === 0;
 }
 
-const number = (value, isBad) => ({ text: value.toLocaleString("en"), kind: isBad ? "n bad" : "n" });
-const count = (value, noun) => `${value} ${noun}${value === 1 ? "" : "s"}`;
-const clock = (entry) => new Date(entry.time_ms).toLocaleTimeString();
+const numberCell = (value, isBad) => ({ text: value.toLocaleString("en"), kind: isBad ? "n bad" : "n" });
+const pluralize = (value, noun) => `${value} ${noun}${value === 1 ? "" : "s"}`;
+const formatTime = (entry) => new Date(entry.time_ms).toLocaleTimeString();
 
-function mark(member) {
+function statusSymbol(member) {
   if (member.status === "Down") return "✕";
-  // An exiting member disconnects before it is removed.
+  // An exiting member disconnects before its removal, so being unreachable is expected.
   if (!member.is_reachable && member.status !== "Exiting") return "!";
   return member.status === "Up" ? "✓" : "…";
 }
 
-const isBad = (member) => mark(member) !== "✓";
+const isBad = (member) => statusSymbol(member) !== "✓";
 
-// What the two ends of each pair of members say, as one link.
-function linksOf(now) {
-  const members = now.node.members.map((member) => address(member.node));
-  const seen = new Map(now.seen.map((one) => [one.by, one]));
+// Returns a link for each connected pair of members, merged from the reports of both ends.
+function mergeLinks(overview) {
+  const members = overview.node.members.map((member) => address(member.node));
+  const reports = new Map(overview.seen.map((report) => [report.by, report]));
   const links = new Map();
-  for (const [by, one] of seen) {
-    for (const link of one.links) {
-      if (!members.includes(by) || !members.includes(link.peer)) continue;
-      const ends = [by, link.peer].sort();
-      const known = links.get(ends.join(" ")) ?? { ends, up: true, sent: 0, queued: 0 };
-      known.up = known.up && link.state === "up";
-      known.state = known.state && known.state !== "up" ? known.state : link.state;
-      known.sent += link.sent;
-      known.queued += link.queued;
-      known.trip = Math.max(known.trip ?? 0, link.round_trip_ms ?? 0) || undefined;
-      known.failure = known.up ? undefined : link.last_failure ?? known.failure;
-      links.set(ends.join(" "), known);
+  for (const [reporter, report] of reports) {
+    for (const link of report.links) {
+      if (!members.includes(reporter) || !members.includes(link.peer)) continue;
+      const ends = [reporter, link.peer].sort();
+      const merged = links.get(ends.join(" ")) ?? { ends, up: true, sent: 0, queued: 0 };
+      merged.up = merged.up && link.state === "up";
+      merged.state = merged.state && merged.state !== "up" ? merged.state : link.state;
+      merged.sent += link.sent;
+      merged.queued += link.queued;
+      merged.roundTripMs = Math.max(merged.roundTripMs ?? 0, link.round_trip_ms ?? 0) || undefined;
+      merged.failure = merged.up ? undefined : link.last_failure ?? merged.failure;
+      links.set(ends.join(" "), merged);
     }
   }
   return [...links.values()];
 }
 
-let before = { at: 0, sent: new Map() };
+// The time and the sent counters of the previous update, from which message rates are computed.
+let previousSample = { at: 0, sent: new Map() };
 
 function rate(link, time) {
-  const sent = before.sent.get(link.ends.join(" "));
-  if (sent === undefined || time <= before.at) return undefined;
-  return Math.max(0, Math.round(((link.sent - sent) * 1000) / (time - before.at)));
+  const sent = previousSample.sent.get(link.ends.join(" "));
+  if (sent === undefined || time <= previousSample.at) return undefined;
+  return Math.max(0, Math.round(((link.sent - sent) * 1000) / (time - previousSample.at)));
 }
 
-function draw(now, links) {
-  const members = now.node.members;
-  const few = members.length <= 24;
-  const spot = new Map();
+function drawMap(overview, links) {
+  const members = overview.node.members;
+  const isSmall = members.length <= 24;
+  const positions = new Map();
   members.forEach((member, index) => {
-    const turn = (2 * Math.PI * index) / members.length - Math.PI / 2;
-    spot.set(address(member.node), [Math.cos(turn) * (few ? 210 : 280), Math.sin(turn) * (few ? 170 : 215)]);
+    const angle = (2 * Math.PI * index) / members.length - Math.PI / 2;
+    const x = Math.cos(angle) * (isSmall ? 210 : 280);
+    const y = Math.sin(angle) * (isSmall ? 170 : 215);
+    positions.set(address(member.node), [x, y]);
   });
-  const parts = [];
+  const shapes = [];
   for (const link of links) {
-    // Of many, those that are as they should be would hide the others.
-    if (!few && link.up) continue;
-    const [[x1, y1], [x2, y2]] = link.ends.map((end) => spot.get(end));
-    const line = make("line", null, { x1, y1, x2, y2, class: link.up ? "on" : "off" });
-    line.append(make("title", `${link.ends.map(place).join(" – ")}: ${link.state}`));
-    parts.push(line);
+    // In a large cluster, healthy links would obscure the broken links.
+    if (!isSmall && link.up) continue;
+    const [[x1, y1], [x2, y2]] = link.ends.map((end) => positions.get(end));
+    const line = createElement("line", null, { x1, y1, x2, y2, class: link.up ? "on" : "off" });
+    line.append(createElement("title", `${link.ends.map(hostPort).join(" – ")}: ${link.state}`));
+    shapes.push(line);
   }
   for (const member of members) {
-    const [x, y] = spot.get(address(member.node));
+    const [x, y] = positions.get(address(member.node));
     const bad = isBad(member);
-    const leads = member.node === now.node.leader ? " ★" : "";
-    const node = make("g", null, { transform: `translate(${x} ${y})`, class: bad ? "off" : "on" });
-    node.append(make("circle", null, { r: few ? 14 : 6 }));
-    if (few) node.append(make("text", mark(member)));
-    if (few || bad) node.append(make("text", place(member.node) + leads, { y: few ? 26 : 14 }));
-    node.append(make("title", `${address(member.node)}: ${member.status}`));
-    parts.push(node);
+    const leaderMark = member.node === overview.node.leader ? " ★" : "";
+    const node = createElement("g", null, { transform: `translate(${x} ${y})`, class: bad ? "off" : "on" });
+    node.append(createElement("circle", null, { r: isSmall ? 14 : 6 }));
+    if (isSmall) node.append(createElement("text", statusSymbol(member)));
+    if (isSmall || bad) node.append(createElement("text", hostPort(member.node) + leaderMark, { y: isSmall ? 26 : 14 }));
+    node.append(createElement("title", `${address(member.node)}: ${member.status}`));
+    shapes.push(node);
   }
-  at("map").replaceChildren(...parts);
+  byId("map").replaceChildren(...shapes);
 }
 
 function setHealth(state, headline) {
-  at("health").className = state;
-  at("headline").textContent = headline;
+  byId("health").className = state;
+  byId("headline").textContent = headline;
 }
 
 // Returns the state for the headline's colour, and the headline.
 function health({ node, problems }) {
-  const all = node.members.length;
-  if (all === 0) {
+  const total = node.members.length;
+  if (total === 0) {
     return problems.length ? ["bad", "Not in a cluster"] : ["good", "Healthy: this node is not in a cluster"];
   }
-  const having = (symbol) => node.members.filter((member) => mark(member) === symbol).length;
-  const are = (some) => `${some} of ${count(all, "member")} ${some === 1 ? "is" : "are"}`;
-  if (having("!")) return ["bad", `Degraded: ${are(having("!"))} unreachable`];
-  if (having("✕")) return ["bad", `Degraded: ${are(having("✕"))} down`];
-  if (problems.length) return ["bad", `Degraded: ${count(problems.length, "problem")}`];
-  return ["good", `Healthy: ${are(having("✓"))} up`];
+  const countWithSymbol = (symbol) => node.members.filter((member) => statusSymbol(member) === symbol).length;
+  const membersAre = (count) => `${count} of ${pluralize(total, "member")} ${count === 1 ? "is" : "are"}`;
+  if (countWithSymbol("!")) return ["bad", `Degraded: ${membersAre(countWithSymbol("!"))} unreachable`];
+  if (countWithSymbol("✕")) return ["bad", `Degraded: ${membersAre(countWithSymbol("✕"))} down`];
+  if (problems.length) return ["bad", `Degraded: ${pluralize(problems.length, "problem")}`];
+  return ["good", `Healthy: ${membersAre(countWithSymbol("✓"))} up`];
 }
 
 // The pending downing decision, with its deadline on this browser's clock.
@@ -126,61 +129,64 @@ let downing;
 
 function showCountdown() {
   const seconds = downing && Math.max(0, Math.ceil((downing.deadline - performance.now()) / 1000));
-  at("downing").textContent = downing
-    ? `Downing decides in ${seconds} s, and would down ${downing.nodes.map(place).join(", ")}.`
+  byId("downing").textContent = downing
+    ? `Downing decides in ${seconds} s, and would down ${downing.nodes.map(hostPort).join(", ")}.`
     : "";
 }
 
-function showHealth(now) {
-  const [state, headline] = health(now);
-  const own = address(now.node.node);
+function showHealth(overview) {
+  const [state, headline] = health(overview);
+  const own = address(overview.node.node);
   setHealth(state, headline);
-  document.title = `${headline} – ${place(own)}`;
-  downing = now.node.downing && { ...now.node.downing, deadline: performance.now() + now.node.downing.due_in_ms };
+  document.title = `${headline} – ${hostPort(own)}`;
+  downing = overview.node.downing
+    && { ...overview.node.downing, deadline: performance.now() + overview.node.downing.due_in_ms };
   showCountdown();
 
-  const closed = now.seen.filter((member) => member.is_closed).map((member) => place(member.by));
-  const unknown = closed.length ? ` Not included, because they accept no queries from it: ${closed.join(", ")}.` : "";
-  at("viewpoint").textContent = `As seen by ${own}.${unknown}`;
-  at("problems").replaceChildren(...now.problems.map((problem) => {
-    const item = make("li");
-    item.append(make("code", problem.code), ` ${problem.text}`);
+  const closed = overview.seen.filter((member) => member.is_closed).map((member) => hostPort(member.by));
+  const omitted = closed.length
+    ? ` Not included, because they accept no queries from this node: ${closed.join(", ")}.`
+    : "";
+  byId("viewpoint").textContent = `As seen by ${own}.${omitted}`;
+  byId("problems").replaceChildren(...overview.problems.map((problem) => {
+    const item = createElement("li");
+    item.append(createElement("code", problem.code), ` ${problem.text}`);
     return item;
   }));
 }
 
 function showMembers({ node }) {
-  const members = [...node.members].sort((one, other) => isBad(other) - isBad(one));
-  rows("members", members.map((member) => [
+  const members = [...node.members].sort((left, right) => isBad(right) - isBad(left));
+  fillTable("members", members.map((member) => [
     {
-      text: `${mark(member)} ${mark(member) === "!" ? "Unreachable" : member.status}`,
-      kind: "!✕".includes(mark(member)) ? "bad" : "",
+      text: `${statusSymbol(member)} ${statusSymbol(member) === "!" ? "Unreachable" : member.status}`,
+      kind: "!✕".includes(statusSymbol(member)) ? "bad" : "",
     },
-    place(member.node) + (member.node === node.leader ? " ★" : ""),
+    hostPort(member.node) + (member.node === node.leader ? " ★" : ""),
     member.roles.join(", "),
     member.app_version,
     member.data_centre,
-    member.unreachable_by.map(place).join(", "),
+    member.unreachable_by.map(hostPort).join(", "),
   ]));
 }
 
-// One row for each kind and node, and one for the shards that no answering node has.
+// Shows a row for each kind and node, plus a row for the shards that no responding node owns.
 function showShards({ seen }) {
   const kinds = new Map();
   for (const member of seen) {
     for (const report of member.entities) {
       if (!kinds.has(report.kind)) kinds.set(report.kind, []);
-      kinds.get(report.kind).push({ ...report, node: place(member.by) });
+      kinds.get(report.kind).push({ ...report, node: hostPort(member.by) });
     }
   }
   const isComplete = !seen.some((member) => member.is_closed);
-  rows("entities", [...kinds].sort(([one], [other]) => one.localeCompare(other)).flatMap(([kind, reports]) => {
-    const all = Math.max(...reports.map((report) => report.all_shards));
-    const missing = all - reports.reduce((sum, report) => sum + report.shards, 0);
-    const share = (shards) => `${shards} of ${all}`;
+  fillTable("entities", [...kinds].sort(([left], [right]) => left.localeCompare(right)).flatMap(([kind, reports]) => {
+    const total = Math.max(...reports.map((report) => report.all_shards));
+    const missing = total - reports.reduce((sum, report) => sum + report.shards, 0);
+    const share = (shards) => `${shards} of ${total}`;
     const hosts = reports.map((report) => [
       kind, report.node, { text: share(report.shards), kind: "n" },
-      number(report.here), number(report.moving), number(report.waiting),
+      numberCell(report.here), numberCell(report.moving), numberCell(report.waiting),
     ]);
     if (missing <= 0) return hosts;
     const style = isComplete ? "bad" : "";
@@ -190,96 +196,101 @@ function showShards({ seen }) {
 }
 
 function showStores({ seen }) {
-  const stores = seen.flatMap((member) => member.stores.map((store) => ({ ...store, node: place(member.by) })));
-  rows("stores", stores.map((store) => [
-    store.node, store.name, number(store.all_journals),
+  const stores = seen.flatMap((member) => member.stores.map((store) => ({ ...store, node: hostPort(member.by) })));
+  fillTable("stores", stores.map((store) => [
+    store.node, store.name, numberCell(store.all_journals),
     store.error ? { text: `✕ ${store.error}`, kind: "bad" } : "✓ writable",
   ]));
   const consumers = stores.flatMap((store) => store.journals.flatMap((journal) => {
-    const own = journal.consumers.length ? journal.consumers : [{ name: "none on this node" }];
-    return own.map((consumer) => ({ ...consumer, journal, node: store.node }));
+    const listed = journal.consumers.length ? journal.consumers : [{ name: "none on this node" }];
+    return listed.map((consumer) => ({ ...consumer, journal, node: store.node }));
   }));
-  consumers.sort((one, other) => (other.lag ?? -1) - (one.lag ?? -1));
-  rows("journals", consumers.slice(0, MAX_ROWS).map(({ journal, node, name, lag, is_stalled }) => [
-    journal.name, node, number(journal.last), lag === undefined ? "" : number(lag, is_stalled),
-    is_stalled ? { text: `${place(name)} (stalled)`, kind: "bad" } : place(name),
+  consumers.sort((left, right) => (right.lag ?? -1) - (left.lag ?? -1));
+  fillTable("journals", consumers.slice(0, MAX_ROWS).map(({ journal, node, name, lag, is_stalled }) => [
+    journal.name, node, numberCell(journal.last), lag === undefined ? "" : numberCell(lag, is_stalled),
+    is_stalled ? { text: `${hostPort(name)} (stalled)`, kind: "bad" } : hostPort(name),
   ]));
 }
 
-function showLinks(now) {
+function showLinks(overview) {
   const time = performance.now();
-  const links = linksOf(now);
-  draw(now, links);
-  const order = (link) => (link.up ? 0 : 1e15) + (rate(link, time) ?? 0);
-  rows("links", [...links].sort((one, other) => order(other) - order(one)).slice(0, MAX_ROWS).map((link) => [
-    link.ends.map(place).join(" – "),
+  const links = mergeLinks(overview);
+  drawMap(overview, links);
+  const priority = (link) => (link.up ? 0 : 1e15) + (rate(link, time) ?? 0);
+  const sorted = [...links].sort((left, right) => priority(right) - priority(left));
+  fillTable("links", sorted.slice(0, MAX_ROWS).map((link) => [
+    link.ends.map(hostPort).join(" – "),
     { text: link.state, kind: link.up ? "" : "bad" },
-    { text: link.trip === undefined ? "–" : `${link.trip.toFixed(1)} ms`, kind: "n" },
+    { text: link.roundTripMs === undefined ? "–" : `${link.roundTripMs.toFixed(1)} ms`, kind: "n" },
     { text: rate(link, time) ?? "–", kind: "n" },
-    number(link.queued),
+    numberCell(link.queued),
     link.failure,
   ]));
-  before = { at: time, sent: new Map(links.map((link) => [link.ends.join(" "), link.sent])) };
+  previousSample = { at: time, sent: new Map(links.map((link) => [link.ends.join(" "), link.sent])) };
 }
 
 function showTotals(id, counts) {
   const totals = Object.entries(counts).map(([reason, total]) => `${total.toLocaleString("en")} ${reason.replaceAll("_", " ")}`);
-  at(id).textContent = `Since the start: ${totals.join(", ")}.`;
-  at(id).closest("section").hidden = totals.length === 0;
+  byId(id).textContent = `Since the node started: ${totals.join(", ")}.`;
+  byId(id).closest("section").hidden = totals.length === 0;
 }
 
-function show(now) {
-  showHealth(now);
-  showMembers(now);
-  showShards(now);
-  showStores(now);
-  showLinks(now);
-  rows("groups", now.groups.map((group) => [
+function show(overview) {
+  showHealth(overview);
+  showMembers(overview);
+  showShards(overview);
+  showStores(overview);
+  showLinks(overview);
+  fillTable("groups", overview.groups.map((group) => [
     group.name,
-    number(group.size),
-    group.members.slice(0, 10).map(place).join(", ") + (group.size > 10 ? " …" : ""),
+    numberCell(group.size),
+    group.members.slice(0, 10).map(hostPort).join(", ") + (group.size > 10 ? " …" : ""),
   ]));
-  showTotals("reasons", now.counts.dead_letters);
-  at("reasons").hidden = Object.keys(now.counts.dead_letters).length === 0;
-  rows("letters", now.dead_letters.map((group) => [
-    number(group.count ?? 1), group.kind.replaceAll("_", " "), clock(group), group.text,
+  showTotals("reasons", overview.counts.dead_letters);
+  byId("reasons").hidden = Object.keys(overview.counts.dead_letters).length === 0;
+  fillTable("letters", overview.dead_letters.map((group) => [
+    numberCell(group.count ?? 1), group.kind.replaceAll("_", " "), formatTime(group), group.text,
   ]));
-  showTotals("unanswered", now.counts.unanswered_asks);
-  at("events").replaceChildren(...now.events.map((entry) => make("li", `${clock(entry)}  ${entry.text}`)));
-  at("explanation").textContent = now.explanation;
+  showTotals("unanswered", overview.counts.unanswered_asks);
+  byId("events").replaceChildren(...overview.events.map((entry) => createElement("li", `${formatTime(entry)}  ${entry.text}`)));
+  byId("explanation").textContent = overview.explanation;
   document.querySelector("main").hidden = false;
 }
 
-function showSilence() {
+function showNoResponse() {
   document.title = "no answer";
   setHealth("bad", "The node does not answer");
   downing = undefined;
   showCountdown();
-  at("viewpoint").textContent = document.querySelector("main").hidden ? "" : "The tables show its last answer.";
-  at("problems").replaceChildren();
+  byId("viewpoint").textContent = document.querySelector("main").hidden
+    ? ""
+    : "The tables show the last update received.";
+  byId("problems").replaceChildren();
 }
 
 setInterval(showCountdown, 250);
 
-// The connection to a node that hangs, or is cut off, does not end. A round takes longer with each
-// member that the node asks in vain.
-let silence;
-let isBroken = false;
-function expectNews(within) {
-  clearTimeout(silence);
-  silence = setTimeout(showSilence, within);
+// Detects a node that hangs or is partitioned, in which case the connection stays open. The timeout
+// grows with the cluster, because each member that fails to answer the node's query delays the
+// update.
+let updateTimer;
+let hasStreamError = false;
+function resetUpdateTimeout(timeoutMs) {
+  clearTimeout(updateTimer);
+  updateTimer = setTimeout(showNoResponse, timeoutMs);
 }
 
 const live = new EventSource("live");
 live.onmessage = (message) => {
-  const now = JSON.parse(message.data);
-  isBroken = false;
-  expectNews(20000 + 500 * Math.max(0, now.node.members.length - 16));
-  show(now);
+  const overview = JSON.parse(message.data);
+  hasStreamError = false;
+  resetUpdateTimeout(20000 + 500 * Math.max(0, overview.node.members.length - 16));
+  show(overview);
 };
-// At first the page may only have given way to another one: the browser connects anew.
+// The first error may only mean that another dashboard evicted this stream. The browser then
+// reconnects, so only a repeated or permanent error is reported.
 live.onerror = () => {
-  if (isBroken || live.readyState === EventSource.CLOSED) showSilence();
-  isBroken = true;
+  if (hasStreamError || live.readyState === EventSource.CLOSED) showNoResponse();
+  hasStreamError = true;
 };
-expectNews(20000);
+resetUpdateTimeout(20000);
