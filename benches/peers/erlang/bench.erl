@@ -1,4 +1,5 @@
-%% Measures Erlang's own distribution, with the command line, the workloads and the figures of src/lib.rs.
+%% Comparison benchmark for distributed Erlang, with the same command line, workloads and output as
+%% src/lib.rs.
 -module(bench).
 -behaviour(gen_server).
 
@@ -7,15 +8,15 @@
 
 -define(TELLS, 1000000).
 -define(ASKS, 20000).
--define(TEXT, 92).
+-define(TEXT_BYTES, 92).
 -define(WINDOW, 64).
-%% The clock is looked at once for so many notes.
--define(CLOCK, 64).
-%% Milliseconds, as in src/arrivals.rs.
--define(POLL, 10).
--define(QUIET, 5000).
--define(AT_MOST, 60000).
--define(WAIT, 10000).
+%% The number of notes per clock sample.
+-define(CLOCK_SAMPLE_INTERVAL, 64).
+%% In milliseconds. The first three values match src/arrivals.rs.
+-define(POLL_INTERVAL, 10).
+-define(IDLE_TIMEOUT, 5000).
+-define(DRAIN_TIMEOUT, 60000).
+-define(ASK_TIMEOUT, 10000).
 
 main(["receive"]) ->
     Notes = spawn_link(fun() -> notes() end),
@@ -25,16 +26,16 @@ main(["receive"]) ->
     {ok, Port} = inet:port(Listener),
     io:format("~s 127.0.0.1:~b~n", [node(), Port]),
     spawn_link(fun() -> serve(Listener, Notes) end),
-    ends_with_input();
-main(["send", Address, ControlAt, Workload]) ->
+    halt_on_eof();
+main(["send", Address, ControlAddress, Workload]) ->
     Node = list_to_atom(Address),
     true = net_kernel:connect_node(Node),
-    [_, Port] = string:split(ControlAt, ":"),
+    [_, Port] = string:split(ControlAddress, ":"),
     {ok, Control} = gen_tcp:connect({127, 0, 0, 1}, list_to_integer(Port), options()),
     io:format("~s~n", [run(Workload, Node, Control)]),
     halt(0).
 
-%% The echo.
+%% The echo server.
 
 init([]) -> {ok, none}.
 
@@ -46,33 +47,34 @@ handle_cast(_, State) -> {noreply, State}.
 
 run("tells", Node, Control) ->
     Notes = erpc:call(Node, erlang, whereis, [notes]),
-    %% The first is on its way alone, as for the others.
-    say(Control, "begin 1"),
+    %% Send a single tell first, as for the other libraries, so that connection setup is not
+    %% measured.
+    request(Control, "begin 1"),
     tell(Notes, 0, 1),
     [1 | _] = report(Control),
-    say(Control, io_lib:format("begin ~b", [?TELLS])),
+    request(Control, io_lib:format("begin ~b", [?TELLS])),
     Before = cpu(),
-    %% A process of its own, with a heap of its own, as its users have.
-    together(1, fun() -> tell(Notes, 0, ?TELLS) end),
-    [Arrived, Lost, Disorder, StepsBack, Doubled, Timed, Nanos, Cpu] = report(Control),
+    %% Send from a separate process with its own heap, as an application would.
+    run_concurrently(1, fun() -> tell(Notes, 0, ?TELLS) end),
+    [Arrived, Lost, Reordered, StepsBack, Duplicates, Timed, Nanos, Cpu] = report(Control),
     Used = cpu() - Before,
     Each = fun(Time) -> Time div max(1, Arrived) end,
     io_lib:format(
         "sent=~b arrived=~b rate=~b lost=~b disorder=~b back=~b doubled=~b sender_ns=~b "
         "receiver_ns=~b",
         [
-            ?TELLS, Arrived, per_second(Timed, Nanos), Lost, Disorder, StepsBack, Doubled,
+            ?TELLS, Arrived, per_second(Timed, Nanos), Lost, Reordered, StepsBack, Duplicates,
             Each(Used), Each(Cpu)
         ]);
 run("asks", Node, _Control) ->
     _ = [ask(Node, Sequence) || Sequence <- lists:seq(1, ?ASKS div 10)],
     Trips = lists:sort([ask(Node, Sequence) || Sequence <- lists:seq(1, ?ASKS)]),
     Each = ?ASKS div ?WINDOW,
-    Begun = erlang:monotonic_time(nanosecond),
-    together(?WINDOW, fun() -> [ask(Node, Sequence) || Sequence <- lists:seq(1, Each)] end),
-    Took = erlang:monotonic_time(nanosecond) - Begun,
+    Started = erlang:monotonic_time(nanosecond),
+    run_concurrently(?WINDOW, fun() -> [ask(Node, Sequence) || Sequence <- lists:seq(1, Each)] end),
+    Elapsed = erlang:monotonic_time(nanosecond) - Started,
     io_lib:format("asks=~b p50_us=~.1f p99_us=~.1f rate64=~b", [
-        ?ASKS, percentile(Trips, 50), percentile(Trips, 99), per_second(Each * ?WINDOW, Took)
+        ?ASKS, percentile(Trips, 50), percentile(Trips, 99), per_second(Each * ?WINDOW, Elapsed)
     ]).
 
 tell(_Notes, Count, Count) ->
@@ -81,41 +83,41 @@ tell(Notes, Sequence, Count) ->
     Notes ! note(Sequence),
     tell(Notes, Sequence + 1, Count).
 
-%% Asks once, and gives the nanoseconds it took.
+%% Performs an ask, and returns the round-trip time in nanoseconds.
 ask(Node, Sequence) ->
-    Begun = erlang:monotonic_time(nanosecond),
-    {note, Sequence, _} = gen_server:call({echo, Node}, note(Sequence), ?WAIT),
-    erlang:monotonic_time(nanosecond) - Begun.
+    Started = erlang:monotonic_time(nanosecond),
+    {note, Sequence, _} = gen_server:call({echo, Node}, note(Sequence), ?ASK_TIMEOUT),
+    erlang:monotonic_time(nanosecond) - Started.
 
-note(Sequence) -> {note, Sequence, binary:copy(<<"x">>, ?TEXT)}.
+note(Sequence) -> {note, Sequence, binary:copy(<<"x">>, ?TEXT_BYTES)}.
 
-%% Runs so many processes and waits for all of them.
-together(Count, Work) ->
+%% Runs `Work` in `Count` processes, and waits until all processes have exited.
+run_concurrently(Count, Work) ->
     Workers = [spawn_monitor(Work) || _ <- lists:seq(1, Count)],
     [receive {'DOWN', Monitor, process, Pid, normal} -> ok end || {Pid, Monitor} <- Workers].
 
 report(Control) ->
-    [list_to_integer(Figure) || Figure <- string:lexemes(say(Control, "report"), " \n")].
+    [list_to_integer(Value) || Value <- string:lexemes(request(Control, "report"), " \n")].
 
-say(Control, Words) ->
-    ok = gen_tcp:send(Control, [Words, "\n"]),
+request(Control, Command) ->
+    ok = gen_tcp:send(Control, [Command, "\n"]),
     {ok, Answer} = gen_tcp:recv(Control, 0),
     Answer.
 
 %% The receiving side.
 
-%% Before the first run.
+%% The initial state, before the first run.
 notes() ->
     notes(none, 0, 0, 0, 0, {0, 0, 0}, none, {none, 0}).
 
-%% Counts as src/arrivals.rs does. `Strange` is out of order, back and doubled; `Last` is when the clock was last looked
-%% at, and how many had arrived by then.
-notes(Seen, Expected, Arrived, Next, Before, Strange, First, Last) ->
+%% Counts arrivals as src/arrivals.rs does. `Anomalies` holds the numbers of reordered notes, steps
+%% back and duplicates. `Last` holds the latest clock sample and the arrival count at that time.
+notes(Seen, Expected, Arrived, Next, Before, Anomalies, First, Last) ->
     receive
         {note, Sequence, _} ->
             More = Arrived + 1,
             LastNow =
-                case More rem ?CLOCK =:= 1 orelse More =:= Expected of
+                case More rem ?CLOCK_SAMPLE_INTERVAL =:= 1 orelse More =:= Expected of
                     true -> {erlang:monotonic_time(nanosecond), More};
                     false -> Last
                 end,
@@ -124,25 +126,25 @@ notes(Seen, Expected, Arrived, Next, Before, Strange, First, Last) ->
                     none -> element(1, LastNow);
                     _ -> First
                 end,
-            IsSecond = atomics:exchange(Seen, Sequence + 1, 1) =:= 1,
-            StrangeNow =
+            IsDuplicate = atomics:exchange(Seen, Sequence + 1, 1) =:= 1,
+            AnomaliesNow =
                 if
-                    IsSecond -> one_more(3, Strange);
-                    Sequence >= Next -> Strange;
-                    Sequence < Before -> one_more(2, one_more(1, Strange));
-                    true -> one_more(1, Strange)
+                    IsDuplicate -> increment(3, Anomalies);
+                    Sequence >= Next -> Anomalies;
+                    Sequence < Before -> increment(2, increment(1, Anomalies));
+                    true -> increment(1, Anomalies)
                 end,
             NextNow = max(Next, Sequence + 1),
-            notes(Seen, Expected, More, NextNow, Sequence, StrangeNow, FirstNow, LastNow);
+            notes(Seen, Expected, More, NextNow, Sequence, AnomaliesNow, FirstNow, LastNow);
         {count, From} ->
-            From ! {counted, {Arrived, Strange, First, Last}},
-            notes(Seen, Expected, Arrived, Next, Before, Strange, First, Last);
+            From ! {counted, {Arrived, Anomalies, First, Last}},
+            notes(Seen, Expected, Arrived, Next, Before, Anomalies, First, Last);
         {'begin', From, Count} ->
             From ! ready,
             notes(atomics:new(Count, []), Count, 0, 0, 0, {0, 0, 0}, none, {none, 0})
     end.
 
-one_more(Which, Counts) -> setelement(Which, Counts, element(Which, Counts) + 1).
+increment(Index, Counts) -> setelement(Index, Counts, element(Index, Counts) + 1).
 
 serve(Listener, Notes) ->
     {ok, Sender} = gen_tcp:accept(Listener),
@@ -159,52 +161,52 @@ answer(Sender, Notes, Expected, Before) ->
             answer(Sender, Notes, Tells, cpu());
         {ok, "report\n"} ->
             Now = erlang:monotonic_time(millisecond),
-            {Arrived, {Disorder, StepsBack, Doubled}, First, {Last, ByLast}} =
-                settled(Notes, Expected, Now, Now, 0),
+            {Arrived, {Reordered, StepsBack, Duplicates}, First, {Last, ByLast}} =
+                await_arrivals(Notes, Expected, Now, Now, 0),
             Nanos =
                 case First of
                     none -> 0;
                     _ -> Last - First
                 end,
-            Figures = [
-                Arrived, max(0, Expected + Doubled - Arrived), Disorder, StepsBack, Doubled,
+            Values = [
+                Arrived, max(0, Expected + Duplicates - Arrived), Reordered, StepsBack, Duplicates,
                 max(0, ByLast - 1), Nanos, cpu() - Before
             ],
-            ok = gen_tcp:send(Sender, [lists:join(" ", [integer_to_list(F) || F <- Figures]), "\n"]),
+            ok = gen_tcp:send(Sender, [lists:join(" ", [integer_to_list(F) || F <- Values]), "\n"]),
             answer(Sender, Notes, Expected, Before);
         {error, closed} ->
             ok
     end.
 
-%% Waits until everything has arrived, or nothing any more.
-settled(Notes, Expected, Begun, Changed, Before) ->
+%% Waits until all notes have arrived or a timeout expires.
+await_arrivals(Notes, Expected, Started, Changed, Before) ->
     Notes ! {count, self()},
     Counted = receive {counted, Counts} -> Counts end,
     Arrived = element(1, Counted),
     Now = erlang:monotonic_time(millisecond),
     Since = if Arrived =/= Before -> Now; true -> Changed end,
     if
-        Arrived >= Expected; Now - Since > ?QUIET; Now - Begun > ?AT_MOST ->
+        Arrived >= Expected; Now - Since > ?IDLE_TIMEOUT; Now - Started > ?DRAIN_TIMEOUT ->
             Counted;
         true ->
-            timer:sleep(?POLL),
-            settled(Notes, Expected, Begun, Since, Arrived)
+            timer:sleep(?POLL_INTERVAL),
+            await_arrivals(Notes, Expected, Started, Since, Arrived)
     end.
 
-ends_with_input() ->
+halt_on_eof() ->
     case io:get_line("") of
         eof -> halt(0);
-        _ -> ends_with_input()
+        _ -> halt_on_eof()
     end.
 
-%% Figures.
+%% Measurement helpers.
 
-%% Gives the processor time of this node in nanoseconds, zero where the system does not tell.
+%% Returns the CPU time of this node in nanoseconds, or zero if unavailable.
 cpu() ->
     case file:read_file("/proc/self/stat") of
         {ok, Stat} ->
-            BehindName = lists:last(binary:split(Stat, <<")">>, [global])),
-            [User, System | _] = lists:nthtail(11, string:lexemes(BehindName, " ")),
+            AfterName = lists:last(binary:split(Stat, <<")">>, [global])),
+            [User, System | _] = lists:nthtail(11, string:lexemes(AfterName, " ")),
             (binary_to_integer(User) + binary_to_integer(System)) * 10000000;
         {error, _} ->
             0
@@ -213,7 +215,7 @@ cpu() ->
 per_second(_Count, 0) -> 0;
 per_second(Count, Nanos) -> round(Count * 1.0e9 / Nanos).
 
-%% In microseconds.
+%% Returns the given percentile of the sorted durations, converted to microseconds.
 percentile(Sorted, Percent) ->
     lists:nth(min(length(Sorted) * Percent div 100 + 1, length(Sorted)), Sorted) / 1.0e3.
 

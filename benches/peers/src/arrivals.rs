@@ -15,13 +15,13 @@ pub struct Arrivals {
     seen: Box<[AtomicU64]>,
     expected: AtomicU64,
     arrived: AtomicU64,
-    doubled: AtomicU64,
-    disorder: AtomicU64,
+    duplicates: AtomicU64,
+    reordered: AtomicU64,
     steps_back: AtomicU64,
     /// The highest sequence number received, plus 1.
     next: AtomicU64,
     /// The most recently received sequence number.
-    before: AtomicU64,
+    previous: AtomicU64,
     /// The arrival time of the first note, in nanoseconds since `epoch`.
     first: AtomicU64,
     /// The most recent clock sample (`last`), and the arrival count at the time
@@ -33,20 +33,20 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
-    /// Creates counters for sequence numbers below `most`.
-    pub(crate) fn new(most: u64) -> Self {
-        let words = usize::try_from(most / 64 + 1).unwrap_or(usize::MAX);
+    /// Creates counters for sequence numbers below `sequence_limit`.
+    pub(crate) fn new(sequence_limit: u64) -> Self {
+        let words = usize::try_from(sequence_limit / 64 + 1).unwrap_or(usize::MAX);
         let zero = AtomicU64::default;
         Self {
             epoch: Instant::now(),
             seen: std::iter::repeat_with(zero).take(words).collect(),
             expected: zero(),
             arrived: zero(),
-            doubled: zero(),
-            disorder: zero(),
+            duplicates: zero(),
+            reordered: zero(),
             steps_back: zero(),
             next: zero(),
-            before: zero(),
+            previous: zero(),
             first: zero(),
             last: zero(),
             arrived_by_last: zero(),
@@ -56,34 +56,35 @@ impl Arrivals {
 
     /// Records the arrival of the note with the given sequence number.
     pub fn count(&self, sequence: u64) {
-        let arrived = add_one(&self.arrived);
+        let arrived = increment(&self.arrived);
         if arrived == 1 {
             self.first.store(self.now(), Relaxed);
         }
         // Reading the clock for every note would cost more than the counting.
-        if arrived % CLOCK == 1 || arrived == self.expected.load(Relaxed) {
+        if arrived % CLOCK_SAMPLE_INTERVAL == 1 || arrived == self.expected.load(Relaxed) {
             self.last.store(self.now(), Relaxed);
             self.arrived_by_last.store(arrived, Relaxed);
         }
-        if self.is_second(sequence) {
-            add_one(&self.doubled);
+        if self.mark_seen(sequence) {
+            increment(&self.duplicates);
         } else if sequence < self.next.load(Relaxed) {
-            add_one(&self.disorder);
-            if sequence < self.before.load(Relaxed) {
-                add_one(&self.steps_back);
+            increment(&self.reordered);
+            if sequence < self.previous.load(Relaxed) {
+                increment(&self.steps_back);
             }
         } else {
             self.next.store(sequence + 1, Relaxed);
         }
-        self.before.store(sequence, Relaxed);
+        self.previous.store(sequence, Relaxed);
     }
 
     /// Resets the counters for a run of `expected` notes.
     pub(crate) fn begin(&self, expected: u64) {
         self.seen.iter().for_each(|word| word.store(0, Relaxed));
-        let counts = [&self.arrived, &self.doubled, &self.disorder, &self.steps_back];
-        let places = [&self.next, &self.before, &self.first, &self.last, &self.arrived_by_last];
-        counts.into_iter().chain(places).for_each(|count| count.store(0, Relaxed));
+        let counts = [&self.arrived, &self.duplicates, &self.reordered, &self.steps_back];
+        let positions =
+            [&self.next, &self.previous, &self.first, &self.last, &self.arrived_by_last];
+        counts.into_iter().chain(positions).for_each(|count| count.store(0, Relaxed));
         self.expected.store(expected, Relaxed);
         self.cpu.store(figures::cpu(), Relaxed);
     }
@@ -91,39 +92,48 @@ impl Arrivals {
     /// Waits until all notes have arrived or a timeout expires, and returns the results.
     pub(crate) fn report(&self) -> Report {
         let expected = self.expected.load(Relaxed);
-        let (begun, mut changed, mut before) = (Instant::now(), Instant::now(), 0);
+        let started = Instant::now();
+        let mut last_change = Instant::now();
+        let mut last_count = 0;
         loop {
             let arrived = self.arrived.load(Relaxed);
-            if arrived != before {
-                (changed, before) = (Instant::now(), arrived);
+            if arrived != last_count {
+                last_change = Instant::now();
+                last_count = arrived;
             }
-            if arrived >= expected || changed.elapsed() > QUIET || begun.elapsed() > AT_MOST {
+            if arrived >= expected
+                || last_change.elapsed() > IDLE_TIMEOUT
+                || started.elapsed() > DRAIN_TIMEOUT
+            {
                 break;
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        self.count_up(expected)
+        self.snapshot(expected)
     }
 
-    fn count_up(&self, expected: u64) -> Report {
-        let (arrived, doubled) = (self.arrived.load(Relaxed), self.doubled.load(Relaxed));
+    fn snapshot(&self, expected: u64) -> Report {
+        let arrived = self.arrived.load(Relaxed);
+        let duplicates = self.duplicates.load(Relaxed);
         Report {
             arrived,
-            lost: (expected + doubled).saturating_sub(arrived),
-            disorder: self.disorder.load(Relaxed),
+            lost: (expected + duplicates).saturating_sub(arrived),
+            reordered: self.reordered.load(Relaxed),
             steps_back: self.steps_back.load(Relaxed),
-            doubled,
+            duplicates,
             timed: self.arrived_by_last.load(Relaxed).saturating_sub(1),
             nanos: self.last.load(Relaxed) - self.first.load(Relaxed),
             cpu: figures::cpu() - self.cpu.load(Relaxed),
         }
     }
 
-    fn is_second(&self, sequence: u64) -> bool {
-        let at = usize::try_from(sequence / 64).unwrap_or(usize::MAX);
+    /// Marks a sequence number as received, and returns whether the number is a duplicate.
+    fn mark_seen(&self, sequence: u64) -> bool {
+        let index = usize::try_from(sequence / 64).unwrap_or(usize::MAX);
         // A number outside the bitmap was never sent, and counts as a duplicate.
-        let Some(word) = self.seen.get(at) else { return true };
-        let (bits, bit) = (word.load(Relaxed), 1 << (sequence % 64));
+        let Some(word) = self.seen.get(index) else { return true };
+        let bits = word.load(Relaxed);
+        let bit = 1 << (sequence % 64);
         word.store(bits | bit, Relaxed);
         bits & bit != 0
     }
@@ -142,12 +152,12 @@ pub(crate) struct Report {
     pub(crate) lost: u64,
     /// The number of notes received after a note with a higher sequence number, as RFC 4737 counts
     /// reordered packets.
-    pub(crate) disorder: u64,
+    pub(crate) reordered: u64,
     /// The number of reordered notes with a lower sequence number than the immediately preceding
     /// note.
     pub(crate) steps_back: u64,
     /// The number of duplicates.
-    pub(crate) doubled: u64,
+    pub(crate) duplicates: u64,
     /// The number of notes received within `nanos`, excluding the first note.
     pub(crate) timed: u64,
     /// The time from the first note to the last, in nanoseconds.
@@ -157,66 +167,81 @@ pub(crate) struct Report {
 }
 
 /// Increments a counter that has a single writer, avoiding the cost of an atomic read-modify-write.
-fn add_one(count: &AtomicU64) -> u64 {
-    let more = count.load(Relaxed) + 1;
-    count.store(more, Relaxed);
-    more
+fn increment(count: &AtomicU64) -> u64 {
+    let incremented = count.load(Relaxed) + 1;
+    count.store(incremented, Relaxed);
+    incremented
 }
 
 /// The number of notes per clock sample.
-const CLOCK: u64 = 64;
-const POLL: Duration = Duration::from_millis(10);
+const CLOCK_SAMPLE_INTERVAL: u64 = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time without any arrival after which the missing notes count as lost.
-const QUIET: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after the last tell at which the missing notes count as lost, even if notes are still
 /// arriving.
-const AT_MOST: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn after(sequences: &[u64], expected: u64) -> Report {
+    fn report_for(sequences: &[u64], expected: u64) -> Report {
         let arrivals = Arrivals::new(100);
         arrivals.begin(expected);
         sequences.iter().for_each(|sequence| arrivals.count(*sequence));
-        arrivals.count_up(expected)
+        arrivals.snapshot(expected)
     }
 
     #[test]
-    fn what_came_in_order_is_neither_lost_nor_out_of_order() {
-        let report = after(&[0, 1, 2, 3], 4);
-        assert_eq!((report.arrived, report.lost, report.disorder, report.doubled), (4, 0, 0, 0));
+    fn ordered_notes_are_neither_lost_nor_reordered() {
+        let report = report_for(&[0, 1, 2, 3], 4);
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (4, 0, 0, 0)
+        );
         assert_eq!(report.timed, 3);
     }
 
     #[test]
-    fn a_gap_is_a_loss_and_no_disorder() {
-        let report = after(&[0, 2, 3], 4);
-        assert_eq!((report.arrived, report.lost, report.disorder, report.doubled), (3, 1, 0, 0));
+    fn gap_counts_as_loss_but_not_as_reordering() {
+        let report = report_for(&[0, 2, 3], 4);
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (3, 1, 0, 0)
+        );
     }
 
     #[test]
-    fn whoever_comes_behind_a_later_one_is_out_of_order() {
-        let report = after(&[0, 3, 1, 2], 4);
-        assert_eq!((report.arrived, report.lost, report.disorder, report.doubled), (4, 0, 2, 0));
+    fn note_after_higher_sequence_number_is_reordered() {
+        let report = report_for(&[0, 3, 1, 2], 4);
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (4, 0, 2, 0)
+        );
         assert_eq!(report.steps_back, 1);
     }
 
     #[test]
-    fn a_doubled_note_hides_no_loss() {
-        let report = after(&[0, 1, 1, 3], 4);
-        assert_eq!((report.arrived, report.lost, report.disorder, report.doubled), (4, 1, 0, 1));
+    fn duplicate_does_not_hide_loss() {
+        let report = report_for(&[0, 1, 1, 3], 4);
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (4, 1, 0, 1)
+        );
     }
 
     #[test]
-    fn a_new_run_forgets_the_one_before() {
+    fn new_run_resets_counters() {
         let arrivals = Arrivals::new(100);
         arrivals.begin(2);
         [1, 0].iter().for_each(|sequence| arrivals.count(*sequence));
         arrivals.begin(2);
         [0, 1].iter().for_each(|sequence| arrivals.count(*sequence));
-        let report = arrivals.count_up(2);
-        assert_eq!((report.arrived, report.lost, report.disorder, report.doubled), (2, 0, 0, 0));
+        let report = arrivals.snapshot(2);
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (2, 0, 0, 0)
+        );
     }
 }

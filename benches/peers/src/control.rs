@@ -11,31 +11,32 @@ use crate::arrivals::{Arrivals, Report};
 pub(crate) struct Control(BufReader<TcpStream>);
 
 impl Control {
-    pub(crate) fn connect(to: &str) -> Result<Self, Failure> {
-        Ok(Self(BufReader::new(TcpStream::connect(to)?)))
+    pub(crate) fn connect(address: &str) -> Result<Self, Failure> {
+        Ok(Self(BufReader::new(TcpStream::connect(address)?)))
     }
 
     /// Prepares the receiver for a run of `tells` messages.
     pub(crate) fn begin(&mut self, tells: u64) -> Result<(), Failure> {
-        self.say(&format!("begin {tells}"))?;
+        self.request(&format!("begin {tells}"))?;
         Ok(())
     }
 
     /// Waits for the run to finish on the receiver, and returns the receiver's results.
     pub(crate) fn report(&mut self) -> Result<Report, Failure> {
-        let line = self.say("report")?;
-        let figures: Result<Vec<u64>, _> = line.split_whitespace().map(str::parse).collect();
-        let [arrived, lost, disorder, steps_back, doubled, timed, nanos, cpu] = figures?[..] else {
-            return Err(format!("no report: {line}").into());
+        let line = self.request("report")?;
+        let values: Result<Vec<u64>, _> = line.split_whitespace().map(str::parse).collect();
+        let [arrived, lost, reordered, steps_back, duplicates, timed, nanos, cpu] = values?[..]
+        else {
+            return Err(format!("invalid report from the receiver: {line}").into());
         };
-        Ok(Report { arrived, lost, disorder, steps_back, doubled, timed, nanos, cpu })
+        Ok(Report { arrived, lost, reordered, steps_back, duplicates, timed, nanos, cpu })
     }
 
-    fn say(&mut self, words: &str) -> Result<String, Failure> {
-        writeln!(self.0.get_mut(), "{words}")?;
-        let mut answer = String::new();
-        self.0.read_line(&mut answer)?;
-        Ok(answer)
+    fn request(&mut self, command: &str) -> Result<String, Failure> {
+        writeln!(self.0.get_mut(), "{command}")?;
+        let mut response = String::new();
+        self.0.read_line(&mut response)?;
+        Ok(response)
     }
 }
 
@@ -45,16 +46,16 @@ pub(crate) fn serve(address: &str, arrivals: &Arrivals) -> Result<(), Failure> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{address} {}", listener.local_addr()?);
     std::thread::spawn(|| {
-        let ended = std::io::stdin().read_to_end(&mut Vec::new());
-        std::process::exit(i32::from(ended.is_err()))
+        let result = std::io::stdin().read_to_end(&mut Vec::new());
+        std::process::exit(i32::from(result.is_err()))
     });
     for stream in listener.incoming() {
-        answer(stream?, arrivals)?;
+        serve_sender(stream?, arrivals)?;
     }
     Ok(())
 }
 
-fn answer(stream: TcpStream, arrivals: &Arrivals) -> Result<(), Failure> {
+fn serve_sender(stream: TcpStream, arrivals: &Arrivals) -> Result<(), Failure> {
     let mut output = stream.try_clone()?;
     for line in BufReader::new(stream).lines() {
         let line = line?;
@@ -62,14 +63,14 @@ fn answer(stream: TcpStream, arrivals: &Arrivals) -> Result<(), Failure> {
             arrivals.begin(tells.parse()?);
             writeln!(output, "ready")?;
         } else {
-            writeln!(output, "{}", figures(&arrivals.report()))?;
+            writeln!(output, "{}", format_report(&arrivals.report()))?;
         }
     }
     Ok(())
 }
 
 /// Formats the report's fields in the order expected by `Control::report`.
-fn figures(report: &Report) -> String {
-    let Report { arrived, lost, disorder, steps_back, doubled, timed, nanos, cpu } = report;
-    format!("{arrived} {lost} {disorder} {steps_back} {doubled} {timed} {nanos} {cpu}")
+fn format_report(report: &Report) -> String {
+    let Report { arrived, lost, reordered, steps_back, duplicates, timed, nanos, cpu } = report;
+    format!("{arrived} {lost} {reordered} {steps_back} {duplicates} {timed} {nanos} {cpu}")
 }

@@ -2,8 +2,8 @@
 //! output. Each library has its own program, with these commands:
 //!
 //! ```text
-//! PEER receive                           prints "ADDRESS CONTROL", and ends with its standard input
-//! PEER send ADDRESS CONTROL WORKLOAD     prints one line of figures
+//! PEER receive                           prints "ADDRESS CONTROL", and exits when its input closes
+//! PEER send ADDRESS CONTROL WORKLOAD     prints one line of results
 //! ```
 //!
 //! Measured messages travel only through the library under test. The sender uses the socket at
@@ -54,7 +54,7 @@ pub trait Peer: Clone + Send + Sync + 'static {
     /// Sends the note `sequence`, and waits for the receiver's acknowledgement. The default
     /// implementation returns an error.
     fn tell_confirmed(&self, _sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send {
-        std::future::ready(Err("this library confirms no tells".into()))
+        std::future::ready(Err("this library does not support acknowledged tells".into()))
     }
 
     /// Sends the note `sequence` as an ask, and expects the same note as the reply.
@@ -63,7 +63,7 @@ pub trait Peer: Clone + Send + Sync + 'static {
 
 /// Returns the text of a note. The text and the sequence number total 100 bytes.
 pub fn text() -> String {
-    "x".repeat(TEXT)
+    "x".repeat(TEXT_BYTES)
 }
 
 /// Runs the sender or the receiver, as selected on the command line.
@@ -90,8 +90,8 @@ pub fn run<P: Peer>() -> Result<(), Failure> {
             // Exit explicitly, because some libraries do not shut down on their own.
             std::process::exit(0)
         }
-        _ => Err("receive | send ADDRESS CONTROL tells|yields|window|asks".into()),
+        _ => Err("usage: receive | send ADDRESS CONTROL tells|yields|window|asks".into()),
     }
 }
 
-const TEXT: usize = 92;
+const TEXT_BYTES: usize = 92;

@@ -24,7 +24,7 @@ pub(crate) fn run<P: Peer>(
         "yields" => tells(runtime, control, P::TELLS, |count| tell_all(peer.clone(), count, 1)),
         "window" => tells(runtime, control, P::TELLS, |count| tell_confirmed(peer.clone(), count)),
         "asks" => asks(runtime, peer),
-        other => Err(format!("no workload {other}").into()),
+        other => Err(format!("unknown workload `{other}`").into()),
     }
 }
 
@@ -43,25 +43,25 @@ where
     control.begin(1)?;
     runtime.block_on(runtime.spawn(tell(1)))??;
     if control.report()?.arrived != 1 {
-        return Err("the first tell has not arrived".into());
+        return Err("the warm-up tell did not arrive".into());
     }
     control.begin(count)?;
-    let before = cpu();
+    let cpu_before = cpu();
     runtime.block_on(runtime.spawn(tell(count)))??;
     let report = control.report()?;
-    let used = cpu() - before;
-    let each = |nanos: u64| nanos / report.arrived.max(1);
+    let sender_cpu = cpu() - cpu_before;
+    let per_message = |nanos: u64| nanos / report.arrived.max(1);
     Ok(format!(
         "sent={count} arrived={} rate={:.0} lost={} disorder={} back={} doubled={} sender_ns={} \
          receiver_ns={}",
         report.arrived,
         per_second(report.timed, report.nanos),
         report.lost,
-        report.disorder,
+        report.reordered,
         report.steps_back,
-        report.doubled,
-        each(used),
-        each(report.cpu),
+        report.duplicates,
+        per_message(sender_cpu),
+        per_message(report.cpu),
     ))
 }
 
@@ -95,45 +95,46 @@ async fn tell_confirmed<P: Peer>(peer: P, count: u64) -> Result<(), Failure> {
 }
 
 fn asks<P: Peer>(runtime: &Runtime, peer: &P) -> Result<String, Failure> {
-    let spawn = |count| runtime.block_on(runtime.spawn(one_by_one(peer.clone(), count)));
+    let spawn = |count| runtime.block_on(runtime.spawn(ask_sequentially(peer.clone(), count)));
     spawn(P::ASKS / 10)??;
-    let mut trips = spawn(P::ASKS)??;
-    trips.sort_unstable();
-    let rate = runtime.block_on(many(peer.clone(), P::ASKS))?;
-    let (p50, p99) = (percentile(&trips, 50), percentile(&trips, 99));
+    let mut round_trips = spawn(P::ASKS)??;
+    round_trips.sort_unstable();
+    let rate = runtime.block_on(ask_concurrently(peer.clone(), P::ASKS))?;
+    let p50 = percentile(&round_trips, 50);
+    let p99 = percentile(&round_trips, 99);
     Ok(format!("asks={} p50_us={p50:.1} p99_us={p99:.1} rate64={rate:.0}", P::ASKS))
 }
 
-async fn one_by_one<P: Peer>(peer: P, count: u64) -> Result<Vec<Duration>, Failure> {
-    let mut trips = Vec::new();
+async fn ask_sequentially<P: Peer>(peer: P, count: u64) -> Result<Vec<Duration>, Failure> {
+    let mut round_trips = Vec::new();
     for sequence in 0..count {
-        let begun = Instant::now();
+        let started = Instant::now();
         peer.ask(sequence).await?;
-        trips.push(begun.elapsed());
+        round_trips.push(started.elapsed());
     }
-    Ok(trips)
+    Ok(round_trips)
 }
 
 /// Runs `WINDOW` tasks that each ask sequentially, and returns the total number of asks per second.
-async fn many<P: Peer>(peer: P, count: u64) -> Result<f64, Failure> {
+async fn ask_concurrently<P: Peer>(peer: P, count: u64) -> Result<f64, Failure> {
     let peer = Arc::new(peer);
-    let each = count / WINDOW as u64;
-    let begun = Instant::now();
+    let asks_per_task = count / WINDOW as u64;
+    let started = Instant::now();
     let mut tasks: JoinSet<Result<(), Failure>> = (0..WINDOW)
         .map(|_| {
             let peer = Arc::clone(&peer);
             async move {
-                for sequence in 0..each {
+                for sequence in 0..asks_per_task {
                     peer.ask(sequence).await?;
                 }
                 Ok(())
             }
         })
         .collect();
-    while let Some(done) = tasks.join_next().await {
-        done??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
-    Ok(per_second(each * WINDOW as u64, u64::try_from(begun.elapsed().as_nanos())?))
+    Ok(per_second(asks_per_task * WINDOW as u64, u64::try_from(started.elapsed().as_nanos())?))
 }
 
 /// The number of tells between yields in the `tells` workload.

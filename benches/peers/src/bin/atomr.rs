@@ -27,15 +27,15 @@ fn main() -> Result<(), Failure> {
 struct Atomr {
     notes: ActorRef<Note>,
     echo: ActorRef<Question>,
-    waiting: Waiting,
+    pending: PendingAsks,
     /// The path of the actor that receives the replies.
-    back: String,
-    asked: Arc<AtomicU64>,
+    reply_to: String,
+    next_number: Arc<AtomicU64>,
     _system: Arc<RemoteSystem>,
 }
 
 /// The pending asks, by correlation number.
-type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Note>>>>;
+type PendingAsks = Arc<Mutex<HashMap<u64, oneshot::Sender<Note>>>>;
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -46,7 +46,7 @@ struct Note {
 #[derive(Serialize, Deserialize)]
 struct Question {
     number: u64,
-    back: String,
+    reply_to: String,
     note: Note,
 }
 
@@ -77,19 +77,19 @@ impl Actor for Echo {
     type Msg = Question;
 
     async fn handle(&mut self, _: &mut Context<Self>, question: Question) {
-        let Question { number, back, note } = question;
-        if !self.askers.contains_key(&back)
-            && let Some(asker) = self.system.actor_selection(&back)
+        let Question { number, reply_to, note } = question;
+        if !self.askers.contains_key(&reply_to)
+            && let Some(asker) = self.system.actor_selection(&reply_to)
         {
-            self.askers.insert(back.clone(), asker);
+            self.askers.insert(reply_to.clone(), asker);
         }
-        if let Some(asker) = self.askers.get(&back) {
+        if let Some(asker) = self.askers.get(&reply_to) {
             asker.tell(Answer { number, note });
         }
     }
 }
 
-struct Answers(Waiting);
+struct Answers(PendingAsks);
 
 #[async_trait::async_trait]
 impl Actor for Answers {
@@ -112,28 +112,30 @@ impl Peer for Atomr {
         let system = Arc::new(start("receiver").await?);
         let notes = Props::create(move || Notes(Arc::clone(&arrivals)));
         system.expose_actor(system.system.actor_of(notes, "notes")?);
-        let echoing = Arc::clone(&system);
-        let echo =
-            Props::create(move || Echo { system: Arc::clone(&echoing), askers: HashMap::new() });
+        let echo_system = Arc::clone(&system);
+        let echo = Props::create(move || Echo {
+            system: Arc::clone(&echo_system),
+            askers: HashMap::new(),
+        });
         system.expose_actor(system.system.actor_of(echo, "echo")?);
         Ok((system.local_address.to_string(), system))
     }
 
     async fn connect(address: String) -> Result<Self, Failure> {
         let system = Arc::new(start("sender").await?);
-        let waiting = Waiting::default();
-        let taking = Arc::clone(&waiting);
-        let answers = Props::create(move || Answers(Arc::clone(&taking)));
+        let pending = PendingAsks::default();
+        let shared_pending = Arc::clone(&pending);
+        let answers = Props::create(move || Answers(Arc::clone(&shared_pending)));
         system.expose_actor(system.system.actor_of(answers, "answers")?);
-        let nowhere = || Failure::from("no such path");
+        let unresolved = || Failure::from("cannot resolve the actor path");
         let notes = system.actor_selection(&format!("{address}/user/notes"));
         let echo = system.actor_selection(&format!("{address}/user/echo"));
         Ok(Self {
-            notes: notes.ok_or_else(nowhere)?,
-            echo: echo.ok_or_else(nowhere)?,
-            waiting,
-            back: format!("{}/user/answers", system.local_address),
-            asked: Arc::default(),
+            notes: notes.ok_or_else(unresolved)?,
+            echo: echo.ok_or_else(unresolved)?,
+            pending,
+            reply_to: format!("{}/user/answers", system.local_address),
+            next_number: Arc::default(),
             _system: system,
         })
     }
@@ -144,12 +146,16 @@ impl Peer for Atomr {
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
-        let number = self.asked.fetch_add(1, Ordering::Relaxed);
-        let (answered, answer) = oneshot::channel();
-        lock(&self.waiting).insert(number, answered);
-        self.echo.tell(Question { number, back: self.back.clone(), note: note(sequence) });
-        let answer = tokio::time::timeout(WAIT, answer).await??;
-        if answer.sequence == sequence { Ok(()) } else { Err("another's answer".into()) }
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let (reply_sender, answer) = oneshot::channel();
+        lock(&self.pending).insert(number, reply_sender);
+        self.echo.tell(Question { number, reply_to: self.reply_to.clone(), note: note(sequence) });
+        let answer = tokio::time::timeout(ASK_TIMEOUT, answer).await??;
+        if answer.sequence == sequence {
+            Ok(())
+        } else {
+            Err("the reply has the wrong sequence number".into())
+        }
     }
 }
 
@@ -171,4 +177,4 @@ fn note(sequence: u64) -> Note {
     Note { sequence, text: tellwire_peers::text() }
 }
 
-const WAIT: Duration = Duration::from_secs(10);
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);

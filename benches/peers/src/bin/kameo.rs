@@ -82,7 +82,7 @@ impl Peer for Kameo {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        Err("the actor is not to be found".into())
+        Err("timed out looking up the receiving actor".into())
     }
 
     async fn tell(&self, sequence: u64) -> Result<(), Failure> {
@@ -98,48 +98,52 @@ impl Peer for Kameo {
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
         let text = tellwire_peers::text();
         let answer = self.notes.ask(&Question { sequence, text }).await?;
-        if answer.sequence == sequence { Ok(()) } else { Err("another's answer".into()) }
+        if answer.sequence == sequence {
+            Ok(())
+        } else {
+            Err("the reply has the wrong sequence number".into())
+        }
     }
 }
 
-/// Starts a node, dials `other` if given, and returns the node's listen address.
-async fn start(other: Option<Multiaddr>) -> Result<Multiaddr, Failure> {
+/// Starts a node, dials `peer` if given, and returns the node's listen address.
+async fn start(peer: Option<Multiaddr>) -> Result<Multiaddr, Failure> {
     let plain = |key: &Keypair| Ok::<_, Infallible>(plaintext::Config::new(key));
     let mut swarm = SwarmBuilder::with_new_identity()
         .with_tokio()
         .with_tcp(tcp::Config::default(), plain, yamux::Config::default)?
         .with_behaviour(|key| {
-            let own = key.public().to_peer_id();
-            remote::Behaviour::new(own, messaging::Config::default())
+            let peer_id = key.public().to_peer_id();
+            remote::Behaviour::new(peer_id, messaging::Config::default())
         })?
-        .with_swarm_config(|config| config.with_idle_connection_timeout(FOREVER))
+        .with_swarm_config(|config| config.with_idle_connection_timeout(IDLE_TIMEOUT))
         .build();
     swarm.behaviour().try_init_global()?;
     swarm.listen_on("/ip4/127.0.0.1/tcp/0".parse()?)?;
-    if let Some(other) = other {
-        if let Some(Protocol::P2p(id)) = other.iter().last() {
-            swarm.add_peer_address(id, other.clone());
+    if let Some(peer) = peer {
+        if let Some(Protocol::P2p(id)) = peer.iter().last() {
+            swarm.add_peer_address(id, peer.clone());
         }
-        swarm.dial(other)?;
+        swarm.dial(peer)?;
     }
-    let (told, address) = oneshot::channel();
-    tokio::spawn(drive(swarm, told));
+    let (address_sender, address) = oneshot::channel();
+    tokio::spawn(drive(swarm, address_sender));
     Ok(address.await?)
 }
 
-async fn drive(mut swarm: Swarm<remote::Behaviour>, told: oneshot::Sender<Multiaddr>) {
-    let mut told = Some(told);
+async fn drive(mut swarm: Swarm<remote::Behaviour>, address_sender: oneshot::Sender<Multiaddr>) {
+    let mut address_sender = Some(address_sender);
     loop {
         if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await
-            && let Some(told) = told.take()
+            && let Some(address_sender) = address_sender.take()
         {
             let address = address.with(Protocol::P2p(*swarm.local_peer_id()));
             // Ignore the error if the caller has stopped waiting for the address.
-            drop(told.send(address));
+            drop(address_sender.send(address));
         }
     }
 }
 
 const NAME: &str = "notes";
 /// The idle connection timeout, longer than any silence between the two processes.
-const FOREVER: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);

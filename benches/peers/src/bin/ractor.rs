@@ -18,11 +18,11 @@ fn main() -> Result<(), Failure> {
 
 #[derive(Clone)]
 struct Ractor {
-    notes: ActorRef<Word>,
+    notes: ActorRef<NotesMessage>,
 }
 
 #[derive(RactorClusterMessage)]
-enum Word {
+enum NotesMessage {
     Tell(Note),
     #[rpc]
     Ask(Note, RpcReplyPort<Note>),
@@ -41,7 +41,7 @@ impl BytesConvertable for Note {
     fn from_bytes(bytes: Vec<u8>) -> Self {
         let Some((sequence, text)) = bytes.split_first_chunk() else {
             // The trait offers no way to return an error.
-            panic!("a note is longer")
+            panic!("the note is too short to contain a sequence number")
         };
         let text = String::from_utf8_lossy(text).into_owned();
         Self { sequence: u64::from_be_bytes(*sequence), text }
@@ -51,23 +51,23 @@ impl BytesConvertable for Note {
 struct Notes(Arc<Arrivals>);
 
 impl Actor for Notes {
-    type Msg = Word;
+    type Msg = NotesMessage;
     type State = ();
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<Word>, (): ()) -> Result<(), ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<NotesMessage>, (): ()) -> Result<(), ActorProcessingErr> {
         Ok(())
     }
 
     async fn handle(
         &self,
-        _: ActorRef<Word>,
-        word: Word,
+        _: ActorRef<NotesMessage>,
+        message: NotesMessage,
         (): &mut (),
     ) -> Result<(), ActorProcessingErr> {
-        match word {
-            Word::Tell(note) => self.0.count(note.sequence),
-            Word::Ask(note, reply) => reply.send(note)?,
+        match message {
+            NotesMessage::Tell(note) => self.0.count(note.sequence),
+            NotesMessage::Ask(note, reply) => reply.send(note)?,
         }
         Ok(())
     }
@@ -88,20 +88,25 @@ impl Peer for Ractor {
     async fn connect(address: String) -> Result<Self, Failure> {
         let (_, server) = start("sender").await?;
         ractor_cluster::client_connect(&server, address).await?;
-        Ok(Self { notes: found().await?.into() })
+        Ok(Self { notes: find_receiver().await?.into() })
     }
 
     async fn tell(&self, sequence: u64) -> Result<(), Failure> {
-        self.notes.cast(Word::Tell(note(sequence))).map_err(|refused| refused.to_string().into())
+        self.notes
+            .cast(NotesMessage::Tell(note(sequence)))
+            .map_err(|error| error.to_string().into())
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
-        let answer = self.notes.call(|reply| Word::Ask(note(sequence), reply), Some(WAIT)).await;
-        match answer.map_err(|refused| refused.to_string())? {
+        let answer = self
+            .notes
+            .call(|reply| NotesMessage::Ask(note(sequence), reply), Some(ASK_TIMEOUT))
+            .await;
+        match answer.map_err(|error| error.to_string())? {
             CallResult::Success(answer) if answer.sequence == sequence => Ok(()),
-            CallResult::Success(_) => Err("another's answer".into()),
-            CallResult::Timeout => Err("no answer in time".into()),
-            CallResult::SenderError => Err("no answer".into()),
+            CallResult::Success(_) => Err("the reply has the wrong sequence number".into()),
+            CallResult::Timeout => Err("the ask timed out".into()),
+            CallResult::SenderError => Err("the reply channel was closed".into()),
         }
     }
 }
@@ -110,7 +115,8 @@ impl Peer for Ractor {
 /// report an automatically assigned port.
 async fn start(name: &str) -> Result<(u16, ActorRef<NodeServerMessage>), Failure> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-    let (cookie, host) = ("peers".to_owned(), "127.0.0.1".to_owned());
+    let cookie = "peers".to_owned();
+    let host = "127.0.0.1".to_owned();
     let server = NodeServer::new(port, cookie, name.to_owned(), host, None, None)
         .with_listen_addr(Ipv4Addr::LOCALHOST.into());
     let (server, _) = Actor::spawn(None, server, ()).await?;
@@ -118,14 +124,14 @@ async fn start(name: &str) -> Result<(u16, ActorRef<NodeServerMessage>), Failure
 }
 
 /// Waits until the nodes have exchanged their process groups, and returns the receiving actor.
-async fn found() -> Result<ActorCell, Failure> {
+async fn find_receiver() -> Result<ActorCell, Failure> {
     for _ in 0..1_000 {
         if let Some(notes) = pg::get_members(&GROUP.to_owned()).pop() {
             return Ok(notes);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err("the actor is not to be found".into())
+    Err("timed out looking up the receiving actor".into())
 }
 
 fn note(sequence: u64) -> Note {
@@ -133,4 +139,4 @@ fn note(sequence: u64) -> Note {
 }
 
 const GROUP: &str = "notes";
-const WAIT: Duration = Duration::from_secs(10);
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -59,8 +59,12 @@ impl Peer for Tellwire {
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
-        let answer: Note = self.echo.ask(&note(sequence), WAIT).await?;
-        if answer.sequence == sequence { Ok(()) } else { Err("another's answer".into()) }
+        let answer: Note = self.echo.ask(&note(sequence), ASK_TIMEOUT).await?;
+        if answer.sequence == sequence {
+            Ok(())
+        } else {
+            Err("the reply has the wrong sequence number".into())
+        }
     }
 }
 
@@ -72,4 +76,4 @@ fn note(sequence: u64) -> Note {
     Note { sequence, text: tellwire_peers::text() }
 }
 
-const WAIT: Duration = Duration::from_secs(10);
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
