@@ -1,15 +1,15 @@
-//! Holds every public name of the first release, so that programs written against it go on
-//! compiling.
+//! API compatibility test: references every public name of the first release, so that programs
+//! written against that release continue to compile.
 //!
-//! There is nothing to run: a name that is removed or renamed, a field or a trait that a type loses
-//! and a bound that becomes tighter are errors of the compiler. What is renamed keeps its old name
-//! as a deprecated alias.
+//! This test has nothing to run. A removed or renamed name, a field or trait that a type loses, and
+//! a tightened bound all cause compile errors. A renamed item keeps its old name as a deprecated
+//! alias.
 //!
-//! When something public is added, add its name to the module of the same path below `released/`.
-//! The macros take names; a generic function is called with arguments of the types that it was
-//! released with. A list that ends in `..` may grow, and any other is complete.
+//! When you add a public item, add its name to the module with the same path under `released/`. The
+//! macros take names; a generic function is called with the argument types of its release. A list
+//! that ends in `..` may grow, and any other list is exhaustive.
 //!
-//! `released/all_features/` holds the API of commit 61f13a2, and is compiled only with all
+//! `released/all_features/` covers the API of commit 61f13a2, and is compiled only with all
 //! features.
 
 #![allow(
@@ -22,7 +22,7 @@
     reason = "names are looked up and not used, old ones among them"
 )]
 
-/// Looks up methods and constants of a type.
+/// Checks that a type has the given methods and associated constants.
 macro_rules! associated {
     ($type:ty: $($name:ident),+ $(,)?) => {
         const _: fn() = || { $(crate::exists(<$type>::$name);)+ };
@@ -37,7 +37,7 @@ macro_rules! importable {
     };
 }
 
-/// Looks up the fields of a struct.
+/// Checks that a struct has the given fields.
 macro_rules! fields {
     ($type:ident $(<$($of:ty),+>)?: $($field:ident),+, .. $(,)?) => {
         const _: fn(&$type $(<$($of),+>)?) = |$type { $($field: _),+, .. }| {};
@@ -47,7 +47,7 @@ macro_rules! fields {
     };
 }
 
-/// Looks up the variants of an enum.
+/// Checks that an enum has the given variants.
 macro_rules! variants {
     (
         $type:ident $(<$($of:ty),+>)?:
@@ -68,7 +68,7 @@ macro_rules! variants {
     };
 }
 
-/// Looks up the general traits of a type.
+/// Checks that a type implements the given traits.
 macro_rules! implements {
     ($type:ident: $($of:ident),+ $(,)?) => {
         const _: fn() = || {
@@ -110,5 +110,5 @@ mod wire;
 #[path = "released/words.rs"]
 mod words;
 
-/// Takes whatever is found.
+/// Accepts any value, so that the macros can reference an item without calling the item.
 fn exists<T>(_found: T) {}

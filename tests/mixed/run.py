@@ -27,7 +27,7 @@ OLD_COMMIT = "61f13a2"
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 
-# In seconds. Far longer than any step takes, so that only a hang reaches it.
+# In seconds. Far longer than any step takes, so that only a hang causes a timeout.
 TIMEOUT = 90.0
 POLL_INTERVAL = 0.5
 
@@ -268,7 +268,7 @@ class Scenario:
         output = self.cli("explain", "--json", code=PROBLEM_FOUND, version=self.other)
         rows = output.rows("diagnostics")
         diagnostics = [diagnostic for row in rows for diagnostic in row["diagnostics"]]
-        found = [(each["code"], each["subject"]["name"]) for each in diagnostics]
+        found = [(entry["code"], entry["subject"]["name"]) for entry in diagnostics]
         wanted = ("member.unreachable", self.peer.address)
         output.require(found.count(wanted) == 1, f"exactly one diagnostic {wanted}")
 
@@ -334,7 +334,7 @@ def stop(process: subprocess.Popen[str]) -> None:
 
 
 def eventually(check: Callable[[], None]) -> None:
-    """Repeats a check until it passes, or raises its last failure after the timeout."""
+    """Retries a check until the check passes, and raises the last failure on timeout."""
     deadline = time.monotonic() + TIMEOUT
     while True:
         try:

@@ -46,11 +46,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Node::builder("Hello").listen("tcp://127.0.0.1:0").seeds([ada.address()]).start().await?;
     let greeter = bob.resolve(ada.path("/user/greeter"))?;
     greeter.tell(&Greet { name: "Bob".into() })?;
-    let patience = Duration::from_secs(5);
-    let reply: Greeting = greeter.ask(&Greet { name: "Bob".into() }, patience).await?;
+    let timeout = Duration::from_secs(5);
+    let reply: Greeting = greeter.ask(&Greet { name: "Bob".into() }, timeout).await?;
     assert_eq!(reply.text, "hello Bob");
     let porter = bob.resolve(ada.path("/user/porter"))?;
-    let reply: Greeting = porter.ask(&Farewell { name: "Bob".into() }, patience).await?;
+    let reply: Greeting = porter.ask(&Farewell { name: "Bob".into() }, timeout).await?;
     assert_eq!(reply.text, "goodbye Bob");
     bob.cluster().when_up().await?;
     assert_eq!(bob.cluster().members().len(), 2);

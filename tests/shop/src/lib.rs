@@ -1,18 +1,18 @@
-//! A crate that registers messages, for a program that names it and one that does not.
+//! Registers messages, to test programs that do and do not reference this crate in their code.
 #![forbid(unsafe_code)]
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
 
-/// The messages of the shop.
+/// An order, the shop's only message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Order {
-    /// How many.
+    /// The number of items ordered.
     pub count: u32,
 }
 
 tellwire::remote_messages! {
-    /// Everything the shop understands.
+    /// All messages that the shop accepts.
     pub table SHOP, codec = Bincode;
     "shop.v1.Order" => Order,
 }

@@ -1,7 +1,7 @@
-//! Pins what the compiler says about wrong registrations.
+//! Snapshot tests of the compiler errors for invalid message registrations.
 //!
-//! The words after `error[E…]` belong to the compiler; a new toolchain may need
-//! `TRYBUILD=overwrite cargo test --package tellwire-shop --test ui`, and a look at what changed.
+//! The text after `error[E…]` comes from the compiler. After a toolchain update, you may need to
+//! run `TRYBUILD=overwrite cargo test --package tellwire-shop --test ui` and review the changes.
 
 #[test]
 fn wrong_registrations_do_not_compile_and_say_why() {
