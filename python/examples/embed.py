@@ -37,21 +37,21 @@ class Model:
 
     def encode(self, texts: list[str]) -> np.ndarray:
         tokens = self.tokenizer.encode_batch(texts)
-        ids = np.array([it.ids for it in tokens])
-        mask = np.array([it.attention_mask for it in tokens])
+        ids = np.array([encoding.ids for encoding in tokens])
+        mask = np.array([encoding.attention_mask for encoding in tokens])
         inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
         (states, *_) = self.session.run(None, inputs)
         means = (states * mask[:, :, None]).sum(1) / mask.sum(1)[:, None]
         return means / np.linalg.norm(means, axis=1, keepdims=True)
 
 
-HERE = "tcp://127.0.0.1:2551"
-model, node = Model(), tellwire.Node("Search", listen=HERE, seeds=[HERE], env="SEARCH")
+ENDPOINT = "tcp://127.0.0.1:2551"
+model, node = Model(), tellwire.Node("Search", listen=ENDPOINT, seeds=[ENDPOINT], env="SEARCH")
 
 
 @node.actor("/user/embed", group="embedders", batch=32)
 def embed(texts: list[Text]) -> list[Vector]:
-    return [Vector(it) for it in model.encode([text.body for text in texts]).tolist()]
+    return [Vector(values) for values in model.encode([text.body for text in texts]).tolist()]
 
 
 if __name__ == "__main__":

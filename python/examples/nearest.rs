@@ -40,7 +40,7 @@ async fn main() -> Result<(), Failure> {
     let question = arguments.next().ok_or("name a question, and files")?;
     let mut paragraphs = Vec::new();
     for file in arguments {
-        let text = std::fs::read_to_string(&file).map_err(|why| format!("{file}: {why}"))?;
+        let text = std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
         paragraphs.extend(paragraphs_of(&text));
     }
 
@@ -48,22 +48,22 @@ async fn main() -> Result<(), Failure> {
     let node = node.from_env("SEARCH")?.start().await?;
     // Embedding is idempotent, so lost asks can be retried and a worker may be killed at any time.
     let embedders = node.group("embedders").repeat_lost_asks();
-    let found = tokio::time::timeout(WAIT, embedders.when_members(1)).await;
+    let found = tokio::time::timeout(TIMEOUT, embedders.when_members(1)).await;
     found.map_err(|_| "nobody is in the group `embedders`: does `embed.py` run?")??;
 
-    let (_, wanted) = embed(embedders.clone(), question).await?;
+    let (_, query) = embed(embedders.clone(), question).await?;
     // Send all asks concurrently, so that each worker can batch up to 32 texts per model call.
     let mut asks: JoinSet<_> =
-        paragraphs.into_iter().map(|it| embed(embedders.clone(), it)).collect();
+        paragraphs.into_iter().map(|paragraph| embed(embedders.clone(), paragraph)).collect();
     let mut scored = Vec::new();
     while let Some(embedded) = asks.join_next().await {
         let (paragraph, vector) = embedded??;
-        scored.push((wanted.iter().zip(vector).map(|(a, b)| a * b).sum::<f32>(), paragraph));
+        scored.push((query.iter().zip(vector).map(|(a, b)| a * b).sum::<f32>(), paragraph));
     }
     scored.sort_by(|a, b| b.0.total_cmp(&a.0));
     println!("the nearest of {} texts:", scored.len());
-    for (nearness, paragraph) in scored.iter().take(3) {
-        println!("{nearness:.2}  {paragraph:.200}");
+    for (similarity, paragraph) in scored.iter().take(3) {
+        println!("{similarity:.2}  {paragraph:.200}");
     }
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
@@ -72,17 +72,18 @@ async fn main() -> Result<(), Failure> {
 /// Returns the text together with its embedding, which is a unit vector.
 async fn embed(embedders: Group, body: String) -> Result<(String, Vec<f32>), Failure> {
     let text = Text { body };
-    let Vector { values } = embedders.ask_any(&text, WAIT).await?;
+    let Vector { values } = embedders.ask_any(&text, TIMEOUT).await?;
     Ok((text.body, values))
 }
 
 /// Splits a text at blank lines, and before each list item and table row.
 fn paragraphs_of(text: &str) -> Vec<String> {
     let text = text.replace('\r', "").replace("\n- ", "\n\n").replace("\n|", "\n\n|");
-    let words = text.split("\n\n").map(|it| it.split_whitespace().collect::<Vec<_>>());
-    words.filter(|words| words.len() >= FEWEST_WORDS).map(|words| words.join(" ")).collect()
+    let words =
+        text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>());
+    words.filter(|words| words.len() >= MIN_WORDS).map(|words| words.join(" ")).collect()
 }
 
 /// The minimum number of words in a paragraph. Filters out headings and similar fragments.
-const FEWEST_WORDS: usize = 8;
-const WAIT: Duration = Duration::from_secs(120);
+const MIN_WORDS: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(120);

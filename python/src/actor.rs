@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 
 use crate::failure::Failure;
 use crate::plain;
-use crate::port::{Done, Port, Shared, next_number};
-use crate::runtime::{Own, is_ending};
+use crate::port::{CompletionQueue, Port, Success, next_number};
+use crate::runtime::{ProcessLocal, is_exiting};
 
 /// The state shared by the sending and receiving halves of a mailbox.
 pub(crate) struct Queue {
     mail: Mutex<Mail>,
-    room: Notify,
+    capacity_freed: Notify,
     reader: Reader,
     /// The accepted codec and manifest pairs. Python identifies a message type by its index in this
     /// list.
@@ -38,7 +38,7 @@ struct Mail {
 
 /// The consumer of the mailbox: an asyncio event loop, or blocking threads.
 enum Reader {
-    Loop(Arc<Shared>, u64),
+    Loop(Arc<CompletionQueue>, u64),
     Threads(Condvar),
 }
 
@@ -63,7 +63,7 @@ impl Mailbox<Received> for Sender {
             return refused.extend(batch.drain(..).map(Refused::Gone));
         }
         let (was_empty, offered) = (mail.waiting.is_empty(), batch.len());
-        while queue.has_room(&mail) {
+        while queue.has_capacity(&mail) {
             let Some(delivery) = batch.pop_front() else { break };
             let letter = Letter::new(delivery);
             mail.bytes += letter.size;
@@ -82,22 +82,22 @@ impl Mailbox<Received> for Sender {
 
     fn is_idle(&self) -> bool {
         let mail = self.0.mail.lock();
-        (mail.waiting.is_empty() && mail.unhandled == 0) || mail.is_closed || is_ending()
+        (mail.waiting.is_empty() && mail.unhandled == 0) || mail.is_closed || is_exiting()
     }
 
     fn room(&self) -> Option<Room> {
         let queue = Arc::clone(&self.0);
         Some(Box::pin(async move {
             loop {
-                let room = queue.room.notified();
-                let is_over = {
+                let freed = queue.capacity_freed.notified();
+                let is_ready = {
                     let mail = queue.mail.lock();
-                    mail.is_closed || queue.has_room(&mail)
+                    mail.is_closed || queue.has_capacity(&mail)
                 };
-                if is_over {
+                if is_ready {
                     return;
                 }
-                room.await;
+                freed.await;
             }
         }))
     }
@@ -106,13 +106,13 @@ impl Mailbox<Received> for Sender {
 impl Queue {
     /// Returns whether the mailbox accepts another message. The size of the new message is not
     /// considered, so that an empty mailbox accepts even a message larger than `max_bytes`.
-    fn has_room(&self, mail: &Mail) -> bool {
+    fn has_capacity(&self, mail: &Mail) -> bool {
         mail.waiting.len() < self.max_messages && mail.bytes < self.max_bytes
     }
 
     fn wake(&self, was_empty: bool) {
         match &self.reader {
-            Reader::Loop(port, number) if was_empty => port.put(*number, Ok(Done::Nothing)),
+            Reader::Loop(port, number) if was_empty => port.put(*number, Ok(Success::Nothing)),
             Reader::Loop(..) => {}
             Reader::Threads(ready) => drop(ready.notify_all()),
         }
@@ -121,21 +121,21 @@ impl Queue {
     fn close(&self) {
         let mut mail = self.mail.lock();
         mail.is_closed = true;
-        let left = std::mem::take(&mut mail.waiting);
+        let remaining = std::mem::take(&mut mail.waiting);
         drop(mail);
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
         if let Reader::Threads(ready) = &self.reader {
             ready.notify_all();
         }
-        for letter in left {
-            letter.reject(Reason::ActorStopped, HAS_STOPPED);
+        for letter in remaining {
+            letter.reject(Reason::ActorStopped, ACTOR_STOPPED);
         }
     }
 }
 
 /// The receiving half of a mailbox, held by Python.
 #[pyclass(frozen)]
-pub(crate) struct Inbox(Own<Arc<Queue>>);
+pub(crate) struct Inbox(ProcessLocal<Arc<Queue>>);
 
 impl Inbox {
     pub(crate) fn new(
@@ -147,9 +147,11 @@ impl Inbox {
             Some(port) => Reader::Loop(Arc::clone(port.shared()), next_number()),
             None => Reader::Threads(Condvar::new()),
         };
-        let (mail, room) = (Mutex::default(), Notify::new());
-        let queue = Arc::new(Queue { mail, room, reader, names, max_messages, max_bytes });
-        (Self(Own::new(Arc::clone(&queue))), Sender(queue))
+        let mail = Mutex::default();
+        let capacity_freed = Notify::new();
+        let queue =
+            Arc::new(Queue { mail, capacity_freed, reader, names, max_messages, max_bytes });
+        (Self(ProcessLocal::new(Arc::clone(&queue))), Sender(queue))
     }
 }
 
@@ -168,15 +170,20 @@ impl Inbox {
         })
     }
 
-    /// Takes up to `most` queued messages without blocking. `handled` is the number of previously
+    /// Takes up to `limit` queued messages without blocking. `handled` is the number of previously
     /// taken messages that have been handled since the last call.
-    fn take<'py>(&self, py: Python<'py>, most: usize, handled: usize) -> PyResult<Vec<Taken<'py>>> {
+    fn take<'py>(
+        &self,
+        py: Python<'py>,
+        limit: usize,
+        handled: usize,
+    ) -> PyResult<Vec<Taken<'py>>> {
         let queue = self.0.get()?;
         let mut mail = queue.mail.lock();
         mail.unhandled = mail.unhandled.saturating_sub(handled);
-        let letters = mail.take(most);
+        let letters = mail.take(limit);
         drop(mail);
-        queue.room.notify_waiters();
+        queue.capacity_freed.notify_waiters();
         letters.into_iter().map(|letter| letter.open(py, queue)).collect()
     }
 
@@ -185,7 +192,7 @@ impl Inbox {
     fn wait<'py>(
         &self,
         py: Python<'py>,
-        most: usize,
+        limit: usize,
         handled: usize,
     ) -> PyResult<Option<Vec<Taken<'py>>>> {
         let queue = self.0.get()?;
@@ -193,7 +200,7 @@ impl Inbox {
             let mut mail = queue.mail.lock();
             mail.unhandled = mail.unhandled.saturating_sub(handled);
             loop {
-                let letters = mail.take(most);
+                let letters = mail.take(limit);
                 if !letters.is_empty() || mail.is_closed {
                     return letters;
                 }
@@ -203,7 +210,7 @@ impl Inbox {
                 }
             }
         });
-        queue.room.notify_waiters();
+        queue.capacity_freed.notify_waiters();
         if letters.is_empty() {
             return Ok(None);
         }
@@ -223,11 +230,11 @@ impl Inbox {
 }
 
 impl Mail {
-    /// Dequeues up to `most` messages, stopping once their total size reaches `MOST_AT_ONCE`.
+    /// Dequeues up to `limit` messages, stopping once their total size reaches `MAX_BATCH_BYTES`.
     /// Expired asks are skipped.
-    fn take(&mut self, most: usize) -> Vec<Letter> {
+    fn take(&mut self, limit: usize) -> Vec<Letter> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while taken.len() < most && bytes < MOST_AT_ONCE {
+        while taken.len() < limit && bytes < MAX_BATCH_BYTES {
             let Some(letter) = self.waiting.pop_front() else { break };
             self.bytes = self.bytes.saturating_sub(letter.size);
             if letter.skip_if_expired() {
@@ -244,36 +251,36 @@ impl Mail {
 /// The envelope of a message: the sender, and the reply handle of an ask.
 #[pyclass(frozen)]
 pub(crate) struct Letter {
-    delivery: Own<Mutex<Option<Delivery<Received>>>>,
+    delivery: ProcessLocal<Mutex<Option<Delivery<Received>>>>,
     size: usize,
 }
 
 impl Letter {
     fn new(delivery: Delivery<Received>) -> Self {
         let size = delivery.message.payload.len();
-        Self { delivery: Own::new(Mutex::new(Some(delivery))), size }
+        Self { delivery: ProcessLocal::new(Mutex::new(Some(delivery))), size }
     }
 
-    fn reject(&self, reason: Reason, why: &str) {
-        let delivery = self.delivery.get().ok().and_then(|it| it.lock().take());
+    fn reject(&self, reason: Reason, detail: &str) {
+        let delivery = self.delivery.get().ok().and_then(|slot| slot.lock().take());
         if let Some(delivery) = delivery {
-            delivery.reject(reason, why);
+            delivery.reject(reason, detail);
         }
     }
 
-    /// Calls `act` with the reply handle, and stores the handle again if `act` returns it. Returns
-    /// `otherwise` if there is no handle.
+    /// Calls `action` with the reply handle, and stores the handle again if `action` returns it. Returns
+    /// `default` if there is no handle.
     fn with_reply<T>(
         &self,
-        otherwise: T,
-        act: impl FnOnce(ReplyTo) -> (Option<ReplyTo>, T),
+        default: T,
+        action: impl FnOnce(ReplyTo) -> (Option<ReplyTo>, T),
     ) -> PyResult<T> {
         let mut delivery = self.delivery.get()?.lock();
-        let Some(envelope) = delivery.as_mut().map(|it| &mut it.envelope) else {
-            return Ok(otherwise);
+        let Some(envelope) = delivery.as_mut().map(|delivery| &mut delivery.envelope) else {
+            return Ok(default);
         };
-        let Some(reply) = envelope.reply.take() else { return Ok(otherwise) };
-        let (reply, outcome) = act(reply);
+        let Some(reply) = envelope.reply.take() else { return Ok(default) };
+        let (reply, outcome) = action(reply);
         envelope.reply = reply;
         Ok(outcome)
     }
@@ -283,10 +290,10 @@ impl Letter {
         let mut delivery = self.delivery.get()?.lock();
         let (payload, name) = match delivery.as_mut() {
             Some(Delivery { message, .. }) => {
-                let is_it = |(codec, manifest): &(String, String)| {
+                let is_match = |(codec, manifest): &(String, String)| {
                     codec == message.codec && manifest == message.manifest
                 };
-                (std::mem::take(&mut message.payload), queue.names.iter().position(is_it))
+                (std::mem::take(&mut message.payload), queue.names.iter().position(is_match))
             }
             None => (Vec::new(), None),
         };
@@ -301,14 +308,19 @@ impl Letter {
     /// be acknowledged.
     #[getter]
     fn is_ask(&self) -> PyResult<bool> {
-        Ok(self.delivery.get()?.lock().as_ref().is_some_and(|it| it.envelope.reply.is_some()))
+        Ok(self
+            .delivery
+            .get()?
+            .lock()
+            .as_ref()
+            .is_some_and(|delivery| delivery.envelope.reply.is_some()))
     }
 
     /// Returns the path of the sending actor, if known.
     #[getter]
     fn sender(&self) -> PyResult<Option<String>> {
         let delivery = self.delivery.get()?.lock();
-        let sender = delivery.as_ref().and_then(|it| it.envelope.sender.as_ref());
+        let sender = delivery.as_ref().and_then(|delivery| delivery.envelope.sender.as_ref());
         Ok(sender.map(|sender| sender.to_string()))
     }
 
@@ -337,9 +349,9 @@ impl Letter {
     }
 
     /// Fails the ask with the given error message.
-    fn fail(&self, why: &str) -> PyResult<()> {
+    fn fail(&self, message: &str) -> PyResult<()> {
         self.with_reply((), |reply| {
-            reply.fail_with(why);
+            reply.fail_with(message);
             (None, ())
         })
     }
@@ -347,23 +359,22 @@ impl Letter {
     /// Reports the message as a dead letter, because the actor has stopped before handling the
     /// message.
     fn unhandled(&self) {
-        self.reject(Reason::ActorStopped, HAS_STOPPED);
+        self.reject(Reason::ActorStopped, ACTOR_STOPPED);
     }
 
     /// Abandons a message whose handler was interrupted by the node's shutdown. An ask fails, and a
     /// tell becomes a dead letter.
     fn interrupted(&self) -> PyResult<()> {
-        const WHY: &str = "its node has ended before the actor was done";
+        const INTERRUPTED: &str = "its node has ended before the actor was done";
         if self.is_ask()? {
-            return self.fail(WHY);
+            return self.fail(INTERRUPTED);
         }
-        self.reject(Reason::ActorStopped, WHY);
+        self.reject(Reason::ActorStopped, INTERRUPTED);
         Ok(())
     }
 
     /// Reports the message as a dead letter if the message is an ask whose timeout has passed.
     /// Returns whether the ask had expired.
-    #[pyo3(name = "is_late")]
     fn skip_if_expired(&self) -> bool {
         let is_expired = |delivery: &mut Delivery<Received>| {
             delivery.envelope.reply.as_ref().is_some_and(ReplyTo::is_expired)
@@ -375,13 +386,13 @@ impl Letter {
     }
 
     /// Reports the message as a dead letter, because Python cannot decode the payload.
-    fn undecodable(&self, why: &str) {
-        self.reject(Reason::Undecodable, why);
+    fn undecodable(&self, detail: &str) {
+        self.reject(Reason::Undecodable, detail);
     }
 }
 
 const EXPIRED: &str = "its timeout passed while it was queued";
-const HAS_STOPPED: &str = "the actor has stopped";
+const ACTOR_STOPPED: &str = "the actor has stopped";
 /// The number of payload bytes at which a batch for Python ends. The last message of a batch may
 /// exceed the limit.
-const MOST_AT_ONCE: usize = 1024 * 1024;
+const MAX_BATCH_BYTES: usize = 1024 * 1024;

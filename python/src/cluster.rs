@@ -8,9 +8,9 @@ use tellwire::node::cluster::{ClusterUpdate, ClusterUpdates};
 use tellwire::node::{DeadLetterStream, Observed};
 use tokio::sync::Mutex;
 
-use crate::failure::snake;
-use crate::port::{Done, Port, run};
-use crate::runtime::Own;
+use crate::failure::snake_case_name;
+use crate::port::{Port, Success, run};
+use crate::runtime::ProcessLocal;
 
 /// A member as passed to Python: the address, status, roles, data centre and application version.
 pub(crate) type MemberParts = (String, String, Vec<String>, String, String);
@@ -19,7 +19,7 @@ pub(crate) fn parts(member: &Member) -> MemberParts {
     let profile = member.profile();
     (
         member.node().address().to_string(),
-        snake(&member.status()),
+        snake_case_name(&member.status()),
         profile.roles().map(ToString::to_string).collect(),
         profile.data_centre().to_string(),
         profile.app_version().to_string(),
@@ -28,11 +28,11 @@ pub(crate) fn parts(member: &Member) -> MemberParts {
 
 /// A subscription to cluster events.
 #[pyclass(frozen)]
-pub(crate) struct ClusterEvents(Own<Arc<Mutex<ClusterUpdates>>>);
+pub(crate) struct ClusterEvents(ProcessLocal<Arc<Mutex<ClusterUpdates>>>);
 
 impl ClusterEvents {
     pub(crate) fn new(updates: ClusterUpdates) -> Self {
-        Self(Own::new(Arc::new(Mutex::new(updates))))
+        Self(ProcessLocal::new(Arc::new(Mutex::new(updates))))
     }
 }
 
@@ -45,10 +45,12 @@ impl ClusterEvents {
         run(py, port, async move {
             let mut updates = updates.lock().await;
             loop {
-                return Ok(Done::value(match updates.next().await {
-                    Some(ClusterUpdate::Event(event)) => {
-                        Some((snake(&event), event.member().map(parts), event.to_string()))
-                    }
+                return Ok(Success::value(match updates.next().await {
+                    Some(ClusterUpdate::Event(event)) => Some((
+                        snake_case_name(&event),
+                        event.member().map(parts),
+                        event.to_string(),
+                    )),
                     // Skip other updates; Python queries the member list through `members`.
                     Some(_) => continue,
                     None => None,
@@ -60,11 +62,11 @@ impl ClusterEvents {
 
 /// A subscription to dead letters.
 #[pyclass(frozen)]
-pub(crate) struct DeadLetters(Own<Arc<Mutex<DeadLetterStream>>>);
+pub(crate) struct DeadLetters(ProcessLocal<Arc<Mutex<DeadLetterStream>>>);
 
 impl DeadLetters {
     pub(crate) fn new(letters: DeadLetterStream) -> Self {
-        Self(Own::new(Arc::new(Mutex::new(letters))))
+        Self(ProcessLocal::new(Arc::new(Mutex::new(letters))))
     }
 }
 
@@ -77,12 +79,12 @@ impl DeadLetters {
         run(py, port, async move {
             let mut letters = letters.lock().await;
             loop {
-                return Ok(Done::value(match letters.next().await {
+                return Ok(Success::value(match letters.next().await {
                     Some(Observed::Item(letter)) => Some((
-                        snake(&letter.reason),
-                        letter.target.map(|it| it.to_string()),
+                        snake_case_name(&letter.reason),
+                        letter.target.map(|target| target.to_string()),
                         letter.manifest,
-                        letter.peer.map(|it| it.to_string()),
+                        letter.peer.map(|peer| peer.to_string()),
                         letter.count,
                         letter.detail,
                     )),

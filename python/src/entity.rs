@@ -6,16 +6,16 @@ use pyo3::prelude::*;
 use tellwire::address::Address;
 use tellwire::service::entity::EntityRef;
 
-use crate::failure::{Failure, snake};
-use crate::port::{Done, Port, run};
-use crate::runtime::{Own, runtime};
+use crate::failure::{Failure, snake_case_name};
+use crate::port::{Port, Success, run};
+use crate::runtime::{ProcessLocal, runtime};
 
 #[pyclass(frozen)]
-pub(crate) struct Entity(Own<EntityRef>);
+pub(crate) struct Entity(ProcessLocal<EntityRef>);
 
 impl Entity {
     pub(crate) fn new(entity: EntityRef) -> Self {
-        Self(Own::new(entity))
+        Self(ProcessLocal::new(entity))
     }
 }
 
@@ -23,7 +23,7 @@ impl Entity {
 impl Entity {
     fn via(&self, host: &str) -> PyResult<Self> {
         let (entity, _guard) = (self.0.get()?, runtime()?.enter());
-        let host: Address = host.parse().map_err(|why| Failure::new("ResolveError", why))?;
+        let host: Address = host.parse().map_err(|error| Failure::new("ResolveError", error))?;
         Ok(Self::new(entity.clone().via(&host)))
     }
 
@@ -46,7 +46,7 @@ impl Entity {
         let entity = self.0.get()?.clone();
         run(py, port, async move {
             entity.send_encoded(&wire_name, &payload).await?;
-            Ok(Done::Nothing)
+            Ok(Success::Nothing)
         })
     }
 
@@ -60,7 +60,7 @@ impl Entity {
     ) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
         run(py, port, async move {
-            Ok(Done::Reply(entity.ask_encoded(&wire_name, &payload, wait).await?))
+            Ok(Success::Reply(entity.ask_encoded(&wire_name, &payload, wait).await?))
         })
     }
 
@@ -68,8 +68,8 @@ impl Entity {
     fn watch(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
         run(py, port, async move {
-            let end = entity.watch().await.map_err(|why| Failure::new("Error", why))?;
-            Ok(Done::value((end.path.to_string(), snake(&end.cause))))
+            let end = entity.watch().await.map_err(|error| Failure::new("Error", error))?;
+            Ok(Success::value((end.path.to_string(), snake_case_name(&end.cause))))
         })
     }
 }

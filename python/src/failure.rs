@@ -22,53 +22,55 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(class: &'static str, why: impl ToString) -> Self {
+    pub(crate) fn new(class: &'static str, error: impl ToString) -> Self {
         let (reason, formats) = (String::new(), Vec::new());
-        Self { class, text: why.to_string(), reason, may_have_run: false, formats }
+        Self { class, text: error.to_string(), reason, may_have_run: false, formats }
     }
 
     /// Creates the Python exception.
     pub(crate) fn into_error(self, py: Python<'_>) -> PyErr {
         let Self { class, text, reason, may_have_run, formats } = self;
-        let make = || py.import("tellwire._errors")?.getattr("make");
-        match make().and_then(|it| it.call1((class, text, reason, may_have_run, formats))) {
-            Ok(error) => PyErr::from_value(error),
-            Err(why) => why,
+        let import_factory = || py.import("tellwire._errors")?.getattr("make");
+        match import_factory()
+            .and_then(|factory| factory.call1((class, text, reason, may_have_run, formats)))
+        {
+            Ok(exception) => PyErr::from_value(exception),
+            Err(error) => error,
         }
     }
 }
 
 impl From<Failure> for PyErr {
-    fn from(why: Failure) -> Self {
-        Python::attach(|py| why.into_error(py))
+    fn from(error: Failure) -> Self {
+        Python::attach(|py| error.into_error(py))
     }
 }
 
 impl From<TellError> for Failure {
-    fn from(why: TellError) -> Self {
-        let class = if why == TellError::Full { "Full" } else { "TellError" };
-        let formats = match &why {
+    fn from(error: TellError) -> Self {
+        let class = if error == TellError::Full { "Full" } else { "TellError" };
+        let formats = match &error {
             TellError::OtherFormats { formats, .. } => formats.clone(),
             _ => Vec::new(),
         };
-        Self { formats, ..Self::new(class, why) }
+        Self { formats, ..Self::new(class, error) }
     }
 }
 
 impl From<AskError> for Failure {
-    fn from(why: AskError) -> Self {
-        let (class, reason) = match &why {
+    fn from(error: AskError) -> Self {
+        let (class, reason) = match &error {
             AskError::Tell(tell) => {
                 let Self { formats, .. } = tell.clone().into();
                 return Self {
                     formats,
                     reason: "not_sent".to_owned(),
-                    ..Self::new("AskError", why)
+                    ..Self::new("AskError", error)
                 };
             }
             AskError::TooManyAsks { .. } => ("AskError", "too_many_asks".to_owned()),
             AskError::Timeout(_) => ("AskTimeout", "timeout".to_owned()),
-            AskError::Failed(reason) => ("AskError", snake(reason)),
+            AskError::Failed(reason) => ("AskError", snake_case_name(reason)),
             AskError::Unreached { .. } => ("Unreached", "unreached".to_owned()),
             AskError::ActorFailed(_) => ("ActorFailed", "actor_failed".to_owned()),
             AskError::Reply(_) => ("UnexpectedReply", "reply".to_owned()),
@@ -76,50 +78,50 @@ impl From<AskError> for Failure {
         };
         // For `ActorFailed`, use only the actor's own message; the exception class conveys the
         // rest.
-        let text = match &why {
-            AskError::ActorFailed(words) => words.clone(),
+        let text = match &error {
+            AskError::ActorFailed(message) => message.clone(),
             AskError::Failed(Reason::HandshakeRefused) => {
-                format!("{why}: the log says why, as that the node goes by another address")
+                format!("{error}: the log says why, as that the node goes by another address")
             }
             AskError::Failed(Reason::Undecodable) => {
-                format!("{why}: the log of the actor's node says where it differs")
+                format!("{error}: the log of the actor's node says where it differs")
             }
-            _ => why.to_string(),
+            _ => error.to_string(),
         };
-        Self { reason, may_have_run: why.may_have_run(), ..Self::new(class, text) }
+        Self { reason, may_have_run: error.may_have_run(), ..Self::new(class, text) }
     }
 }
 
 impl From<RouteError> for Failure {
-    fn from(why: RouteError) -> Self {
-        match why {
-            RouteError::Tell(why) => why.into(),
-            RouteError::NoHost { .. } => Self::new("NoHost", why),
-            RouteError::Key { .. } => Self::new("ResolveError", why),
-            why => Self::new("EmptyGroup", why),
+    fn from(error: RouteError) -> Self {
+        match error {
+            RouteError::Tell(error) => error.into(),
+            RouteError::NoHost { .. } => Self::new("NoHost", error),
+            RouteError::Key { .. } => Self::new("ResolveError", error),
+            error => Self::new("EmptyGroup", error),
         }
     }
 }
 
 impl From<RouteAskError> for Failure {
-    fn from(why: RouteAskError) -> Self {
-        match why {
-            RouteAskError::Ask(why) => why.into(),
-            RouteAskError::NoHost { .. } => Self::new("NoHost", why),
+    fn from(error: RouteAskError) -> Self {
+        match error {
+            RouteAskError::Ask(error) => error.into(),
+            RouteAskError::NoHost { .. } => Self::new("NoHost", error),
             RouteAskError::NoHome { .. } => {
-                Self { reason: "no_home".to_owned(), ..Self::new("Unreached", why) }
+                Self { reason: "no_home".to_owned(), ..Self::new("Unreached", error) }
             }
-            RouteAskError::Key { .. } => Self::new("ResolveError", why),
-            why => Self::new("EmptyGroup", why),
+            RouteAskError::Key { .. } => Self::new("ResolveError", error),
+            error => Self::new("EmptyGroup", error),
         }
     }
 }
 
 macro_rules! failures {
-    ($($class:literal: $($error:ty),+;)*) => { $($(
-        impl From<$error> for Failure {
-            fn from(why: $error) -> Self {
-                Self::new($class, why)
+    ($($class:literal: $($source:ty),+;)*) => { $($(
+        impl From<$source> for Failure {
+            fn from(error: $source) -> Self {
+                Self::new($class, error)
             }
         }
     )+)* };
@@ -133,13 +135,13 @@ failures! {
 }
 
 /// Returns the name of an enum variant in snake case, such as `link_lost` for `LinkLost`.
-pub(crate) fn snake(variant: &impl Debug) -> String {
+pub(crate) fn snake_case_name(variant: &impl Debug) -> String {
     let (text, mut name) = (format!("{variant:?}"), String::new());
-    for letter in text.chars().take_while(char::is_ascii_alphanumeric) {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
+    for character in text.chars().take_while(char::is_ascii_alphanumeric) {
+        if character.is_ascii_uppercase() && !name.is_empty() {
             name.push('_');
         }
-        name.push(letter.to_ascii_lowercase());
+        name.push(character.to_ascii_lowercase());
     }
     name
 }

@@ -9,20 +9,20 @@ use tellwire::service::group::{self, GroupChange};
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;
-use crate::port::{Done, Port, run};
+use crate::port::{Port, Success, run};
 use crate::refs::Ref;
-use crate::runtime::{Own, runtime};
+use crate::runtime::{ProcessLocal, runtime};
 
 #[pyclass(frozen)]
-pub(crate) struct Group(Own<group::Group>);
+pub(crate) struct Group(ProcessLocal<group::Group>);
 
 impl Group {
     pub(crate) fn new(group: group::Group) -> Self {
-        Self(Own::new(group))
+        Self(ProcessLocal::new(group))
     }
 }
 
-fn texts(paths: &[ActorPath]) -> Vec<String> {
+fn path_strings(paths: &[ActorPath]) -> Vec<String> {
     paths.iter().map(ToString::to_string).collect()
 }
 
@@ -48,7 +48,7 @@ impl Group {
     }
 
     fn members(&self) -> PyResult<Vec<String>> {
-        Ok(texts(&self.0.get()?.members()))
+        Ok(path_strings(&self.0.get()?.members()))
     }
 
     fn when_members(
@@ -58,7 +58,11 @@ impl Group {
         count: usize,
     ) -> PyResult<Py<PyAny>> {
         let group = self.0.get()?.clone();
-        run(py, port, async move { Ok(Done::value(texts(&group.when_members(count).await?))) })
+        run(
+            py,
+            port,
+            async move { Ok(Success::value(path_strings(&group.when_members(count).await?))) },
+        )
     }
 
     fn member_for(&self, key: &str) -> PyResult<Option<Ref>> {
@@ -85,7 +89,7 @@ impl Group {
         let group = self.0.get()?.clone();
         run(py, port, async move {
             group.send_any_encoded(&wire_name, &payload).await?;
-            Ok(Done::Nothing)
+            Ok(Success::Nothing)
         })
     }
 
@@ -99,18 +103,18 @@ impl Group {
     ) -> PyResult<Py<PyAny>> {
         let group = self.0.get()?.clone();
         run(py, port, async move {
-            Ok(Done::Reply(group.ask_any_encoded(&wire_name, &payload, wait).await?))
+            Ok(Success::Reply(group.ask_any_encoded(&wire_name, &payload, wait).await?))
         })
     }
 
     fn changes(&self) -> PyResult<GroupChanges> {
-        Ok(GroupChanges(Own::new(Arc::new(Mutex::new(self.0.get()?.changes())))))
+        Ok(GroupChanges(ProcessLocal::new(Arc::new(Mutex::new(self.0.get()?.changes())))))
     }
 }
 
 /// A subscription to the membership changes of a group.
 #[pyclass(frozen)]
-pub(crate) struct GroupChanges(Own<Arc<Mutex<group::GroupChanges>>>);
+pub(crate) struct GroupChanges(ProcessLocal<Arc<Mutex<group::GroupChanges>>>);
 
 #[pymethods]
 impl GroupChanges {
@@ -124,7 +128,7 @@ impl GroupChanges {
                 Some(GroupChange::Left(path)) => Some((false, path.to_string())),
                 _ => None,
             };
-            Ok(Done::value(change))
+            Ok(Success::value(change))
         })
     }
 }

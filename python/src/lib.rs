@@ -39,5 +39,5 @@ mod _native {
     #[pymodule_export]
     use crate::refs::Ref;
     #[pymodule_export]
-    use crate::runtime::{forked, goodbye};
+    use crate::runtime::{forked, shutdown_all};
 }

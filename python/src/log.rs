@@ -10,21 +10,21 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::port::{Done, Port, Shared};
+use crate::port::{CompletionQueue, Port, Success};
 
 /// The buffer of log events that Python has not yet taken.
 struct Log {
     events: VecDeque<Entry>,
     /// The number of events dropped because the buffer was full.
-    lost: u64,
+    dropped: u64,
     /// The port of the event loop to notify when the buffer becomes non-empty.
-    port: Weak<Shared>,
+    port: Weak<CompletionQueue>,
 }
 
 /// A log event: the Python log level, the module, and the message.
 type Entry = (u8, &'static str, String);
 
-static LOG: Mutex<Log> = Mutex::new(Log { events: VecDeque::new(), lost: 0, port: Weak::new() });
+static LOG: Mutex<Log> = Mutex::new(Log { events: VecDeque::new(), dropped: 0, port: Weak::new() });
 
 /// Starts buffering log events at or above the Python log level `level`, for retrieval by
 /// `take_log`.
@@ -44,7 +44,7 @@ pub(crate) fn log_to(port: Option<&Port>, level: u8) {
 #[pyfunction]
 pub(crate) fn take_log() -> (Vec<Entry>, u64) {
     let mut log = LOG.lock();
-    (log.events.drain(..).collect(), std::mem::take(&mut log.lost))
+    (log.events.drain(..).collect(), std::mem::take(&mut log.dropped))
 }
 
 struct ToPython {
@@ -53,7 +53,7 @@ struct ToPython {
 
 impl Subscriber for ToPython {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && number(*metadata.level()) >= self.level
+        metadata.is_event() && python_level(*metadata.level()) >= self.level
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -65,21 +65,22 @@ impl Subscriber for ToPython {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut words = Words::default();
-        event.record(&mut words);
+        let mut text = EventText::default();
+        event.record(&mut text);
         let metadata = event.metadata();
-        let entry = (number(*metadata.level()), metadata.target(), words.message + &words.fields);
+        let entry =
+            (python_level(*metadata.level()), metadata.target(), text.message + &text.fields);
         let port = {
             let mut log = LOG.lock();
-            if log.events.len() >= MOST {
-                log.lost += 1;
+            if log.events.len() >= MAX_BUFFERED_EVENTS {
+                log.dropped += 1;
                 return;
             }
             log.events.push_back(entry);
             if log.events.len() == 1 { log.port.upgrade() } else { None }
         };
         if let Some(port) = port {
-            port.put(0, Ok(Done::Nothing));
+            port.put(0, Ok(Success::Nothing));
         }
     }
 
@@ -89,12 +90,12 @@ impl Subscriber for ToPython {
 }
 
 #[derive(Default)]
-struct Words {
+struct EventText {
     message: String,
     fields: String,
 }
 
-impl Visit for Words {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         match field.name() {
             "message" => self.message.push_str(&format!("{value:?}")),
@@ -111,7 +112,7 @@ impl Visit for Words {
 }
 
 /// Converts a `tracing` level to the numeric level of Python's `logging` module.
-fn number(level: Level) -> u8 {
+fn python_level(level: Level) -> u8 {
     match level {
         Level::ERROR => 40,
         Level::WARN => 30,
@@ -122,4 +123,4 @@ fn number(level: Level) -> u8 {
 }
 
 /// The maximum number of buffered events. Further events are dropped and counted.
-const MOST: usize = 1_000;
+const MAX_BUFFERED_EVENTS: usize = 1_000;

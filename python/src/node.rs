@@ -14,9 +14,9 @@ use crate::cluster::{ClusterEvents, DeadLetters, MemberParts, parts};
 use crate::entity::Entity;
 use crate::failure::Failure;
 use crate::group::Group;
-use crate::port::{Done, Port, run};
+use crate::port::{Port, Success, run};
 use crate::refs::Ref;
-use crate::runtime::{Own, remember, runtime};
+use crate::runtime::{ProcessLocal, runtime, shutdown_at_exit};
 
 /// The arguments passed to `tellwire.Node`.
 #[derive(FromPyObject)]
@@ -61,16 +61,19 @@ pub(crate) fn start(py: Python<'_>, port: Option<&Port>, options: Options) -> Py
     let builder = builder(options)?;
     run(py, port, async move {
         let node = builder.closed().start().await?;
-        remember(&node);
-        Ok(Done::Value(Box::new(move |py| Ok(Py::new(py, Node(Own::new(node)))?.into_any()))))
+        shutdown_at_exit(&node);
+        Ok(Success::Value(Box::new(move |py| {
+            Ok(Py::new(py, Node(ProcessLocal::new(node)))?.into_any())
+        })))
     })
 }
 
 fn builder(options: Options) -> Result<NodeBuilder, Failure> {
-    let refused = |why: &dyn ToString| Failure::new("StartError", why.to_string());
-    let registry = CodecRegistry::from_tables(&[]).and_then(|it| it.with_names(options.names));
+    let start_error = |error: &dyn ToString| Failure::new("StartError", error.to_string());
+    let registry =
+        CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(options.names));
     let mut builder = tellwire::Node::builder(options.system)
-        .registry(registry.map_err(|why| refused(&why))?)
+        .registry(registry.map_err(|error| start_error(&error))?)
         .replies_in(["messagepack", "json"])
         .seeds(options.seeds);
     if let Some(preset) = options.preset {
@@ -79,18 +82,18 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
             "lan" => Preset::Lan,
             "wan" => Preset::Wan,
             _ => {
-                return Err(refused(&format!(
+                return Err(start_error(&format!(
                     "`preset` is `local`, `lan` or `wan`, not `{preset}`"
                 )));
             }
         });
     }
     for (path, value) in &options.settings {
-        builder = builder.setting(path, value).map_err(|why| refused(&why))?;
+        builder = builder.setting(path, value).map_err(|error| start_error(&error))?;
     }
     if let Some(tls) = options.tls {
         let identity =
-            Identity::from_pem_files(tls.0, tls.1, tls.2).map_err(|why| refused(&why))?;
+            Identity::from_pem_files(tls.0, tls.1, tls.2).map_err(|error| start_error(&error))?;
         builder = builder.transport(Tls::new(identity));
     }
     if let Some(network) = options.network {
@@ -114,13 +117,13 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
     builder = if options.allow_plaintext { builder.allow_plaintext() } else { builder };
     builder = if options.admin { builder.admin(Peers::Trusted) } else { builder };
     match options.env {
-        Some(prefix) => builder.from_env(&prefix).map_err(|why| refused(&why)),
+        Some(prefix) => builder.from_env(&prefix).map_err(|error| start_error(&error)),
         None => Ok(builder),
     }
 }
 
 #[pyclass(frozen)]
-pub(crate) struct Node(Own<tellwire::Node>);
+pub(crate) struct Node(ProcessLocal<tellwire::Node>);
 
 #[pymethods]
 impl Node {
@@ -189,16 +192,17 @@ impl Node {
     fn when_up(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let cluster = self.0.get()?.cluster();
         run(py, port, async move {
-            let member = cluster.when_up().await.map_err(|why| Failure::new("Error", why))?;
-            Ok(Done::value(parts(&member)))
+            let member = cluster.when_up().await.map_err(|error| Failure::new("Error", error))?;
+            Ok(Success::value(parts(&member)))
         })
     }
 
     fn explain(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let cluster = self.0.get()?.cluster();
         run(py, port, async move {
-            let explanation = cluster.explain().await.map_err(|why| Failure::new("Error", why))?;
-            Ok(Done::value(explanation.to_string()))
+            let explanation =
+                cluster.explain().await.map_err(|error| Failure::new("Error", error))?;
+            Ok(Success::value(explanation.to_string()))
         })
     }
 
@@ -221,7 +225,7 @@ impl Node {
         let node = self.0.get()?.clone();
         run(py, port, async move {
             let report = node.shutdown(deadline).await;
-            Ok(Done::value((report.unhandled, report.unflushed, report.in_time)))
+            Ok(Success::value((report.unhandled, report.unflushed, report.in_time)))
         })
     }
 }

@@ -24,10 +24,10 @@ pub(crate) fn read(py: Python<'_>, wire_name: &str, payload: &[u8]) -> Option<Py
         return Some(Ok(py.None()));
     }
     plain!(py wire_name payload: bool, String, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64);
-    let is_made = wire_name.split_once(':').is_some_and(|(_, name)| name.starts_with(MADE));
+    let is_composite = wire_name.split_once(':').is_some_and(|(_, name)| name.starts_with(MADE));
     let text = "a `Result`, `Option` or `Vec` has no name that Python knows: have the actor reply with a \
                 struct of its own, in `remote_messages!`";
-    is_made.then(|| Err(Failure::new("UnexpectedReply", text).into_error(py)))
+    is_composite.then(|| Err(Failure::new("UnexpectedReply", text).into_error(py)))
 }
 
 fn is<M: RemoteMessage>(wire_name: &str) -> bool {
@@ -40,7 +40,7 @@ where
     Bincode: Codec<M>,
 {
     let value = <Bincode as Codec<M>>::decode(payload);
-    value.map_err(|why| Failure::new("UnexpectedReply", why).into_error(py))?.into_py_any(py)
+    value.map_err(|error| Failure::new("UnexpectedReply", error).into_error(py))?.into_py_any(py)
 }
 
 /// Replies with a primitive value. If `value` has another type, returns the unused reply handle as
@@ -64,7 +64,9 @@ pub(crate) fn reply(
     if let Ok(value) = value.cast::<PyFloat>() {
         return Ok(reply.reply(&value.value()));
     }
-    if let Some(value) = value.cast::<PyString>().ok().and_then(|it| it.extract::<String>().ok()) {
+    if let Some(value) =
+        value.cast::<PyString>().ok().and_then(|text| text.extract::<String>().ok())
+    {
         return Ok(reply.reply(&value));
     }
     Err(reply)

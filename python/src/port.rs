@@ -20,21 +20,21 @@ use tokio::task::AbortHandle;
 
 use crate::failure::Failure;
 use crate::plain;
-use crate::runtime::{Own, runtime, stay_if_ending};
+use crate::runtime::{ProcessLocal, park_if_exiting, runtime};
 
 /// The successful result of an operation. Contains no Python objects.
-pub(crate) enum Done {
+pub(crate) enum Success {
     Nothing,
     Reply(Encoded),
-    Value(Make),
+    Value(Converter),
 }
 
 /// A closure that converts a value to a Python object, called on a Python thread.
-pub(crate) type Make = Box<dyn for<'py> FnOnce(Python<'py>) -> PyResult<Py<PyAny>> + Send>;
+pub(crate) type Converter = Box<dyn for<'py> FnOnce(Python<'py>) -> PyResult<Py<PyAny>> + Send>;
 
-pub(crate) type Outcome = Result<Done, Failure>;
+pub(crate) type Outcome = Result<Success, Failure>;
 
-impl Done {
+impl Success {
     /// Wraps a value for later conversion to a Python object.
     pub(crate) fn value<T>(value: T) -> Self
     where
@@ -52,74 +52,74 @@ impl Done {
                     None => (wire_name, PyBytes::new(py, &payload)).into_py_any(py),
                 }
             }
-            Self::Value(make) => make(py),
+            Self::Value(convert) => convert(py),
         }
     }
 }
 
 /// The completion queue of an event loop. The queue is bounded by the number of operations that
 /// Python has started, with one entry each.
-pub(crate) struct Shared {
+pub(crate) struct CompletionQueue {
     done: Mutex<Vec<(u64, Outcome)>>,
     is_signalled: AtomicBool,
-    here: UnixStream,
-    there: UnixStream,
+    writer: UnixStream,
+    reader: UnixStream,
 }
 
-impl Shared {
+impl CompletionQueue {
     pub(crate) fn put(&self, number: u64, outcome: Outcome) {
         self.done.lock().push((number, outcome));
         if !self.is_signalled.swap(true, Ordering::SeqCst) {
             // The socket buffer always has space, because at most one byte is pending. If the event
             // loop is gone, the signal is not needed.
-            drop((&self.here).write(&[1]));
+            drop((&self.writer).write(&[1]));
         }
     }
 }
 
 /// The completion port of an event loop.
 #[pyclass(frozen)]
-pub(crate) struct Port(Arc<Shared>);
+pub(crate) struct Port(Arc<CompletionQueue>);
 
 #[pymethods]
 impl Port {
     #[new]
     fn new() -> PyResult<Self> {
-        let (here, there) = UnixStream::pair()?;
-        here.set_nonblocking(true)?;
-        there.set_nonblocking(true)?;
+        let (writer, reader) = UnixStream::pair()?;
+        writer.set_nonblocking(true)?;
+        reader.set_nonblocking(true)?;
         let (done, is_signalled) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self(Arc::new(Shared { done, is_signalled, here, there })))
+        Ok(Self(Arc::new(CompletionQueue { done, is_signalled, writer, reader })))
     }
 
     /// Returns the file descriptor that the event loop must watch for readability.
     fn fileno(&self) -> i32 {
-        self.0.there.as_raw_fd()
+        self.0.reader.as_raw_fd()
     }
 
     /// Takes all completed operations, as tuples of the id, a success flag, and the value or
     /// exception.
     fn take(&self, py: Python<'_>) -> PyResult<Vec<(u64, bool, Py<PyAny>)>> {
-        match (&self.0.there).read(&mut [0; 8]) {
-            Err(why) if why.kind() != ErrorKind::WouldBlock => return Err(why.into()),
+        match (&self.0.reader).read(&mut [0; 8]) {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
         // Clear the flag before draining the queue, so that every later entry triggers a signal.
         self.0.is_signalled.store(false, Ordering::SeqCst);
         let done = std::mem::take(&mut *self.0.done.lock());
         let object = |(number, outcome): (u64, Outcome)| match outcome
-            .map_err(|why| why.into_error(py))
+            .map_err(|error| error.into_error(py))
             .and_then(|done| done.into_object(py))
         {
             Ok(value) => (number, true, value),
-            Err(why) => (number, false, why.into_value(py).into_any()),
+            Err(error) => (number, false, error.into_value(py).into_any()),
         };
         Ok(done.into_iter().map(object).collect())
     }
 }
 
 impl Port {
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<CompletionQueue> {
         &self.0
     }
 }
@@ -130,7 +130,7 @@ pub(crate) struct Running {
     /// The id under which the port reports the operation's result.
     #[pyo3(get)]
     number: u64,
-    task: Own<AbortHandle>,
+    task: ProcessLocal<AbortHandle>,
 }
 
 #[pymethods]
@@ -160,7 +160,7 @@ pub(crate) fn run(
     let Some(port) = port else { return wait(py, work) };
     let (number, port) = (next_number(), Arc::clone(&port.0));
     let task = runtime()?.spawn(async move { port.put(number, work.await) });
-    let running = Running { number, task: Own::new(task.abort_handle()) };
+    let running = Running { number, task: ProcessLocal::new(task.abort_handle()) };
     running.into_py_any(py)
 }
 
@@ -174,12 +174,12 @@ fn wait(
     loop {
         let outcome;
         (outcomes, outcome) = py.detach(move || {
-            let outcome = outcomes.recv_timeout(LOOK_EVERY);
+            let outcome = outcomes.recv_timeout(SIGNAL_POLL_INTERVAL);
             (outcomes, outcome)
         });
-        stay_if_ending(py);
+        park_if_exiting(py);
         match outcome {
-            Ok(outcome) => return outcome.map_err(|why| why.into_error(py))?.into_object(py),
+            Ok(outcome) => return outcome.map_err(|error| error.into_error(py))?.into_object(py),
             Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| task.abort())?,
             Err(RecvTimeoutError::Disconnected) => {
                 return Err(PyRuntimeError::new_err("tellwire has failed here; its log says why"));
@@ -189,4 +189,4 @@ fn wait(
 }
 
 /// The interval at which a blocked thread checks for signals such as Ctrl-C.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,16 +5,16 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tellwire::RemoteRef;
 
-use crate::failure::{Failure, snake};
-use crate::port::{Done, Port, run};
-use crate::runtime::{Own, runtime};
+use crate::failure::{Failure, snake_case_name};
+use crate::port::{Port, Success, run};
+use crate::runtime::{ProcessLocal, runtime};
 
 #[pyclass(frozen)]
-pub(crate) struct Ref(Own<RemoteRef>);
+pub(crate) struct Ref(ProcessLocal<RemoteRef>);
 
 impl Ref {
     pub(crate) fn new(actor: RemoteRef) -> Self {
-        Self(Own::new(actor))
+        Self(ProcessLocal::new(actor))
     }
 }
 
@@ -40,7 +40,7 @@ impl Ref {
         let actor = self.0.get()?.clone();
         run(py, port, async move {
             actor.send_encoded(&wire_name, &payload).await?;
-            Ok(Done::Nothing)
+            Ok(Success::Nothing)
         })
     }
 
@@ -54,7 +54,7 @@ impl Ref {
     ) -> PyResult<Py<PyAny>> {
         let actor = self.0.get()?.clone();
         run(py, port, async move {
-            Ok(Done::Reply(actor.ask_encoded(&wire_name, &payload, wait).await?))
+            Ok(Success::Reply(actor.ask_encoded(&wire_name, &payload, wait).await?))
         })
     }
 
@@ -62,8 +62,8 @@ impl Ref {
     fn watch(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let watch = self.0.get()?.watch();
         run(py, port, async move {
-            let end = watch.await.map_err(|why| Failure::new("Error", why))?;
-            Ok(Done::value((end.path.to_string(), snake(&end.cause))))
+            let end = watch.await.map_err(|error| Failure::new("Error", error))?;
+            Ok(Success::value((end.path.to_string(), snake_case_name(&end.cause))))
         })
     }
 }

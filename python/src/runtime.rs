@@ -24,13 +24,13 @@ static PROCESS: Mutex<Option<Process>> = Mutex::new(None);
 /// generation are invalid.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 /// The thread that runs the exit handler. Unset until the process starts to exit.
-static ENDING: OnceLock<ThreadId> = OnceLock::new();
+static EXITING_THREAD: OnceLock<ThreadId> = OnceLock::new();
 
 /// Returns the runtime of this process. The runtime is created when the first node starts.
 pub(crate) fn runtime() -> PyResult<&'static Runtime> {
     let mut process = PROCESS.lock();
     let generation = GENERATION.load(Ordering::Relaxed);
-    if let Some(process) = process.as_ref().filter(|it| it.generation == generation) {
+    if let Some(process) = process.as_ref().filter(|process| process.generation == generation) {
         return Ok(process.runtime);
     }
     let threads = std::env::var("TELLWIRE_THREADS").ok().and_then(|text| text.parse().ok());
@@ -47,7 +47,7 @@ pub(crate) fn runtime() -> PyResult<&'static Runtime> {
 }
 
 /// Registers a node for graceful shutdown at process exit.
-pub(crate) fn remember(node: &tellwire::Node) {
+pub(crate) fn shutdown_at_exit(node: &tellwire::Node) {
     if let Some(process) = &mut *PROCESS.lock() {
         process.nodes.retain(|node| node.upgrade().is_some());
         process.nodes.push(node.downgrade());
@@ -55,14 +55,14 @@ pub(crate) fn remember(node: &tellwire::Node) {
 }
 
 /// Returns whether the process is exiting, in which case no actor will handle further messages.
-pub(crate) fn is_ending() -> bool {
-    ENDING.get().is_some()
+pub(crate) fn is_exiting() -> bool {
+    EXITING_THREAD.get().is_some()
 }
 
 /// Parks the calling thread forever if another thread is exiting the process. A call interrupted by
 /// the exit could only raise an error that no code would handle.
-pub(crate) fn stay_if_ending(py: Python<'_>) {
-    if ENDING.get().is_some_and(|ending| *ending != thread::current().id()) {
+pub(crate) fn park_if_exiting(py: Python<'_>) {
+    if EXITING_THREAD.get().is_some_and(|exiting| *exiting != thread::current().id()) {
         py.detach(|| {
             loop {
                 thread::park();
@@ -73,24 +73,24 @@ pub(crate) fn stay_if_ending(py: Python<'_>) {
 
 /// Shuts down the remaining nodes gracefully, so that peers do not treat the exit as a crash.
 #[pyfunction]
-pub(crate) fn goodbye(py: Python<'_>) {
-    ENDING.get_or_init(|| thread::current().id());
+pub(crate) fn shutdown_all(py: Python<'_>) {
+    EXITING_THREAD.get_or_init(|| thread::current().id());
     let generation = GENERATION.load(Ordering::Relaxed);
-    let process = PROCESS.lock().take().filter(|it| it.generation == generation);
+    let process = PROCESS.lock().take().filter(|process| process.generation == generation);
     let Some(Process { runtime, nodes, .. }) = process else { return };
     let nodes: Vec<_> = nodes.iter().filter_map(WeakNode::upgrade).collect();
     py.detach(|| {
-        let ends = nodes
+        let shutdowns = nodes
             .into_iter()
-            .map(|node| runtime.spawn(async move { node.shutdown(LAST_WORDS * 3 / 4).await }));
-        let ends: Vec<_> = ends.collect();
+            .map(|node| runtime.spawn(async move { node.shutdown(EXIT_TIMEOUT * 3 / 4).await }));
+        let shutdowns: Vec<_> = shutdowns.collect();
         let all = async {
-            for end in ends {
-                drop(end.await);
+            for shutdown in shutdowns {
+                drop(shutdown.await);
             }
         };
         let _guard = runtime.enter();
-        drop(runtime.block_on(async { tokio::time::timeout(LAST_WORDS, all).await }));
+        drop(runtime.block_on(async { tokio::time::timeout(EXIT_TIMEOUT, all).await }));
     });
 }
 
@@ -104,12 +104,12 @@ pub(crate) fn forked() {
 ///
 /// In a forked child, the value is inaccessible and is leaked instead of dropped, because a drop
 /// might wait for threads that do not exist in the child.
-pub(crate) struct Own<T> {
+pub(crate) struct ProcessLocal<T> {
     generation: u64,
     value: Option<T>,
 }
 
-impl<T> Own<T> {
+impl<T> ProcessLocal<T> {
     pub(crate) fn new(value: T) -> Self {
         Self { generation: GENERATION.load(Ordering::Relaxed), value: Some(value) }
     }
@@ -129,7 +129,7 @@ impl<T> Own<T> {
     }
 }
 
-impl<T> Drop for Own<T> {
+impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
         if self.is_inherited() {
             mem::forget(self.value.take());
@@ -138,4 +138,4 @@ impl<T> Drop for Own<T> {
 }
 
 /// The timeout for shutting down all nodes at process exit.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -56,5 +56,5 @@ __all__ = [
     "on",
 ]
 
-atexit.register(_native.goodbye)
+atexit.register(_native.shutdown_all)
 os.register_at_fork(after_in_child=forked)

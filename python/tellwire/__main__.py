@@ -15,7 +15,7 @@ from types import FrameType, ModuleType
 
 from tellwire._messages import declared
 from tellwire._node import Node
-from tellwire._shutdown import AT_ONCE
+from tellwire._shutdown import DUPLICATE_SIGNAL_WINDOW
 
 
 def main() -> int:
@@ -33,7 +33,7 @@ def main() -> int:
         _import(options.module)
         for kind in sorted(declared()):
             schema = "-" if kind.schema is None else f"{kind.schema:016x}"
-            print(kind.name, ",".join(form.codec for form in kind.formats), schema)
+            print(kind.name, ",".join(fmt.codec for fmt in kind.formats), schema)
         return 0
     if options.processes < 1:
         run.error("--processes takes 1 or more")
@@ -47,10 +47,10 @@ def _import(name: str) -> ModuleType:
     name = name.removesuffix(".py").replace("/", ".")
     try:
         return importlib.import_module(name)
-    except ModuleNotFoundError as why:
-        if why.name is None or not f"{name}.".startswith(f"{why.name}."):
+    except ModuleNotFoundError as error:
+        if error.name is None or not f"{name}.".startswith(f"{error.name}."):
             raise
-        sys.exit(f"there is no module `{why.name}` in {Path.cwd()}, nor installed")
+        sys.exit(f"there is no module `{error.name}` in {Path.cwd()}, nor installed")
 
 
 def _run_one(name: str) -> int:
@@ -59,60 +59,64 @@ def _run_one(name: str) -> int:
     if not isinstance(node, Node):
         print(f"{name} is no node: name one as in `embed:node`", file=sys.stderr)
         return 2
-    number = os.environ.get(_NUMBER)
-    if number is not None:
-        node._move_ports(int(number))
-        threading.Thread(target=_end_with_parent, args=(node,), daemon=True).start()
+    index = os.environ.get(_INDEX_VARIABLE)
+    if index is not None:
+        node._offset_ports(int(index))
+        threading.Thread(target=_stop_when_parent_exits, args=(node,), daemon=True).start()
     node.run()
     return 0
 
 
-def _end_with_parent(node: Node) -> None:
+def _stop_when_parent_exits(node: Node) -> None:
     # The parent never writes: its end is the end of the file. Not by `sys.stdin`, which Python
     # wants to close when it ends.
     os.read(0, 1)
-    node._tell_to_end()
+    node._request_shutdown()
 
 
 def _run_all(name: str, count: int) -> int:
     """Run processes that are started anew, until one has ended; then all do."""
     command = [sys.executable, "-m", "tellwire", "run", name]
     processes: list[subprocess.Popen[bytes]] = []
-    own, first = os.getpid(), None
+    parent_pid, first_signal_at = os.getpid(), None
 
-    def end(number: int, _: FrameType | None = None) -> None:
-        nonlocal first
-        if os.getpid() != own:
+    def handle_signal(signum: int, _: FrameType | None = None) -> None:
+        nonlocal first_signal_at
+        if os.getpid() != parent_pid:
             return
-        if first is None:
-            first = time.monotonic()
-        elif time.monotonic() - first > AT_ONCE:
+        if first_signal_at is None:
+            first_signal_at = time.monotonic()
+        elif time.monotonic() - first_signal_at > DUPLICATE_SIGNAL_WINDOW:
             for process in processes:
-                process.send_signal(number)
+                process.send_signal(signum)
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, end)
-    for place in range(count):
-        variables = {**os.environ, _NUMBER: str(place)}
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signum, handle_signal)
+    for index in range(count):
+        variables = {**os.environ, _INDEX_VARIABLE: str(index)}
         processes.append(subprocess.Popen(command, stdin=subprocess.PIPE, env=variables))
     while None in (codes := [process.poll() for process in processes]):
-        ended = [(it.pid, it.returncode) for it in processes if it.returncode is not None]
-        if ended and first is None:
-            end(signal.SIGTERM)
-            pid, code = ended[0]
-            how = f"by the signal {-code}" if code < 0 else f"with the code {code}"
-            print(f"the process {pid} has ended {how}, and so all do", file=sys.stderr)
+        exited = [
+            (process.pid, process.returncode)
+            for process in processes
+            if process.returncode is not None
+        ]
+        if exited and first_signal_at is None:
+            handle_signal(signal.SIGTERM)
+            pid, code = exited[0]
+            cause = f"by the signal {-code}" if code < 0 else f"with the code {code}"
+            print(f"the process {pid} has ended {cause}, and so all do", file=sys.stderr)
         for process in processes:
             # No signal: ctrl-c and systemd send them one too, and a second is urgent.
-            if first is not None and process.stdin:
+            if first_signal_at is not None and process.stdin:
                 process.stdin.close()
-        time.sleep(_LOOK_EVERY)
+        time.sleep(_POLL_INTERVAL)
     return int(any(codes))
 
 
-_NUMBER = "TELLWIRE_PROCESS"
+_INDEX_VARIABLE = "TELLWIRE_PROCESS"
 """The variable that numbers the processes of one command."""
-_LOOK_EVERY = 0.1
+_POLL_INTERVAL = 0.1
 
 if __name__ == "__main__":
     sys.exit(main())

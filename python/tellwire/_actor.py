@@ -45,7 +45,7 @@ class Reply:
 
     def fail(self, why: object) -> None:
         """Tell the asker why there is no reply."""
-        self._letter.fail(_text(why))
+        self._letter.fail(_safe_str(why))
 
 
 class Context:
@@ -53,7 +53,7 @@ class Context:
 
     def __init__(self, actor: Actor, letter: _native.Letter) -> None:
         self._actor, self._letter = actor, letter
-        self._is_taken = False
+        self._is_reply_taken = False
 
     @property
     def node(self) -> Node:
@@ -78,9 +78,9 @@ class Context:
 
     def take_reply(self) -> Reply:
         """Take the right to answer, to do so later. What the handler returns is then no reply."""
-        self._is_taken = True
-        reply, kept = Reply(self._letter), self._actor.kept
-        kept.add(weakref.ref(reply, kept.discard))
+        self._is_reply_taken = True
+        reply, deferred_replies = Reply(self._letter), self._actor.deferred_replies
+        deferred_replies.add(weakref.ref(reply, deferred_replies.discard))
         return reply
 
     def stop(self) -> None:
@@ -96,7 +96,7 @@ class _Handler(NamedTuple):
     wants_context: bool
 
 
-class Plan(NamedTuple):
+class ActorOptions(NamedTuple):
     """How an actor is to be run."""
 
     path: str
@@ -110,27 +110,31 @@ class Plan(NamedTuple):
 class Actor:
     """One actor: a mailbox in Rust, and the function or the methods that handle what comes."""
 
-    def __init__(self, plan: Plan, handler: Any, here: dict[str, Any]) -> None:
-        self.plan, self.path = plan, plan.path
-        self.title = getattr(handler, "__name__", type(handler).__name__)
+    def __init__(self, options: ActorOptions, handler: Any, local_names: dict[str, Any]) -> None:
+        self.options, self.path = options, options.path
+        self.handler_name = getattr(handler, "__name__", type(handler).__name__)
         functions = _functions(handler)
-        self.is_async = any(inspect.iscoroutinefunction(it) for it in functions)
-        if self.is_async and not all(inspect.iscoroutinefunction(it) for it in functions):
+        self.is_async = any(inspect.iscoroutinefunction(function) for function in functions)
+        if self.is_async and not all(
+            inspect.iscoroutinefunction(function) for function in functions
+        ):
             raise MessageError(f"{handler!r}: either all its methods are `async def`, or none is")
         self._names: list[tuple[str, str]] = []
         self._handlers: list[_Handler] = []
         for function in functions:
-            kinds, wants_context = _accepted(function, plan.batch is not None, here)
+            kinds, wants_context = _inspect_handler(
+                function, options.batch is not None, local_names
+            )
             for kind in kinds:
-                self._names += [(form.codec, kind.name) for form in kind.formats]
-                decoders = [form.decode for form in kind.formats]
-                self._handlers += [_Handler(it, function, wants_context) for it in decoders]
-        self._most = plan.batch or (256 if plan.concurrency == 1 else 1)
-        self._free = plan.concurrency
+                self._names += [(fmt.codec, kind.name) for fmt in kind.formats]
+                decoders = [fmt.decode for fmt in kind.formats]
+                self._handlers += [_Handler(decode, function, wants_context) for decode in decoders]
+        self._max_messages = options.batch or (256 if options.concurrency == 1 else 1)
+        self._free_slots = options.concurrency
         self._tasks: set[asyncio.Task[None]] = set()
-        self._rounds: set[_Round] = set()
+        self._in_flight: set[_TakenMessages] = set()
         # No `WeakSet`: another thread may look through them.
-        self.kept: set[weakref.ref[Reply]] = set()
+        self.deferred_replies: set[weakref.ref[Reply]] = set()
         self._port: Port | None = None
         self._is_stopping = False
         self.node: Node
@@ -141,26 +145,28 @@ class Actor:
         """The names of the messages that it takes."""
         return {name for _, name in self._names}
 
-    def begin(self, node: Node, native: _native.Node) -> None:
+    def start(self, node: Node, native: _native.Node) -> None:
         """Register the actor, which gets messages from now on."""
-        self.node, self._is_stopping, self._free = node, False, self.plan.concurrency
+        self.node, self._is_stopping, self._free_slots = node, False, self.options.concurrency
         self._port = current() if self.is_async else None
         port = self._port.native if self._port else None
-        inbox = native.register(self.path, self._names, port, self.plan.capacity, _MOST_BYTES)
+        inbox = native.register(
+            self.path, self._names, port, self.options.capacity, _MAX_MAILBOX_BYTES
+        )
         self._inbox = inbox
         if self._port is not None and inbox.number is not None:
             self._port.actors[inbox.number] = partial(self._wake, inbox)
             return
-        for number in range(self.plan.concurrency):
+        for number in range(self.options.concurrency):
             name = f"tellwire {self.path} {number}"
-            threading.Thread(target=self._work, args=(inbox,), name=name, daemon=True).start()
+            threading.Thread(target=self._run_thread, args=(inbox,), name=name, daemon=True).start()
 
     def stop(self) -> None:
         """End the actor after the message at hand; what waits for it becomes dead letters."""
-        self.node._forget(self)
-        self.end()
+        self.node._remove(self)
+        self.close()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Close its mailbox, if it has begun."""
         self._is_stopping = True
         if self._inbox is None:
@@ -169,17 +175,17 @@ class Actor:
         if self._port is not None and self._inbox.number is not None:
             self._port.actors.pop(self._inbox.number, None)
 
-    def give_up(self) -> bool:
+    def abandon(self) -> bool:
         """End it now, from whatever thread: senders learn what is left. Return whether there was any."""
-        has_some = bool(self._rounds or (self._inbox and len(self._inbox)))
-        self.end()
-        for it in list(self._rounds):
-            it.give_up()
-        for kept in list(self.kept):
-            if (reply := kept()) is not None and reply._letter.is_ask:
+        has_unfinished = bool(self._in_flight or (self._inbox and len(self._inbox)))
+        self.close()
+        for taken in list(self._in_flight):
+            taken.abandon()
+        for reference in list(self.deferred_replies):
+            if (reply := reference()) is not None and reply._letter.is_ask:
                 reply._letter.interrupted()
-                has_some = True
-        return has_some
+                has_unfinished = True
+        return has_unfinished
 
     def cancel(self) -> None:
         """End what its handlers still do on the event loop."""
@@ -187,8 +193,8 @@ class Actor:
             task.cancel()
 
     def _wake(self, inbox: _native.Inbox) -> None:
-        if self._free and not self._is_stopping:
-            self._free -= 1
+        if self._free_slots and not self._is_stopping:
+            self._free_slots -= 1
             task = asyncio.get_running_loop().create_task(self._run(inbox))
             # The event loop holds tasks weakly.
             self._tasks.add(task)
@@ -196,110 +202,116 @@ class Actor:
 
     async def _run(self, inbox: _native.Inbox) -> None:
         """Handle what waits, one message after the other."""
-        handled, turn = 0, time.monotonic() + _TURN
+        handled, yield_at = 0, time.monotonic() + _TIME_SLICE
         try:
             while not self._is_stopping:
-                if self.plan.gather and len(inbox) < self._most:
-                    await asyncio.sleep(self.plan.gather)
-                mail = inbox.take(self._most, handled)
-                handled = len(mail)
-                if not mail:
+                if self.options.gather and len(inbox) < self._max_messages:
+                    await asyncio.sleep(self.options.gather)
+                messages = inbox.take(self._max_messages, handled)
+                handled = len(messages)
+                if not messages:
                     return
-                if self._free and len(inbox):
+                if self._free_slots and len(inbox):
                     self._wake(inbox)
-                for call in self._calls(mail):
+                for call in self._calls(messages):
                     try:
-                        call.settle(await call.function(*call.arguments))
-                    except asyncio.CancelledError as why:
+                        call.complete(await call.function(*call.arguments))
+                    except asyncio.CancelledError as error:
                         if self._is_stopping:
                             raise
-                        call.fail(why)
+                        call.fail(error)
                     except (GeneratorExit, KeyboardInterrupt):
                         raise
-                    except BaseException as why:
-                        call.fail(why)
-                    if time.monotonic() > turn:
+                    except BaseException as error:
+                        call.fail(error)
+                    if time.monotonic() > yield_at:
                         await asyncio.sleep(0)
-                        turn = time.monotonic() + _TURN
+                        yield_at = time.monotonic() + _TIME_SLICE
         finally:
-            self._free += 1
+            self._free_slots += 1
             inbox.take(0, handled)
 
-    def _work(self, inbox: _native.Inbox) -> None:
+    def _run_thread(self, inbox: _native.Inbox) -> None:
         """Do the same on a thread."""
         handled = 0
         while not self._is_stopping:
-            mail = inbox.wait(self._most, handled)
-            if mail is None:
+            messages = inbox.wait(self._max_messages, handled)
+            if messages is None:
                 return
-            handled = self._handle(inbox, mail)
+            handled = self._handle(inbox, messages)
             # An ask whose reply was taken and dropped ends only when nothing holds it.
-            del mail
+            del messages
         inbox.take(0, handled)
 
-    def _handle(self, inbox: _native.Inbox, mail: list[tuple[int, bytes, _native.Letter]]) -> int:
+    def _handle(
+        self, inbox: _native.Inbox, messages: list[tuple[int, bytes, _native.Letter]]
+    ) -> int:
         """Handle these messages and those that gather behind them; return how many they were."""
-        if self.plan.gather and len(mail) < self._most:
-            gathering = _Round(mail)
-            self._rounds.add(gathering)
-            time.sleep(self.plan.gather)
-            mail = [*gathering.waiting, *inbox.take(self._most - len(mail), 0)]
-            self._rounds.discard(gathering)
-        for call in self._calls(mail):
+        if self.options.gather and len(messages) < self._max_messages:
+            gathering = _TakenMessages(messages)
+            self._in_flight.add(gathering)
+            time.sleep(self.options.gather)
+            messages = [*gathering.waiting, *inbox.take(self._max_messages - len(messages), 0)]
+            self._in_flight.discard(gathering)
+        for call in self._calls(messages):
             try:
-                call.settle(call.function(*call.arguments))
-            except BaseException as why:
-                call.fail(why)
-        return len(mail)
+                call.complete(call.function(*call.arguments))
+            except BaseException as error:
+                call.fail(error)
+        return len(messages)
 
-    def _calls(self, mail: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
+    def _calls(self, messages: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
         """Read the messages, and yield each call that is to be made."""
         batch: list[Any] = []
-        it, handlers, is_single = _Round(mail), self._handlers, self.plan.batch is None
+        taken, handlers, is_single = (
+            _TakenMessages(messages),
+            self._handlers,
+            self.options.batch is None,
+        )
         # One for all messages, which spares an object for each.
         call = _Call()
-        self._rounds.add(it)
+        self._in_flight.add(taken)
         try:
-            for number, payload, letter in it.waiting:
+            for number, payload, letter in taken.waiting:
                 if self._is_stopping:
                     letter.unhandled()
                     continue
-                if letter.is_late():
+                if letter.skip_if_expired():
                     continue
                 decode, function, wants_context = handlers[number]
                 try:
                     message = decode(payload)
-                except Exception as why:
-                    letter.undecodable(_text(why))
+                except Exception as error:
+                    letter.undecodable(_safe_str(error))
                     continue
-                it.at_hand.append(letter)
+                taken.in_progress.append(letter)
                 if is_single:
                     call.function, call.letter = function, letter
                     call.context = Context(self, letter) if wants_context else None
                     call.arguments = (message, call.context) if wants_context else (message,)
                     yield call
-                    it.at_hand.pop()
+                    taken.in_progress.pop()
                 else:
                     batch.append(message)
             if batch:
-                yield _BatchCall(handlers[0].function, batch, it.at_hand)
+                yield _BatchCall(handlers[0].function, batch, taken.in_progress)
         finally:
-            self._rounds.discard(it)
+            self._in_flight.discard(taken)
 
 
-class _Round:
+class _TakenMessages:
     """The messages that an actor has taken at a time."""
 
-    __slots__ = ("at_hand", "waiting")
+    __slots__ = ("in_progress", "waiting")
 
-    def __init__(self, mail: list[tuple[int, bytes, _native.Letter]]) -> None:
+    def __init__(self, messages: list[tuple[int, bytes, _native.Letter]]) -> None:
         # An iterator gives each to one thread alone.
-        self.waiting = iter(mail)
-        self.at_hand: list[_native.Letter] = []
+        self.waiting = iter(messages)
+        self.in_progress: list[_native.Letter] = []
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Make dead letters of them."""
-        for letter in list(self.at_hand):
+        for letter in list(self.in_progress):
             letter.interrupted()
         for _, _, letter in self.waiting:
             letter.unhandled()
@@ -315,19 +327,19 @@ class _Call:
     letter: _native.Letter
     context: Context | None
 
-    def settle(self, result: object) -> None:
+    def complete(self, result: object) -> None:
         """Reply with what the handler has returned."""
-        if self.context is not None and self.context._is_taken:
+        if self.context is not None and self.context._is_reply_taken:
             return
         if result is None:
             self.letter.reply_plain(None)
         else:
             _reply(self.letter, result)
 
-    def fail(self, why: BaseException) -> None:
+    def fail(self, error: BaseException) -> None:
         """Tell the asker and the log what the handler has raised."""
-        _logger.error("an actor has failed", exc_info=why)
-        self.letter.fail(_words(why))
+        _logger.error("an actor has failed", exc_info=error)
+        self.letter.fail(_describe(error))
 
 
 class _BatchCall(_Call):
@@ -340,7 +352,7 @@ class _BatchCall(_Call):
     ) -> None:
         self.function, self.arguments, self._letters = function, (messages,), letters
 
-    def settle(self, result: Any) -> None:
+    def complete(self, result: Any) -> None:
         """Reply to each with its part of the list."""
         if isinstance(result, (BaseException, types.CoroutineType)):
             result = [result] * len(self._letters)
@@ -349,21 +361,21 @@ class _BatchCall(_Call):
             text = f"{len(self._letters)} messages have {len(results)} results: return as many"
             self.fail(ValueError(text))
             return
-        for letter, one in zip(self._letters, results, strict=True):
-            if isinstance(one, BaseException):
-                letter.fail(_words(one))
+        for letter, outcome in zip(self._letters, results, strict=True):
+            if isinstance(outcome, BaseException):
+                letter.fail(_describe(outcome))
                 continue
             try:
-                _reply(letter, one)
-            except Exception as why:
-                _logger.error("an actor cannot send one reply of a batch", exc_info=why)
-                letter.fail(_words(why))
+                _reply(letter, outcome)
+            except Exception as error:
+                _logger.error("an actor cannot send one reply of a batch", exc_info=error)
+                letter.fail(_describe(error))
 
-    def fail(self, why: BaseException) -> None:
+    def fail(self, error: BaseException) -> None:
         """Tell all askers."""
-        _logger.error("an actor has failed with %d messages", len(self._letters), exc_info=why)
+        _logger.error("an actor has failed with %d messages", len(self._letters), exc_info=error)
         for letter in self._letters:
-            letter.fail(_words(why))
+            letter.fail(_describe(error))
 
 
 def _reply(letter: _native.Letter, value: object) -> None:
@@ -372,22 +384,22 @@ def _reply(letter: _native.Letter, value: object) -> None:
         return
     kind = kind_of_value(value)
     if kind is None:
-        _reply_other(letter, value)
+        _reply_non_message(letter, value)
         return
     if not letter.is_ask:
         return
-    for at, form in enumerate(kind.formats, 1):
-        if letter.reply(form.wire_name, form.encode(value), at == len(kind.formats)):
+    for attempt, fmt in enumerate(kind.formats, 1):
+        if letter.reply(fmt.wire_name, fmt.encode(value), attempt == len(kind.formats)):
             return
 
 
-def _reply_other(letter: _native.Letter, value: object) -> None:
+def _reply_non_message(letter: _native.Letter, value: object) -> None:
     """Reply with what is no message, unless it shows that the work has failed or has not begun."""
     if isinstance(value, BaseException):
         _logger.error("an actor has failed", exc_info=value)
-        letter.fail(_words(value))
+        letter.fail(_describe(value))
         return
-    if isinstance(value, _NOT_RUN):
+    if isinstance(value, _LAZY_TYPES):
         text = f"it has returned a {type(value).__name__}, which nobody runs: it needs `async def` "
         text += "and `await`, also in a decorator, and no `yield`"
     elif letter.reply_plain(value):
@@ -398,15 +410,15 @@ def _reply_other(letter: _native.Letter, value: object) -> None:
     letter.fail(f"MessageError: {text}")
 
 
-def _words(why: BaseException) -> str:
-    text = _text(why)
-    return f"{type(why).__name__}: {text}" if text else type(why).__name__
+def _describe(error: BaseException) -> str:
+    text = _safe_str(error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _text(it: object) -> str:
+def _safe_str(value: object) -> str:
     """Return words that can be sent, whatever the object makes of that."""
     try:
-        return str(it).encode(errors="backslashreplace").decode()
+        return str(value).encode(errors="backslashreplace").decode()
     except Exception:
         return "its words cannot be had"
 
@@ -426,44 +438,44 @@ def _functions(handler: Any) -> list[Callable[..., Any]]:
     raise MessageError(f"{handler!r} handles nothing: mark its methods with `@tellwire.on`")
 
 
-def _is_marked(it: object) -> bool:
-    return getattr(it, "_tellwire_on", False) is True
+def _is_marked(attribute: object) -> bool:
+    return getattr(attribute, "_tellwire_on", False) is True
 
 
-def _accepted(
-    function: Callable[..., Any], is_batch: bool, here: dict[str, Any]
+def _inspect_handler(
+    function: Callable[..., Any], is_batch: bool, local_names: dict[str, Any]
 ) -> tuple[list[Kind], bool]:
     """Return the types of messages that a handler takes, and whether it wants a context."""
     name = getattr(function, "__name__", repr(function))
-    own = getattr(function, "__func__", function)
+    unbound = getattr(function, "__func__", function)
     try:
-        hints = typing.get_type_hints(own, localns=here)
-    except NameError as why:
-        raise MessageError(f"{name}: {why}") from why
-    parameters = [it.name for it in inspect.signature(function).parameters.values()]
-    wanted = hints.get(parameters[0]) if parameters else None
-    if wanted is None:
+        hints = typing.get_type_hints(unbound, localns=local_names)
+    except NameError as error:
+        raise MessageError(f"{name}: {error}") from error
+    parameters = [parameter.name for parameter in inspect.signature(function).parameters.values()]
+    annotation = hints.get(parameters[0]) if parameters else None
+    if annotation is None:
         raise MessageError(f"{name} has to say what it takes: `def {name}(message: Text)`")
     if is_batch:
-        if typing.get_origin(wanted) is not list:
+        if typing.get_origin(annotation) is not list:
             raise MessageError(f"{name} gets a list: `def {name}(messages: list[Text])`")
-        (wanted,) = typing.get_args(wanted)
-    elif typing.get_origin(wanted) is list:
+        (annotation,) = typing.get_args(annotation)
+    elif typing.get_origin(annotation) is list:
         raise MessageError(f"{name} gets one message at a time, unless the actor has a `batch`")
     wants_context = len(parameters) > 1 and hints.get(parameters[1]) is Context
     # Of what is called: a decorator may bring the others.
-    called = inspect.signature(function, follow_wrapped=False)
-    for other in list(called.parameters.values())[1 + wants_context :]:
-        if other.default is other.empty and other.kind not in _ANY_NUMBER:
-            text = f"{name} gets nothing for `{other.name}`: only a `tellwire.Context` may follow"
+    outer_signature = inspect.signature(function, follow_wrapped=False)
+    for extra in list(outer_signature.parameters.values())[1 + wants_context :]:
+        if extra.default is extra.empty and extra.kind not in _VARIADIC:
+            text = f"{name} gets nothing for `{extra.name}`: only a `tellwire.Context` may follow"
             raise MessageError(text)
     if wants_context and is_batch:
         raise MessageError(f"{name} gets a list, and no `Context`")
-    return kinds_of(wanted), wants_context
+    return kinds_of(annotation), wants_context
 
 
-_ANY_NUMBER = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-_NOT_RUN: tuple[type, ...] = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
-_MOST_BYTES = 8 * 1024 * 1024
-_TURN = 0.005
+_VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+_LAZY_TYPES: tuple[type, ...] = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
+_MAX_MAILBOX_BYTES = 8 * 1024 * 1024
+_TIME_SLICE = 0.005
 """Seconds after which others on the event loop have their turn."""

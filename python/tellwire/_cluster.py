@@ -51,7 +51,7 @@ class Cluster:
 
     def members(self) -> list[Member]:
         """Return who is there, as far as this node knows."""
-        return [Member(*it) for it in self._native.members()]
+        return [Member(*fields) for fields in self._native.members()]
 
     async def when_up(self) -> Member:
         """Wait until this node is a full member, and return it."""

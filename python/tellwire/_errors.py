@@ -88,7 +88,7 @@ class NoHost(TellError, AskError):
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Make the exception of an error in Rust."""
     if name == "StartError":
-        text = _FOR_TLS.sub("say `tls=Tls(certificate, key, authorities)`", text)
+        text = _RUST_TLS_HINT.sub("say `tls=Tls(certificate, key, authorities)`", text)
         text = text.replace("call `allow_plaintext`", "say `allow_plaintext=True`")
         text = text.replace("call `advertise`", "say with `advertise` where to be reached")
     error = _CLASSES[name](text)
@@ -99,11 +99,11 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     return error
 
 
-_FOR_TLS = re.compile(r"call `transport\(Tls::new\(identity\)\)`, of the feature `tls`")
+_RUST_TLS_HINT = re.compile(r"call `transport\(Tls::new\(identity\)\)`, of the feature `tls`")
 """Advice for programs in Rust."""
 _CLASSES: Final[dict[str, type[Error]]] = {
-    it.__name__: it
-    for it in (
+    cls.__name__: cls
+    for cls in (
         Error,
         StartError,
         ResolveError,

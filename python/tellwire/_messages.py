@@ -22,7 +22,7 @@ else:
 
     def dataclass_transform() -> Callable[[Any], Any]:
         """Only type checkers look at it, and Python 3.10 lacks it."""
-        return lambda it: it
+        return lambda decorated: decorated
 
 
 T = TypeVar("T")
@@ -55,20 +55,20 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
     """
     if not isinstance(name, str):
         raise MessageError('a message needs a name: `@tellwire.message("shop.v1.AddItem")`')
-    here = sys._getframe(1).f_locals
+    local_names = sys._getframe(1).f_locals
 
     def declare(cls: T) -> T:
-        made = _finish(cls, here)
-        kind = _kind(name, schema, made)
-        former = _by_name.get(name)
-        if former and _title(former.type) != _title(made):
-            text = f"`{name}` is {_title(former.type)} already, and cannot be {_title(made)} too"
+        prepared = _prepare_class(cls, local_names)
+        kind = _kind(name, schema, prepared)
+        existing = _by_name.get(name)
+        if existing and _type_name(existing.type) != _type_name(prepared):
+            text = f"`{name}` is {_type_name(existing.type)} already, and cannot be {_type_name(prepared)} too"
             raise MessageError(text)
         _by_name[name] = kind
-        for it in {made, *_members(made)}:
-            _by_type[it] = kind
-        _by_wire_name.update({it.wire_name: (kind, it) for it in kind.formats})
-        return cast("T", made)
+        for member in {prepared, *_members(prepared)}:
+            _by_type[member] = kind
+        _by_wire_name.update({fmt.wire_name: (kind, fmt) for fmt in kind.formats})
+        return cast("T", prepared)
 
     return declare
 
@@ -78,8 +78,10 @@ def kind_of(value: object) -> Kind:
     kind = _by_type.get(type(value))
     if kind is None:
         if isinstance(value, type):
-            raise MessageError(f"{_title(value)} is a class: send an object, `{_title(value)}(…)`")
-        raise MessageError(_undeclared(type(value)))
+            raise MessageError(
+                f"{_type_name(value)} is a class: send an object, `{_type_name(value)}(…)`"
+            )
+        raise MessageError(_describe_undeclared(type(value)))
     return kind
 
 
@@ -94,7 +96,7 @@ def kinds_of(annotation: Any) -> list[Kind]:
         return [_by_type[annotation]]
     members = _members(annotation)
     if not members:
-        raise MessageError(_undeclared(annotation))
+        raise MessageError(_describe_undeclared(annotation))
     return [kind for member in members for kind in kinds_of(member)]
 
 
@@ -102,38 +104,40 @@ def declared(types: Iterable[Any] | None = None) -> list[Kind]:
     """Return all types that were declared, or those given."""
     if types is None:
         return list(_by_name.values())
-    return [kind for it in types for kind in kinds_of(it)]
+    return [kind for annotation in types for kind in kinds_of(annotation)]
 
 
-def read_reply(answer: Any, wanted: Any) -> Any:
+def read_reply(answer: Any, expected: Any) -> Any:
     """Return the reply of an ask: a plain value, or a message as name and bytes."""
     if type(answer) is not tuple:
-        if wanted is not None and not _is_plain(answer, wanted):
-            raise UnexpectedReply(f"the reply is {answer!r}, and no {_title(wanted)}")
+        if expected is not None and not _is_plain(answer, expected):
+            raise UnexpectedReply(f"the reply is {answer!r}, and no {_type_name(expected)}")
         return answer
     wire_name, payload = answer
-    kind, it = _by_wire_name.get(wire_name, (None, None))
-    if wanted is not None and (kind is None or kind.type is not wanted):
-        fitting = [own for own in _wanted_kinds(wanted) if kind and own.name == kind.name]
-        if not fitting:
-            raise UnexpectedReply(f"the reply is `{wire_name}`, and no {_title(wanted)}")
+    kind, fmt = _by_wire_name.get(wire_name, (None, None))
+    if expected is not None and (kind is None or kind.type is not expected):
+        matching = [
+            other for other in _expected_kinds(expected) if kind and other.name == kind.name
+        ]
+        if not matching:
+            raise UnexpectedReply(f"the reply is `{wire_name}`, and no {_type_name(expected)}")
         # The class that was asked for, if a cell of a notebook has declared it twice.
-        it = next(own for own in fitting[0].formats if own.wire_name == wire_name)
-    if it is None:
+        fmt = next(other for other in matching[0].formats if other.wire_name == wire_name)
+    if fmt is None:
         raise UnexpectedReply(f"the reply is `{wire_name}`, which no class here is declared as")
     try:
-        return it.decode(payload)
-    except Exception as why:
-        raise UnexpectedReply(f"the reply `{wire_name}` cannot be read: {why}") from why
+        return fmt.decode(payload)
+    except Exception as error:
+        raise UnexpectedReply(f"the reply `{wire_name}` cannot be read: {error}") from error
 
 
-def _wanted_kinds(wanted: Any) -> list[Kind]:
+def _expected_kinds(expected: Any) -> list[Kind]:
     # Beside them may stand `None`, numbers and text.
-    return [_by_type[it] for it in (wanted, *_members(wanted)) if it in _by_type]
+    return [_by_type[member] for member in (expected, *_members(expected)) if member in _by_type]
 
 
-def _is_plain(value: object, wanted: Any) -> bool:
-    members = _members(wanted) or (wanted,)
+def _is_plain(value: object, expected: Any) -> bool:
+    members = _members(expected) or (expected,)
     if value is None:
         return type(None) in members
     if isinstance(value, int) and not isinstance(value, bool) and float in members:
@@ -141,41 +145,49 @@ def _is_plain(value: object, wanted: Any) -> bool:
     return type(value) in members
 
 
-def _undeclared(it: Any) -> str:
-    if getattr(it, "__module__", None) == "builtins":
-        return f"{_title(it)} is no message: put it into a field of a class, also in Rust"
-    text = (
-        f'{_title(it)} is no message: declare it with `@tellwire.message("name.v1.{_title(it)}")`'
+def _describe_undeclared(annotation: Any) -> str:
+    if getattr(annotation, "__module__", None) == "builtins":
+        return (
+            f"{_type_name(annotation)} is no message: put it into a field of a class, also in Rust"
+        )
+    text = f'{_type_name(annotation)} is no message: declare it with `@tellwire.message("name.v1.{_type_name(annotation)}")`'
+    return text if isinstance(annotation, type) else f"{annotation!r} names no message"
+
+
+def _type_name(annotation: Any) -> str:
+    return getattr(annotation, "__name__", None) or str(annotation)
+
+
+def _members(annotation: Any) -> tuple[Any, ...]:
+    return (
+        typing.get_args(annotation)
+        if typing.get_origin(annotation) in (Union, types.UnionType)
+        else ()
     )
-    return text if isinstance(it, type) else f"{it!r} names no message"
 
 
-def _title(it: Any) -> str:
-    return getattr(it, "__name__", None) or str(it)
-
-
-def _members(it: Any) -> tuple[Any, ...]:
-    return typing.get_args(it) if typing.get_origin(it) in (Union, types.UnionType) else ()
-
-
-def _finish(cls: Any, here: dict[str, Any]) -> Any:
+def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
     """Make a dataclass of a plain class. Annotations that are texts may name what is local there."""
     if not isinstance(cls, type) or _is_pydantic(cls):
         return cls
     try:
-        own = inspect.get_annotations(cls)
-        hints = typing.get_type_hints(cls, localns={**here, cls.__name__: cls}, include_extras=True)
+        declared_hints = inspect.get_annotations(cls)
+        hints = typing.get_type_hints(
+            cls, localns={**local_names, cls.__name__: cls}, include_extras=True
+        )
     except NameError:
-        own, hints = {}, {}
-    if own and all(isinstance(it, str) for it in own.values()):
-        cls.__annotations__ = {name: hints.get(name, it) for name, it in own.items()}
-    is_done = issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__")
-    if is_done or "__dataclass_fields__" in cls.__dict__:
+        declared_hints, hints = {}, {}
+    if declared_hints and all(isinstance(hint, str) for hint in declared_hints.values()):
+        cls.__annotations__ = {name: hints.get(name, hint) for name, hint in declared_hints.items()}
+    has_own_fields = issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__")
+    if has_own_fields or "__dataclass_fields__" in cls.__dict__:
         return cls
     has_init = "__init__" in cls.__dict__
     cls = dataclasses.dataclass(cls)
     if has_init and not dataclasses.fields(cls):
-        raise MessageError(f"{_title(cls)} has no fields: annotate them in the class, as `x: int`")
+        raise MessageError(
+            f"{_type_name(cls)} has no fields: annotate them in the class, as `x: int`"
+        )
     return cls
 
 
@@ -187,13 +199,13 @@ def _kind(name: str, schema: int | None, cls: Any) -> Kind:
     if _is_pydantic(cls):
         return Kind(name, schema, cls, _pydantic_formats(name, cls))
     try:
-        has_bytes = _check(shapes.type_info(cls), _title(cls))
+        has_bytes = _validate(shapes.type_info(cls), _type_name(cls))
     except MessageError:
         raise
-    except (TypeError, NameError) as why:
-        raise MessageError(f"{_title(cls)}: {why}") from why
-    modules = [it for it in _MODULES if it == "messagepack" or not has_bytes]
-    return Kind(name, schema, cls, tuple(_format(name, cls, codec) for codec in modules))
+    except (TypeError, NameError) as error:
+        raise MessageError(f"{_type_name(cls)}: {error}") from error
+    codecs = [codec for codec in _MODULES if codec == "messagepack" or not has_bytes]
+    return Kind(name, schema, cls, tuple(_format(name, cls, codec) for codec in codecs))
 
 
 def _format(name: str, cls: Any, codec: str) -> Format:
@@ -204,9 +216,9 @@ def _format(name: str, cls: Any, codec: str) -> Format:
 def _pydantic_formats(name: str, cls: Any) -> tuple[Format, ...]:
     has_bytes = _has_binary(cls.__pydantic_core_schema__)
 
-    def dump(it: Any) -> Any:
+    def dump(model: Any) -> Any:
         # What is written has to be what is read: by aliases, and without computed fields.
-        fields = it.model_dump(
+        fields = model.model_dump(
             mode="python" if has_bytes else "json", by_alias=True, round_trip=True
         )
         return (
@@ -220,11 +232,11 @@ def _pydantic_formats(name: str, cls: Any) -> tuple[Format, ...]:
         return Format(
             codec,
             f"{codec}:{name}",
-            lambda it: encode(dump(it)),
+            lambda model: encode(dump(model)),
             lambda payload: cls.model_validate(decode(payload), strict=False),
         )
 
-    return tuple(format_of(it) for it in _MODULES if it == "messagepack" or not has_bytes)
+    return tuple(format_of(codec) for codec in _MODULES if codec == "messagepack" or not has_bytes)
 
 
 def _has_binary(schema: Any) -> bool:
@@ -234,31 +246,33 @@ def _has_binary(schema: Any) -> bool:
     return isinstance(schema, (list, tuple)) and any(map(_has_binary, schema))
 
 
-def _check(shape: Any, where: str, seen: tuple[Any, ...] = ()) -> bool:
+def _validate(shape: Any, location: str, seen: tuple[Any, ...] = ()) -> bool:
     """Refuse what has no counterpart in Rust; return whether there are bytes in it."""
     if isinstance(shape, shapes.BytesType):
         return True
-    if isinstance(shape, _PLAIN) or any(shape is it for it in seen):
+    if isinstance(shape, _PLAIN) or any(shape is ancestor for ancestor in seen):
         return False
     seen = (*seen, shape)
     if isinstance(shape, shapes.ListType):
-        return _check(shape.item_type, where, seen)
+        return _validate(shape.item_type, location, seen)
     if isinstance(shape, shapes.DictType) and isinstance(shape.key_type, shapes.StrType):
-        return _check(shape.value_type, where, seen)
+        return _validate(shape.value_type, location, seen)
     if isinstance(shape, shapes.UnionType):
-        parts = [_check(it, where, seen) for it in shape.types]
+        parts = [_validate(member, location, seen) for member in shape.types]
         return any(parts)
-    if isinstance(shape, shapes.LiteralType) and all(isinstance(it, str) for it in shape.values):
+    if isinstance(shape, shapes.LiteralType) and all(
+        isinstance(value, str) for value in shape.values
+    ):
         return False
     if isinstance(shape, shapes.EnumType) and all(
-        isinstance(it.value, str) for it in _cases(shape)
+        isinstance(case.value, str) for case in _cases(shape)
     ):
         return False
     if isinstance(shape, (shapes.StructType, shapes.DataclassType)):
-        fields = [_check(it.type, f"{where}.{it.name}", seen) for it in shape.fields]
+        fields = [_validate(field.type, f"{location}.{field.name}", seen) for field in shape.fields]
         return any(fields)
     kind = type(shape).__name__.removesuffix("Type")
-    raise MessageError(f"{where} cannot travel as {kind}: use text, or a dataclass of what can")
+    raise MessageError(f"{location} cannot travel as {kind}: use text, or a dataclass of what can")
 
 
 def _cases(shape: shapes.EnumType) -> Iterable[enum.Enum]:

@@ -14,11 +14,11 @@ from datetime import timedelta
 from typing import Any, NamedTuple, TypeVar
 
 from tellwire import _native
-from tellwire._actor import Actor, Plan
+from tellwire._actor import Actor, ActorOptions
 from tellwire._cluster import Cluster, DeadLetter
 from tellwire._errors import Error, MessageError, StartError
 from tellwire._messages import declared
-from tellwire._port import current, hand_on_log, start_log, wait, wait_blocking
+from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._refs import Entity, Group, Ref
 from tellwire._shutdown import Signals, Watchdog
 
@@ -70,7 +70,9 @@ class Node:
             "secret": secret,
             "allow_plaintext": allow_plaintext,
             "preset": preset,
-            "settings": [(name, _text(value)) for name, value in (settings or {}).items()],
+            "settings": [
+                (name, _format_setting(value)) for name, value in (settings or {}).items()
+            ],
             "env": env,
             "tls": tls and tuple(tls),
             "admin": admin,
@@ -82,9 +84,9 @@ class Node:
         self._native: _native.Node | None = None
         self._names: set[str] = set()
         self._thread: int | None = None
-        self._ended: Callable[[], None] | None = None
+        self._notify_stop: Callable[[], None] | None = None
         self._watchdog: Watchdog | None = None
-        self._is_told = self._is_leaving = self._has_left_work = False
+        self._is_shutdown_requested = self._is_shutting_down = self._has_unfinished_work = False
 
     # Actors
 
@@ -105,10 +107,13 @@ class Node:
         """
         if not isinstance(path, str):
             raise TypeError('an actor needs a path: `@node.actor("/user/embed")`')
-        plan, here = Plan(path, group, batch, gather, concurrency, capacity), _locals()
+        options, local_names = (
+            ActorOptions(path, group, batch, gather, concurrency, capacity),
+            _caller_locals(),
+        )
 
         def decorate(function: F) -> F:
-            self._add(Actor(plan, function, here))
+            self._add(Actor(options, function, local_names))
             return function
 
         return decorate
@@ -125,37 +130,41 @@ class Node:
         capacity: int = 1024,
     ) -> None:
         """Do the same as a call, also for an object whose methods are marked with `tellwire.on`."""
-        plan = Plan(path, group, batch, gather, concurrency, capacity)
-        self._add(Actor(plan, handler, _locals()))
+        options = ActorOptions(path, group, batch, gather, concurrency, capacity)
+        self._add(Actor(options, handler, _caller_locals()))
 
     def _add(self, actor: Actor) -> None:
         for other in self._actors:
-            if self._native is None and other.path == actor.path and other.title != actor.title:
+            if (
+                self._native is None
+                and other.path == actor.path
+                and other.handler_name != actor.handler_name
+            ):
                 raise Error(
-                    f"{other.title} is at {actor.path} already, and {actor.title} cannot be"
+                    f"{other.handler_name} is at {actor.path} already, and {actor.handler_name} cannot be"
                 )
         if self._native is not None:
             # A cell of a notebook is run again.
-            for former in [it for it in self._actors if it.path == actor.path]:
-                former.stop()
-            self._begin(actor, self._native)
-            self._join(actor)
-        self._actors = [it for it in self._actors if it.path != actor.path]
+            for replaced in [other for other in self._actors if other.path == actor.path]:
+                replaced.stop()
+            self._start_actor(actor, self._native)
+            self._join_group(actor)
+        self._actors = [other for other in self._actors if other.path != actor.path]
         self._actors.append(actor)
 
-    def _begin(self, actor: Actor, native: _native.Node) -> None:
-        later = actor.names - self._names
-        if later:
-            names = ", ".join(f"`{name}`" for name in sorted(later))
+    def _start_actor(self, actor: Actor, native: _native.Node) -> None:
+        undeclared = actor.names - self._names
+        if undeclared:
+            names = ", ".join(f"`{name}`" for name in sorted(undeclared))
             raise MessageError(f"{names}: declare messages before the node starts")
-        actor.begin(self, native)
+        actor.start(self, native)
 
-    def _join(self, actor: Actor) -> None:
-        if actor.plan.group is not None:
-            self.group(actor.plan.group).join(actor.path)
+    def _join_group(self, actor: Actor) -> None:
+        if actor.options.group is not None:
+            self.group(actor.options.group).join(actor.path)
 
-    def _forget(self, actor: Actor) -> None:
-        self._actors = [it for it in self._actors if it is not actor]
+    def _remove(self, actor: Actor) -> None:
+        self._actors = [other for other in self._actors if other is not actor]
         self._running.unregister(actor.path)
 
     # Life
@@ -169,42 +178,44 @@ class Node:
         if _has_loop():
             text = "an event loop runs here already: call `await node.start()` instead"
             raise RuntimeError(text)
-        if not 0 <= deadline <= _LONGEST:
-            raise ValueError(f"the deadline is {deadline}, and may be 0 to {_LONGEST} seconds")
-        with Watchdog(deadline, lambda: self._leave_unless_leaving(deadline)) as self._watchdog:
+        if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
+            raise ValueError(
+                f"the deadline is {deadline}, and may be 0 to {_MAX_DEADLINE_SECONDS} seconds"
+            )
+        with Watchdog(deadline, lambda: self._shutdown_from_watchdog(deadline)) as self._watchdog:
             asyncio.run(self._run(deadline))
-        if self._has_left_work:
+        if self._has_unfinished_work:
             raise SystemExit(1)
 
     def stop(self) -> None:
         """Have `run` end, from whatever thread."""
-        if self._ended is not None:
-            self._ended()
+        if self._notify_stop is not None:
+            self._notify_stop()
 
-    def _tell_to_end(self) -> None:
+    def _request_shutdown(self) -> None:
         """Do what a signal does, also if `run` is yet to be called."""
-        self._is_told = True
+        self._is_shutdown_requested = True
         if self._watchdog is not None:
-            self._watchdog.begin()
+            self._watchdog.arm()
         self.stop()
 
     async def _run(self, deadline: float) -> None:
-        loop, ended = asyncio.get_running_loop(), asyncio.Event()
-        self._ended = lambda: _call_soon(loop, ended.set)
-        with Signals(self._tell_to_end) as signals:
+        loop, stopped = asyncio.get_running_loop(), asyncio.Event()
+        self._notify_stop = lambda: _call_soon(loop, stopped.set)
+        with Signals(self._request_shutdown) as signals:
             try:
-                if not self._is_told:
+                if not self._is_shutdown_requested:
                     await self.start()
-                    await ended.wait()
+                    await stopped.wait()
             finally:
-                self._ended, self._is_told = None, False
-                await self.shutdown(0.0 if signals.are_urgent else deadline)
+                self._notify_stop, self._is_shutdown_requested = None, False
+                await self.shutdown(0.0 if signals.is_forced else deadline)
 
-    def _leave_unless_leaving(self, deadline: float) -> None:
+    def _shutdown_from_watchdog(self, deadline: float) -> None:
         """Leave without the event loop, which a handler blocks."""
         native = self._native
-        if native is not None and not self._is_leaving:
-            with self._leaving(deadline):
+        if native is not None and not self._is_shutting_down:
+            with self._draining(deadline):
                 wait_blocking(lambda port: native.shutdown(port, timedelta(seconds=deadline)))
 
     async def start(self) -> None:
@@ -215,16 +226,16 @@ class Node:
         self._thread = threading.get_ident()
         try:
             for actor in self._actors:
-                self._begin(actor, native)
+                self._start_actor(actor, native)
         except BaseException:
             await wait(lambda port: native.shutdown(port, timedelta(0)))
-            self._end((0, 0, True))
+            self._finish_shutdown((0, 0, True))
             raise
         native.open()
         self._native = native
         _started.add(self)
         for actor in self._actors:
-            self._join(actor)
+            self._join_group(actor)
 
     def start_blocking(self) -> None:
         """Start a node without actors in a program that has no event loop."""
@@ -243,24 +254,24 @@ class Node:
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
-        with self._leaving(deadline):
+        with self._draining(deadline):
             report = await wait(lambda port: native.shutdown(port, limit))
-        self._end(report)
+        self._finish_shutdown(report)
 
     def shutdown_blocking(self, deadline: float = 20.0) -> None:
         """Do the same without an event loop."""
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
-        with self._leaving(deadline):
+        with self._draining(deadline):
             report = wait_blocking(lambda port: native.shutdown(port, limit))
-        self._end(report)
+        self._finish_shutdown(report)
 
     @contextmanager
-    def _leaving(self, deadline: float) -> Iterator[None]:
+    def _draining(self, deadline: float) -> Iterator[None]:
         """Give up what actors have not handled in time, while their senders can still be told."""
-        self._is_leaving = True
-        timer = threading.Timer(deadline * _FOR_ACTORS, self._give_up)
+        self._is_shutting_down = True
+        timer = threading.Timer(deadline * _ACTOR_DEADLINE_FRACTION, self._abandon_actors)
         timer.daemon = True
         if self._actors:
             timer.start()
@@ -269,29 +280,29 @@ class Node:
         finally:
             timer.cancel()
 
-    def _give_up(self) -> None:
+    def _abandon_actors(self) -> None:
         native = self._native
         for actor in self._actors:
             if native is not None:
                 # That tells the senders of what waits in front of its mailbox.
                 with suppress(Error):
                     native.unregister(actor.path)
-            self._has_left_work |= actor.give_up()
+            self._has_unfinished_work |= actor.abandon()
 
-    def _end(self, report: tuple[int, int, bool]) -> None:
+    def _finish_shutdown(self, report: tuple[int, int, bool]) -> None:
         unhandled, unsent, is_in_time = report
-        self._give_up()
-        self._has_left_work |= bool(unhandled or unsent or not is_in_time)
+        self._abandon_actors()
+        self._has_unfinished_work |= bool(unhandled or unsent or not is_in_time)
         if unhandled or unsent:
             text = "the node has ended with work left: %d messages not handled, %d not sent"
             _logger.warning(text, unhandled, unsent)
-        elif self._has_left_work:
+        elif self._has_unfinished_work:
             text = "the node has ended with work left: actors or links were not done in time"
             _logger.warning(text)
         for actor in self._actors:
             actor.cancel()
         self._native = self._thread = None
-        hand_on_log()
+        flush_log()
 
     async def __aenter__(self) -> Node:
         await self.start()
@@ -311,10 +322,10 @@ class Node:
         """Return what Rust needs to start the node."""
         if self._native is not None:
             raise RuntimeError("the node runs already")
-        self._is_leaving = self._has_left_work = False
+        self._is_shutting_down = self._has_unfinished_work = False
         kinds = declared(self._messages)
         self._names = {kind.name for kind in kinds}
-        names = [(form.wire_name, kind.schema) for kind in kinds for form in kind.formats]
+        names = [(fmt.wire_name, kind.schema) for kind in kinds for fmt in kind.formats]
         tls = None if self._variable("TLS_CERT") else self._options["tls"]
         return {**self._options, "names": names, "listen": self._listen(), "tls": tls}
 
@@ -325,20 +336,20 @@ class Node:
             return options["listen"] or None
         seeds = [*options["seeds"], *(self._variable("SEEDS") or "").replace(",", " ").split()]
         for seed in seeds:
-            if not _is_here(seed):
+            if not _is_local(seed):
                 text = (
                     f"the seed {seed} is on another machine: say with `listen` where to be reached"
                 )
                 raise StartError(text)
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
 
-    def _move_ports(self, count: int) -> None:
+    def _offset_ports(self, offset: int) -> None:
         """Count up fixed ports, for one of several processes."""
         for name in ("listen", "advertise", "page"):
             variable = self._variable(name.upper())
-            place, _, port = (variable or self._options[name] or "").rstrip("/").rpartition(":")
+            host, _, port = (variable or self._options[name] or "").rstrip("/").rpartition(":")
             if port.isdecimal() and port != "0":
-                self._options[name] = moved = f"{place}:{int(port) + count}"
+                self._options[name] = moved = f"{host}:{int(port) + offset}"
                 if variable:
                     os.environ[f"{self._options['env']}_{name.upper()}"] = moved
 
@@ -385,7 +396,7 @@ class Node:
         while (letter := await wait(letters.next)) is not None:
             yield DeadLetter(*letter)
 
-    def _refuse_own_loop(self) -> None:
+    def _check_may_block(self) -> None:
         """Refuse to block the event loop whose actors may have to answer."""
         if self._thread == threading.get_ident() and _has_loop():
             raise RuntimeError("this would block the event loop of the node: use `await`")
@@ -394,21 +405,21 @@ class Node:
         return f"<Node {self._native.address if self._native else self._options['system']}>"
 
 
-def _call_soon(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
+def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     if not loop.is_closed():
-        loop.call_soon_threadsafe(act)
+        loop.call_soon_threadsafe(callback)
 
 
 def _has_loop() -> bool:
     return asyncio._get_running_loop() is not None
 
 
-def _locals() -> dict[str, Any]:
+def _caller_locals() -> dict[str, Any]:
     """Return the names that the caller of the caller knows."""
     return sys._getframe(2).f_locals
 
 
-def _is_here(seed: str) -> bool:
+def _is_local(seed: str) -> bool:
     host = seed.split("://")[-1].split("@")[-1].rsplit(":", 1)[0].strip("[]")
     return (
         host in ("localhost", "::1")
@@ -417,7 +428,7 @@ def _is_here(seed: str) -> bool:
     )
 
 
-def _text(value: object) -> str:
+def _format_setting(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
@@ -429,7 +440,7 @@ def forked() -> None:
     _started.clear()
 
 
-_LONGEST = 365 * 86_400
-_FOR_ACTORS = 0.7
+_MAX_DEADLINE_SECONDS = 365 * 86_400
+_ACTOR_DEADLINE_FRACTION = 0.7
 """The part of a deadline in which actors work: after 3/4 the node goes on without them."""
 _started: weakref.WeakSet[Node] = weakref.WeakSet()

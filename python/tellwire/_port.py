@@ -21,19 +21,19 @@ class Port:
         self.native = _native.Port()
         self.waiting: dict[int, asyncio.Future[Any]] = {}
         self.actors: dict[int, Callable[[], None]] = {}
-        loop.add_reader(self.native.fileno(), self._take)
+        loop.add_reader(self.native.fileno(), self._dispatch)
 
-    def _take(self) -> None:
-        for number, is_well, value in self.native.take():
+    def _dispatch(self) -> None:
+        for number, succeeded, value in self.native.take():
             future = self.waiting.pop(number, None)
             if future is None:
                 if number == 0:
-                    hand_on_log()
+                    flush_log()
                 elif (wake := self.actors.get(number)) is not None:
                     wake()
             elif future.done():
                 pass
-            elif is_well:
+            elif succeeded:
                 future.set_result(value)
             else:
                 future.set_exception(value)
@@ -52,11 +52,11 @@ def _port_of(loop: asyncio.AbstractEventLoop) -> Port:
     return port
 
 
-async def wait(begin: Callable[..., Any], *arguments: object) -> Any:
+async def wait(operation: Callable[..., Any], *arguments: object) -> Any:
     """Begin something in Rust and wait for it; it is cancelled with the wait."""
     loop = asyncio.get_running_loop()
     port = _port_of(loop)
-    running: _native.Running = begin(port.native, *arguments)
+    running: _native.Running = operation(port.native, *arguments)
     number = running.number
     port.waiting[number] = future = loop.create_future()
     try:
@@ -68,12 +68,12 @@ async def wait(begin: Callable[..., Any], *arguments: object) -> Any:
         port.waiting.pop(number, None)
 
 
-def wait_blocking(begin: Callable[..., Any], *arguments: object) -> Any:
+def wait_blocking(operation: Callable[..., Any], *arguments: object) -> Any:
     """Do the same without an event loop."""
     try:
-        return begin(None, *arguments)
+        return operation(None, *arguments)
     finally:
-        hand_on_log()
+        flush_log()
 
 
 def start_log(port: Port | None) -> None:
@@ -82,13 +82,13 @@ def start_log(port: Port | None) -> None:
     _native.log_to(port.native if port else None, level)
 
 
-def hand_on_log() -> None:
+def flush_log() -> None:
     """Log what Rust has logged."""
-    events, lost = _native.take_log()
+    events, dropped = _native.take_log()
     for level, module, text in events:
         _logger.log(level, "%s", text, extra={"rust_module": module})
-    if lost:
-        _logger.warning("%d events found no room, and are not logged", lost)
+    if dropped:
+        _logger.warning("%d events found no room, and are not logged", dropped)
 
 
 _ports: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Port] = weakref.WeakKeyDictionary()

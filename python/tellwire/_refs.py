@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tellwire._node import Node
 
 R = TypeVar("R")
-_Begin = Callable[..., Any]
+_Operation = Callable[..., Any]
 """What begins something for a port, given a wire name, bytes and what else it needs."""
 
 
@@ -34,61 +34,61 @@ class GroupChange(NamedTuple):
     path: str
 
 
-class _Way:
+class _Target:
     """What refs and groups share: the choice of a format, which is remembered."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._taken: dict[str, int] = {}
+        self._format_index: dict[str, int] = {}
 
     def _tell(self, tell: Callable[[str, bytes], R], message: object) -> R:
         kind = kind_of(message)
-        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
+        tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
-            form = kind.formats[tried[-1]]
+            fmt = kind.formats[tried[-1]]
             try:
-                return tell(form.wire_name, form.encode(message))
-            except TellError as why:
-                if not (tried := self._try_another(kind, tried, why)):
+                return tell(fmt.wire_name, fmt.encode(message))
+            except TellError as error:
+                if not (tried := self._next_format(kind, tried, error)):
                     raise
 
-    async def _begin(self, begin: _Begin, message: object, *more: object) -> Any:
+    async def _call(self, operation: _Operation, message: object, *arguments: object) -> Any:
         kind = kind_of(message)
-        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
+        tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
-            form = kind.formats[tried[-1]]
+            fmt = kind.formats[tried[-1]]
             try:
-                return await wait(begin, form.wire_name, form.encode(message), *more)
-            except (TellError, AskError) as why:
-                if not (tried := self._try_another(kind, tried, why)):
+                return await wait(operation, fmt.wire_name, fmt.encode(message), *arguments)
+            except (TellError, AskError) as error:
+                if not (tried := self._next_format(kind, tried, error)):
                     raise
 
-    def _begin_blocking(self, begin: _Begin, message: object, *more: object) -> Any:
-        self._node._refuse_own_loop()
+    def _call_blocking(self, operation: _Operation, message: object, *arguments: object) -> Any:
+        self._node._check_may_block()
         kind = kind_of(message)
-        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
+        tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
-            form = kind.formats[tried[-1]]
+            fmt = kind.formats[tried[-1]]
             try:
-                return wait_blocking(begin, form.wire_name, form.encode(message), *more)
-            except (TellError, AskError) as why:
-                if not (tried := self._try_another(kind, tried, why)):
+                return wait_blocking(operation, fmt.wire_name, fmt.encode(message), *arguments)
+            except (TellError, AskError) as error:
+                if not (tried := self._next_format(kind, tried, error)):
                     raise
 
-    def _try_another(
-        self, kind: Kind, tried: tuple[int, ...], why: TellError | AskError
+    def _next_format(
+        self, kind: Kind, tried: tuple[int, ...], error: TellError | AskError
     ) -> tuple[int, ...]:
         """Add another format to those tried, if that is what the peer wants; else return none."""
         # Before there is a link, nobody knows what the peer takes; then it says so.
-        is_unknown = isinstance(why, AskError) and why.reason == "unknown_manifest"
-        for at, form in enumerate(kind.formats):
-            if at not in tried and (is_unknown or form.codec in why.formats):
-                self._taken[kind.name] = at
-                return (*tried, at)
+        is_unknown = isinstance(error, AskError) and error.reason == "unknown_manifest"
+        for index, fmt in enumerate(kind.formats):
+            if index not in tried and (is_unknown or fmt.codec in error.formats):
+                self._format_index[kind.name] = index
+                return (*tried, index)
         return ()
 
 
-class _One(_Way):
+class _SingleTarget(_Target):
     """A way to one actor."""
 
     _actor: _native.Ref | _native.Entity
@@ -99,11 +99,11 @@ class _One(_Way):
 
     async def send(self, message: object) -> None:
         """Send a message, waiting for room."""
-        await self._begin(self._actor.send, message)
+        await self._call(self._actor.send, message)
 
     def send_blocking(self, message: object) -> None:
         """Do the same without an event loop."""
-        self._begin_blocking(self._actor.send, message)
+        self._call_blocking(self._actor.send, message)
 
     @overload
     async def ask(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
@@ -111,7 +111,7 @@ class _One(_Way):
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Send a message and return its reply, which has to be a `reply` if one is given."""
-        answer = await self._begin(self._actor.ask, message, timedelta(0, timeout))
+        answer = await self._call(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -120,7 +120,7 @@ class _One(_Way):
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(self._actor.ask, message, timedelta(0, timeout))
+        answer = self._call_blocking(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
@@ -128,7 +128,7 @@ class _One(_Way):
         return Terminated(*await wait(self._actor.watch))
 
 
-class Ref(_One):
+class Ref(_SingleTarget):
     """An actor by its path, on this node or another."""
 
     def __init__(self, node: Node, native: _native.Ref) -> None:
@@ -153,7 +153,7 @@ class Ref(_One):
         return hash(self.path)
 
 
-class Entity(_One):
+class Entity(_SingleTarget):
     """An actor that Rust nodes run for each key, wherever it is at the moment."""
 
     _actor: _native.Entity
@@ -176,7 +176,7 @@ class Entity(_One):
         return f"<Entity {self.kind} {self.key}>"
 
 
-class Group(_Way):
+class Group(_Target):
     """All actors under one name, on whatever node."""
 
     def __init__(self, node: Node, native: _native.Group, name: str) -> None:
@@ -229,7 +229,7 @@ class Group(_Way):
 
     async def send_any(self, message: object) -> None:
         """Tell one member, waiting for room with any of them."""
-        await self._begin(self._native.send, message)
+        await self._call(self._native.send, message)
 
     @overload
     async def ask_any(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
@@ -237,7 +237,7 @@ class Group(_Way):
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Ask one member; another one, if the first has surely not begun."""
-        answer = await self._begin(self._native.ask, message, timedelta(0, timeout))
+        answer = await self._call(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -248,7 +248,7 @@ class Group(_Way):
     ) -> Any: ...
     def ask_any_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(self._native.ask, message, timedelta(0, timeout))
+        answer = self._call_blocking(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     def __repr__(self) -> str:

@@ -54,15 +54,15 @@ def worker(name: str, *arguments: str) -> Program:
     return Program(sys.executable, HERE / "programs" / name, *arguments)
 
 
-async def timed(ask: Callable[[], Awaitable[object]], count: int, at_once: int) -> float:
-    async def some() -> None:
-        for _ in range(count // at_once):
+async def timed(ask: Callable[[], Awaitable[object]], count: int, concurrency: int) -> float:
+    async def ask_repeatedly() -> None:
+        for _ in range(count // concurrency):
             await ask()
 
     await ask()
-    begun = time.perf_counter()
-    await asyncio.gather(*(some() for _ in range(at_once)))
-    return count / (time.perf_counter() - begun)
+    started = time.perf_counter()
+    await asyncio.gather(*(ask_repeatedly() for _ in range(concurrency)))
+    return count / (time.perf_counter() - started)
 
 
 def tells(program: str, path: str = "/user/one", count: int = 200_000) -> float:
@@ -74,44 +74,44 @@ def tells(program: str, path: str = "/user/one", count: int = 200_000) -> float:
     return float(rate)
 
 
-def asks_from_rust(program: str, at_once: int, count: int) -> float:
+def asks_from_rust(program: str, concurrency: int, count: int) -> float:
     with running(worker(*program.split())) as address:
-        client = peer("load", f"{address}/user/one", str(count), str(at_once))
+        client = peer("load", f"{address}/user/one", str(count), str(concurrency))
         rate = client.line("asks/s", 300).split()[0]
         client.kill()
     return float(rate)
 
 
-def asks(server: Program, path: str, at_once: int, count: int) -> float:
+def asks(server: Program, path: str, concurrency: int, count: int) -> float:
     """Python asks."""
 
     async def run(address: str) -> float:
         async with tellwire.Node("Search", client=True) as node:
             ref = node.resolve(address + path)
-            return await timed(lambda: ref.ask(TEXT, Vector), count, at_once)
+            return await timed(lambda: ref.ask(TEXT, Vector), count, concurrency)
 
     with running(server) as address:
         return asyncio.run(run(address))
 
 
-def wakes(at_once: int, count: int) -> float:
+def wakeups_per_ask(concurrency: int, count: int) -> float:
     """Return how often the event loop is woken for an ask."""
-    woken, take = 0, _port.Port._take
+    woken, dispatch = 0, _port.Port._dispatch
 
     def counted(port: _port.Port) -> None:
         nonlocal woken
         woken += 1
-        take(port)
+        dispatch(port)
 
-    _port.Port._take = counted  # type: ignore[method-assign]
+    _port.Port._dispatch = counted  # type: ignore[method-assign]
     try:
-        asks(peer("serve"), "/user/echo", at_once, count)
+        asks(peer("serve"), "/user/echo", concurrency, count)
     finally:
-        _port.Port._take = take  # type: ignore[method-assign]
+        _port.Port._dispatch = dispatch  # type: ignore[method-assign]
     return woken / count
 
 
-def asks_bridged(at_once: int, count: int) -> float:
+def asks_bridged(concurrency: int, count: int) -> float:
     import bridged
 
     async def run(address: str) -> float:
@@ -120,7 +120,7 @@ def asks_bridged(at_once: int, count: int) -> float:
         async def ask() -> Vector:
             return decode(await node.ask(path, msgspec.msgpack.encode(TEXT)))
 
-        return await timed(ask, count, at_once)
+        return await timed(ask, count, concurrency)
 
     with running(peer("serve")) as address:
         return asyncio.run(run(address))
@@ -132,19 +132,19 @@ def tells_over_streams(count: int = 200_000) -> float:
         running(worker("baselines.py", "streams")) as port,
         socket.create_connection(("127.0.0.1", int(port))) as link,
     ):
-        begun = time.perf_counter()
+        started = time.perf_counter()
         for _ in range(count // 500):
             link.sendall(frame * 500)
         link.sendall(struct.pack("<I", len(PAYLOAD) | ASK) + PAYLOAD)
         assert link.recv(100)
-        return count / (time.perf_counter() - begun)
+        return count / (time.perf_counter() - started)
 
 
-def asks_over_streams(at_once: int, count: int) -> float:
+def asks_over_streams(concurrency: int, count: int) -> float:
     """Ask with a link for each ask at once."""
 
     async def run(port: str) -> float:
-        links = [await asyncio.open_connection("127.0.0.1", int(port)) for _ in range(at_once)]
+        links = [await asyncio.open_connection("127.0.0.1", int(port)) for _ in range(concurrency)]
 
         async def ask() -> Vector:
             link = reader, writer = links.pop()
@@ -155,7 +155,7 @@ def asks_over_streams(at_once: int, count: int) -> float:
             links.append(link)
             return reply
 
-        return await timed(ask, count, at_once)
+        return await timed(ask, count, concurrency)
 
     with running(worker("baselines.py", "streams")) as port:
         return asyncio.run(run(port))
@@ -177,17 +177,17 @@ def tells_over_nats(count: int = 200_000) -> float:
     with nats_server() as port, socket.create_connection(("127.0.0.1", int(port))) as link:
         link.sendall(b'CONNECT {"verbose":false}\r\nSUB done 1\r\n')
         frame = b"PUB one %d\r\n%s\r\n" % (len(PAYLOAD), PAYLOAD)
-        begun = time.perf_counter()
+        started = time.perf_counter()
         for _ in range(count // 500):
             link.sendall(frame * 500)
         link.sendall(b"PUB one done %d\r\n%s\r\n" % (len(PAYLOAD), PAYLOAD))
-        seen = b""
-        while b"MSG done" not in seen:
-            seen += link.recv(4096)
-        return count / (time.perf_counter() - begun)
+        received = b""
+        while b"MSG done" not in received:
+            received += link.recv(4096)
+        return count / (time.perf_counter() - started)
 
 
-def asks_over_nats(at_once: int, count: int) -> float:
+def asks_over_nats(concurrency: int, count: int) -> float:
     async def run(port: str) -> float:
         import nats
 
@@ -197,14 +197,14 @@ def asks_over_nats(at_once: int, count: int) -> float:
             reply = await link.request("one", msgspec.msgpack.encode(TEXT), timeout=20)
             return decode(reply.data)
 
-        return await timed(ask, count, at_once)
+        return await timed(ask, count, concurrency)
 
     with nats_server() as port:
         return asyncio.run(run(port))
 
 
 QUICK, BRIDGED = "quick.py", "baselines.py bridged"
-FIGURES: dict[str, Callable[[], float]] = {
+BENCHMARKS: dict[str, Callable[[], float]] = {
     "tells/s into a coroutine: tellwire": lambda: tells(QUICK),
     "tells/s into a coroutine, in lists: tellwire": lambda: tells(QUICK, "/user/list"),
     "tells/s into a coroutine: pyo3-async-runtimes": lambda: tells(BRIDGED, count=20_000),
@@ -228,7 +228,9 @@ FIGURES: dict[str, Callable[[], float]] = {
         peer("serve"), "/user/echo", 64, 30_016
     ),
     "asks/s, Python to Rust, 64 at once: pyo3-async-runtimes": lambda: asks_bridged(64, 20_032),
-    "wake-ups for an ask, Python to Rust, 64 at once: tellwire": lambda: wakes(64, 30_016),
+    "wake-ups for an ask, Python to Rust, 64 at once: tellwire": lambda: wakeups_per_ask(
+        64, 30_016
+    ),
     "asks/s, Rust to Python, 1 at a time: tellwire": lambda: asks_from_rust(QUICK, 1, 4_000),
     "asks/s, Rust to Python, 1 at a time: pyo3-async-runtimes": lambda: asks_from_rust(
         BRIDGED, 1, 4_000
@@ -241,14 +243,14 @@ FIGURES: dict[str, Callable[[], float]] = {
 
 if __name__ == "__main__":
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 3
-    figures = {
+    benchmarks = {
         name: measure
-        for name, measure in FIGURES.items()
+        for name, measure in BENCHMARKS.items()
         if "nats" not in name or shutil.which("nats-server")
     }
-    seen: dict[str, list[float]] = {name: [] for name in figures}
+    results: dict[str, list[float]] = {name: [] for name in benchmarks}
     for _ in range(rounds):
-        for name, measure in figures.items():
-            seen[name].append(measure())
-    for name, rates in seen.items():
+        for name, measure in benchmarks.items():
+            results[name].append(measure())
+    for name, rates in results.items():
         print(f"{statistics.median(rates):12.3f}  {name}")

@@ -16,7 +16,7 @@ import pytest
 
 HERE = Path(__file__).parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent.parent / "target" / "python"))
-LONG = 60.0
+TIMEOUT = 60.0
 """Seconds after which something will never happen."""
 
 # A script that starts the tests with `&` has them ignore ctrl-c, and programs would inherit that.
@@ -28,7 +28,7 @@ class Program:
 
     def __init__(self, *command: str | Path, **env: str) -> None:
         self.process = subprocess.Popen(
-            [str(it) for it in command],
+            [str(argument) for argument in command],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -49,23 +49,23 @@ class Program:
             self._lines.put(line.rstrip("\n"))
         self._lines.put(None)
 
-    def line(self, wanted: str = "", within: float = LONG) -> str:
+    def line(self, text: str = "", timeout: float = TIMEOUT) -> str:
         """Return the next line that has this text."""
-        until = time.monotonic() + within
+        deadline = time.monotonic() + timeout
         while True:
             try:
-                line = self._lines.get(timeout=max(0.0, until - time.monotonic()))
+                line = self._lines.get(timeout=max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                raise AssertionError(f"no line with {wanted!r} but {self.seen}") from None
-            assert line is not None, f"it has ended without {wanted!r}: {self.seen}"
+                raise AssertionError(f"no line with {text!r} but {self.seen}") from None
+            assert line is not None, f"it has ended without {text!r}: {self.seen}"
             self.seen.append(line)
-            if wanted in line:
+            if text in line:
                 return line
 
-    def end(self, within: float = LONG) -> int:
+    def wait(self, timeout: float = TIMEOUT) -> int:
         """Wait for the end, and return the code."""
-        code = self.process.wait(within)
-        while (line := self._lines.get(timeout=LONG)) is not None:
+        code = self.process.wait(timeout)
+        while (line := self._lines.get(timeout=TIMEOUT)) is not None:
             self.seen.append(line)
         return code
 

@@ -25,7 +25,7 @@ def run(test: Any) -> None:
     asyncio.run(main())
 
 
-def way(a: tellwire.Node, b: tellwire.Node, path: str) -> tellwire.Ref:
+def remote_ref(a: tellwire.Node, b: tellwire.Node, path: str) -> tellwire.Ref:
     return b.resolve(a.address + path)
 
 
@@ -51,7 +51,7 @@ def test_a_handler_replies_with_what_it_returns() -> None:
 
         for path in ("/user/async", "/user/thread"):
             for name, value in values.items():
-                assert await way(a, b, path).ask(Text(name)) == value
+                assert await remote_ref(a, b, path).ask(Text(name)) == value
 
     run(test)
 
@@ -75,17 +75,17 @@ def test_a_handler_that_raises_tells_the_asker_and_goes_on() -> None:
         a.spawn("/user/thread", act)
         a.spawn("/user/async", act_async)
         for path in ("/user/thread", "/user/async"):
-            for body, words in {
+            for body, expected in {
                 "raise": "ValueError: no such text",
                 "exit": "SystemExit: 3",
                 "object": "MessageError: object is no reply: return a class that is a `@message`",
             }.items():
-                with pytest.raises(tellwire.ActorFailed) as why:
-                    await way(a, b, path).ask(Text(body))
-                assert (str(why.value), why.value.may_have_run) == (words, True)
-            assert await way(a, b, path).ask(Text("fine")) is None
+                with pytest.raises(tellwire.ActorFailed) as raised:
+                    await remote_ref(a, b, path).ask(Text(body))
+                assert (str(raised.value), raised.value.may_have_run) == (expected, True)
+            assert await remote_ref(a, b, path).ask(Text("fine")) is None
         with pytest.raises(tellwire.ActorFailed, match="CancelledError"):
-            await way(a, b, "/user/async").ask(Text("cancel"))
+            await remote_ref(a, b, "/user/async").ask(Text("cancel"))
 
     run(test)
 
@@ -101,10 +101,10 @@ def test_a_batch_fails_for_one_or_for_all() -> None:
                 return []
             return [ValueError("odd") if text.body == "odd" else len(text.body) for text in texts]
 
-        ref = way(a, b, "/user/batch")
+        ref = remote_ref(a, b, "/user/batch")
         asks = [ref.ask(Text(body)) for body in ("a", "odd", "abc", "ab", "a", "b")]
         replies = await asyncio.gather(*asks, return_exceptions=True)
-        assert [str(it) for it in replies] == ["1", "ValueError: odd", "3", "2", "1", "1"]
+        assert [str(reply) for reply in replies] == ["1", "ValueError: odd", "3", "2", "1", "1"]
         assert max(sizes) <= 4 and len(sizes) < 6
         with pytest.raises(tellwire.ActorFailed, match="1 messages have 0 results"):
             await ref.ask(Text("short"))
@@ -115,7 +115,7 @@ def test_a_batch_fails_for_one_or_for_all() -> None:
 def test_messages_keep_their_order_and_concurrency_overlaps() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         seen: list[int] = []
-        all_there, at_once = asyncio.Event(), 0
+        all_started, running = asyncio.Event(), 0
 
         @a.actor("/user/order")
         async def order(text: Text) -> None:
@@ -124,18 +124,18 @@ def test_messages_keep_their_order_and_concurrency_overlaps() -> None:
 
         @a.actor("/user/eight", concurrency=8)
         async def eight(text: Text) -> None:
-            nonlocal at_once
-            at_once += 1
-            if at_once == 8:
-                all_there.set()
-            await all_there.wait()
+            nonlocal running
+            running += 1
+            if running == 8:
+                all_started.set()
+            await all_started.wait()
 
-        ref = way(a, b, "/user/order")
+        ref = remote_ref(a, b, "/user/order")
         for number in range(1_000):
             await ref.send(Text(str(number)))
         await ref.ask(Text("1000"))
         assert seen == list(range(1_001))
-        await asyncio.gather(*(way(a, b, "/user/eight").ask(Text("x")) for _ in range(8)))
+        await asyncio.gather(*(remote_ref(a, b, "/user/eight").ask(Text("x")) for _ in range(8)))
 
         barrier = threading.Barrier(4)
 
@@ -143,7 +143,7 @@ def test_messages_keep_their_order_and_concurrency_overlaps() -> None:
         def threads(text: Text) -> None:
             barrier.wait(30)
 
-        await asyncio.gather(*(way(a, b, "/user/threads").ask(Text("x")) for _ in range(4)))
+        await asyncio.gather(*(remote_ref(a, b, "/user/threads").ask(Text("x")) for _ in range(4)))
 
     run(test)
 
@@ -158,7 +158,7 @@ def test_a_reply_may_be_taken_for_later_and_an_actor_may_stop() -> None:
                 cx.stop()
             return "ignored"
 
-        ref = way(a, b, "/user/later")
+        ref = remote_ref(a, b, "/user/later")
         assert await ref.ask(Text("x")) == Vector([9.0])
         end = asyncio.ensure_future(ref.watch())
         await asyncio.sleep(0)
@@ -175,7 +175,7 @@ def test_a_reply_may_be_taken_for_later_and_an_actor_may_stop() -> None:
                 await asyncio.sleep(0)
             cx.stop()
 
-        ref = way(a, b, "/user/once")
+        ref = remote_ref(a, b, "/user/once")
         waiting = asyncio.ensure_future(asyncio.sleep(0.05))
         for _ in range(2):
             await ref.send(Text("x"))
@@ -198,12 +198,12 @@ def test_an_object_handles_by_its_methods_and_local_types_may_be_texts() -> None
             self.count += item.field
 
         @tellwire.on
-        async def say(self, text: Text | Vector) -> int:
+        async def total(self, text: Text | Vector) -> int:
             return self.count
 
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         a.spawn("/user/cart", Cart())
-        cart = way(a, b, "/user/cart")
+        cart = remote_ref(a, b, "/user/cart")
         cart.tell(Local(2))
         cart.tell(Local(3))
         assert await cart.ask(Text("x"), int) == 5
@@ -215,14 +215,14 @@ def test_an_object_handles_by_its_methods_and_local_types_may_be_texts() -> None
 def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         seen: list[str] = []
-        is_late = asyncio.Event()
+        release = asyncio.Event()
 
         @a.actor("/user/slow", concurrency=1)
         async def slow(text: Text) -> None:
             seen.append(text.body)
-            await is_late.wait()
+            await release.wait()
 
-        ref = way(a, b, "/user/slow")
+        ref = remote_ref(a, b, "/user/slow")
         first = asyncio.ensure_future(ref.ask(Text("first"), timeout=50))
         while not seen:
             await asyncio.sleep(0.001)
@@ -230,7 +230,7 @@ def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
             await ref.ask(Text("late"), timeout=0.05)
         # Its own time has to be over at the actor too.
         await asyncio.sleep(0.2)
-        is_late.set()
+        release.set()
         await first
         await ref.ask(Text("last"))
         assert seen == ["first", "last"]
@@ -243,7 +243,7 @@ def test_what_cannot_be_an_actor_is_refused() -> None:
     with pytest.raises(tellwire.MessageError, match="has to say what it takes"):
 
         @node.actor("/user/a")
-        def silent(text):  # type: ignore[no-untyped-def]
+        def unannotated(text):  # type: ignore[no-untyped-def]
             pass
 
     with pytest.raises(tellwire.MessageError, match="gets a list"):
@@ -261,7 +261,7 @@ def test_what_cannot_be_an_actor_is_refused() -> None:
     with pytest.raises(tellwire.MessageError, match="int is no message"):
 
         @node.actor("/user/a")
-        def number(it: int) -> None:
+        def number(value: int) -> None:
             pass
 
 
@@ -275,7 +275,7 @@ def test_what_cannot_be_decoded_is_a_dead_letter() -> None:
         async def text(text: Text) -> None:
             pass
 
-        ref = way(a, b, "/user/text")
+        ref = remote_ref(a, b, "/user/text")
         ref._actor.tell("messagepack:embed.v1.Text", b"\x80")
         letter = await first
         assert (letter.reason, letter.manifest) == ("undecodable", "messagepack:embed.v1.Text")
@@ -287,14 +287,14 @@ def test_what_cannot_be_decoded_is_a_dead_letter() -> None:
 
 def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixture) -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
-        kept: asyncio.Queue[tellwire.Reply] = asyncio.Queue()
+        replies: asyncio.Queue[tellwire.Reply] = asyncio.Queue()
 
         @a.actor("/user/never")
         async def never(text: Text, cx: tellwire.Context) -> None:
-            kept.put_nowait(cx.take_reply())
+            replies.put_nowait(cx.take_reply())
 
-        asked = asyncio.ensure_future(way(a, b, "/user/never").ask(Text("x"), timeout=30))
-        reply = await kept.get()
+        asked = asyncio.ensure_future(remote_ref(a, b, "/user/never").ask(Text("x"), timeout=30))
+        reply = await replies.get()
         await a.shutdown(2)
         with pytest.raises(tellwire.ActorFailed, match="ended before the actor was done"):
             await asked
@@ -310,9 +310,9 @@ def test_a_reply_that_a_thread_takes_and_drops_ends_its_ask() -> None:
         def drops(text: Text, cx: tellwire.Context) -> None:
             cx.take_reply()
 
-        with pytest.raises(tellwire.AskError) as why:
-            await way(a, b, "/user/drops").ask(Text("x"), timeout=20)
-        assert why.value.reason == "no_reply"
+        with pytest.raises(tellwire.AskError) as raised:
+            await remote_ref(a, b, "/user/drops").ask(Text("x"), timeout=20)
+        assert raised.value.reason == "no_reply"
 
     run(test)
 
@@ -322,10 +322,10 @@ def test_a_reply_that_cannot_be_sent_fails_its_ask_alone() -> None:
         @a.actor("/user/batch", batch=3, gather=0.2)
         async def batch(texts: list[Text]) -> list[Vector]:
             values: dict[str, Any] = {"good": 1.0, "bad": object()}
-            return [Vector([values[it.body]]) for it in texts]
+            return [Vector([values[text.body]]) for text in texts]
 
-        ref = way(a, b, "/user/batch")
-        asks = [ref.ask(Text(it), Vector | None) for it in ("good", "bad", "good")]
+        ref = remote_ref(a, b, "/user/batch")
+        asks = [ref.ask(Text(body), Vector | None) for body in ("good", "bad", "good")]
         first, bad, last = await asyncio.gather(*asks, return_exceptions=True)
         assert first == last == Vector([1.0]) and isinstance(bad, tellwire.ActorFailed)
 
@@ -339,7 +339,7 @@ def test_an_exception_that_is_returned_counts_as_raised() -> None:
             return ValueError("not so")
 
         with pytest.raises(tellwire.ActorFailed, match="ValueError: not so"):
-            await way(a, b, "/user/no").ask(Text("x"))
+            await remote_ref(a, b, "/user/no").ask(Text("x"))
 
     run(test)
 
@@ -349,9 +349,9 @@ def test_what_can_be_no_handler_is_refused_at_once() -> None:
         pass
 
     node = tellwire.Node("Search")
-    for wrong, words in [(handler, "gets nothing for `cx`"), (Text, "is a class")]:
-        with pytest.raises(tellwire.MessageError, match=words):
-            node.spawn("/user/wrong", wrong)
+    for invalid, expected in [(handler, "gets nothing for `cx`"), (Text, "is a class")]:
+        with pytest.raises(tellwire.MessageError, match=expected):
+            node.spawn("/user/wrong", invalid)
 
 
 def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
@@ -360,18 +360,22 @@ def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
     # Nor could pytest send them in its report.
     caplog.set_level("CRITICAL", "tellwire")
 
-    class Mute(Exception):
+    class Unprintable(Exception):
         def __str__(self) -> str:
             raise RuntimeError
 
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/odd")
         def odd(text: Text) -> None:
-            raise Mute if text.body == "mute" else ValueError("M\udcfcller")
+            raise Unprintable if text.body == "unprintable" else ValueError("M\udcfcller")
 
-        for body, words in [("name", "udcfcller"), ("mute", "Mute: "), ("name", "udcfcller")]:
-            with pytest.raises(tellwire.ActorFailed, match=words):
-                await way(a, b, "/user/odd").ask(Text(body))
+        for body, expected in [
+            ("name", "udcfcller"),
+            ("unprintable", "Unprintable: "),
+            ("name", "udcfcller"),
+        ]:
+            with pytest.raises(tellwire.ActorFailed, match=expected):
+                await remote_ref(a, b, "/user/odd").ask(Text(body))
 
     run(test)
 
@@ -392,6 +396,6 @@ def test_a_decorator_may_give_a_handler_more_than_the_message() -> None:
 
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         a.spawn("/user/greet", wrapped)
-        assert await way(a, b, "/user/greet").ask(Text("ada")) == "hello ada"
+        assert await remote_ref(a, b, "/user/greet").ask(Text("ada")) == "hello ada"
 
     run(test)

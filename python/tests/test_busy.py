@@ -13,5 +13,5 @@ def test_a_worker_that_keeps_pythons_lock_stays_reachable(programs: Programs) ->
     assert asker.line() == "Ok(Vector { values: [4.0] })"
     teller.line("tells/s")
     watcher.process.kill()
-    watcher.end()
-    assert not [it for it in watcher.seen if "reach" in it or "down" in it], watcher.seen
+    watcher.wait()
+    assert not [line for line in watcher.seen if "reach" in line or "down" in line], watcher.seen

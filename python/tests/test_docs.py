@@ -7,12 +7,12 @@ from pathlib import Path
 from conftest import HERE, Programs
 from test_main import free_ports
 
-PAGE = HERE.parent.parent / "docs" / "guides" / "python.md"
+GUIDE = HERE.parent.parent / "docs" / "guides" / "python.md"
 
 
-def programs_of_the_page(port: str) -> tuple[str, str]:
+def guide_programs(port: str) -> tuple[str, str]:
     """Return the worker and the client, changed to use the given port."""
-    worker, client = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    worker, client = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     return worker.replace("2551", port), client.replace("2551", port)
 
 
@@ -20,18 +20,18 @@ def test_the_programs_of_the_page_talk_to_each_other_and_to_rust(
     programs: Programs, tmp_path: Path
 ) -> None:
     port = str(free_ports(1))
-    worker, client = programs_of_the_page(port)
+    worker, client = guide_programs(port)
     (tmp_path / "embed.py").write_text(worker)
     (tmp_path / "client.py").write_text(client)
     running = programs.tellwire("run", "embed:node", PYTHONPATH=str(tmp_path))
     asker = programs.rust("ask", "embedders", "four", f"tcp://127.0.0.1:{port}")
     assert asker.line() == "Ok(Vector { values: [4.0] })"
     asked = programs.file(tmp_path / "client.py")
-    assert asked.end() == 0, asked.seen
+    assert asked.wait() == 0, asked.seen
     assert asked.seen == ["[3.0]", "[3.0]"]
     running.process.send_signal(signal.SIGTERM)
-    assert running.end() == 0, running.seen
+    assert running.wait() == 0, running.seen
 
 
 def test_the_page_is_short() -> None:
-    assert len(PAGE.read_text().split()) <= 1500
+    assert len(GUIDE.read_text().split()) <= 1500

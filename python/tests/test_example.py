@@ -9,7 +9,7 @@ from test_main import free_ports
 
 ANIMALS = ["cat", "dog", "horse", "goat", "owl", "frog", "bee", "trout", "wolf", "snail"]
 PLACES = ["barn", "forest", "river", "garden", "kitchen", "desert"]
-DEEDS = ["sleeps", "hides", "eats", "plays", "waits"]
+ACTIONS = ["sleeps", "hides", "eats", "plays", "waits"]
 TRAIN = "The night express to Oslo departs from platform four at ten."
 
 
@@ -17,13 +17,13 @@ def test_rust_finds_the_nearest_of_some_hundred_texts(programs: Programs, tmp_pa
     hub = pytest.importorskip("huggingface_hub")
     try:
         hub.hf_hub_download("Xenova/all-MiniLM-L6-v2", "tokenizer.json")
-    except OSError as why:
-        pytest.skip(f"the model cannot be fetched: {why}")
+    except OSError as error:
+        pytest.skip(f"the model cannot be fetched: {error}")
     texts = [
         f"On most days the {animal} {deed} in the {place}."
         for animal in ANIMALS
         for place in PLACES
-        for deed in DEEDS
+        for deed in ACTIONS
     ]
     texts.insert(123, TRAIN)
     file, seed = tmp_path / "texts", f"tcp://127.0.0.1:{free_ports(1)}"
@@ -33,6 +33,6 @@ def test_rust_finds_the_nearest_of_some_hundred_texts(programs: Programs, tmp_pa
     nearest = programs.run(TARGET / "debug" / "nearest", question, file, SEARCH_SEEDS=seed)
     assert nearest.line("nearest", 180) == "the nearest of 301 texts:"
     assert nearest.line().endswith(TRAIN)
-    assert nearest.end() == 0
+    assert nearest.wait() == 0
     worker.process.send_signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.seen
+    assert worker.wait() == 0, worker.seen

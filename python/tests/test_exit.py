@@ -9,16 +9,16 @@ from conftest import Program, Programs
 COUNT = int(os.environ.get("TELLWIRE_ROUNDS", "6"))
 
 
-@pytest.mark.parametrize("how", ["asks", "flood", "threads"])
+@pytest.mark.parametrize("mode", ["asks", "flood", "threads"])
 def test_a_program_ends_with_zero_whatever_is_under_way(
-    programs: Programs, rust: str, how: str
+    programs: Programs, rust: str, mode: str
 ) -> None:
-    def end(_: int) -> tuple[int, list[str]]:
-        program: Program = programs.python("exiting.py", how, f"{rust}/user/echo")
-        code = program.end()
+    def run_program(_: int) -> tuple[int, list[str]]:
+        program: Program = programs.python("exiting.py", mode, f"{rust}/user/echo")
+        code = program.wait()
         # Asks may be lost with their program, and the log may say so.
         return code, [line for line in program.seen if not line.startswith("dead letter")]
 
     with ThreadPoolExecutor(3) as pool:
-        ends = list(pool.map(end, range(COUNT)))
-    assert ends == [(0, [])] * COUNT
+        results = list(pool.map(run_program, range(COUNT)))
+    assert results == [(0, [])] * COUNT

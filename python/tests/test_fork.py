@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 import pytest
-from conftest import LONG, Programs
+from conftest import TIMEOUT, Programs
 from programs.shared import Text, Vector
 
 import tellwire
@@ -18,13 +18,13 @@ FORKED = "the process was forked after its node began: start nodes in the child"
 
 def child(queue: Any, ref: tellwire.Ref) -> None:
     """Use the node of the parent, and then an own one."""
-    for act in (ref.tell, ref.ask_blocking):
+    for send in (ref.tell, ref.ask_blocking):
         try:
-            act(Text("x"))
-        except RuntimeError as why:
-            queue.put(str(why))
-    with tellwire.Node("Search", client=True) as own:
-        queue.put(own.resolve(ref.path).ask_blocking(Text("x"), Vector, timeout=20))
+            send(Text("x"))
+        except RuntimeError as error:
+            queue.put(str(error))
+    with tellwire.Node("Search", client=True) as child_node:
+        queue.put(child_node.resolve(ref.path).ask_blocking(Text("x"), Vector, timeout=20))
 
 
 def test_a_child_learns_that_it_needs_a_node_of_its_own(rust: str) -> None:
@@ -36,16 +36,16 @@ def test_a_child_learns_that_it_needs_a_node_of_its_own(rust: str) -> None:
             process = fork.Process(target=child, args=(queue, ref))
             process.start()
             assert ref.ask_blocking(Text("x"), Vector, timeout=20) == Vector([1.0])
-            seen = [queue.get(timeout=LONG) for _ in range(3)]
+            seen = [queue.get(timeout=TIMEOUT) for _ in range(3)]
             assert seen == [FORKED, FORKED, Vector([1.0])]
             process.join(20)
             assert process.exitcode == 0
 
 
-@pytest.mark.parametrize("how", ["return", "loop"])
-def test_children_end_whatever_the_parent_does(programs: Programs, rust: str, how: str) -> None:
-    parent = programs.python("forking.py", how, f"{rust}/user/echo")
-    assert parent.end() == 0, parent.seen
+@pytest.mark.parametrize("mode", ["return", "loop"])
+def test_children_end_whatever_the_parent_does(programs: Programs, rust: str, mode: str) -> None:
+    parent = programs.python("forking.py", mode, f"{rust}/user/echo")
+    assert parent.wait() == 0, parent.seen
     assert parent.seen == ["20 children have ended well"]
 
 
@@ -53,7 +53,7 @@ def sleep(queue: Any, node: tellwire.Node) -> None:
     """Start the node of the parent anew, and wait for a signal."""
     node.start_blocking()
     queue.put(node.address)
-    time.sleep(LONG)
+    time.sleep(TIMEOUT)
 
 
 def test_a_child_may_start_the_node_anew_and_is_ended_by_a_signal() -> None:
@@ -62,22 +62,22 @@ def test_a_child_may_start_the_node_anew_and_is_ended_by_a_signal() -> None:
 
     def use_children() -> None:
         try:
-            for number in (signal.SIGTERM, signal.SIGINT):
+            for signum in (signal.SIGTERM, signal.SIGINT):
                 queue = fork.Queue()
                 process = fork.Process(target=sleep, args=(queue, node))
                 process.start()
-                assert queue.get(timeout=LONG) != node.address
-                os.kill(process.pid or 0, number)
-                process.join(LONG)
+                assert queue.get(timeout=TIMEOUT) != node.address
+                os.kill(process.pid or 0, signum)
+                process.join(TIMEOUT)
                 codes.append(process.exitcode)
         finally:
             node.stop()
 
-    def begin() -> None:
+    def run_when_started() -> None:
         while "127.0.0.1" not in repr(node):
             time.sleep(0.01)
         use_children()
 
-    threading.Thread(target=begin, daemon=True).start()
+    threading.Thread(target=run_when_started, daemon=True).start()
     node.run()
     assert codes == [-signal.SIGTERM, 1]

@@ -39,4 +39,4 @@ def test_rust_and_python_ask_each_other_through_groups(programs: Programs) -> No
 
     asyncio.run(run())
     member.process.send_signal(signal.SIGTERM)
-    assert member.end() == 0
+    assert member.wait() == 0

@@ -13,7 +13,7 @@ def test_a_follower_that_fails_and_crashes_gets_each_record_in_order(
     follower = programs.python("follower.py", str(port), str(file))
     path = f"tcp://Search@127.0.0.1:{port}/user/follower"
     journal = programs.rust("journal", path, "20")
-    assert follower.end() == -9
+    assert follower.wait() == -9
     programs.python("follower.py", str(port), str(file))
     journal.line("confirmed")
     texts = file.read_text().split()

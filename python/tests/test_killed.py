@@ -20,15 +20,15 @@ def test_no_ask_fails_when_one_of_three_workers_is_killed(programs: Programs) ->
 
 
 def test_all_processes_end_if_one_is_killed(programs: Programs) -> None:
-    all_ = three_processes(programs)
-    pid = all_.process.pid
+    parent = three_processes(programs)
+    pid = parent.process.pid
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     os.kill(int(children[1]), signal.SIGKILL)
-    assert all_.end() == 1, all_.seen
+    assert parent.wait() == 1, parent.seen
 
 
 def test_all_processes_end_if_their_parent_is_killed(programs: Programs) -> None:
-    all_ = three_processes(programs)
-    all_.process.kill()
+    parent = three_processes(programs)
+    parent.process.kill()
     # Their lines end when the last of them has.
-    assert all_.end() == -signal.SIGKILL
+    assert parent.wait() == -signal.SIGKILL

@@ -55,9 +55,9 @@ def test_a_cancelled_ask_leaves_nothing(rust: str) -> None:
             never = node.resolve(f"{rust}/user/never")
             with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(never.ask(Text("x"), timeout=50), 0.05)
-            with pytest.raises(tellwire.AskTimeout) as why:
+            with pytest.raises(tellwire.AskTimeout) as raised:
                 await never.ask(Text("x"), timeout=0.05)
-            assert isinstance(why.value, TimeoutError) and why.value.may_have_run
+            assert isinstance(raised.value, TimeoutError) and raised.value.may_have_run
             assert await node.resolve(f"{rust}/user/echo").ask(Text("x")) == Vector([1.0])
             with pytest.raises(RuntimeError, match="this would block the event loop"):
                 never.ask_blocking(Text("x"))

@@ -21,10 +21,10 @@ def free_ports(count: int) -> int:
     """
     for _ in range(100):
         port = random.randrange(20_000, 32_000)
-        with contextlib.ExitStack() as all_, contextlib.suppress(OSError):
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
             for number in range(count):
-                one = all_.enter_context(socket.socket())
-                one.bind(("127.0.0.1", port + number))
+                probe = stack.enter_context(socket.socket())
+                probe.bind(("127.0.0.1", port + number))
             return port
     raise AssertionError("no ports are free")
 
@@ -32,47 +32,49 @@ def free_ports(count: int) -> int:
 def three_processes(programs: Programs) -> Program:
     """Start the first program in three processes, and wait until all are at work."""
     port = free_ports(3)
-    all_ = programs.tellwire(
+    parent = programs.tellwire(
         "run", "first:node", "--processes", "3", PYTHONPATH=str(HERE / "programs"),
         FIRST_LISTEN=f"tcp://127.0.0.1:{port}", FIRST_SEEDS=f"127.0.0.1:{port}",
     )  # fmt: skip
     load = programs.rust("load", "embedders", "30", "1", f"tcp://127.0.0.1:{port}", MEMBERS="3")
     load.line("failed: []")
-    return all_
+    return parent
 
 
 def test_the_first_program_runs_in_several_processes(programs: Programs) -> None:
-    all_ = three_processes(programs)
-    all_.process.send_signal(signal.SIGTERM)
-    assert (all_.end(), all_.seen) == (0, [])
+    parent = three_processes(programs)
+    parent.process.send_signal(signal.SIGTERM)
+    assert (parent.wait(), parent.seen) == (0, [])
 
 
 def test_the_messages_of_a_module_are_printed(programs: Programs) -> None:
     program = programs.tellwire("messages", "first", PYTHONPATH=str(HERE / "programs"))
-    assert program.end() == 0
+    assert program.wait() == 0
     assert "embed.v1.Raw messagepack -" in program.seen
     assert "embed.v1.Text messagepack,json -" in program.seen
 
 
 def test_a_module_may_be_named_as_its_file_and_has_to_be_there(programs: Programs) -> None:
     program = programs.tellwire("messages", "programs/first.py", PYTHONPATH=str(HERE / "programs"))
-    assert program.end() == 0, program.seen
+    assert program.wait() == 0, program.seen
     program = programs.tellwire("run", "nowhere:node")
-    assert program.end() == 1
+    assert program.wait() == 1
     assert program.seen == [f"there is no module `nowhere` in {HERE}, nor installed"]
 
 
 def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
-    def refused(**options: object) -> str:
-        with pytest.raises(tellwire.StartError) as why:
+    def start_error(**options: object) -> str:
+        with pytest.raises(tellwire.StartError) as raised:
             tellwire.Node("Search", **options).start_blocking()  # type: ignore[arg-type]
-        return str(why.value)
+        return str(raised.value)
 
-    assert "say with `listen`" in refused(seeds=["tcp://10.0.0.1:2551"])
-    assert "`outbox.max_bytes` is one" in refused(settings={"outbox.max_byte": 1})
-    assert "say `allow_plaintext=True`" in refused(listen="tcp://0.0.0.0:0", advertise="tcp://a:1")
-    assert "`local`, `lan` or `wan`" in refused(preset="moon")
-    assert "nowhere.pem" in refused(tls=tellwire.Tls("nowhere.pem", "b", "c"))
+    assert "say with `listen`" in start_error(seeds=["tcp://10.0.0.1:2551"])
+    assert "`outbox.max_bytes` is one" in start_error(settings={"outbox.max_byte": 1})
+    assert "say `allow_plaintext=True`" in start_error(
+        listen="tcp://0.0.0.0:0", advertise="tcp://a:1"
+    )
+    assert "`local`, `lan` or `wan`" in start_error(preset="moon")
+    assert "nowhere.pem" in start_error(tls=tellwire.Tls("nowhere.pem", "b", "c"))
     with pytest.raises(tellwire.Error, match="a client is no member"):
         tellwire.Node("Search", client=True).group("x")
     node = tellwire.Node("Search", settings={"outbox.max_bytes": "32MiB", "cluster.lame": 1})
@@ -84,6 +86,6 @@ def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
 
 def test_errors_can_be_pickled() -> None:
     for name in _errors._CLASSES:
-        error = _errors.make(name, "words", "link_lost", True, ["json"])
+        error = _errors.make(name, "message", "link_lost", True, ["json"])
         copy = pickle.loads(pickle.dumps(error))
-        assert (type(copy), str(copy), vars(copy)) == (type(error), "words", vars(error))
+        assert (type(copy), str(copy), vars(copy)) == (type(error), "message", vars(error))

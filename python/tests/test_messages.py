@@ -53,10 +53,10 @@ def test_each_type_comes_back_from_rust_as_it_was(
     async def run() -> Any:
         async with tellwire.Node("Search", client=True) as node:
             ref = node.resolve(f"{rust}/user/{path}")
-            forms = [it.codec for it in kind_of(message).formats]
-            if codec not in forms:
+            codecs = [fmt.codec for fmt in kind_of(message).formats]
+            if codec not in codecs:
                 pytest.skip("bytes never travel as JSON")
-            ref._taken[kind_of(message).name] = forms.index(codec)
+            ref._format_index[kind_of(message).name] = codecs.index(codec)
             return await ref.ask(message, type(message), timeout=20)
 
     assert asyncio.run(run()) == message
@@ -78,7 +78,7 @@ def test_plain_replies_of_rust_are_plain_in_python(rust: str, body: str, value: 
 
 
 @pytest.mark.parametrize(
-    ("path", "message", "error", "words"),
+    ("path", "message", "error", "expected"),
     [
         ("echo", Text("fail"), tellwire.ActorFailed, "as you wished"),
         ("echo", Text("silent"), tellwire.AskError, "the ask has failed: no reply"),
@@ -98,13 +98,13 @@ def test_plain_replies_of_rust_are_plain_in_python(rust: str, body: str, value: 
     ],
 )
 def test_a_mismatch_is_explained_to_who_asks(
-    rust: str, path: str, message: object, error: type[Exception], words: str
+    rust: str, path: str, message: object, error: type[Exception], expected: str
 ) -> None:
-    with pytest.raises(error) as why:
+    with pytest.raises(error) as raised:
         asyncio.run(ask(rust, path, message))
-    assert words in str(why.value)
-    if isinstance(why.value, tellwire.UnexpectedReply):
-        assert (why.value.reason, why.value.may_have_run) == ("reply", True)
+    assert expected in str(raised.value)
+    if isinstance(raised.value, tellwire.UnexpectedReply):
+        assert (raised.value.reason, raised.value.may_have_run) == ("reply", True)
 
 
 def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
@@ -119,10 +119,10 @@ def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
                 tellwire.AskError, match=r"^the peer does not accept `embed.v1.Nope`"
             ):
                 await node.resolve(f"{rust}/user/echo").ask(Nope("x"), timeout=20)
-            words = "^the peer takes `embed.v1.Secret` as bincode, not as "
-            with pytest.raises(tellwire.AskError, match=words):
+            expected = "^the peer takes `embed.v1.Secret` as bincode, not as "
+            with pytest.raises(tellwire.AskError, match=expected):
                 await node.resolve(f"{rust}/user/secret").ask(Secret(1), timeout=20)
-            with pytest.raises(tellwire.TellError, match=words):
+            with pytest.raises(tellwire.TellError, match=expected):
                 node.resolve(f"{rust}/user/secret").tell(Secret(1))
             with pytest.raises(tellwire.UnexpectedReply, match="and no Text"):
                 await node.resolve(f"{rust}/user/echo").ask(Text("x"), Text, timeout=20)
@@ -134,8 +134,8 @@ def test_rust_learns_what_python_does_not_take(programs: Programs) -> None:
     worker = programs.python("worker.py")
     wrong = programs.rust("wrong", f"{worker.line('tcp://')}/user/embed")
     assert wrong.line("right") == "right: true"
-    words = "the peer takes `embed.v1.Secret` as json, messagepack, not as bincode: "
-    assert words in wrong.line("format")
+    expected = "the peer takes `embed.v1.Secret` as json, messagepack, not as bincode: "
+    assert expected in wrong.line("format")
     assert wrong.line("fields") == "fields: the ask has failed: undecodable payload"
 
 
@@ -182,8 +182,8 @@ def test_messages_may_be_of_other_libraries() -> None:
         field: int
 
     for message in (Attrs(5), Pydantic(field=5)):
-        for form in kind_of(message).formats:
-            assert form.decode(form.encode(message)) == message
+        for fmt in kind_of(message).formats:
+            assert fmt.decode(fmt.encode(message)) == message
 
 
 def test_models_of_pydantic_arrive_with_aliases_bytes_and_strict_fields() -> None:
@@ -205,10 +205,10 @@ def test_models_of_pydantic_arrive_with_aliases_bytes_and_strict_fields() -> Non
     tellwire.message("test.v1.Odd")(Odd)
     tellwire.message("test.v1.Picture")(Picture)
     picture = Picture(userName="ada", id=uuid.uuid4(), content=b"\x89PNG")
-    assert [it.codec for it in kind_of(picture).formats] == ["messagepack"]
+    assert [fmt.codec for fmt in kind_of(picture).formats] == ["messagepack"]
     for message in (Odd(userName="ada", id=uuid.uuid4()), picture):
-        for form in kind_of(message).formats:
-            assert form.decode(form.encode(message)) == message
+        for fmt in kind_of(message).formats:
+            assert fmt.decode(fmt.encode(message)) == message
 
 
 def test_declarations_that_would_lose_something_are_refused() -> None:
@@ -232,9 +232,9 @@ def test_declarations_that_would_lose_something_are_refused() -> None:
 
 
 def test_who_gets_another_reply_knows_that_the_actor_has_run() -> None:
-    with pytest.raises(tellwire.UnexpectedReply) as why:
+    with pytest.raises(tellwire.UnexpectedReply) as raised:
         read_reply(1, str)
-    assert why.value.may_have_run
+    assert raised.value.may_have_run
 
 
 def test_a_union_is_one_message() -> None:

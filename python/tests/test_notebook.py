@@ -104,7 +104,7 @@ def test_only_what_is_asked_for_may_be_declared_after_the_start(notebook: Notebo
         with pytest.raises(tellwire.MessageError, match="declare messages before the node starts"):
             await notebook.run(
                 later.format("Later")
-                + "@node.actor('/user/later')\nasync def later(it: Later) -> None: ..."
+                + "@node.actor('/user/later')\nasync def later(message: Later) -> None: ..."
             )
         await notebook.run(
             later.format("Found")

@@ -21,20 +21,20 @@ def test_workers_that_are_told_to_end_lose_nothing(programs: Programs) -> None:
     load = programs.rust("load", "embedders", "3000", "16", seed, MEMBERS="2")
     load.line("begin")
     members[0].process.send_signal(signal.SIGTERM)
-    assert members[0].end() == 0
+    assert members[0].wait() == 0
     assert load.line("asks/s").endswith("failed: []")
     members[1].process.send_signal(signal.SIGINT)
-    assert members[1].end() == 0
-    handled = [int(it.seen[-1].removeprefix("handled ")) for it in members]
+    assert members[1].wait() == 0
+    handled = [int(member.seen[-1].removeprefix("handled ")) for member in members]
     assert sum(handled) == 3000 - 3000 % 16
 
 
 def test_ctrl_c_ends_several_processes_in_order(programs: Programs) -> None:
-    all_ = three_processes(programs)
+    parent = three_processes(programs)
     # A terminal tells all of them, and the command `timeout` its own child once more.
-    all_.process.send_signal(signal.SIGINT)
-    os.killpg(all_.process.pid, signal.SIGINT)
-    assert (all_.end(), all_.seen) == (0, [])
+    parent.process.send_signal(signal.SIGINT)
+    os.killpg(parent.process.pid, signal.SIGINT)
+    assert (parent.wait(), parent.seen) == (0, [])
 
 
 def test_a_second_ctrl_c_ends_a_coroutine_that_computes(programs: Programs) -> None:
@@ -46,8 +46,8 @@ def test_a_second_ctrl_c_ends_a_coroutine_that_computes(programs: Programs) -> N
     for _ in range(2):
         member.process.send_signal(signal.SIGINT)
         time.sleep(0.2)
-    assert member.end(10) != 0
-    assert any("KeyboardInterrupt" in it for it in member.seen)
+    assert member.wait(10) != 0
+    assert any("KeyboardInterrupt" in line for line in member.seen)
     asker.kill()
 
 
@@ -58,17 +58,17 @@ def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
     asker.process.send_signal(signal.SIGINT)
     assert asker.line("interrupted after").endswith("ok")
     assert time.monotonic() - begun < 5
-    assert asker.end() == 0
+    assert asker.wait() == 0
 
 
-@pytest.mark.parametrize("how", ["sleeps", "waits", "blocks", "hands_on", "gathers"])
+@pytest.mark.parametrize("mode", ["sleeps", "waits", "blocks", "delegates", "gathers"])
 def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
-    programs: Programs, how: str
+    programs: Programs, mode: str
 ) -> None:
-    worker = programs.python("stuck.py", how)
+    worker = programs.python("stuck.py", mode)
     path = f"{worker.line('tcp://')}/user/stuck"
 
-    async def lost(node: tellwire.Node) -> None:
+    async def count_dead_letters(node: tellwire.Node) -> None:
         count = 0
         async for letter in node.dead_letters():
             count += letter.count if letter.reason == "actor_stopped" else 0
@@ -77,19 +77,19 @@ def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
 
     async def main() -> None:
         async with tellwire.Node("Search", client=True) as node:
-            losing = asyncio.create_task(lost(node))
+            counting = asyncio.create_task(count_dead_letters(node))
             for _ in range(300):
                 await node.resolve(path).send(Text("x"))
-            if how != "gathers":
+            if mode != "gathers":
                 await asyncio.to_thread(worker.line, "begun")
             # That it is refused shows that all before it have arrived.
             with pytest.raises(tellwire.AskError, match="unknown path"):
                 await node.resolve(f"{path}-not").ask(Text("x"), timeout=60)
             worker.process.send_signal(signal.SIGTERM)
-            await asyncio.wait_for(losing, 60)
+            await asyncio.wait_for(counting, 60)
 
     asyncio.run(main())
-    assert worker.end() == 1
+    assert worker.wait() == 1
 
 
 def test_processes_that_are_told_to_end_while_they_start_do_so(
@@ -98,17 +98,17 @@ def test_processes_that_are_told_to_end_while_they_start_do_so(
     slow = "import time\nprint('loading', flush=True)\ntime.sleep(1)\nfrom first import node\n"
     (tmp_path / "slow.py").write_text(slow)
     port = free_ports(2)
-    all_ = programs.tellwire(
+    parent = programs.tellwire(
         "run", "slow", "--processes", "2", PYTHONPATH=f"{tmp_path}:{HERE / 'programs'}",
         FIRST_LISTEN=f"tcp://127.0.0.1:{port}", FIRST_SEEDS=f"127.0.0.1:{port}",
     )  # fmt: skip
-    all_.line("loading")
-    all_.process.send_signal(signal.SIGTERM)
-    assert all_.end() == 0, all_.seen
+    parent.line("loading")
+    parent.process.send_signal(signal.SIGTERM)
+    assert parent.wait() == 0, parent.seen
 
 
 def test_each_of_several_processes_has_its_own_ports() -> None:
     node = tellwire.Node("Search", listen="tcp://0.0.0.0:1", advertise="tcp://a:11/", page="b:21")
-    node._move_ports(2)
+    node._offset_ports(2)
     moved = [node._options[name] for name in ("listen", "advertise", "page")]
     assert moved == ["tcp://0.0.0.0:3", "tcp://a:13", "b:23"]

@@ -5,10 +5,10 @@ from pathlib import Path
 from conftest import Programs
 
 
-def peak(pid: int) -> int:
+def peak_memory(pid: int) -> int:
     """Return the most memory that a process has had, in MB."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return int(next(it for it in lines if it.startswith("VmHWM")).split()[1]) // 1000
+    return int(next(line for line in lines if line.startswith("VmHWM")).split()[1]) // 1000
 
 
 def test_a_slow_actor_holds_back_who_sends_more_than_it_can_take(programs: Programs) -> None:
@@ -16,4 +16,4 @@ def test_a_slow_actor_holds_back_who_sends_more_than_it_can_take(programs: Progr
     address = worker.line("tcp://")
     teller = programs.rust("tell", f"{address}/user/slow", "4000", "45000")
     teller.line("tells/s")
-    assert peak(worker.process.pid) < 100
+    assert peak_memory(worker.process.pid) < 100

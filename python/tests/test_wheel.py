@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from conftest import TARGET, Programs
-from test_docs import programs_of_the_page
+from test_docs import guide_programs
 from test_main import free_ports
 
-ASK = "import ensurepip, sys, venv; print(sys.implementation.name, *sys.version_info[:2])"
+VERSION_PROBE = "import ensurepip, sys, venv; print(sys.implementation.name, *sys.version_info[:2])"
 
 
 def pythons() -> list[Path]:
@@ -18,7 +18,9 @@ def pythons() -> list[Path]:
     found = {}
     for folder in os.environ["PATH"].split(os.pathsep):
         for python in Path(folder).glob("python3.[0-9][0-9]"):
-            ran = subprocess.run([python, "-c", ASK], capture_output=True, text=True, check=False)
+            ran = subprocess.run(
+                [python, "-c", VERSION_PROBE], capture_output=True, text=True, check=False
+            )
             name, *version = ran.stdout.split() or [""]
             if name == "cpython":
                 found[tuple(map(int, version))] = python
@@ -29,16 +31,16 @@ def pythons() -> list[Path]:
 def test_the_first_program_runs_in_a_clean_environment(
     programs: Programs, tmp_path: Path, which: int
 ) -> None:
-    wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda it: it.stat().st_mtime)
+    wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
     assert wheels, "build the wheel first, as `python/check` does"
     environment, port = tmp_path / "environment", str(free_ports(1))
     python = environment / "bin" / "python"
     subprocess.run([pythons()[which], "-m", "venv", environment], check=True)
     subprocess.run([python, "-m", "pip", "install", "-q", wheels[-1]], check=True)
     program = tmp_path / "embed.py"
-    program.write_text(programs_of_the_page(port)[0])
+    program.write_text(guide_programs(port)[0])
     running = programs.run(python, program)
     asker = programs.rust("ask", "embedders", "four", f"tcp://127.0.0.1:{port}")
     assert asker.line() == "Ok(Vector { values: [4.0] })"
     running.process.send_signal(signal.SIGTERM)
-    assert running.end() == 0, running.seen
+    assert running.wait() == 0, running.seen

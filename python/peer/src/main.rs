@@ -6,7 +6,7 @@
 //! host [SEED]                       entities that count letters; prints the address
 //! tell PATH COUNT SIZE [PACE]       sends texts, and prints how many a second
 //! ask PATH BODY [SEED]              asks once, and prints the reply or error; with a seed PATH is a group
-//! load PATH COUNT AT_ONCE [SEED]    asks often, and prints how many a second and how many failed
+//! load PATH COUNT CONCURRENCY [SEED] asks often, and prints how many a second and how many failed
 //! watch SEED                        joins, and prints what happens to the members
 //! journal PATH COUNT                has an actor follow a journal, and says when all is handled
 //! wrong PATH                        sends what the actor cannot take, and prints the errors
@@ -130,8 +130,8 @@ async fn main() -> Result<(), Error> {
             tell(path, count.parse()?, size.parse()?, pace.first().copied()).await
         }
         ["ask", path, body, ref seeds @ ..] => ask(path, body, seeds).await,
-        ["load", path, count, at_once, ref seeds @ ..] => {
-            load(path, count.parse()?, at_once.parse()?, seeds).await
+        ["load", path, count, concurrency, ref seeds @ ..] => {
+            load(path, count.parse()?, concurrency.parse()?, seeds).await
         }
         ["watch", seed] => watch(seed).await,
         ["journal", path, count] => journal(path, count.parse()?).await,
@@ -147,9 +147,9 @@ async fn start(seeds: &[&str]) -> Result<Node, Error> {
 
 async fn serve(seeds: &[&str]) -> Result<(), Error> {
     let node = start(seeds).await?;
-    let count = async |told: &mut u64, _: Text, cx: &mut Context| {
-        *told += 1;
-        if cx.is_ask() { cx.reply(told) } else { Ok(()) }
+    let count = async |received: &mut u64, _: Text, cx: &mut Context| {
+        *received += 1;
+        if cx.is_ask() { cx.reply(received) } else { Ok(()) }
     };
     node.spawn_with("/user/count", 0, count)?;
     node.spawn("/user/echo", async |text: Text, cx: &mut Context| match text.body.as_str() {
@@ -167,8 +167,8 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
         "option" => cx.reply(&Some(7_u32)),
         body => cx.reply(&Vector { values: vec![body.len() as f32] }),
     })?;
-    let never = async |kept: &mut Vec<ReplyTo>, _: Text, cx: &mut Context| {
-        kept.extend(cx.take_reply());
+    let never = async |replies: &mut Vec<ReplyTo>, _: Text, cx: &mut Context| {
+        replies.extend(cx.take_reply());
     };
     node.spawn_with("/user/never", Vec::new(), never)?;
     node.spawn("/user/all", async |all: All, cx: &mut Context| cx.reply(&all))?;
@@ -195,14 +195,14 @@ async fn host(seeds: &[&str]) -> Result<(), Error> {
         }
         if cx.is_ask() { cx.reply(letters) } else { Ok(()) }
     };
-    let _here = node.entities_with("letters", 0_u64, count).start()?;
+    let _entities = node.entities_with("letters", 0_u64, count).start()?;
     println!("{}", node.address());
     std::future::pending().await
 }
 
 async fn tell(path: &str, count: u64, size: usize, pace: Option<&str>) -> Result<(), Error> {
     let (node, text) = (start(&[]).await?, Text { body: "x".repeat(size) });
-    let (actor, begun) = (node.resolve(path)?, Instant::now());
+    let (actor, started) = (node.resolve(path)?, Instant::now());
     for number in 0..count {
         if pace.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -216,7 +216,7 @@ async fn tell(path: &str, count: u64, size: usize, pace: Option<&str>) -> Result
     let wait = Duration::from_secs(300);
     let last: Result<Vector, _> = actor.ask(&text, wait).await;
     last?;
-    println!("{:.0} tells/s", count as f64 / begun.elapsed().as_secs_f64());
+    println!("{:.0} tells/s", count as f64 / started.elapsed().as_secs_f64());
     Ok(())
 }
 
@@ -224,48 +224,50 @@ async fn ask(path: &str, body: &str, seeds: &[&str]) -> Result<(), Error> {
     let (node, text, wait) =
         (start(seeds).await?, Text { body: body.to_owned() }, Duration::from_secs(20));
     let reply: Result<Vector, String> = if seeds.is_empty() {
-        node.resolve(path)?.ask(&text, wait).await.map_err(|why| why.to_string())
+        node.resolve(path)?.ask(&text, wait).await.map_err(|error| error.to_string())
     } else {
         node.group(path).when_members(1).await?;
-        node.group(path).ask_any(&text, wait).await.map_err(|why| why.to_string())
+        node.group(path).ask_any(&text, wait).await.map_err(|error| error.to_string())
     };
     println!("{reply:?}");
     node.shutdown(wait).await;
     Ok(())
 }
 
-async fn load(path: &str, count: u64, at_once: u64, seeds: &[&str]) -> Result<(), Error> {
+async fn load(path: &str, count: u64, concurrency: u64, seeds: &[&str]) -> Result<(), Error> {
     let node = start(seeds).await?;
     let group = (!seeds.is_empty()).then(|| node.group(path).repeat_lost_asks());
-    let members = std::env::var("MEMBERS").map_or(Ok(1), |it| it.parse())?;
+    let members = std::env::var("MEMBERS").map_or(Ok(1), |text| text.parse())?;
     if let Some(group) = &group {
         group.when_members(members).await?;
     }
     let actor = if seeds.is_empty() { Some(node.resolve(path)?) } else { None };
     println!("begin");
-    let (begun, mut tasks) = (Instant::now(), tokio::task::JoinSet::new());
-    for _ in 0..at_once {
+    let (started, mut tasks) = (Instant::now(), tokio::task::JoinSet::new());
+    for _ in 0..concurrency {
         let (group, actor) = (group.clone(), actor.clone());
         tasks.spawn(async move {
             let (text, wait) = (Text { body: "x".repeat(93) }, Duration::from_secs(60));
             let mut failures = HashMap::<String, u64>::new();
-            for _ in 0..count / at_once {
+            for _ in 0..count / concurrency {
                 let reply: Result<Vector, String> = match (&group, &actor) {
                     (Some(group), _) => {
-                        group.ask_any(&text, wait).await.map_err(|it| it.to_string())
+                        group.ask_any(&text, wait).await.map_err(|error| error.to_string())
                     }
-                    (_, Some(actor)) => actor.ask(&text, wait).await.map_err(|it| it.to_string()),
+                    (_, Some(actor)) => {
+                        actor.ask(&text, wait).await.map_err(|error| error.to_string())
+                    }
                     _ => Err("nobody".to_owned()),
                 };
-                if let Err(why) = reply {
-                    *failures.entry(why).or_default() += 1;
+                if let Err(error) = reply {
+                    *failures.entry(error).or_default() += 1;
                 }
             }
             failures
         });
     }
     let failures: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
-    println!("{:.0} asks/s, failed: {failures:?}", count as f64 / begun.elapsed().as_secs_f64());
+    println!("{:.0} asks/s, failed: {failures:?}", count as f64 / started.elapsed().as_secs_f64());
     node.shutdown(Duration::from_secs(20)).await;
     Ok(())
 }
@@ -305,11 +307,14 @@ async fn wrong(path: &str) -> Result<(), Error> {
     let reply: Result<Vector, _> = actor.ask(&Text { body: "a".to_owned() }, wait).await;
     println!("right: {}", reply.is_ok());
     let reply: Result<u32, _> = actor.ask(&Secret { number: 7 }, wait).await;
-    println!("format: {}", reply.map_or_else(|why| why.to_string(), |it| it.to_string()));
+    println!(
+        "format: {}",
+        reply.map_or_else(|error| error.to_string(), |number| number.to_string())
+    );
     let builder = Node::builder("Search").codecs(other::OTHER).listen("tcp://127.0.0.1:0");
     let node = builder.start().await?;
     let title = OtherText { title: "a".to_owned() };
     let reply: Result<(), _> = node.resolve(path)?.ask(&title, wait).await;
-    println!("fields: {}", reply.map_or_else(|why| why.to_string(), |()| "replied".to_owned()));
+    println!("fields: {}", reply.map_or_else(|error| error.to_string(), |()| "replied".to_owned()));
     Ok(())
 }

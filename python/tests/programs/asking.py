@@ -19,14 +19,14 @@ with tellwire.Node("Search", client=True) as node:
     except KeyboardInterrupt:
         print("interrupted after ctrl-c: ok", flush=True)
     # How long it takes, by the clock of this program alone.
-    begun: list[float] = []
+    signalled_at: list[float] = []
 
     def interrupt() -> None:
-        begun.append(time.monotonic())
+        signalled_at.append(time.monotonic())
         os.kill(os.getpid(), signal.SIGINT)
 
     threading.Timer(0.2, interrupt).start()
     try:
         ref.ask_blocking(Text("x"), timeout=60)
     except KeyboardInterrupt:
-        assert time.monotonic() - begun[0] < 2
+        assert time.monotonic() - signalled_at[0] < 2

@@ -9,7 +9,7 @@ from shared import Text, Vector
 
 import tellwire
 
-how, path = sys.argv[1:]
+mode, path = sys.argv[1:]
 
 
 async def asks() -> None:
@@ -17,29 +17,31 @@ async def asks() -> None:
     await node.start()
     ref = node.resolve(path)
     never = node.resolve(path.replace("echo", "never"))
-    tasks = [asyncio.ensure_future(it.ask(Text("x"), timeout=30)) for it in [ref, never] * 1_000]
+    tasks = [
+        asyncio.ensure_future(actor.ask(Text("x"), timeout=30)) for actor in [ref, never] * 1_000
+    ]
     await tasks[0]
 
 
 async def flood() -> None:
     node = tellwire.Node("Search")
-    enough = asyncio.Event()
+    received = asyncio.Event()
 
     @node.actor("/user/flooded")
     async def flooded(text: Text) -> None:
-        enough.set()
+        received.set()
 
     await node.start()
-    there = node.resolve(path)
+    remote = node.resolve(path)
 
     async def tell_self() -> None:
-        own = node.resolve("/user/flooded")
+        local = node.resolve("/user/flooded")
         while True:
-            await own.send(Text("x" * 100))
+            await local.send(Text("x" * 100))
 
     tasks = [asyncio.ensure_future(tell_self()) for _ in range(10)]
-    there.tell(Text("x"))
-    await enough.wait()
+    remote.tell(Text("x"))
+    await received.wait()
     assert tasks
 
 
@@ -57,4 +59,4 @@ def threads() -> None:
     time.sleep(0.1)
 
 
-threads() if how == "threads" else asyncio.run(globals()[how]())
+threads() if mode == "threads" else asyncio.run(globals()[mode]())

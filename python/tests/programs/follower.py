@@ -16,9 +16,9 @@ node = tellwire.Node("Search", listen=f"tcp://127.0.0.1:{port}")
 
 @node.actor("/user/follower")
 def follow(text: Text) -> object:
-    marks = file.with_suffix(f".{text.body}")
-    if text.body in ("3", "4", "5", "9") and not marks.exists():
-        marks.touch()
+    marker = file.with_suffix(f".{text.body}")
+    if text.body in ("3", "4", "5", "9") and not marker.exists():
+        marker.touch()
         if text.body == "9":
             os.kill(os.getpid(), signal.SIGKILL)
         if text.body == "3":

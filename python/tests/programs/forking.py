@@ -13,15 +13,15 @@ from shared import Text, Vector
 
 import tellwire
 
-how, path = sys.argv[1:]
+mode, path = sys.argv[1:]
 
 
 def is_refused(ref: tellwire.Ref) -> bool:
     """Return whether a child is told that the node is of no use to it."""
     try:
         ref.tell(Text("x"))
-    except RuntimeError as why:
-        return "start nodes in the child" in str(why)
+    except RuntimeError as error:
+        return "start nodes in the child" in str(error)
     return False
 
 
@@ -59,23 +59,23 @@ async def fork_in_a_coroutine() -> None:
     async def flooded(text: Text) -> None: ...
 
     async with node:
-        own, there = node.resolve("/user/flooded"), node.resolve(path)
+        local, remote = node.resolve("/user/flooded"), node.resolve(path)
 
         async def flood() -> None:
             while True:
-                await own.send(Text("x" * 100))
+                await local.send(Text("x" * 100))
 
         tasks = [asyncio.ensure_future(flood()) for _ in range(4)]
         children = []
         for _ in range(20):
-            await own.ask(Text("x"), timeout=30)
+            await local.ask(Text("x"), timeout=30)
             if (child := os.fork()) == 0:
-                os._exit(not is_refused(there))
+                os._exit(not is_refused(remote))
             children.append(child)
         await asyncio.to_thread(wait_for, children)
-        assert await there.ask(Text("x"), Vector, timeout=30) == Vector([1.0])
+        assert await remote.ask(Text("x"), Vector, timeout=30) == Vector([1.0])
         for task in tasks:
             task.cancel()
 
 
-fork_and_return() if how == "return" else asyncio.run(fork_in_a_coroutine())
+fork_and_return() if mode == "return" else asyncio.run(fork_in_a_coroutine())

@@ -23,7 +23,7 @@ async def embed(text: Text) -> Vector:
     return Vector([float(len(text.body))])
 
 
-def say() -> None:
+def print_address() -> None:
     while True:
         try:
             print(node.address, flush=True)
@@ -32,6 +32,6 @@ def say() -> None:
         return
 
 
-threading.Thread(target=say, daemon=True).start()
+threading.Thread(target=print_address, daemon=True).start()
 node.run()
 print(f"handled {handled}", flush=True)

@@ -26,11 +26,11 @@ async def blocks(text: Text) -> None:
     sleeps(text)
 
 
-async def hands_on(text: Text) -> None:
+async def delegates(text: Text) -> None:
     await asyncio.to_thread(sleeps, text)
 
 
-def say() -> None:
+def print_address() -> None:
     while repr(node) == "<Node Search>":
         time.sleep(0.01)
     print(node.address, flush=True)
@@ -40,8 +40,8 @@ def gathers(texts: list[Text]) -> None:
     print("too late", flush=True)
 
 
-how = sys.argv[1]
-batch = {"batch": 1000, "gather": 600.0} if how == "gathers" else {}
-node.spawn("/user/stuck", globals()[how], capacity=20, **batch)
-threading.Thread(target=say, daemon=True).start()
+mode = sys.argv[1]
+batch = {"batch": 1000, "gather": 600.0} if mode == "gathers" else {}
+node.spawn("/user/stuck", globals()[mode], capacity=20, **batch)
+threading.Thread(target=print_address, daemon=True).start()
 node.run(deadline=2.0)

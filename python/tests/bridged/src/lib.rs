@@ -15,8 +15,8 @@ use tokio::sync::mpsc::channel;
 const TEXT: &str = "messagepack:embed.v1.Text";
 const VECTOR: &str = "messagepack:embed.v1.Vector";
 
-fn error(why: impl Display) -> PyErr {
-    PyRuntimeError::new_err(why.to_string())
+fn to_py_error(error: impl Display) -> PyErr {
+    PyRuntimeError::new_err(error.to_string())
 }
 
 /// Starts a node.
@@ -24,10 +24,11 @@ fn error(why: impl Display) -> PyErr {
 fn start(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     bridge::future_into_py(py, async {
         let names = [(TEXT.to_owned(), None), (VECTOR.to_owned(), None)];
-        let registry = CodecRegistry::from_tables(&[]).and_then(|it| it.with_names(names));
-        let node = tellwire::Node::builder("Search").registry(registry.map_err(error)?);
+        let registry =
+            CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(names));
+        let node = tellwire::Node::builder("Search").registry(registry.map_err(to_py_error)?);
         let node = node.replies_in(["messagepack"]).listen("tcp://127.0.0.1:0").start().await;
-        Ok(Node(node.map_err(error)?))
+        Ok(Node(node.map_err(to_py_error)?))
     })
 }
 
@@ -47,15 +48,15 @@ impl Node {
         let (locals, runtime) = (TaskLocals::with_running_loop(py)?, bridge::get_runtime());
         let (_guard, (mailbox, mut inbox)) = (runtime.enter(), channel::<Delivery<Received>>(1024));
         let registration = self.0.registration(path).accept_encoded([TEXT], mailbox);
-        registration.register().map_err(error)?;
+        registration.register().map_err(to_py_error)?;
         runtime.spawn(async move {
             while let Some(Delivery { message, envelope, .. }) = inbox.recv().await {
-                let begun = Python::attach(|py| {
+                let future = Python::attach(|py| {
                     let coroutine = handle.bind(py).call1((PyBytes::new(py, &message.payload),))?;
                     into_future_with_locals(&locals, coroutine)
                 });
-                let Ok(begun) = begun else { continue };
-                if let (Ok(done), Some(reply)) = (begun.await, envelope.reply) {
+                let Ok(future) = future else { continue };
+                if let (Ok(done), Some(reply)) = (future.await, envelope.reply) {
                     let body: Vec<u8> = Python::attach(|py| done.extract(py)).unwrap_or_default();
                     drop(reply.reply_encoded(VECTOR, &body));
                 }
@@ -72,10 +73,10 @@ impl Node {
         payload: Vec<u8>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let _guard = bridge::get_runtime().enter();
-        let actor = self.0.resolve(path).map_err(error)?;
+        let actor = self.0.resolve(path).map_err(to_py_error)?;
         bridge::future_into_py(py, async move {
             let reply = actor.ask_encoded(TEXT, &payload, Duration::from_secs(20)).await;
-            Ok(reply.map_err(error)?.payload)
+            Ok(reply.map_err(to_py_error)?.payload)
         })
     }
 }
