@@ -47,7 +47,8 @@ pub(crate) struct Sender(pub(crate) Arc<Queue>);
 
 impl Mailbox<Received> for Sender {
     fn try_deliver(&self, delivery: Delivery<Received>) -> Result<(), Refused<Received>> {
-        let (mut batch, mut refused) = (VecDeque::from([delivery]), Vec::new());
+        let mut batch = VecDeque::from([delivery]);
+        let mut refused = Vec::new();
         self.try_deliver_batch(&mut batch, &mut refused);
         refused.pop().map_or(Ok(()), Err)
     }
@@ -62,7 +63,8 @@ impl Mailbox<Received> for Sender {
         if mail.is_closed {
             return refused.extend(batch.drain(..).map(Refused::Gone));
         }
-        let (was_empty, offered) = (mail.waiting.is_empty(), batch.len());
+        let was_empty = mail.waiting.is_empty();
+        let offered = batch.len();
         while queue.has_capacity(&mail) {
             let Some(delivery) = batch.pop_front() else { break };
             let letter = Letter::new(delivery);
@@ -141,7 +143,8 @@ impl Inbox {
     pub(crate) fn new(
         names: Vec<(String, String)>,
         port: Option<&Port>,
-        (max_messages, max_bytes): (usize, usize),
+        max_messages: usize,
+        max_bytes: usize,
     ) -> (Self, Sender) {
         let reader = match port {
             Some(port) => Reader::Loop(Arc::clone(port.shared()), next_number()),
@@ -233,7 +236,8 @@ impl Mail {
     /// Dequeues up to `limit` messages, stopping once their total size reaches `MAX_BATCH_BYTES`.
     /// Expired asks are skipped.
     fn take(&mut self, limit: usize) -> Vec<Letter> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while taken.len() < limit && bytes < MAX_BATCH_BYTES {
             let Some(letter) = self.waiting.pop_front() else { break };
             self.bytes = self.bytes.saturating_sub(letter.size);
@@ -308,12 +312,8 @@ impl Letter {
     /// be acknowledged.
     #[getter]
     fn is_ask(&self) -> PyResult<bool> {
-        Ok(self
-            .delivery
-            .get()?
-            .lock()
-            .as_ref()
-            .is_some_and(|delivery| delivery.envelope.reply.is_some()))
+        let delivery = self.delivery.get()?.lock();
+        Ok(delivery.as_ref().is_some_and(|delivery| delivery.envelope.reply.is_some()))
     }
 
     /// Returns the path of the sending actor, if known.

@@ -22,7 +22,8 @@ impl Entity {
 #[pymethods]
 impl Entity {
     fn via(&self, host: &str) -> PyResult<Self> {
-        let (entity, _guard) = (self.0.get()?, runtime()?.enter());
+        let entity = self.0.get()?;
+        let _guard = runtime()?.enter();
         let host: Address = host.parse().map_err(|error| Failure::new("ResolveError", error))?;
         Ok(Self::new(entity.clone().via(&host)))
     }
@@ -32,7 +33,8 @@ impl Entity {
     }
 
     fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
-        let (entity, _guard) = (self.0.get()?, runtime()?.enter());
+        let entity = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(entity.tell_encoded(wire_name, payload).map_err(Failure::from)?)
     }
 

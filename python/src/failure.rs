@@ -23,7 +23,8 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(class: &'static str, error: impl ToString) -> Self {
-        let (reason, formats) = (String::new(), Vec::new());
+        let reason = String::new();
+        let formats = Vec::new();
         Self { class, text: error.to_string(), reason, may_have_run: false, formats }
     }
 
@@ -136,7 +137,8 @@ failures! {
 
 /// Returns the name of an enum variant in snake case, such as `link_lost` for `LinkLost`.
 pub(crate) fn snake_case_name(variant: &impl Debug) -> String {
-    let (text, mut name) = (format!("{variant:?}"), String::new());
+    let text = format!("{variant:?}");
+    let mut name = String::new();
     for character in text.chars().take_while(char::is_ascii_alphanumeric) {
         if character.is_ascii_uppercase() && !name.is_empty() {
             name.push('_');

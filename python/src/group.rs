@@ -37,13 +37,15 @@ impl Group {
     }
 
     fn join(&self, path: &str) -> PyResult<()> {
-        let (group, _guard) = (self.0.get()?, runtime()?.enter());
+        let group = self.0.get()?;
+        let _guard = runtime()?.enter();
         drop(group.join(path).map_err(Failure::from)?);
         Ok(())
     }
 
     fn leave(&self, path: &str) -> PyResult<bool> {
-        let (group, _guard) = (self.0.get()?, runtime()?.enter());
+        let group = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(group.leave(path).map_err(Failure::from)?.is_some())
     }
 
@@ -70,12 +72,14 @@ impl Group {
     }
 
     fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
-        let (group, _guard) = (self.0.get()?, runtime()?.enter());
+        let group = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(group.tell_any_encoded(wire_name, payload).map_err(Failure::from)?)
     }
 
     fn tell_all(&self, wire_name: &str, payload: &[u8]) -> PyResult<usize> {
-        let (group, _guard) = (self.0.get()?, runtime()?.enter());
+        let group = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(group.tell_all_encoded(wire_name, payload).map_err(Failure::from)?)
     }
 

@@ -150,29 +150,33 @@ impl Node {
         max_messages: usize,
         max_bytes: usize,
     ) -> PyResult<Inbox> {
-        let (node, _guard) = (self.0.get()?, runtime()?.enter());
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
         let wire_names: Vec<_> =
             names.iter().map(|(codec, name)| format!("{codec}:{name}")).collect();
-        let (inbox, mailbox) = Inbox::new(names, port, (max_messages, max_bytes));
+        let (inbox, mailbox) = Inbox::new(names, port, max_messages, max_bytes);
         let registration = node.registration(path).accept_encoded(wire_names, mailbox);
         registration.register().map_err(Failure::from)?;
         Ok(inbox)
     }
 
     fn unregister(&self, path: &str) -> PyResult<bool> {
-        let (node, _guard) = (self.0.get()?, runtime()?.enter());
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(node.unregister(path).map_err(Failure::from)?)
     }
 
     /// Starts accepting peers, and joins the cluster.
     fn open(&self) -> PyResult<()> {
-        let (node, _guard) = (self.0.get()?, runtime()?.enter());
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
         node.open();
         Ok(())
     }
 
     fn resolve(&self, path: &str) -> PyResult<Ref> {
-        let (node, _guard) = (self.0.get()?, runtime()?.enter());
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(Ref::new(node.resolve(path).map_err(Failure::from)?))
     }
 
@@ -181,7 +185,8 @@ impl Node {
     }
 
     fn entity(&self, kind: &str, key: &str) -> PyResult<Entity> {
-        let (node, _guard) = (self.0.get()?, runtime()?.enter());
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(Entity::new(node.entity(kind, key)))
     }
 

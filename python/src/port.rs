@@ -88,7 +88,8 @@ impl Port {
         let (writer, reader) = UnixStream::pair()?;
         writer.set_nonblocking(true)?;
         reader.set_nonblocking(true)?;
-        let (done, is_signalled) = (Mutex::default(), AtomicBool::new(false));
+        let done = Mutex::default();
+        let is_signalled = AtomicBool::new(false);
         Ok(Self(Arc::new(CompletionQueue { done, is_signalled, writer, reader })))
     }
 
@@ -158,7 +159,8 @@ pub(crate) fn run(
     work: impl Future<Output = Outcome> + Send + 'static,
 ) -> PyResult<Py<PyAny>> {
     let Some(port) = port else { return wait(py, work) };
-    let (number, port) = (next_number(), Arc::clone(&port.0));
+    let number = next_number();
+    let port = Arc::clone(&port.0);
     let task = runtime()?.spawn(async move { port.put(number, work.await) });
     let running = Running { number, task: ProcessLocal::new(task.abort_handle()) };
     running.into_py_any(py)

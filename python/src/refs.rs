@@ -26,7 +26,8 @@ impl Ref {
     }
 
     fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
-        let (actor, _guard) = (self.0.get()?, runtime()?.enter());
+        let actor = self.0.get()?;
+        let _guard = runtime()?.enter();
         Ok(actor.tell_encoded(wire_name, payload).map_err(Failure::from)?)
     }
 

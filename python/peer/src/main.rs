@@ -201,8 +201,10 @@ async fn host(seeds: &[&str]) -> Result<(), Error> {
 }
 
 async fn tell(path: &str, count: u64, size: usize, pace: Option<&str>) -> Result<(), Error> {
-    let (node, text) = (start(&[]).await?, Text { body: "x".repeat(size) });
-    let (actor, started) = (node.resolve(path)?, Instant::now());
+    let node = start(&[]).await?;
+    let text = Text { body: "x".repeat(size) };
+    let actor = node.resolve(path)?;
+    let started = Instant::now();
     for number in 0..count {
         if pace.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -221,8 +223,9 @@ async fn tell(path: &str, count: u64, size: usize, pace: Option<&str>) -> Result
 }
 
 async fn ask(path: &str, body: &str, seeds: &[&str]) -> Result<(), Error> {
-    let (node, text, wait) =
-        (start(seeds).await?, Text { body: body.to_owned() }, Duration::from_secs(20));
+    let node = start(seeds).await?;
+    let text = Text { body: body.to_owned() };
+    let wait = Duration::from_secs(20);
     let reply: Result<Vector, String> = if seeds.is_empty() {
         node.resolve(path)?.ask(&text, wait).await.map_err(|error| error.to_string())
     } else {
@@ -243,11 +246,14 @@ async fn load(path: &str, count: u64, concurrency: u64, seeds: &[&str]) -> Resul
     }
     let actor = if seeds.is_empty() { Some(node.resolve(path)?) } else { None };
     println!("begin");
-    let (started, mut tasks) = (Instant::now(), tokio::task::JoinSet::new());
+    let started = Instant::now();
+    let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..concurrency {
-        let (group, actor) = (group.clone(), actor.clone());
+        let group = group.clone();
+        let actor = actor.clone();
         tasks.spawn(async move {
-            let (text, wait) = (Text { body: "x".repeat(93) }, Duration::from_secs(60));
+            let text = Text { body: "x".repeat(93) };
+            let wait = Duration::from_secs(60);
             let mut failures = HashMap::<String, u64>::new();
             for _ in 0..count / concurrency {
                 let reply: Result<Vector, String> = match (&group, &actor) {
@@ -286,7 +292,8 @@ async fn watch(seed: &str) -> Result<(), Error> {
 }
 
 async fn journal(path: &str, count: u64) -> Result<(), Error> {
-    let (node, store) = (start(&[]).await?, Store::in_memory());
+    let node = start(&[]).await?;
+    let store = Store::in_memory();
     let texts = node.journal::<Text>("texts", &store)?;
     let follower = texts.follow(&node.resolve(path)?).start()?;
     let mut last = 0;

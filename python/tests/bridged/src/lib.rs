@@ -45,8 +45,10 @@ impl Node {
     /// Registers an actor that handles `Text` messages sequentially. `handle` is a coroutine
     /// function that maps the encoded message to the encoded reply.
     fn actor(&self, py: Python<'_>, path: &str, handle: Py<PyAny>) -> PyResult<()> {
-        let (locals, runtime) = (TaskLocals::with_running_loop(py)?, bridge::get_runtime());
-        let (_guard, (mailbox, mut inbox)) = (runtime.enter(), channel::<Delivery<Received>>(1024));
+        let locals = TaskLocals::with_running_loop(py)?;
+        let runtime = bridge::get_runtime();
+        let _guard = runtime.enter();
+        let (mailbox, mut inbox) = channel::<Delivery<Received>>(1024);
         let registration = self.0.registration(path).accept_encoded([TEXT], mailbox);
         registration.register().map_err(to_py_error)?;
         runtime.spawn(async move {
